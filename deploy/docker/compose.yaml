@@ -1,4 +1,4 @@
-# Three hosts and PostgreSQL on one machine, to try a cluster. docs/containers.md has the commands.
+# Three hosts and PostgreSQL on one machine, to try a cluster. docs/operations/containers.md has the commands.
 name: seawall
 
 x-host: &host

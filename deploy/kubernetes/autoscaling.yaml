@@ -1,4 +1,4 @@
-# Lets the operator scale the named workloads, and nothing else. docs/autoscaling.md has the configuration.
+# Lets the operator scale the named workloads, and nothing else. docs/operations/autoscaling.md has the configuration.
 # In the operator's pod, set `serviceAccountName: seawall-operator` and `automountServiceAccountToken: true`.
 
 apiVersion: v1

@@ -1,4 +1,4 @@
-# Three hosts, each configured by a secret from `seawall cluster init`. docs/containers.md has the commands.
+# Three hosts, each configured by a secret from `seawall cluster init`. docs/operations/containers.md has the commands.
 
 # Gives each pod the name seawall-N.seawall.
 apiVersion: v1

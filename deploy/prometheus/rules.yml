@@ -596,7 +596,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: no host in the region {{ $labels.region }} responds"
-          action: "Run `seawall region status`, and follow docs/disaster-recovery.md"
+          action: "Run `seawall region status`, and follow docs/operations/disaster-recovery.md"
 
       - alert: SeawallRegionApproval
         expr: |

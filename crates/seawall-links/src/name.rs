@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn manual_lists_every_reserved_name() {
-        let manual = include_str!("../../../docs/links.md");
+        let manual = include_str!("../../../docs/links/overview.md");
         for name in RESERVED.iter().chain(OWN_PATHS) {
             assert!(manual.contains(&format!("`{name}`")), "{name}");
         }

@@ -1,6 +1,6 @@
 //! HTTP API errors: a status, a stable code, and a message that may change.
 //!
-//! The constructors below define the codes that all systems share. New routes use them; `docs/errors.md` lists
+//! The constructors below define the codes that all systems share. New routes use them; `docs/reference/errors.md` lists
 //! them with the older spellings that released routes keep.
 
 use std::time::Duration;
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn manual_lists_every_shared_code() {
-        let manual = include_str!("../../../docs/errors.md");
+        let manual = include_str!("../../../docs/reference/errors.md");
         for problem in [
             Problem::bad_request(""),
             Problem::not_found(""),

@@ -1,10 +1,11 @@
-//! docs/chat.md lists exactly the routes that are served.
+//! docs/chat/overview.md lists exactly the routes that are served.
 
 use std::collections::BTreeSet;
 
 #[test]
 fn manual_lists_exactly_the_routes_of_the_router() {
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/chat.md")).unwrap();
+    let manual =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/chat/overview.md")).unwrap();
     let section = manual.split("\n## ").find(|section| section.starts_with("Routes\n")).unwrap();
     let mut listed = BTreeSet::new();
     for row in section.lines().filter_map(|line| line.strip_prefix("| `")) {

@@ -50,7 +50,7 @@ pub(super) fn schedule_postgres(
     }
     if config.backup.is_enabled() && !config.store.url.is_empty() {
         tracing::warn!(
-            "this process backs up only its data directory, not PostgreSQL; see docs/backup-postgresql.md"
+            "this process backs up only its data directory, not PostgreSQL; see docs/storage/backup-postgresql.md"
         );
     }
     Ok(None)

@@ -104,7 +104,7 @@ mod tests {
             FeedError::DeadlineExceeded,
             FeedError::Internal("a page of it".to_owned()),
         ];
-        let (source, docs) = (include_str!("problems.rs"), include_str!("../../../../docs/feed.md"));
+        let (source, docs) = (include_str!("problems.rs"), include_str!("../../../../docs/feed/overview.md"));
         for error in all {
             let problem = problem(error);
             let row = format!("| {} | `{}` |", problem.status.as_u16(), problem.code);

@@ -52,7 +52,7 @@ use seawall_testkit::servers::seawall::{Setup, System};
 pub type Print<'a> = &'a mut dyn FnMut(&str);
 
 /// Printed before the summary if a target was missed.
-const MISS_HINT: &str = "  see crates/seawall-lab/targets.toml for the targets' rationale and docs/benchmarks.md for known misses";
+const MISS_HINT: &str = "  see crates/seawall-lab/targets.toml for the targets' rationale and docs/internals/benchmarks.md for known misses";
 
 /// The available benchmarks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

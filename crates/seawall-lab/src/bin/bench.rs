@@ -1,4 +1,4 @@
-//! The benchmark binary that `cargo xtask bench` runs. See `docs/benchmarks.md`.
+//! The benchmark binary that `cargo xtask bench` runs. See `docs/internals/benchmarks.md`.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool prints its output")]
 

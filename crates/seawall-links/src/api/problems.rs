@@ -1,4 +1,4 @@
-//! Maps errors to API responses. `docs/links-api.md` lists the codes.
+//! Maps errors to API responses. `docs/links/api.md` lists the codes.
 
 use http::StatusCode;
 use seawall_net::problem::Problem;
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn manual_lists_every_error_code() {
-        let (table, code) = (include_str!("../../../../docs/links-api.md"), include_str!("problems.rs"));
+        let (table, code) = (include_str!("../../../../docs/links/api.md"), include_str!("problems.rs"));
         let body = include_str!("../../../seawall-net/src/body.rs");
         let used =
             [code.split("#[cfg(test)]").next().unwrap(), body.split("#[cfg(test)]").next().unwrap()].concat();

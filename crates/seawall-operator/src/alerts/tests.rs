@@ -146,9 +146,13 @@ fn generated_files_and_the_manual_are_current() {
             "deploy/{name} is outdated; run with SEAWALL_RECORD=1"
         );
     }
-    let manual = std::fs::read_to_string(root.join("docs/alerts.md")).unwrap();
+    let manual = std::fs::read_to_string(root.join("docs/operations/alerts.md")).unwrap();
     for rule in &Rules::shipped().alerts {
-        assert!(manual.contains(&format!("| `{}` |", rule.name)), "docs/alerts.md lacks {}", rule.name);
+        assert!(
+            manual.contains(&format!("| `{}` |", rule.name)),
+            "docs/operations/alerts.md lacks {}",
+            rule.name
+        );
         assert_ne!(rule.action, Default::default(), "{}", rule.name);
     }
 }

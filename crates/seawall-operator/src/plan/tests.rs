@@ -139,7 +139,7 @@ fn published_figures_are_in_the_manual() {
     let thousands = [published::SHARD_WRITES.0, published::REPLICA_READS.0]
         .map(|rate| format!("| {:.1} k |", rate / 1e3));
     for figure in thousands.into_iter().chain([format!("| {} k |", published::CACHE_REQUESTS.0 / 1e3)]) {
-        assert!(page("docs/benchmarks.md").contains(&figure), "{figure}");
+        assert!(page("docs/internals/benchmarks.md").contains(&figure), "{figure}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! A subset of PromQL over the operator's series, with the semantics of Prometheus 2.
 //!
-//! What is outside the subset is refused when it is parsed. `docs/operator-queries.md` lists both.
+//! What is outside the subset is refused when it is parsed. `docs/reference/promql.md` lists both.
 
 mod aggregate;
 mod ast;

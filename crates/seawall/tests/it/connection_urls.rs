@@ -79,7 +79,7 @@ fn links_runs_on_tls_urls_and_is_degraded_until_redis_accepts_it() {
     });
     let degraded = readiness();
     let page =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/links-caching.md")).unwrap();
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/links/caching.md")).unwrap();
     let rule =
         page.lines().find(|line| line.starts_with("ACL SETUSER")).unwrap().replace("PASSWORD", PASSWORD);
     runtime.block_on(redis.cli(&rule.split(' ').collect::<Vec<_>>())).unwrap();

@@ -39,7 +39,7 @@ fn plan_sizes_a_load_given_by_flags() {
 
 #[test]
 fn plan_reads_the_workload_in_the_manual() {
-    let page = include_str!("../../../../docs/capacity-planning.md");
+    let page = include_str!("../../../../docs/operations/capacity-planning.md");
     let workload = page.split("```toml").nth(1).unwrap().split("```").next().unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, workload).unwrap();

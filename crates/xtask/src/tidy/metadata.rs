@@ -19,7 +19,7 @@ const LICENCES: &[&str] = &[
     "BSL-1.0",
     "CC0-1.0",
     "CDLA-Permissive-2.0",
-    // Permissive. It asks for a line in the documentation, which docs/files.md has.
+    // Permissive. It asks for a line in the documentation, which docs/reference/files.md has.
     "IJG",
     "ISC",
     "MIT",

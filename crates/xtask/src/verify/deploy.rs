@@ -17,7 +17,7 @@ use crate::{files, servers};
 const PACKAGES: [&str; 3] = ["kubernetes-server", "kubernetes-client", "docker-compose"];
 const COMPOSE_FILE: &str = "deploy/docker/compose.yaml";
 const MANIFESTS: &str = "deploy/kubernetes/seawall.yaml";
-const PAGE: &str = "docs/containers.md";
+const PAGE: &str = "docs/operations/containers.md";
 const READY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A negative control: a text, its faulty replacement, and a part of the error that this must cause.

@@ -83,7 +83,7 @@ fn with_spinner<T>(
 /// Says that a command left the database out.
 pub(super) fn not_included(json: bool) -> Result<(), Failure> {
     let text = "PostgreSQL is not included, and links, chat, graph and feed keep their data there (store.url).\n\
-                See docs/backup-postgresql.md. If another host or the provider backs it up, pass --only data.";
+                See docs/storage/backup-postgresql.md. If another host or the provider backs it up, pass --only data.";
     show(json, Value::Null, text.lines().map(str::to_owned))
 }
 

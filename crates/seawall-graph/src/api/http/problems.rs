@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn error_tables_list_every_code() {
         let table = include_str!("problems.rs").split_once("\nuse ").unwrap().0;
-        let manual = include_str!("../../../../../docs/graph.md");
+        let manual = include_str!("../../../../../docs/graph/overview.md");
         let routing = [Problem::not_found(""), Problem::method_not_allowed("")];
         for response in all_errors().into_iter().map(problem).chain(routing) {
             let row = format!("| {} | `{}` |", response.status.as_u16(), response.code);

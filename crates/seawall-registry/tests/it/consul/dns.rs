@@ -88,7 +88,7 @@ async fn dns_responses_equal_consuls_except_where_documented() {
     let problems: Vec<String> = all.flat_map(|(step, (theirs, ours))| problems(step, theirs, ours)).collect();
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 
-    let manual = std::fs::read_to_string(file("../../docs/registry-dns.md")).unwrap();
+    let manual = std::fs::read_to_string(file("../../docs/registry/dns.md")).unwrap();
     for (name, _) in steps.iter().flat_map(|step| &step.differs) {
         assert!(
             manual.contains(&format!("| {} |", name.replace('-', " "))),

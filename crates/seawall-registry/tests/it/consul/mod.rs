@@ -91,13 +91,12 @@ async fn assert_like_consul(name: &str, settings: &str, ours: SocketAddr) {
     let problems: Vec<String> = all.flat_map(|(step, (theirs, ours))| problems(step, theirs, ours)).collect();
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 
-    let pages = std::fs::read_dir(file("../../docs")).unwrap().map(|entry| entry.unwrap().path());
-    let pages = pages.filter(|page| page.file_name().unwrap().to_string_lossy().starts_with("registry"));
+    let pages = std::fs::read_dir(file("../../docs/registry")).unwrap().map(|entry| entry.unwrap().path());
     let manual: String = pages.map(|page| std::fs::read_to_string(page).unwrap()).collect();
     for (name, _) in steps.iter().flat_map(|step| &step.differs) {
         assert!(
             manual.contains(&format!("| {} |", name.replace('-', " "))),
-            "no docs/registry*.md lists `{name}`"
+            "no page in docs/registry lists `{name}`"
         );
     }
 }

@@ -6,7 +6,7 @@
 //! - `save NAME POINTER` keeps a value of the response body.
 //! - `header NAME VALUE` adds a request header.
 //! - `until TEXT` repeats the request until the response body contains TEXT.
-//! - `differs NAME STATUS`: we respond with this other status, on purpose. NAME is a row in docs/registry*.md.
+//! - `differs NAME STATUS`: we respond with this other status, on purpose. NAME is a row in docs/registry/.
 //! - `differs NAME POINTER…`: only these parts of the response differ; `*` is any one key.
 
 use std::collections::HashMap;

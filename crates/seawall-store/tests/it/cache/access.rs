@@ -14,7 +14,7 @@ use super::{Fixture, Process, eventually, some};
 
 /// The manual's ACL rule, for this suite's key prefix.
 fn documented_rule() -> String {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/links-caching.md"));
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/links/caching.md"));
     let rule = page.as_ref().unwrap().lines().find_map(|line| line.strip_prefix("ACL SETUSER ")).unwrap();
     rule.replace("links-", "test")
 }

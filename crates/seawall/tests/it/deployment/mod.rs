@@ -1,4 +1,4 @@
-//! Follows `docs/deployment.md` on the multi-host rig, then uses all six systems while the network is recorded.
+//! Follows `docs/getting-started/three-hosts.md` on the multi-host rig, then uses all six systems while the network is recorded.
 //!
 //! Only `ssh`, `scp` and `systemctl` are replaced, by the scripts in `bin/`.
 
@@ -15,7 +15,7 @@ use seawall_testkit::hosts::{Capture, Host, Postgres, Redis, rig};
 
 use crate::harness::{binary, stdout_of};
 
-const PAGE: &str = include_str!("../../../../../docs/deployment.md");
+const PAGE: &str = include_str!("../../../../../docs/getting-started/three-hosts.md");
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/deployment");
 /// What users store. It must never cross the network in clear.
 const CONTENT: &str = "lighthouse7keeper7diary";
