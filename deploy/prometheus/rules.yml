@@ -94,7 +94,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: does not respond"
-          action: "Run `seawall status`, then check the machine and the log"
+          action: "Run `seawall status`, then check the machine and the log. See docs/troubleshooting.md#a-system-is-down-or-not-ready"
 
       - alert: SeawallAbsent
         expr: |
@@ -103,7 +103,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No Seawall process responds"
-          action: "Start the processes, or correct the scrape configuration and its token"
+          action: "Start the processes, or correct the scrape configuration and its token. See docs/troubleshooting.md#a-system-is-down-or-not-ready"
 
       - alert: SeawallNotReady
         expr: |
@@ -112,7 +112,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: is not ready"
-          action: "Run `seawall status`, which names the cause"
+          action: "Run `seawall status`, which names the cause. See docs/troubleshooting.md#a-system-is-down-or-not-ready"
 
       - alert: SeawallQuorum
         expr: |
@@ -121,7 +121,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: one more failure would stop the registry"
-          action: "Run `seawall registry members`, then restore or replace the missing servers"
+          action: "Run `seawall registry members`, then restore or replace the missing servers. See docs/troubleshooting.md#the-registry-has-no-leader"
 
       - alert: SeawallGossipSilent
         expr: |
@@ -130,7 +130,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: gossip nodes are silent, and their instances may be stale"
-          action: "Run `seawall registry members`, then repair the network or the nodes, or `seawall registry leave NODE`"
+          action: "Run `seawall registry members`, then repair the network or the nodes, or `seawall registry leave NODE`. See docs/troubleshooting.md#the-registry-lists-the-wrong-instances"
 
       - alert: SeawallQuorum
         expr: |
@@ -139,7 +139,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the registry has no leader"
-          action: "Run `seawall registry members`, then restore a majority of the servers"
+          action: "Run `seawall registry members`, then restore a majority of the servers. See docs/troubleshooting.md#the-registry-has-no-leader"
 
       - alert: SeawallChecksBehind
         expr: |
@@ -149,7 +149,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the health checks run late or cannot run"
-          action: "Raise registry.checks.in_flight_max and the limit on open files, shorten timeouts, or run agents"
+          action: "Raise registry.checks.in_flight_max and the limit on open files, shorten timeouts, or run agents. See docs/troubleshooting.md#the-registry-lists-the-wrong-instances"
 
       - alert: SeawallDatacenter
         expr: |
@@ -158,7 +158,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: datacenter {{ $labels.peer }} is unavailable, and look-ups cannot fall back to it"
-          action: "Run `seawall registry datacenters`, which names the cause"
+          action: "Run `seawall registry datacenters`, which names the cause. See docs/troubleshooting.md#the-registry-lists-the-wrong-instances"
 
       - alert: SeawallAgentOutOfSync
         expr: |
@@ -167,7 +167,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the registry does not have this agent's services"
-          action: "Run `seawall status agent` on that machine, which names the cause"
+          action: "Run `seawall status agent` on that machine, which names the cause. See docs/troubleshooting.md#the-registry-lists-the-wrong-instances"
 
       - alert: SeawallSelfPreservation
         expr: |
@@ -176,7 +176,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: many heartbeats stopped together, and the registry keeps the silent instances"
-          action: "Run `seawall registry self-preservation`, then repair the network, or add `release` if the instances are gone"
+          action: "Run `seawall registry self-preservation`, then repair the network, or add `release` if the instances are gone. See docs/troubleshooting.md#the-registry-lists-the-wrong-instances"
 
       - alert: SeawallOpenFiles
         expr: |
@@ -185,7 +185,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the limit on open files is in use"
-          action: "Raise the limit, or run more instances"
+          action: "Raise the limit, or run more instances. See docs/troubleshooting.md#requests-are-slow"
 
       - alert: SeawallLatency
         expr: |
@@ -194,7 +194,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: p95 latency is {{ $value | humanizeDuration }}"
-          action: "Run more instances of this system"
+          action: "Run more instances of this system. See docs/troubleshooting.md#requests-are-slow"
 
       - alert: SeawallLatency
         expr: |
@@ -203,7 +203,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: p95 latency is {{ $value | humanizeDuration }}"
-          action: "Run more instances of this system"
+          action: "Run more instances of this system. See docs/troubleshooting.md#requests-are-slow"
 
       - alert: SeawallErrors
         expr: |
@@ -212,7 +212,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of requests are failing"
-          action: "Check `/-/ready` for the failing component, and the log for the cause"
+          action: "Check `/-/ready` for the failing component, and the log for the cause. See docs/troubleshooting.md#requests-fail"
 
       - alert: SeawallErrors
         expr: |
@@ -221,7 +221,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of requests are failing"
-          action: "Check `/-/ready` for the failing component, and the log for the cause"
+          action: "Check `/-/ready` for the failing component, and the log for the cause. See docs/troubleshooting.md#requests-fail"
 
       - alert: SeawallProcessor
         expr: |
@@ -230,7 +230,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: CPU usage is {{ $value | humanizePercentage }} of the available cores"
-          action: "Run more instances, or give this one more cores"
+          action: "Run more instances, or give this one more cores. See docs/troubleshooting.md#requests-are-slow"
 
       - alert: SeawallProcessor
         expr: |
@@ -239,7 +239,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: CPU usage is {{ $value | humanizePercentage }} of the available cores"
-          action: "Run more instances, or give this one more cores"
+          action: "Run more instances, or give this one more cores. See docs/troubleshooting.md#requests-are-slow"
 
       - alert: SeawallMemory
         expr: |
@@ -248,7 +248,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: memory usage is {{ $value | humanizePercentage }} of the limit"
-          action: "Restart one instance at a time and find out what grew: a leak affects every instance"
+          action: "Restart one instance at a time and find out what grew: a leak affects every instance. See docs/troubleshooting.md#requests-are-slow"
 
       - alert: SeawallMemory
         expr: |
@@ -257,7 +257,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: memory usage is {{ $value | humanizePercentage }} of the limit"
-          action: "Restart one instance at a time and find out what grew: a leak affects every instance"
+          action: "Restart one instance at a time and find out what grew: a leak affects every instance. See docs/troubleshooting.md#requests-are-slow"
 
       - alert: SeawallCacheHits
         expr: |
@@ -266,7 +266,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: cache hit ratio is {{ $value | humanizePercentage }}"
-          action: "Enlarge the cache, or wait for it to warm up after a restart"
+          action: "Enlarge the cache, or wait for it to warm up after a restart. See docs/troubleshooting.md#requests-are-slow"
 
       - alert: SeawallCacheHits
         expr: |
@@ -275,7 +275,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: cache hit ratio is {{ $value | humanizePercentage }}"
-          action: "Enlarge the cache, or wait for it to warm up after a restart"
+          action: "Enlarge the cache, or wait for it to warm up after a restart. See docs/troubleshooting.md#requests-are-slow"
 
       - alert: SeawallReplicationLag
         expr: |
@@ -284,7 +284,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: standby lag is {{ $value | humanizeDuration }}"
-          action: "Check the network between the database servers, and the standby's disk"
+          action: "Check the network between the database servers, and the standby's disk. See docs/troubleshooting.md#reads-are-stale"
 
       - alert: SeawallReplicationLag
         expr: |
@@ -293,7 +293,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: standby lag is {{ $value | humanizeDuration }}"
-          action: "Check the network between the database servers, and the standby's disk"
+          action: "Check the network between the database servers, and the standby's disk. See docs/troubleshooting.md#reads-are-stale"
 
       - alert: SeawallReplicationLag
         expr: |
@@ -302,7 +302,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: serves stale redirects from a standby that is behind or cut off"
-          action: "Check the standby's replication, and that a links process with the API runs on the primary"
+          action: "Check the standby's replication, and that a links process with the API runs on the primary. See docs/troubleshooting.md#reads-are-stale"
 
       - alert: SeawallRegionLag
         expr: |
@@ -311,7 +311,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: region {{ $labels.region }} is beyond the lag bound of {{ $labels.database }}"
-          action: "Check the network to the region and its standbys; with store.lag.action = hold, writes are refused until it catches up"
+          action: "Check the network to the region and its standbys; with store.lag.action = hold, writes are refused until it catches up. See docs/troubleshooting.md#a-region-is-down-or-behind"
 
       - alert: SeawallLostCommits
         expr: |
@@ -321,7 +321,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the database may have lost acknowledged writes"
-          action: "Find the reason in the log line \"starting a new history\", and keep the old primary's files until you know what is missing"
+          action: "Find the reason in the log line \"starting a new history\", and keep the old primary's files until you know what is missing. See docs/troubleshooting.md#data-is-missing"
 
       - alert: SeawallDatabaseConnections
         expr: |
@@ -330,7 +330,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: read connections of {{ $labels.shard }} are busy {{ $value | humanizePercentage }} of the time"
-          action: "Find the slow queries first: more connections may only move the queue into the database"
+          action: "Find the slow queries first: more connections may only move the queue into the database. See docs/troubleshooting.md#requests-are-slow"
 
       - alert: SeawallDatabaseConnections
         expr: |
@@ -339,7 +339,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: read connections of {{ $labels.shard }} are busy {{ $value | humanizePercentage }} of the time"
-          action: "Find the slow queries first: more connections may only move the queue into the database"
+          action: "Find the slow queries first: more connections may only move the queue into the database. See docs/troubleshooting.md#requests-are-slow"
 
       - alert: SeawallCertificateExpiry
         expr: |
@@ -348,7 +348,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a certificate expires in {{ $value | humanizeDuration }}"
-          action: "Run `seawall cluster renew`, replace the certificate's files, or find the reason for the failed ACME renewal in the log"
+          action: "Run `seawall cluster renew`, replace the certificate's files, or find the reason for the failed ACME renewal in the log. See docs/troubleshooting.md#certificate-errors"
 
       - alert: SeawallCertificateExpiry
         expr: |
@@ -357,7 +357,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a certificate expires in {{ $value | humanizeDuration }}"
-          action: "Run `seawall cluster renew`, replace the certificate's files, or find the reason for the failed ACME renewal in the log"
+          action: "Run `seawall cluster renew`, replace the certificate's files, or find the reason for the failed ACME renewal in the log. See docs/troubleshooting.md#certificate-errors"
 
       - alert: SeawallBackupBehind
         expr: |
@@ -366,7 +366,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: recent changes ({{ $labels.source }}) are not being backed up"
-          action: "Find the cause in the log, and check that backup.url is reachable and has space"
+          action: "Find the cause in the log, and check that backup.url is reachable and has space. See docs/troubleshooting.md#backups-fail"
 
       - alert: SeawallBackupUnverified
         expr: |
@@ -375,7 +375,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: no backup ({{ $labels.source }}) of the last two days has been verified"
-          action: "Run `seawall backup verify`"
+          action: "Run `seawall backup verify`. See docs/troubleshooting.md#backups-fail"
 
       - alert: SeawallBackupFailing
         expr: |
@@ -383,7 +383,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a scheduled {{ $labels.operation }} of the backups ({{ $labels.source }}) failed"
-          action: "Find the cause in the log, then run `seawall backup verify`"
+          action: "Find the cause in the log, then run `seawall backup verify`. See docs/troubleshooting.md#backups-fail"
 
       - alert: SeawallMessagesDelayed
         expr: |
@@ -392,7 +392,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a webhook or CDN purge has been undelivered for 15 minutes"
-          action: "Run `seawall links webhooks` for the destination and its error, then repair the receiver"
+          action: "Run `seawall links webhooks` for the destination and its error, then repair the receiver. See docs/troubleshooting.md#webhooks-or-notifications-do-not-arrive"
 
       - alert: SeawallMessagesLost
         expr: |
@@ -400,7 +400,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: webhooks or CDN purges have failed, or were dropped at the backlog limit"
-          action: "Repair the receiver, then run `seawall links webhooks retry` or `discard`"
+          action: "Repair the receiver, then run `seawall links webhooks retry` or `discard`. See docs/troubleshooting.md#webhooks-or-notifications-do-not-arrive"
 
       - alert: SeawallPushFailing
         expr: |
@@ -410,7 +410,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: more than 100 push notifications have failed or are delayed"
-          action: "Run `seawall chat push` for the destination and its error, then `retry` or `discard`"
+          action: "Run `seawall chat push` for the destination and its error, then `retry` or `discard`. See docs/troubleshooting.md#webhooks-or-notifications-do-not-arrive"
 
       - alert: SeawallAnalyticsFailing
         expr: |
@@ -419,7 +419,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the analytics store is unavailable; clicks wait in memory, and are dropped when that is full"
-          action: "Find the cause in the log and restore the database before you restart links"
+          action: "Find the cause in the log and restore the database before you restart links. See docs/troubleshooting.md#links-are-held-or-clicks-are-missing"
 
       - alert: SeawallGeoDatabase
         expr: |
@@ -428,7 +428,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the country database cannot be reloaded, and the next start would fail"
-          action: "Replace links.geo.database_file with a complete .mmdb file"
+          action: "Replace links.geo.database_file with a complete .mmdb file. See docs/troubleshooting.md#links-are-held-or-clicks-are-missing"
 
       - alert: SeawallTrafficSpike
         expr: |
@@ -437,7 +437,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: traffic is far above its usual rate"
-          action: "Find the heaviest clients in the access log; add backends for a crowd, and filter a flood upstream"
+          action: "Find the heaviest clients in the access log; add backends for a crowd, and filter a flood upstream. See docs/troubleshooting.md#requests-fail"
 
       - alert: SeawallChatRedis
         expr: |
@@ -446,7 +446,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: chat cannot use Redis, so its reads go to the database"
-          action: "Find the cause in the log; check the server, the password and the ACL rule"
+          action: "Find the cause in the log; check the server, the password and the ACL rule. See docs/troubleshooting.md#features-are-off-or-chat-disconnects"
 
       - alert: SeawallLinksHeld
         expr: |
@@ -454,7 +454,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: links were held for review within the last hour"
-          action: "Approve or block them on the page /admin/review"
+          action: "Approve or block them on the page /admin/review. See docs/troubleshooting.md#links-are-held-or-clicks-are-missing"
 
       - alert: SeawallBlocklist
         expr: |
@@ -463,7 +463,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a blocklist file cannot be loaded, and the next start may fail"
-          action: "Find the cause in the log, then replace the file"
+          action: "Find the cause in the log, then replace the file. See docs/troubleshooting.md#links-are-held-or-clicks-are-missing"
 
       - alert: SeawallGraphStaleCache
         expr: |
@@ -471,7 +471,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the graph's {{ $labels.cache }} cache held a version that was replaced 10 s earlier"
-          action: "Restart the process to empty its caches, and report the fault with its log"
+          action: "Restart the process to empty its caches, and report the fault with its log. See docs/troubleshooting.md#reads-are-stale"
 
       - alert: SeawallReputation
         expr: |
@@ -480,7 +480,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the reputation service gives no results, so new links work unchecked"
-          action: "Find the cause in the log; check the service, its API key and its quota"
+          action: "Find the cause in the log; check the service, its API key and its quota. See docs/troubleshooting.md#links-are-held-or-clicks-are-missing"
 
       - alert: SeawallBalancerConfig
         expr: |
@@ -489,7 +489,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the balancer rejected its newest configuration, or cannot read it"
-          action: "Run `seawall balancer config status`, then correct or roll back the change, or restore the registry"
+          action: "Run `seawall balancer config status`, then correct or roll back the change, or restore the registry. See docs/troubleshooting.md#a-configuration-change-has-no-effect"
 
       - alert: SeawallBalancerConfig
         expr: |
@@ -498,7 +498,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the balancer rejected its newest configuration, or cannot read it"
-          action: "Run `seawall balancer config status`, then correct or roll back the change, or restore the registry"
+          action: "Run `seawall balancer config status`, then correct or roll back the change, or restore the registry. See docs/troubleshooting.md#a-configuration-change-has-no-effect"
 
       - alert: SeawallErrorBudget
         expr: |
@@ -510,7 +510,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.system }}: requests fail at {{ $value | humanize }} times the rate that an objective of 99.9 % allows"
-          action: "Run `seawall status`, find the failing instances, and roll back a recent change"
+          action: "Run `seawall status`, find the failing instances, and roll back a recent change. See docs/troubleshooting.md#requests-fail"
 
       - alert: SeawallErrorBudget
         expr: |
@@ -522,7 +522,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.system }}: requests fail at {{ $value | humanize }} times the rate that an objective of 99.9 % allows"
-          action: "Run `seawall status`, find the failing instances, and roll back a recent change"
+          action: "Run `seawall status`, find the failing instances, and roll back a recent change. See docs/troubleshooting.md#requests-fail"
 
       - alert: SeawallBackendsDown
         expr: |
@@ -531,7 +531,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: half or more of the backends of {{ $labels.pool }} are down"
-          action: "Run `seawall balancer backends`, then restore or replace the backends"
+          action: "Run `seawall balancer backends`, then restore or replace the backends. See docs/troubleshooting.md#requests-fail"
 
       - alert: SeawallBackendsDown
         expr: |
@@ -540,7 +540,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: all backends of {{ $labels.pool }} are down"
-          action: "Run `seawall balancer backends`, then restore or replace the backends"
+          action: "Run `seawall balancer backends`, then restore or replace the backends. See docs/troubleshooting.md#requests-fail"
 
       - alert: SeawallBreakerOpen
         expr: |
@@ -549,7 +549,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the circuit breaker of {{ $labels.backend }} in {{ $labels.pool }} stays open"
-          action: "Find the cause in that backend's log"
+          action: "Find the cause in that backend's log. See docs/troubleshooting.md#requests-fail"
 
       - alert: SeawallDegraded
         expr: |
@@ -558,7 +558,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: runs at degradation level {{ $value }}"
-          action: "Run `seawall status`, then repair the cause that it names, or release a pinned level"
+          action: "Run `seawall status`, then repair the cause that it names, or release a pinned level. See docs/troubleshooting.md#features-are-off-or-chat-disconnects"
 
       - alert: SeawallChatDisconnects
         expr: |
@@ -568,7 +568,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the connections were cut in 5 minutes because they fell behind"
-          action: "Check the gateway's CPU and network, and run more instances"
+          action: "Check the gateway's CPU and network, and run more instances. See docs/troubleshooting.md#features-are-off-or-chat-disconnects"
 
       - alert: SeawallFeedFreshness
         expr: |
@@ -578,7 +578,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: only {{ $value | humanizePercentage }} of the posts reach their feeds within 5 s"
-          action: "Check the graph's latency, and run more feed instances"
+          action: "Check the graph's latency, and run more feed instances. See docs/troubleshooting.md#reads-are-stale"
 
       - alert: SeawallGraphLag
         expr: |
@@ -587,7 +587,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the cache is {{ $value | humanizeDuration }} behind shard {{ $labels.shard }}"
-          action: "Check the shard's database, and the network to it"
+          action: "Check the shard's database, and the network to it. See docs/troubleshooting.md#reads-are-stale"
 
       - alert: SeawallRegionUnreachable
         expr: |
@@ -596,7 +596,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: no host in the region {{ $labels.region }} responds"
-          action: "Run `seawall region status`, and follow docs/operations/disaster-recovery.md"
+          action: "Run `seawall region status`. See docs/troubleshooting.md#a-region-is-down-or-behind"
 
       - alert: SeawallRegionApproval
         expr: |
@@ -604,7 +604,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a failover of the region {{ $labels.region }} awaits approval"
-          action: "Make sure that its databases are stopped, then run `seawall region failover REGION --approve`"
+          action: "Make sure that its databases are stopped, then run `seawall region failover REGION --approve`. See docs/troubleshooting.md#a-region-is-down-or-behind"
 
       - alert: SeawallRegionFailedOver
         expr: |
@@ -612,7 +612,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the region {{ $labels.region }} is failed over and gets no traffic"
-          action: "Once it is repaired, run `seawall region failback REGION`"
+          action: "Once it is repaired, run `seawall region failback REGION`. See docs/troubleshooting.md#a-region-is-down-or-behind"
 
       - alert: SeawallRegionOperationFailed
         expr: |
@@ -620,7 +620,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the last failover or failback of a region failed"
-          action: "Run `seawall region status` for the step and the reason"
+          action: "Run `seawall region status` for the step and the reason. See docs/troubleshooting.md#a-region-is-down-or-behind"
 
       - alert: SeawallRegionFailoverUnavailable
         expr: |
@@ -629,7 +629,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: cannot take part in a failover of a region"
-          action: "Run `seawall region status` against this operator, and repair the global registry"
+          action: "Run `seawall region status` against this operator, and repair the global registry. See docs/troubleshooting.md#a-region-is-down-or-behind"
 
       - alert: SeawallNotificationsFailing
         expr: |
@@ -638,7 +638,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: cannot send alerts to {{ $labels.receiver }}"
-          action: "Run `seawall alerts` for the error, then repair the receiver or its configuration"
+          action: "Run `seawall alerts` for the error, then repair the receiver or its configuration. See docs/troubleshooting.md#alerts-or-charts-are-missing"
 
       - alert: SeawallRuleFailing
         expr: |
@@ -647,7 +647,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: alert rules cannot be evaluated"
-          action: "Run `seawall alerts` for the rule and its error, then correct the rule"
+          action: "Run `seawall alerts` for the rule and its error, then correct the rule. See docs/troubleshooting.md#alerts-or-charts-are-missing"
 
       - alert: SeawallSeriesDropped
         expr: |
@@ -656,4 +656,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} series are not stored, so charts and alerts miss them"
-          action: "Raise operator.series.memory_max"
+          action: "Raise operator.series.memory_max. See docs/troubleshooting.md#alerts-or-charts-are-missing"

@@ -132,7 +132,7 @@ fn invalid_configuration_names_its_key() {
 }
 
 #[test]
-fn generated_files_and_the_manual_are_current() {
+fn generated_files_are_current() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let dashboards = dashboards::grafana().into_iter().map(|(name, text)| (format!("grafana/{name}"), text));
     for (name, text) in dashboards.chain([("prometheus/rules.yml".into(), Rules::shipped().to_prometheus())])
@@ -146,13 +146,20 @@ fn generated_files_and_the_manual_are_current() {
             "deploy/{name} is outdated; run with SEAWALL_RECORD=1"
         );
     }
-    let manual = std::fs::read_to_string(root.join("docs/operations/alerts.md")).unwrap();
+}
+
+#[test]
+fn each_shipped_alert_links_to_the_troubleshooting_section_that_lists_it() {
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/troubleshooting.md");
+    let page = std::fs::read_to_string(page).unwrap();
     for rule in &Rules::shipped().alerts {
-        assert!(
-            manual.contains(&format!("| `{}` |", rule.name)),
-            "docs/operations/alerts.md lacks {}",
-            rule.name
-        );
-        assert_ne!(rule.action, Default::default(), "{}", rule.name);
+        let row = format!("| `{}` |", rule.name);
+        let Some(section) = page.split("\n## ").find(|section| section.contains(&row)) else {
+            panic!("docs/troubleshooting.md lacks {}", rule.name);
+        };
+        let anchor = section.lines().next().unwrap().to_lowercase().replace(' ', "-");
+        let link = format!(". See docs/troubleshooting.md#{anchor}");
+        let action = serde_json::to_value(&rule.action).unwrap();
+        assert!(action.as_str().unwrap().ends_with(&link), "{}: {action} must end with {link}", rule.name);
     }
 }
