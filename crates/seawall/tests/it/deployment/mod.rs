@@ -1,4 +1,4 @@
-//! Follows `docs/getting-started/three-hosts.md` on the multi-host rig, then uses all six systems while the network is recorded.
+//! Follows the manual's cluster pages on the multi-host rig, then uses all six systems while the network is recorded.
 //!
 //! Only `ssh`, `scp` and `systemctl` are replaced, by the scripts in `bin/`.
 
@@ -14,8 +14,9 @@ use seawall_drill::fault::process::Process;
 use seawall_testkit::hosts::{Capture, Host, Postgres, Redis, rig};
 
 use crate::harness::{binary, stdout_of};
+use crate::manual;
 
-const PAGE: &str = include_str!("../../../../../docs/getting-started/three-hosts.md");
+const PAGES: [&str; 3] = ["getting-started/three-hosts.md", "operations/upgrade.md", "operations/cluster.md"];
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/deployment");
 /// What users store. It must never cross the network in clear.
 const CONTENT: &str = "lighthouse7keeper7diary";
@@ -50,8 +51,8 @@ fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
     let _managers = hosts.each_ref().map(|host| boot(host, &machines));
 
     let capture = Capture::start(&network).unwrap();
-    let blocks: String =
-        PAGE.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
+    let pages = PAGES.map(manual::read).concat();
+    let blocks = manual::commands(&pages);
     let script = format!("trap 'echo \"failed: $BASH_COMMAND\" >&2' ERR\n{blocks}{}", include_str!("use.sh"));
     let environment = [
         format!("PATH={SCRIPTS}/bin:{}:/usr/sbin:/usr/bin:/sbin:/bin", binary().parent().unwrap().display()),
@@ -72,6 +73,7 @@ fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
     let logs = hosts.each_ref().map(|host| output(host, "service"));
     let printed = output(&laptop, "session") + &logs.concat();
     assert!(ended.is_ok_and(|status| status.success()), "{printed}");
+    assert_eq!(manual::missing_output(&pages, &printed), None, "{printed}");
     // The upgrade loop ends early without failing. Adding a host and renewing restart nothing.
     assert_eq!(logs.map(|log| log.matches("service started").count()), [2, 2, 2, 1], "{printed}");
 
