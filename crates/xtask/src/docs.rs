@@ -1,10 +1,14 @@
-//! Documentation checks: rustdoc warnings are errors, and every relative Markdown link must point to an
-//! existing file and heading.
+//! Documentation checks: rustdoc warnings are errors, every relative Markdown link must point to an
+//! existing file and heading, and the manual must be complete as a book.
 
 use std::collections::BTreeSet;
 
 use crate::run::{self, Failure};
 use crate::tidy::tree::{Problem, Tree};
+
+const MANUAL: &str = "docs/";
+const INDEX: &str = "docs/README.md";
+const SUMMARY: &str = "docs/SUMMARY.md";
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     run::reject_arguments("docs", args)?;
@@ -24,6 +28,21 @@ pub(crate) fn dead_links(tree: &Tree) -> Vec<Problem> {
         }
     }
     problems
+}
+
+/// A `tidy` rule: reports pages that the summary lacks, which mdBook would leave out without a warning.
+pub(crate) fn unlisted_pages(tree: &Tree) -> Vec<Problem> {
+    let targets = tree.text(SUMMARY).lines().flat_map(links);
+    let listed: BTreeSet<String> = targets.filter_map(|link| resolve(SUMMARY, link).ok()).collect();
+    tree.with_suffix(".md")
+        .filter(|(path, _)| path.starts_with(MANUAL) && *path != SUMMARY && !listed.contains(*path))
+        .map(|(path, _)| Problem::in_file(path, format!("is not listed in {SUMMARY}")))
+        .collect()
+}
+
+/// Whether the book has this file under its own name. mdBook renames the index and does not render the summary.
+fn is_in_book(path: &str) -> bool {
+    path.starts_with(MANUAL) && path != INDEX && path != SUMMARY
 }
 
 /// Lines outside fenced code, inline code blanked, numbered from 1.
@@ -55,6 +74,9 @@ fn check_link(tree: &Tree, from: &str, link: &str) -> Result<(), String> {
     let path = if file.is_empty() { from.to_owned() } else { resolve(from, file)? };
     if !tree.has(&path) {
         return Err(format!("{path} does not exist"));
+    }
+    if from.starts_with(MANUAL) && from != SUMMARY && !file.is_empty() && !is_in_book(&path) {
+        return Err(format!("the book has no {path}; name the file without a link"));
     }
     match anchor {
         Some(anchor) if path.ends_with(".md") && !headings(tree.text(&path)).contains(anchor) => {
@@ -110,7 +132,7 @@ mod tests {
     fn tree(readme: &str) -> Tree {
         Tree::from_files(&[
             ("README.md", readme),
-            ("docs/why.md", "# Why?\n\n## What it is, and not\n[up](../README.md)\n"),
+            ("docs/why.md", "# Why?\n\n## What it is, and not\n[up](../docs/why.md)\n"),
             ("crates/seawall/src/main.rs", ""),
         ])
     }
@@ -128,6 +150,21 @@ mod tests {
             assert_eq!(problems.len(), 1, "{dead}");
             assert!(problems[0].to_string().starts_with("README.md:2: "), "{}", problems[0]);
         }
+    }
+
+    #[test]
+    fn links_that_break_only_in_the_book_are_reported() {
+        for link in ["[a](../README.md)", "[a](README.md)", "[a](SUMMARY.md)"] {
+            let files = [("README.md", ""), (INDEX, ""), (SUMMARY, "[a](README.md)"), ("docs/a.md", link)];
+            assert_eq!(dead_links(&Tree::from_files(&files)).len(), 1, "{link}");
+        }
+    }
+
+    #[test]
+    fn page_missing_from_the_summary_is_reported() {
+        let files = [("README.md", ""), (SUMMARY, "- [A](x/a.md)"), ("docs/x/a.md", ""), ("docs/a.md", "")];
+        let expected = Problem::in_file("docs/a.md", "is not listed in docs/SUMMARY.md");
+        assert_eq!(unlisted_pages(&Tree::from_files(&files)), [expected]);
     }
 
     #[test]

@@ -39,6 +39,7 @@ const RULES: &[Rule] = &[
     conventions::ci_script,
     conventions::readme_test_command,
     crate::docs::dead_links,
+    crate::docs::unlisted_pages,
 ];
 
 /// Rules about the dependency graph, as resolved by Cargo.
