@@ -41,6 +41,7 @@ const RULES: &[Rule] = &[
     crate::docs::dead_links,
     crate::test::declarations::misplaced,
     crate::test::declarations::unchecked_programs,
+    crate::docs::unlisted_pages,
 ];
 
 /// Rules about the dependency graph, as resolved by Cargo.
