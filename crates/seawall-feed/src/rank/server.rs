@@ -16,9 +16,8 @@ use seawall_net::body;
 use seawall_net::problem::Problem;
 use tokio::sync::watch;
 
-use super::features::Features;
-use super::model::Model;
 use super::wire::{REQUEST_MAX, RankRequest, RankResponse};
+use super::{Features, Model};
 
 /// The media type of requests and responses.
 pub const MEDIA_TYPE: &str = "application/octet-stream";

@@ -12,8 +12,7 @@
 
 use bytes::{Buf, BufMut, TryGetError};
 
-use super::decay::DecayedCounts;
-use super::features::{CandidateSignals, Reason};
+use super::{CandidateSignals, DecayedCounts, Reason};
 
 /// Maximum candidates per request: four times the 500 of a feed.
 pub const CANDIDATES_MAX: usize = 2_000;

@@ -46,6 +46,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("seawall-proxy", Layer::Product(2)),
     ("seawall-store", Layer::Product(1)),
     ("seawall-net", Layer::Product(1)),
+    ("seawall-rank", Layer::Product(1)),
     ("seawall-input", Layer::Product(1)),
     ("seawall-policy", Layer::Product(0)),
     (TESTKIT, Layer::TestSupport),

@@ -1,10 +1,11 @@
 //! Tests of training on synthetic users with known behaviour.
+#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::HashMap;
 
-use seawall_feed::rank::train::{Interaction, TrainingResult, train};
-use seawall_feed::rank::{CandidateSignals, DecayedCounts, Features, Model};
 use seawall_policy::Rng;
+use seawall_rank::train::{Interaction, TrainingResult, train};
+use seawall_rank::{CandidateSignals, DecayedCounts, Features, Model};
 
 const USERS: u64 = 60;
 /// Each user knows this many neighbours on each side in a ring.

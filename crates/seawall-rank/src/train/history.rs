@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, HashMap};
 use seawall_policy::Rng;
 
 use super::interaction::Interaction;
-use crate::rank::decay::DecayedCounts;
-use crate::rank::features::{CandidateSignals, Features};
+use crate::decay::DecayedCounts;
+use crate::features::{CandidateSignals, Features};
 
 /// Minimum candidates per query. With fewer, random order is right too often.
 const CANDIDATES_MIN: usize = 5;
@@ -105,7 +105,7 @@ impl History {
         Some(Query { reader: next.from, now: next.at, candidates, chosen: others })
     }
 
-    /// The contact's last interaction with the reader stands in for a post (see [`rank`](crate::rank)).
+    /// The contact's last interaction with the reader stands in for a post (see the [crate] documentation).
     fn signals(&self, id: u64, contact: &Contact, now: u32) -> CandidateSignals {
         let (author_posts, author_followers) =
             self.users.get(&id).map_or((0.0, 0), |user| (user.sent.at(now)[1], user.sender_count));

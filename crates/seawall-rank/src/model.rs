@@ -221,7 +221,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::rank::{CandidateSignals, DecayedCounts};
+    use crate::{CandidateSignals, DecayedCounts};
 
     const NOW: u32 = 1_800_000_000;
     const HOUR: u32 = 3_600;

@@ -7,9 +7,9 @@
 //! log, but they may rank the newer of two otherwise equal posts lower.
 
 use super::fit::TrainingLists;
-use crate::rank::features::{FEATURE_COUNT, Feature, Row};
-use crate::rank::heavy::{Tree, top};
-use crate::rank::model::Model;
+use crate::features::{FEATURE_COUNT, Feature, Row};
+use crate::heavy::{Tree, top};
+use crate::model::Model;
 
 /// With this depth, a model file has at most 40 KB. Twice as many trees gain only 0.001 NDCG@10 on CollegeMsg.
 const TREES: usize = 50;

@@ -12,8 +12,8 @@ use utoipa::ToSchema;
 
 use super::history::Query;
 use super::{TooFewUsers, USERS_MIN};
-use crate::rank::heavy::{self, Tree};
-use crate::rank::model::Model;
+use crate::heavy::{self, Tree};
+use crate::model::Model;
 
 /// Bootstrap resamples. With this many, the interval bounds are accurate to about a tenth of the width.
 const RESAMPLES: usize = 1_000;
@@ -242,7 +242,7 @@ fn rank_of(scores: &[f32], chosen: usize) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rank::CandidateSignals;
+    use crate::CandidateSignals;
 
     #[test]
     fn ties_get_their_average_rank() {

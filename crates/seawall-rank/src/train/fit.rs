@@ -6,7 +6,7 @@
 //! With a few dozen weights the exact Hessian is cheap, and ten steps suffice. There is no learning rate and
 //! no randomness, so the same log always gives the same model.
 
-use crate::rank::features::{FEATURE_COUNT, Feature, Features, Row};
+use crate::features::{FEATURE_COUNT, Feature, Features, Row};
 
 /// Strength of the prior (the built-in weights), in lists. It decides only where the log has almost no
 /// evidence.
