@@ -67,6 +67,7 @@ catalog! {
     CHROMIUM = debian(&["chromium", "chromedriver"], &["chromium", "chromium-driver"]);
     COMPOSE = conda(&["docker-compose"], &["docker-compose"]);
     CURL = debian(&["curl"], &["curl"]);
+    DEBOOTSTRAP = debian(&["debootstrap", "keyrings/debian-archive-keyring.gpg"], &["debootstrap", "debian-archive-keyring"]);
     DIG = debian(&["dig"], &["bind9-dnsutils"]);
     DNSPERF = debian(&["dnsperf"], &["dnsperf"]);
     DPKG = debian(&["dpkg-deb"], &["dpkg"]);
@@ -78,6 +79,7 @@ catalog! {
     NODE = debian(&["node", "npm"], &["nodejs", "npm"]);
     OPENSSL = debian(&["openssl"], &["openssl"]);
     PIP: PYTHON = debian(&["pip3"], &["python3-pip"]);
+    PODMAN = debian(&["podman", "runc"], &["podman", "runc"]);
     PROMTOOL = debian(&["promtool"], &["prometheus"]);
     PYTHON = debian(&["python3"], &["python3"]);
     /// Runs a command on a terminal.

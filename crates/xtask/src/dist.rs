@@ -66,7 +66,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
 
 /// `base` names the image to build on, in place of a Debian from debootstrap.
 pub(crate) fn build(base: Option<&str>) -> Result<Packages, Failure> {
-    servers::require("dpkg-deb", "dpkg")?;
+    setup::require(&[seawall_needs::catalog::DPKG])?;
     let binary = run::build_release()?;
     let out = run::target_dir().join("packages");
     files::empty_dir(&out)?;

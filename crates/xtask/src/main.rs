@@ -57,8 +57,8 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "dist",
-        usage: "",
-        description: "build a tarball and a Debian package of the release build in target/packages",
+        usage: "[--base IMAGE]",
+        description: "build a tarball, a Debian package, a container image and their checksums in target/packages",
         run: dist::run,
     },
     Command {

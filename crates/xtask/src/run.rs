@@ -64,16 +64,6 @@ pub(crate) fn target_dir() -> PathBuf {
     std::path::absolute(&dir).unwrap_or(dir)
 }
 
-/// The directory for downloads that outlive a checkout, as an absolute path. It may not exist yet.
-pub(crate) fn cache_dir() -> PathBuf {
-    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let dir = variable("SEAWALL_CACHE")
-        .or_else(|| variable("XDG_CACHE_HOME").map(|cache| cache.join("seawall")))
-        .or_else(|| variable("HOME").map(|home| home.join(".cache/seawall")))
-        .unwrap_or_else(|| target_dir().join("cache"));
-    std::path::absolute(&dir).unwrap_or(dir)
-}
-
 /// Builds `seawall` exactly as a user does, and returns the binary's path.
 pub(crate) fn build_release() -> Result<PathBuf, Failure> {
     checked(&mut cargo(["build", "--release", "--locked"]))?;

@@ -189,6 +189,7 @@ mod tests {
 
     #[test]
     fn bird_accepts_every_option_and_foreign_files_are_kept() {
+        needs!(BIRD);
         let dir = tempfile::tempdir().unwrap();
         let [password, main, own] = ["password", "bird.conf", "own.conf"].map(|name| dir.path().join(name));
         fs::write(&password, "a #'b'; }\n").unwrap();

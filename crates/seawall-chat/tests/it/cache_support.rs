@@ -40,7 +40,7 @@ impl Drop for Machine {
 }
 
 pub(crate) async fn postgres() -> Cluster {
-    Cluster::start_new(&["fsync=off"]).await.unwrap()
+    Cluster::start_new(&[]).await.unwrap()
 }
 
 pub(crate) fn files(postgres: &Cluster, data: &Path, host: &Host) -> Files {

@@ -49,7 +49,7 @@ async fn new_session_gets_the_messages_that_survived_a_promotion_once() {
     let mut ids = vec![send(&a, &guild, &ann, 0).await];
     current.expect(&ids).await;
 
-    let standby = site.postgres.start_standby("standby", &["fsync=off"]).await.unwrap();
+    let standby = site.postgres.start_standby("standby", &[]).await.unwrap();
     standby.promote();
     let lost = send(&a, &guild, &ann, 1).await;
     current.expect(&[ids[0].clone(), lost]).await;

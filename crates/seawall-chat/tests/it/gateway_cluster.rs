@@ -118,7 +118,7 @@ async fn ranges_move_under_load_on_sqlite() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ranges_move_under_load_on_postgresql() {
-    let postgres = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let postgres = Cluster::start_new(&[]).await.unwrap();
     no_send_fails_and_sessions_get_each_message_once(Site::new(Some(postgres.url()))).await;
 }
 

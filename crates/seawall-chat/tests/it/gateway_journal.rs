@@ -31,7 +31,7 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) async fn new() -> Site {
-        let postgres = Cluster::start_new(&["fsync=off"]).await.unwrap();
+        let postgres = Cluster::start_new(&[]).await.unwrap();
         Site { postgres, data: tempdir().unwrap(), machines: Cell::new(0) }
     }
 

@@ -95,6 +95,6 @@ async fn read_states_on_sqlite() {
 
 #[tokio::test]
 async fn read_states_on_postgresql() {
-    let postgres = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let postgres = Cluster::start_new(&[]).await.unwrap();
     read_states_are_shared_and_durable(Some(&postgres)).await;
 }

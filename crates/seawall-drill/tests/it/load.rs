@@ -9,9 +9,9 @@ use http::{Method, Request};
 use http_body_util::Full;
 use seawall_drill::load::{Plan, Report, Schedule, Spacing, Stop, Stopper, http::RepeatedRequest, run};
 use seawall_policy::Clock;
+use seawall_testkit::clock::TestClock;
+use seawall_testkit::http::mock::{Server, mock_response};
 use seawall_testkit::wait::{HANG, eventually};
-
-use crate::support::{Server, clock, mock_response};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -40,7 +40,7 @@ async fn load(server: &Server, schedule: Schedule, in_flight_max: usize, timeout
     let url = format!("http://{}/", server.address);
     let request = RepeatedRequest::new(Method::GET, &url, Vec::new(), Bytes::new(), timeout).unwrap();
     let plan = Plan { schedule, target: server.address, in_flight_max, connect_timeout: HANG };
-    run(&plan, Arc::new(request), clock(), Stop::never()).await
+    run(&plan, Arc::new(request), TestClock::new(), Stop::never()).await
 }
 
 fn even(per_second: f64, duration: Duration) -> Schedule {
@@ -53,7 +53,7 @@ fn get() -> Request<Full<Bytes>> {
 
 #[tokio::test]
 async fn open_loop_latency_reflects_a_stall() {
-    let server = stalling(clock()).await;
+    let server = stalling(TestClock::new()).await;
     let report = load(&server, even(200.0, ms(1_200)), 256, HANG).await;
     assert_eq!((report.unsent, report.errors.len()), (0, 0), "{}", report.table());
     // A 500 ms stall at 200 per second: about 100 of 240 requests wait, 50 of them for more than 250 ms.
@@ -62,7 +62,7 @@ async fn open_loop_latency_reflects_a_stall() {
 
 #[tokio::test]
 async fn closed_loop_client_hides_the_same_stall() {
-    let server = stalling(clock()).await;
+    let server = stalling(TestClock::new()).await;
     let mut client = Client::new(server.address, HANG);
     let mut stalled = 0;
     for _ in 0..240 {
@@ -116,7 +116,7 @@ async fn failures_are_counted_by_kind() {
 
 #[tokio::test]
 async fn stopper_ends_the_load_early() {
-    let clock = clock();
+    let clock = TestClock::new();
     let requests = Arc::new(AtomicU64::new(0));
     let counter = requests.clone();
     let server = Server::start(move |_| {

@@ -184,8 +184,7 @@ async fn leader_that_is_behind_the_follower_reads_the_store() {
 
 #[tokio::test]
 async fn frozen_leader_is_bypassed_and_replaced() {
-    let (postgres, dirs) =
-        (Cluster::start_new(&["fsync=off"]).await.unwrap(), [tempdir().unwrap(), tempdir().unwrap()]);
+    let (postgres, dirs) = (Cluster::start_new(&[]).await.unwrap(), [tempdir().unwrap(), tempdir().unwrap()]);
     let url = postgres.url();
     let frozen = start(false, Engine::Postgres(&url), dirs[0].path(), host()).await;
     let other = start(false, Engine::Postgres(&url), dirs[1].path(), host()).await;
@@ -220,8 +219,7 @@ async fn frozen_leader_is_bypassed_and_replaced() {
 
 #[tokio::test]
 async fn follower_that_is_cut_off_marks_or_refuses_reads_and_is_not_ready() {
-    let (postgres, dirs) =
-        (Cluster::start_new(&["fsync=off"]).await.unwrap(), [tempdir().unwrap(), tempdir().unwrap()]);
+    let (postgres, dirs) = (Cluster::start_new(&[]).await.unwrap(), [tempdir().unwrap(), tempdir().unwrap()]);
     let proxy = Proxy::start(postgres.address(), 1, Arc::new(SystemClock::new())).await.unwrap();
     let proxied = postgres.url().replace(&postgres.address().to_string(), &proxy.address().to_string());
     let leader = start(false, Engine::Postgres(&postgres.url()), dirs[0].path(), host()).await;

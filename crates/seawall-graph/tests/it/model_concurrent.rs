@@ -52,7 +52,7 @@ async fn concurrent_clients_read_their_own_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_clients_read_their_own_writes_on_postgresql() {
     for seed in seeds(1) {
-        let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+        let server = Cluster::start_new(&[]).await.unwrap();
         run(Engine::Postgres(&server.url()), seed).await;
     }
 }

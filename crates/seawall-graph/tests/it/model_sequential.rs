@@ -52,7 +52,7 @@ async fn every_result_is_allowed_by_the_model() {
 #[tokio::test]
 async fn every_postgresql_result_is_allowed_by_the_model() {
     for seed in seeds(1) {
-        let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+        let server = Cluster::start_new(&[]).await.unwrap();
         // With two shards, half of all associations are single-shard.
         run(Engine::Postgres(&server.url()), 2, seed).await;
     }

@@ -219,7 +219,7 @@ async fn statistics_are_deleted_on_request_with_their_link_and_by_age_on_sqlite(
 
 #[tokio::test]
 async fn statistics_are_deleted_on_request_with_their_link_and_by_age_on_postgresql() {
-    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let server = Cluster::start_new(&[]).await.unwrap();
     check_deletion(Some(Server::parse(&server.url(), None).unwrap())).await;
 }
 

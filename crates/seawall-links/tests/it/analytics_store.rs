@@ -17,7 +17,7 @@ use crate::support::{config, start_fresh};
 
 #[tokio::test]
 async fn links_work_without_their_analytics_database_and_clicks_wait_for_it() {
-    let mut server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let mut server = Cluster::start_new(&[]).await.unwrap();
     server.stop().await.unwrap();
     let analytics = analytics::Config { database: server.url(), ..Default::default() };
     let (data, p) = start_fresh(Config { analytics, ..config() }).await;

@@ -6,10 +6,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::time::Duration;
 
-use seawall_drill::fault::process::{Process, ProcessError, Spec, free_ports};
+use seawall_rig::fault::process::{Process, ProcessError, Spec, free_ports};
+use seawall_testkit::http::mock::{Server, mock_response};
 use seawall_testkit::wait::{HANG, eventually};
-
-use crate::support::{Server, mock_response};
 
 fn shell(dir: &Path, script: &str) -> Process {
     let args = ["-c", script].map(Into::into).to_vec();

@@ -3,14 +3,12 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use seawall_drill::fault::proxy::Proxy;
-use seawall_drill::fault::{Stream, Toxic};
+use seawall_rig::fault::proxy::Proxy;
+use seawall_rig::fault::{Stream, Toxic};
 use seawall_testkit::wait::{HANG, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
-
-use crate::support::clock;
 
 /// A delay that outlasts the test.
 const HOUR: Duration = Duration::from_secs(3600);

@@ -13,8 +13,8 @@ use crate::support::{Client, Engine, ITEMS, TABLES, TestClock, counter_value, fi
 
 /// A primary, an asynchronous standby that has its one increment, and a shard on both.
 async fn pair() -> (Cluster, Cluster, Engine) {
-    let primary = Cluster::start_new(&["fsync=off"]).await.unwrap();
-    let standby = primary.start_standby("s1", &["fsync=off"]).await.unwrap();
+    let primary = Cluster::start_new(&[]).await.unwrap();
+    let standby = primary.start_standby("s1", &[]).await.unwrap();
     let e = engine_on(&[&primary, &standby]);
     e.commit(increment(1)).await;
     replicated(&primary).await;

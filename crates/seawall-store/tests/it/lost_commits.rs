@@ -15,13 +15,11 @@ use tokio::time::timeout;
 use crate::databases::{FakeRegistry, open, open_error};
 use crate::support::{Client, Engine, ITEMS, TABLES, TestClock, increment, insert, items};
 
-const FAST: &str = "fsync=off";
-
 /// A primary with the database `app`, and its asynchronous standby `s1`.
 async fn pair() -> (Cluster, Cluster) {
-    let primary = Cluster::start_new(&[FAST]).await.unwrap();
+    let primary = Cluster::start_new(&[]).await.unwrap();
     primary.psql(b"CREATE ROLE app LOGIN; CREATE DATABASE app OWNER app;").unwrap();
-    let standby = primary.start_standby("s1", &[FAST, "seawall.standby_name=s1"]).await.unwrap();
+    let standby = primary.start_standby("s1", &["seawall.standby_name=s1"]).await.unwrap();
     (primary, standby)
 }
 
@@ -157,7 +155,7 @@ async fn lost_claim_is_noticed_although_it_took_no_position() {
 #[tokio::test]
 async fn asynchronous_promotions_that_lose_nothing_keep_the_history() {
     let (mut first, mut second) = pair().await;
-    let third = second.start_standby("s2", &[FAST]).await.unwrap();
+    let third = second.start_standby("s2", &[]).await.unwrap();
     let [writer, bystander, stopped] = [(); 3].map(|()| process(&[&first, &second, &third]));
     stopped.commit(increment(1)).await;
     drop(stopped);
@@ -258,7 +256,7 @@ async fn restore_while_stopped_passes_the_shard_map_and_a_wrong_copy_needs_adopt
     let (address, registry) = (VirtualAddress::to(&primary), FakeRegistry::default());
     let history_at = |url: &str| open(&[url], registry.maps(), 1).unwrap().get(0).history();
     assert_eq!(history_at(&address.url()), 0);
-    let elsewhere = primary.start_standby("s2", &[FAST]).await.unwrap();
+    let elsewhere = primary.start_standby("s2", &[]).await.unwrap();
     detach(&primary, &mut in_place).await;
     elsewhere.promote();
     let clock: Arc<dyn Clock> = TestClock::new();
@@ -288,7 +286,7 @@ async fn restore_while_stopped_passes_the_shard_map_and_a_wrong_copy_needs_adopt
 
 #[tokio::test]
 async fn copy_in_another_database_has_a_new_history_and_a_restart_has_not() {
-    let mut server = Cluster::start_new(&[FAST]).await.unwrap();
+    let mut server = Cluster::start_new(&[]).await.unwrap();
     server.psql(b"CREATE ROLE app LOGIN; CREATE DATABASE app OWNER app;").unwrap();
     // As on some managed servers.
     server

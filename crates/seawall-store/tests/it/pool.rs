@@ -22,7 +22,7 @@ const OURS: &str = "FROM pg_stat_activity WHERE application_name = 'seawall'";
 
 /// A server, PgBouncer in front of it, and a URL for each. The databases differ.
 async fn both_ways() -> (Cluster, PgBouncer, [(&'static str, String); 2]) {
-    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let server = Cluster::start_new(&[]).await.unwrap();
     let pooler = PgBouncer::start(&server, &["server_login_retry = 0"]).await.unwrap();
     let urls = [("direct", crate::postgres::database(&server, "direct")), ("pooled", pooler.url("pooled"))];
     crate::postgres::database(&server, "pooled");
@@ -47,7 +47,7 @@ async fn touch(shard: &Shard, clock: &TestClock) -> Position {
 async fn busy_set_stays_within_the_budget_and_starves_no_one() {
     const BUDGET: usize = 8;
     const BLOCKED: Sql = Sql { name: "blocked", text: "SELECT pg_advisory_xact_lock_shared(1)::text" };
-    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let server = Cluster::start_new(&[]).await.unwrap();
     let (data, clock, admin) = (tempfile::tempdir().unwrap(), TestClock::new(), Client::new(&server.url()));
     let files = files_on(Some(&server.url()), data.path(), &clock, Failpoints::default());
     let files = files.with_connections_max(BUDGET);
@@ -149,7 +149,7 @@ async fn events_are_announced_and_unannounced_ones_are_found() {
 
 #[tokio::test]
 async fn missing_shard_does_not_hide_changes_of_the_others() {
-    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let server = Cluster::start_new(&[]).await.unwrap();
     let (e, admin) = (Engine::on(Some(server.url()), 2), Client::new(&server.url()));
     let [mut first, mut second] = [0, 1].map(|index| e.set.get(index).changed());
     admin.run("ALTER TABLE test_1.sw_shard RENAME TO moved_sw_shard").unwrap();

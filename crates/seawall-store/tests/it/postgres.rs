@@ -19,12 +19,12 @@ use crate::{conformance, grouping, use_cases};
 
 /// A server with fsync off, for tests that need no crash durability.
 pub(crate) fn fast_server() -> Cluster {
-    block_on(Cluster::start_new(&["fsync=off"])).unwrap()
+    block_on(Cluster::start_new(&[])).unwrap()
 }
 
 /// A server with fsync off, and an engine on it.
 pub(crate) async fn start_engine() -> (Cluster, Engine) {
-    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let server = Cluster::start_new(&[]).await.unwrap();
     let e = engine_on(&[&server]);
     (server, e)
 }
@@ -374,7 +374,7 @@ fn unusable_server_reports_the_fix() {
     for text in ["SELECT pg_reload_conf()", "CREATE ROLE guest LOGIN PASSWORD 'right'"] {
         admin.run(text).unwrap();
     }
-    let standby = runtime.block_on(server.start_standby("s", &["fsync=off"])).unwrap();
+    let standby = runtime.block_on(server.start_standby("s", &[])).unwrap();
     let guest = server.url().replace("bench@", "guest@");
     let address = address(&server);
     for (url, password, expected) in [

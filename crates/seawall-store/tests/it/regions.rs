@@ -77,11 +77,11 @@ impl Process {
 }
 
 async fn primary() -> Cluster {
-    Cluster::start_new(&["fsync=off", "cluster_name=primary"]).await.unwrap()
+    Cluster::start_new(&["cluster_name=primary"]).await.unwrap()
 }
 
 async fn standby(primary: &Cluster, name: &str) -> Cluster {
-    primary.start_standby(name, &["fsync=off", &format!("cluster_name={name}")]).await.unwrap()
+    primary.start_standby(name, &[&format!("cluster_name={name}")]).await.unwrap()
 }
 
 async fn pause_replay(standby: &Cluster) {

@@ -17,8 +17,8 @@ use crate::support::{
 
 /// A primary, an asynchronous standby, and a shard with one item on both.
 async fn pair() -> (Cluster, Cluster, Engine) {
-    let primary = Cluster::start_new(&["fsync=off"]).await.unwrap();
-    let standby = primary.start_standby("s1", &["fsync=off"]).await.unwrap();
+    let primary = Cluster::start_new(&[]).await.unwrap();
+    let standby = primary.start_standby("s1", &[]).await.unwrap();
     let e = engine_on(&[&primary, &standby]);
     e.commit(insert(1)).await;
     let follower = Client::new(&standby.url());
@@ -108,10 +108,10 @@ fn lags_up_to(e: &Engine, seconds: &str) -> u64 {
 #[tokio::test]
 async fn nearest_standby_is_used_whatever_the_url_order() {
     const CLUSTER_NAME: Sql = Sql { name: "who answers", text: "SELECT current_setting('cluster_name')" };
-    let primary = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let primary = Cluster::start_new(&[]).await.unwrap();
     // This one takes a second to accept connections, which is within the timeout.
-    let far = primary.start_standby("s1", &["fsync=off", "pre_auth_delay=1"]).await.unwrap();
-    let near = primary.start_standby("s2", &["fsync=off", "cluster_name=near"]).await.unwrap();
+    let far = primary.start_standby("s1", &["pre_auth_delay=1"]).await.unwrap();
+    let near = primary.start_standby("s2", &["cluster_name=near"]).await.unwrap();
     let e = engine_on(&[&primary, &far, &near]);
     eventually("the near standby serves reads", async || {
         e.shard().read(Freshness::Any, &CLUSTER_NAME, vec![]).await.unwrap().rows[0].text(0) == Ok("near")
@@ -346,7 +346,7 @@ async fn clients_fail_over_from_frozen_primary() {
 
 #[tokio::test]
 async fn calls_meet_deadlines_while_trying_unresponsive_hosts() {
-    let mut server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let mut server = Cluster::start_new(&[]).await.unwrap();
     let e = Engine::on(Some(format!("{}?connect_timeout=180", multi_host_url(&[&server; 2]))), 1);
     server.freeze(true).unwrap();
     let started = e.clock.now();

@@ -53,7 +53,7 @@ fn links_runs_on_tls_urls_and_is_degraded_until_redis_accepts_it() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (site, ca) = (Site::temporary(), Authority::new());
     let (issued, root) = (ca.issue(&["127.0.0.1"]), ca.ca_file().display());
-    let postgres = runtime.block_on(Cluster::start_new(&["fsync=off"])).unwrap();
+    let postgres = runtime.block_on(Cluster::start_new(&[])).unwrap();
     postgres.psql(format!("CREATE ROLE app SUPERUSER LOGIN PASSWORD '{PASSWORD}'").as_bytes()).unwrap();
     postgres.set_hba("host all bench all trust\nhostssl all app all scram-sha-256\n").unwrap();
     serve(&postgres, &issued, ca.ca_file());

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seawall_drill::scenario::{Verdict, kill_moments};
+use seawall_drill::scenario::{Options, Verdict, kill_moments};
 use seawall_net::clock::SystemClock;
 
 use crate::harness::{assert_exit, quick_drill, seawall};
@@ -12,7 +12,9 @@ const KILLS: u32 = 8;
 
 #[test]
 fn acknowledged_links_survive_eight_kills_with_unique_codes() {
-    let report = kill_moments::run(&quick_drill(20_260_101), KILLS, Arc::new(SystemClock::new())).unwrap();
+    let dir = seawall_testkit::disk_dir();
+    let options = Options { keep: Some(dir.path().to_owned()), ..quick_drill(20_260_101) };
+    let report = kill_moments::run(&options, KILLS, Arc::new(SystemClock::new())).unwrap();
     assert_eq!(report.verdict, Verdict::Pass, "{}", report.table());
 }
 

@@ -8,7 +8,7 @@ use crate::feed::FeedFixture;
 use crate::harness::{eventually, http_get, request};
 
 fn start() -> (Cluster, FeedFixture) {
-    let database = block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
+    let database = block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let url = format!("store.url={}", database.url());
     let settings = [&*url, "feed.deadline=30s", "log.level=info,seawall_feed::fanout=debug"];
     (database, FeedFixture::start(&settings.map(|setting| ["--set", setting]).concat()))

@@ -26,7 +26,7 @@ struct Backends {
 
 impl Backends {
     fn start() -> Backends {
-        let database = block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
+        let database = block_on(Cluster::start_new(&[])).unwrap().unwrap();
         let up = Site::temporary().start(&["registry", "graph", "--set", "graph.shed.steps=[{}]"]);
         Backends { up, database }
     }
@@ -276,7 +276,7 @@ fn rankers_run_apart_and_replace_each_other() {
 #[test]
 fn feed_that_is_built_from_a_lagging_follower_has_all_earlier_posts() {
     let runtime = Runtime::new().unwrap();
-    let database = runtime.block_on(Cluster::start_new(&["fsync=off"])).unwrap();
+    let database = runtime.block_on(Cluster::start_new(&[])).unwrap();
     let proxy = runtime.block_on(Proxy::start(database.address(), 1, Arc::new(SystemClock::new()))).unwrap();
     let start_graph = |url: String, is_follower_only: bool| {
         let (url, role) = (format!("store.url={url}"), format!("graph.follower_only={is_follower_only}"));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seawall_drill::scenario::feed_process_kill;
+use seawall_drill::scenario::{Options, feed_process_kill};
 use seawall_net::clock::SystemClock;
 
 use crate::harness::{assert_drill_holds, quick_drill};
@@ -12,7 +12,8 @@ const KILLS: u32 = 8;
 
 #[test]
 fn acknowledged_posts_reach_followers_once_after_eight_kills() {
-    let report =
-        feed_process_kill::run(&quick_drill(20_260_106), KILLS, Arc::new(SystemClock::new())).unwrap();
+    let dir = seawall_testkit::disk_dir();
+    let options = Options { keep: Some(dir.path().to_owned()), ..quick_drill(20_260_106) };
+    let report = feed_process_kill::run(&options, KILLS, Arc::new(SystemClock::new())).unwrap();
     assert_drill_holds(&report);
 }

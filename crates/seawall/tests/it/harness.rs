@@ -8,8 +8,8 @@ use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seawall_drill::fault::process::{Process, Spec};
 use seawall_drill::scenario::{self, Options, Report, Verdict};
+use seawall_rig::fault::process::{Process, Spec};
 use seawall_testkit::free_ports;
 use seawall_testkit::http::{Response, blocking};
 pub(crate) use seawall_testkit::wait::{HANG, eventually_blocking as eventually};

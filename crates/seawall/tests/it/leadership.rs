@@ -89,7 +89,7 @@ fn resp(addr: SocketAddr, command: &str) -> String {
 impl Hosts {
     fn start() -> Hosts {
         let runtime = Runtime::new().unwrap();
-        let server = runtime.block_on(Cluster::start_new(&["fsync=off"])).unwrap();
+        let server = runtime.block_on(Cluster::start_new(&[])).unwrap();
         let url = url::Url::parse(&server.url()).unwrap();
         let direct = url.socket_addrs(|| None).unwrap()[0];
         let proxy = runtime.block_on(Proxy::start(direct, 1, Arc::new(SystemClock::new()))).unwrap();

@@ -49,7 +49,7 @@ fn acknowledged_edits_and_recorded_clicks_survive_kills() {
 
 #[test]
 fn statistics_move_to_postgresql_and_can_be_split_on_a_database_of_their_own() {
-    let server = seawall_drill::block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
+    let server = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let site = Site::temporary();
     let up = site.start(&["links"]);
     let link = json!({ "url": "https://example.org/", "alias": "spring" });

@@ -8,9 +8,9 @@ use crate::harness::{Site, create_link, eventually, http_get, stdout_of};
 
 #[test]
 fn waits_for_the_main_site_and_registers_as_a_service_of_its_own() {
-    let primary = block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
+    let primary = block_on(Cluster::start_new(&[])).unwrap().unwrap();
     primary.psql(b"CREATE ROLE edge LOGIN IN ROLE pg_read_all_data").unwrap();
-    let standby = block_on(primary.start_standby("edge", &["fsync=off"])).unwrap().unwrap();
+    let standby = block_on(primary.start_standby("edge", &[])).unwrap().unwrap();
     let main = Site::temporary();
     let edge = Site { registry: main.registry, ..Site::temporary() };
 

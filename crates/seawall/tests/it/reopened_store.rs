@@ -64,8 +64,8 @@ pub(crate) struct Databases {
 
 impl Databases {
     pub(crate) async fn start() -> Databases {
-        let primary = Cluster::start_new(&["fsync=off"]).await.unwrap();
-        let standby = primary.start_standby("standby", &["fsync=off"]).await.unwrap();
+        let primary = Cluster::start_new(&[]).await.unwrap();
+        let standby = primary.start_standby("standby", &[]).await.unwrap();
         Databases { primary, standby }
     }
 

@@ -108,7 +108,7 @@ fn no_request_fails_during_splits_and_rollbacks_on_sqlite() {
 
 #[test]
 fn no_request_fails_during_splits_and_rollbacks_on_postgres() {
-    let server = seawall_drill::block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
+    let server = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     split_under_writes(&["--set", &format!("store.url={}", server.url())], &STEPS[..2]);
 }
 

@@ -19,8 +19,8 @@ pub(crate) struct Pair {
 
 impl Pair {
     pub(crate) fn start() -> Pair {
-        let primary = block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
-        let standby = block_on(primary.start_standby("s1", &["fsync=off"])).unwrap().unwrap();
+        let primary = block_on(Cluster::start_new(&[])).unwrap().unwrap();
+        let standby = block_on(primary.start_standby("s1", &[])).unwrap().unwrap();
         let setting =
             format!("store.url=postgres://{USER}@{},{}/postgres", primary.address(), standby.address());
         Pair { primary, standby, setting }

@@ -111,7 +111,7 @@ fn live_move_loses_nothing_when_processes_are_killed() {
 
 #[test]
 fn verify_checks_and_compares_two_stores() {
-    let server = seawall_drill::block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
+    let server = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let site = Site::temporary();
     let up = site.start(&["links"]);
     (0..5).for_each(|n| ensure_link(&site, &format!("link-{n}")));

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::run::{self, Failure};
-use crate::{files, servers};
+use crate::{files, setup};
 
 /// The release of the Dockerfile's default base.
 const SUITE: &str = "trixie";
@@ -31,13 +31,12 @@ const EXCLUDED: &[&str] = &[
 ];
 
 pub(super) fn require() -> Result<(), Failure> {
-    servers::require("debootstrap", "debootstrap")?;
-    servers::require(KEYRING, "debian-archive-keyring")
+    setup::require(&[seawall_needs::catalog::DEBOOTSTRAP])
 }
 
 /// Returns a tar archive of the root file system, from the cache if it is there.
 pub(super) fn archive(staging: &Path) -> Result<PathBuf, Failure> {
-    let cache = run::cache_dir();
+    let cache = seawall_needs::cache_dir();
     let archive = cache.join(format!("debian-{SUITE}-{}.tar", std::env::consts::ARCH));
     if archive.exists() {
         return Ok(archive);

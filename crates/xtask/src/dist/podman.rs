@@ -1,12 +1,11 @@
 //! Podman with storage of its own, so that the developer's images, containers and volumes are never touched.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::run::{self, Failure};
-use crate::{files, servers};
+use crate::{files, setup};
 
 /// For `build` and `run`. Podman's defaults exceed the hard limits of many CI machines, where no container would start.
 pub(crate) const ULIMITS: [&str; 2] = ["--ulimit=nofile=4096:4096", "--ulimit=nproc=4096:4096"];
@@ -20,11 +19,10 @@ pub(crate) struct Podman {
 
 /// Installs podman if it is missing, or says why it cannot be used.
 pub(super) fn require() -> Result<(), Failure> {
-    if !std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0) {
+    if !seawall_needs::is_root() {
         return Err(Failure::new("building it needs root"));
     }
-    servers::require("runc", "runc")?;
-    servers::require("podman", "podman")
+    setup::require(&[seawall_needs::catalog::PODMAN])
 }
 
 impl Podman {

@@ -75,7 +75,7 @@ async fn older_standby_is_not_used_and_its_promotion_empties_the_cache() {
     let full = Node::full(&primary.url()).await;
     full.create(json!({"alias": "known"})).await;
     let mut ahead = standby_of(&primary).await;
-    let mut older = primary.start_standby("older", &["fsync=off"]).await.unwrap();
+    let mut older = primary.start_standby("older", &[]).await.unwrap();
     older.stop().await.unwrap();
     let both = format!("postgres://reader@{},{}/postgres", ahead.address(), older.address());
     full.edit("known").await;

@@ -172,13 +172,13 @@ fn outcome(response: &Response) -> String {
 
 /// A primary with the role `reader`, which can only read.
 async fn primary(settings: &[&str]) -> Cluster {
-    let primary = Cluster::start_new(&[&["fsync=off"], settings].concat()).await.unwrap();
+    let primary = Cluster::start_new(settings).await.unwrap();
     sql(&primary, "CREATE ROLE reader LOGIN IN ROLE pg_read_all_data");
     primary
 }
 
 async fn standby_of(primary: &Cluster) -> Cluster {
-    primary.start_standby("edge", &["fsync=off", "wal_retrieve_retry_interval=100"]).await.unwrap()
+    primary.start_standby("edge", &["wal_retrieve_retry_interval=100"]).await.unwrap()
 }
 
 fn reader(server: &Cluster) -> String {

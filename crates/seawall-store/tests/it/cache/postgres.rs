@@ -28,7 +28,7 @@ async fn follows_postgres_changes_and_serves_stale_during_outage() {
 
 #[tokio::test]
 async fn survives_redis_flushes_with_postgres() {
-    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let server = Cluster::start_new(&[]).await.unwrap();
     let redis = Node::start().await.unwrap();
     under_load(&Fixture::on(Some(server.url())), &url(&redis), async || flush_repeatedly(&redis).await).await;
 }

@@ -86,7 +86,7 @@ fn rebalance_moves_whole_shards_under_writes() {
 
 fn pair() -> (Cluster, Cluster) {
     let primary = fast_server();
-    let standby = block_on(primary.start_standby("s1", &["fsync=off"])).unwrap();
+    let standby = block_on(primary.start_standby("s1", &[])).unwrap();
     (primary, standby)
 }
 

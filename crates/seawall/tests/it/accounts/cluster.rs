@@ -53,7 +53,7 @@ impl Pair<'_> {
 
 #[test]
 fn passwords_logouts_and_limits_hold_across_processes() {
-    let database = block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
+    let database = block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let url = format!("store.url={}", database.url());
     let first = Site::temporary();
     let second = Site { registry: first.registry, ..Site::temporary() };

@@ -47,7 +47,7 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Fixture {
-        let cluster = Cluster::start_new(&["fsync=off"]).await.unwrap();
+        let cluster = Cluster::start_new(&[]).await.unwrap();
         let query = |sql: &str| cluster.psql(sql.as_bytes()).unwrap().trim().to_owned();
         let (port, loaded) = (query("SHOW port"), query("SELECT pg_conf_load_time()"));
         // `hostssl` lines only cause a warning while TLS is off.
@@ -137,6 +137,7 @@ async fn session(server: &Server) -> Result<String, String> {
 
 #[tokio::test]
 async fn syntax_and_environment_match_psql() {
+    needs!(POSTGRES);
     let f = Fixture::start().await;
     let sockets = f.cluster.psql(b"SHOW unix_socket_directories").unwrap().trim().to_owned();
     let closed = seawall_testkit::free_address().unwrap();
@@ -185,6 +186,7 @@ async fn syntax_and_environment_match_psql() {
 
 #[tokio::test]
 async fn password_files_match_psql_and_are_read_for_each_connection() {
+    needs!(POSTGRES);
     let f = Fixture::start().await;
     let lines = format!(
         "#*:*:*:app:comment\nlocalhost:*:*:app:wrong\n127.0.0.1:1:*:app:wrong\n*:*:my db:app:wrong\n\
@@ -218,6 +220,7 @@ async fn password_files_match_psql_and_are_read_for_each_connection() {
 
 #[tokio::test]
 async fn tls_modes_match_psql() {
+    needs!(POSTGRES);
     let (f, ca, foreign) = (Fixture::start().await, Authority::new(), Authority::new());
     serve(&f.cluster, &ca.issue(&["localhost"]), ca.ca_file());
     let (root, other) = (ca.ca_file().display(), foreign.ca_file().display());
@@ -273,6 +276,7 @@ async fn tls_modes_match_psql() {
 
 #[tokio::test]
 async fn kinds_of_server_certificate_match_psql() {
+    needs!(OPENSSL, POSTGRES);
     let (f, ca) = (Fixture::start().await, Authority::new());
     let login = "user=app password=secret channel_binding=require";
     let verified = |host: &str, root: &Path| {
