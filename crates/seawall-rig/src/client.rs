@@ -32,7 +32,6 @@ const QUOTE_BYTES_MAX: usize = 200;
 
 /// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CallError {
     /// The connection was refused or timed out, or its TLS handshake failed.
     #[error("cannot connect to {addr}")]

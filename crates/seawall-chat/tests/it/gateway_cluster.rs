@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures_util::future::join_all;
 use seawall_testkit::http::request;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
@@ -118,6 +119,7 @@ async fn ranges_move_under_load_on_sqlite() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ranges_move_under_load_on_postgresql() {
+    needs!(POSTGRES);
     let postgres = Cluster::start_new(&[]).await.unwrap();
     no_send_fails_and_sessions_get_each_message_once(Site::new(Some(postgres.url()))).await;
 }

@@ -275,6 +275,7 @@ async fn subscriptions_are_validated_bounded_and_end_with_the_token() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_message_is_counted_once_across_processes_and_a_killed_owner() {
+    needs!(POSTGRES);
     let (postgres, service) = (Cluster::start_new(&[]).await.unwrap(), Receiver::start());
     let (url, dirs) = (postgres.url(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
     let mut owner = Process::start_on(dirs[0].path(), trusting(&[&service]), Some(&url)).await;

@@ -1,5 +1,6 @@
 //! Read positions and mention counts, with one user's requests and sessions on different processes.
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
@@ -95,6 +96,7 @@ async fn read_states_on_sqlite() {
 
 #[tokio::test]
 async fn read_states_on_postgresql() {
+    needs!(POSTGRES);
     let postgres = Cluster::start_new(&[]).await.unwrap();
     read_states_are_shared_and_durable(Some(&postgres)).await;
 }

@@ -19,6 +19,7 @@ use seawall_store::{
     WriteOutcome,
 };
 use seawall_testkit::clock::ManualClock;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::{HANG, eventually};
 use tempfile::TempDir;
@@ -226,6 +227,7 @@ async fn ranges_move_on_sqlite() {
 
 #[tokio::test]
 async fn ranges_move_on_postgresql() {
+    needs!(POSTGRES);
     let postgres = Cluster::start_new(&[]).await.unwrap();
     ranges_move_on_join_drain_and_failure(Store::new(Some(postgres.url()))).await;
 }

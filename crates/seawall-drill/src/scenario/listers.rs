@@ -204,9 +204,9 @@ async fn run_client(balancer: SocketAddr, mut rng: Rng, is_stopped: Arc<AtomicBo
 mod tests {
     use std::sync::atomic::AtomicUsize;
 
+    use seawall_testkit::http::mock::{Server, mock_response};
     use seawall_testkit::wait::eventually;
 
-    use super::super::support::{Server, mock_response};
     use super::*;
 
     async fn run_spike(status: &'static str, body: &'static str) -> Tally {

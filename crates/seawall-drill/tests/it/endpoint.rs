@@ -14,6 +14,7 @@ use seawall_rig::hosts::{Authority, Redis};
 use seawall_rig::{Client, Endpoint, Trust};
 use seawall_testkit::hosts::network;
 use seawall_testkit::http::mock::{Server, mock_response};
+use seawall_testkit::needs;
 use seawall_testkit::wait::HANG;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -105,6 +106,7 @@ async fn request_is_retried_once_on_another_server() {
 
 #[test]
 fn resp_client_authenticates_over_tls_and_moves_to_the_next_server() {
+    needs!(HOSTS);
     let [client, db] = &network(["client", "db"]);
     let redis = Redis::create(db, &[]).unwrap();
     let trust = Trust::from_file(redis.ca_file()).unwrap();

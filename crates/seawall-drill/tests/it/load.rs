@@ -9,6 +9,7 @@ use http::{Method, Request};
 use http_body_util::Full;
 use seawall_drill::load::{Plan, Report, Schedule, Spacing, Stop, Stopper, http::RepeatedRequest, run};
 use seawall_policy::Clock;
+use seawall_rig::{CallError, Client};
 use seawall_testkit::clock::TestClock;
 use seawall_testkit::http::mock::{Server, mock_response};
 use seawall_testkit::wait::{HANG, eventually};

@@ -8,6 +8,7 @@ use seawall_net::host::Host;
 use seawall_net::telemetry::Scope;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Failpoints, Files, Options, Server};
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::HANG;
 use tempfile::TempDir;
@@ -137,6 +138,7 @@ async fn most_active_tenth_is_warmed_once_per_window_across_midnight() {
 
 #[tokio::test]
 async fn only_owned_and_existing_readers_are_warmed_on_both_engines() {
+    needs!(POSTGRES);
     // With three days each, more than one page of rows.
     const READERS: u64 = 400;
     let postgres = Cluster::start_new(&[]).await.unwrap();

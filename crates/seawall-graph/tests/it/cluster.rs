@@ -18,6 +18,7 @@ use seawall_testkit::clock::ManualClock;
 use seawall_testkit::fault::proxy::Proxy;
 use seawall_testkit::fault::{Stream, Toxic};
 use seawall_testkit::http::request;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::tls::Authority;
 use serde_json::json;
@@ -184,6 +185,7 @@ async fn leader_that_is_behind_the_follower_reads_the_store() {
 
 #[tokio::test]
 async fn frozen_leader_is_bypassed_and_replaced() {
+    needs!(POSTGRES);
     let (postgres, dirs) = (Cluster::start_new(&[]).await.unwrap(), [tempdir().unwrap(), tempdir().unwrap()]);
     let url = postgres.url();
     let frozen = start(false, Engine::Postgres(&url), dirs[0].path(), host()).await;
@@ -219,6 +221,7 @@ async fn frozen_leader_is_bypassed_and_replaced() {
 
 #[tokio::test]
 async fn follower_that_is_cut_off_marks_or_refuses_reads_and_is_not_ready() {
+    needs!(POSTGRES);
     let (postgres, dirs) = (Cluster::start_new(&[]).await.unwrap(), [tempdir().unwrap(), tempdir().unwrap()]);
     let proxy = Proxy::start(postgres.address(), 1, Arc::new(SystemClock::new())).await.unwrap();
     let proxied = postgres.url().replace(&postgres.address().to_string(), &proxy.address().to_string());

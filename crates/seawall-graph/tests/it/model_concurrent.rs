@@ -11,6 +11,7 @@ use seawall_graph::message::{Change, Changeset, ObjectState};
 use seawall_graph::storage::ChangeBatch;
 use seawall_policy::Rng;
 use seawall_store::Position;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 
 use crate::model::{Client, Engine, List, Model, TestGraph, seeds};
@@ -51,6 +52,7 @@ async fn concurrent_clients_read_their_own_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_clients_read_their_own_writes_on_postgresql() {
+    needs!(POSTGRES);
     for seed in seeds(1) {
         let server = Cluster::start_new(&[]).await.unwrap();
         run(Engine::Postgres(&server.url()), seed).await;

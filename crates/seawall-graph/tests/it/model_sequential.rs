@@ -9,6 +9,7 @@ use seawall_graph::schema::encode_text;
 use seawall_graph::service::{Service, Tier};
 use seawall_graph::ticket::Ticket;
 use seawall_policy::Rng;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 
 use crate::model::{Client, Engine, List, Model, TestGraph, seeds};
@@ -51,6 +52,7 @@ async fn every_result_is_allowed_by_the_model() {
 
 #[tokio::test]
 async fn every_postgresql_result_is_allowed_by_the_model() {
+    needs!(POSTGRES);
     for seed in seeds(1) {
         let server = Cluster::start_new(&[]).await.unwrap();
         // With two shards, half of all associations are single-shard.

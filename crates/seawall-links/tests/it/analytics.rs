@@ -13,6 +13,7 @@ use seawall_net::host::Host;
 use seawall_policy::{Clock, Wall};
 use seawall_store::{Files, Freshness, Options, Server, Sql};
 use seawall_testkit::clock::TestClock;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
@@ -219,6 +220,7 @@ async fn statistics_are_deleted_on_request_with_their_link_and_by_age_on_sqlite(
 
 #[tokio::test]
 async fn statistics_are_deleted_on_request_with_their_link_and_by_age_on_postgresql() {
+    needs!(POSTGRES);
     let server = Cluster::start_new(&[]).await.unwrap();
     check_deletion(Some(Server::parse(&server.url(), None).unwrap())).await;
 }

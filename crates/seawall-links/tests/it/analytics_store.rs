@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use seawall_links::{Config, analytics};
 use seawall_store::moving::{Plan, Reshard};
 use seawall_testkit::http::receiver::{Received, Receiver};
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
@@ -17,6 +18,7 @@ use crate::support::{config, start_fresh};
 
 #[tokio::test]
 async fn links_work_without_their_analytics_database_and_clicks_wait_for_it() {
+    needs!(POSTGRES);
     let mut server = Cluster::start_new(&[]).await.unwrap();
     server.stop().await.unwrap();
     let analytics = analytics::Config { database: server.url(), ..Default::default() };

@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use seawall_links::storage::{SCHEMA, SET};
 use seawall_store::{Batch, Expect, IdempotencyKey, Op, Sql, WriteOutcome};
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::{HANG, eventually};
 use serde_json::{Value, json};
@@ -238,5 +239,6 @@ async fn first_schema_is_migrated_on_sqlite() {
 
 #[tokio::test]
 async fn first_schema_is_migrated_on_postgres() {
+    needs!(POSTGRES);
     first_schema_is_migrated(Some(Cluster::start_new(&[]).await.unwrap())).await;
 }

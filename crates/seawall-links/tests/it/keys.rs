@@ -13,6 +13,7 @@ use seawall_policy::{Clock, Wall};
 use seawall_store::{Batch, Expect, Files, Op, Options, Server, Sql, WriteOutcome};
 use seawall_testkit::clock::TestClock;
 use seawall_testkit::http::Response;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::HANG;
 use serde_json::{Value, json};
@@ -168,6 +169,7 @@ async fn keys_are_created_rotated_and_revoked_on_sqlite() {
 
 #[tokio::test]
 async fn keys_are_created_rotated_and_revoked_on_postgres() {
+    needs!(POSTGRES);
     keys_hold_on_every_process(Some(&Cluster::start_new(&[]).await.unwrap())).await;
 }
 

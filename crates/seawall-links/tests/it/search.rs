@@ -1,5 +1,6 @@
 //! Searching and filtering the list.
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 use tempfile::tempdir;
@@ -116,6 +117,7 @@ async fn pages_across_shards_neither_skip_nor_repeat_links_of_one_age() {
 
 #[tokio::test]
 async fn search_continues_beyond_one_window_of_rows() {
+    needs!(POSTGRES);
     let site = Site::start(tempdir().unwrap(), Some(Cluster::start_new(&[]).await.unwrap()), 1).await;
     // A window is 5,000 rows, so these are the first and the last row of two windows.
     let url = |n| if [0, 99, 100, 5099].contains(&n) { "https://example.org/needle" } else { URL };

@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::process::{Child, Stdio};
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::consul_cli::ConsulCli;
 use seawall_testkit::wait::eventually;
 
@@ -53,6 +54,7 @@ impl Cli {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cli_describes_the_cluster() {
+    needs!(CONSUL);
     let cli = Cli::start().await;
     for (args, text) in [
         ("members", "alive server 1.15.4 2 dc1"),
@@ -69,6 +71,7 @@ async fn cli_describes_the_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cli_changes_services_keys_and_maintenance() {
+    needs!(CONSUL);
     let cli = Cli::start().await;
     cli.run("services register -name=web -id=w1 -tag=blue -port=80 -meta=env=prod").await;
     assert_eq!(cli.run("catalog services -tags").await, "consul web blue");
@@ -96,6 +99,7 @@ async fn cli_changes_services_keys_and_maintenance() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cli_watch_handles_each_event_once() {
+    needs!(CONSUL);
     let cli = Cli::start().await;
     let _watch = cli.spawn("watch -type=event -name=deploy cat+>>handled");
     let handled = || std::fs::read_to_string(cli.dir.path().join("handled")).unwrap_or_default();

@@ -36,6 +36,7 @@ async fn wait_for_replication(learners: &[TestRegistry], key: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "cargo xtask verify scenarios"]
 async fn chained_learners_survive_loss_of_their_upstream() {
     let (fixture, voters) = start_cluster(3 + LEARNERS).await;
     voters[0].put_ok("/v1/kv/early", "x").await;

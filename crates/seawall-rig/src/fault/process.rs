@@ -24,7 +24,8 @@ use seawall_policy::Rng;
 
 use crate::client::Client;
 
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a wait checks its condition.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Only guards against a hang. A thread that waits for the disk stops afterwards.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
 

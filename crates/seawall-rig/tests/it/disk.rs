@@ -4,11 +4,13 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 
 use seawall_rig::fault::disk::Disk;
+use seawall_testkit::needs;
 
 const CHUNK: &[u8] = &[7; 64 << 10];
 
 #[test]
 fn full_disk_fails_writes_and_broken_disk_fails_fsync() {
+    needs!(DISK);
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::mount(dir.path()).unwrap();
     let mut file = File::create(disk.path().join("log")).unwrap();
@@ -34,6 +36,7 @@ fn full_disk_fails_writes_and_broken_disk_fails_fsync() {
 
 #[test]
 fn dropping_a_disk_unmounts_it() {
+    needs!(DISK);
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::mount(dir.path()).unwrap();
     File::create(disk.path().join("log")).unwrap();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use seawall_rig::fault::proxy::Proxy;
 use seawall_rig::fault::{Stream, Toxic};
+use seawall_testkit::clock::TestClock;
 use seawall_testkit::wait::{HANG, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

@@ -6,11 +6,13 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
+use seawall_policy::Clock;
 use seawall_rig::fault::process::Process;
 use seawall_rig::fault::{Stream, Toxic};
 use seawall_rig::hosts::{Capture, Host, Network, Postgres, Redis, Region, Relay};
 use seawall_testkit::clock::TestClock;
 use seawall_testkit::hosts::{network, rig};
+use seawall_testkit::needs;
 use seawall_testkit::wait::{HANG, eventually_blocking};
 
 const PORT: u16 = 7000;
@@ -81,6 +83,7 @@ fn run(command: &mut Command) -> Result<String, String> {
 
 #[test]
 fn regions_are_delayed_and_fail_silently() {
+    needs!(HOSTS);
     const DELAY: Duration = Duration::from_millis(40);
     let (network, hosts) = &rig(["east1", "east2", "west", "client"]);
     let ([east1, east2, west, client], clock) = (hosts, TestClock::new());
@@ -117,6 +120,7 @@ fn regions_are_delayed_and_fail_silently() {
 
 #[test]
 fn kill_closes_connections_and_spares_other_hosts() {
+    needs!(HOSTS);
     let [client, victim] = &network(["client", "victim"]);
     let ((_spared, mut local), (mut process, _)) = (server(client), server(victim));
     let mut stream = connect(client, address(victim));
@@ -129,6 +133,7 @@ fn kill_closes_connections_and_spares_other_hosts() {
 
 #[test]
 fn power_loss_tells_no_peer_until_it_writes_after_the_boot() {
+    needs!(HOSTS);
     let [client, victim] = &network(["client", "victim"]);
     let (mut process, _) = server(victim);
     let mut stream = connect(client, address(victim));
@@ -146,6 +151,7 @@ fn power_loss_tells_no_peer_until_it_writes_after_the_boot() {
 
 #[test]
 fn paused_host_accepts_connections_and_responds_after_resuming() {
+    needs!(HOSTS);
     let [client, victim] = &network(["client", "victim"]);
     let _server = server(victim);
     victim.pause().unwrap();
@@ -157,6 +163,7 @@ fn paused_host_accepts_connections_and_responds_after_resuming() {
 
 #[test]
 fn partition_and_cut_drop_only_their_packets_until_healed() {
+    needs!(HOSTS);
     let (network, [a, b, c, _]) = &rig(["a", "b", "c", "bystander"]);
     network.partition(&[a], &[b, c]).unwrap();
     a.power_off().unwrap();
@@ -172,6 +179,7 @@ fn partition_and_cut_drop_only_their_packets_until_healed() {
 
 #[test]
 fn relay_delays_traffic_between_hosts() {
+    needs!(HOSTS);
     let [client, host] = &network(["client", "server"]);
     let _server = server(host);
     let relay = Relay::start(host, PORT + 1, address(host), 1, TestClock::new()).unwrap();
@@ -185,6 +193,7 @@ fn relay_delays_traffic_between_hosts() {
 
 #[test]
 fn names_resolve_on_hosts_and_the_machine_is_unchanged() {
+    needs!(HOSTS);
     let machine = || (fs::read("/etc/hosts").unwrap(), fs::read_link("/proc/thread-self/ns/net").unwrap());
     let before = machine();
     let (network, [a, b]) = &rig(["a", "b"]);
@@ -212,6 +221,7 @@ fn invalid_names_are_refused() {
 
 #[test]
 fn without_privilege_the_error_asks_for_root() {
+    needs!(IPROUTE);
     const UNPRIVILEGED: &str = "SEAWALL_RIG_UNPRIVILEGED";
     if env::var_os(UNPRIVILEGED).is_some() || Network::create(&["a"]).is_err() {
         let error = Network::create(&["a"]).unwrap_err().to_string();
@@ -225,6 +235,7 @@ fn without_privilege_the_error_asks_for_root() {
 
 #[test]
 fn postgres_requires_tls_and_the_password_and_keeps_commits() {
+    needs!(HOSTS);
     let [client, db] = &network(["client", "db"]);
     let mut postgres = Postgres::create(db, &[]).unwrap();
     let psql = |url: &str, sql: &str| run(client.command("psql").args(["-XqAtw", "-c", sql, url]));
@@ -245,6 +256,7 @@ fn postgres_requires_tls_and_the_password_and_keeps_commits() {
 
 #[test]
 fn capture_shows_plain_text_and_nothing_of_redis_over_tls() {
+    needs!(HOSTS);
     let (network, [client, db]) = &rig(["client", "db"]);
     let redis = Redis::create(db, &[]).unwrap();
     let capture = Capture::start(network).unwrap();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use seawall_policy::Clock;
 use seawall_store::{Epoch, Files, OpenError, Scope, Server, ShardMap, ShardMapStore, ShardSet};
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 
 use crate::postgres::{database, fast_server, multi_host_url};
@@ -72,6 +73,7 @@ fn databases(server: &Cluster) -> [String; 3] {
 
 #[test]
 fn shards_spread_evenly_and_reopen_in_any_url_order() {
+    needs!(POSTGRES);
     let server = fast_server();
     let [a, b, _] = &databases(&server);
     let registry = FakeRegistry::default();
@@ -84,6 +86,7 @@ fn shards_spread_evenly_and_reopen_in_any_url_order() {
 
 #[test]
 fn shard_in_another_database_is_not_recreated() {
+    needs!(POSTGRES);
     let server = fast_server();
     let [a, b, c] = &databases(&server);
     let registry = FakeRegistry::default();
@@ -102,6 +105,7 @@ fn shard_in_another_database_is_not_recreated() {
 
 #[test]
 fn partial_url_list_without_map_creates_no_shards() {
+    needs!(POSTGRES);
     let server = fast_server();
     let [a, b, _] = &databases(&server);
     fill(&open(&[a, b], FakeRegistry::default().maps(), 2).unwrap());
@@ -114,6 +118,7 @@ fn partial_url_list_without_map_creates_no_shards() {
 
 #[test]
 fn interrupted_first_start_resumes_without_a_map() {
+    needs!(POSTGRES);
     let server = fast_server();
     drop(open(&[&server.url()], no_registry(), 2).unwrap());
     // Simulate a kill between creating the two shards.
@@ -123,6 +128,7 @@ fn interrupted_first_start_resumes_without_a_map() {
 
 #[test]
 fn several_databases_require_a_registry() {
+    needs!(POSTGRES);
     let server = fast_server();
     let [a, b, _] = &databases(&server);
     let message = open_error(&[a, b], no_registry(), 2);
@@ -132,6 +138,7 @@ fn several_databases_require_a_registry() {
 
 #[test]
 fn concurrent_starts_agree_despite_url_order() {
+    needs!(POSTGRES);
     let server = fast_server();
     let [a, b, _] = &databases(&server);
     let registry = FakeRegistry::default();
@@ -146,6 +153,7 @@ fn concurrent_starts_agree_despite_url_order() {
 
 #[test]
 fn renamed_database_is_recognized_by_its_contents() {
+    needs!(POSTGRES);
     let server = fast_server();
     let registry = FakeRegistry::default();
     fill(&open(&[&server.url()], registry.maps(), 2).unwrap());
@@ -158,6 +166,7 @@ fn renamed_database_is_recognized_by_its_contents() {
 
 #[test]
 fn another_installations_tables_are_rejected() {
+    needs!(POSTGRES);
     let server = fast_server();
     let [ours, theirs, _] = &databases(&server);
     let registry = FakeRegistry::default();
@@ -172,6 +181,7 @@ fn another_installations_tables_are_rejected() {
 
 #[test]
 fn database_with_stale_epoch_is_rejected() {
+    needs!(POSTGRES);
     let server = fast_server();
     let registry = FakeRegistry::default();
     let set = open(&[&server.url()], registry.maps(), 1).unwrap();

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use seawall_store::moving::{Plan, Reshard};
 use seawall_store::{ChangesError, Freshness, Migration, Outdated, Position, ReadError, Server};
+use seawall_testkit::needs;
 
 use crate::databases::open;
 use crate::postgres::{database, fast_server, start_engine};
@@ -63,6 +64,7 @@ pub(crate) fn split(
 
 #[test]
 fn split_into_another_database_keeps_the_history() {
+    needs!(POSTGRES);
     let (server, data) = (fast_server(), tempfile::tempdir().unwrap());
     let [a, b] = ["a", "b"].map(|name| database(&server, name));
     drop(open(&[&a], no_registry(), 1).unwrap());

@@ -7,6 +7,7 @@ use std::thread;
 
 use seawall_policy::Clock;
 use seawall_store::{Freshness, Outdated, ReadError, Server, ShardSet, WriteOutcome, adopt};
+use seawall_testkit::needs;
 use seawall_testkit::servers::pgbouncer::PgBouncer;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::{HANG, eventually};
@@ -286,6 +287,7 @@ async fn restore_while_stopped_passes_the_shard_map_and_a_wrong_copy_needs_adopt
 
 #[tokio::test]
 async fn copy_in_another_database_has_a_new_history_and_a_restart_has_not() {
+    needs!(POSTGRES);
     let mut server = Cluster::start_new(&[]).await.unwrap();
     server.psql(b"CREATE ROLE app LOGIN; CREATE DATABASE app OWNER app;").unwrap();
     // As on some managed servers.

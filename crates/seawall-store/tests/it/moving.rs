@@ -9,6 +9,7 @@ use seawall_store::moving::{Move, MoveError, MoveFailpoints, Phase, Progress};
 use seawall_store::{
     Batch, Epoch, Failpoints, Freshness, OpenError, Position, Shard, Sql, Value, WriteOutcome,
 };
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::{HANG, eventually_blocking};
 
@@ -332,6 +333,7 @@ fn copy_finishes_despite_faster_inserts() {
 
 #[test]
 fn move_can_be_cancelled_when_database_is_down() {
+    needs!(POSTGRES);
     let mut server = fast_server();
     let (e, gone, other) = (Engine::new(2), database(&server, "gone"), database(&server, "instead"));
     let job = job(&e, &gone);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use seawall_policy::Clock;
 use seawall_store::{Failpoints, Freshness, Position, ReadError, Shard, ShardSet, Sql, limits};
+use seawall_testkit::needs;
 use seawall_testkit::servers::pgbouncer::PgBouncer;
 use seawall_testkit::servers::postgres::{Cluster, USER};
 use seawall_testkit::wait::{HANG, eventually};
@@ -45,6 +46,7 @@ async fn touch(shard: &Shard, clock: &TestClock) -> Position {
 
 #[tokio::test]
 async fn busy_set_stays_within_the_budget_and_starves_no_one() {
+    needs!(POSTGRES);
     const BUDGET: usize = 8;
     const BLOCKED: Sql = Sql { name: "blocked", text: "SELECT pg_advisory_xact_lock_shared(1)::text" };
     let server = Cluster::start_new(&[]).await.unwrap();
@@ -149,6 +151,7 @@ async fn events_are_announced_and_unannounced_ones_are_found() {
 
 #[tokio::test]
 async fn missing_shard_does_not_hide_changes_of_the_others() {
+    needs!(POSTGRES);
     let server = Cluster::start_new(&[]).await.unwrap();
     let (e, admin) = (Engine::on(Some(server.url()), 2), Client::new(&server.url()));
     let [mut first, mut second] = [0, 1].map(|index| e.set.get(index).changed());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use seawall_policy::Clock;
 use seawall_store::{Failpoints, Files, Migration, OpenError, Server, WriteOutcome, limits};
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::{HANG, eventually};
 use tokio::time::timeout;
@@ -55,6 +56,7 @@ pub(crate) fn multi_host_url(servers: &[&Cluster]) -> String {
 
 #[test]
 fn postgres_passes_conformance_suite() {
+    needs!(POSTGRES);
     let server = fast_server();
     let name = |number: usize| database(&server, &format!("case_{number}"));
     run_cases(conformance::CASES, |number| Engine::on(Some(name(number)), 1));
@@ -62,6 +64,7 @@ fn postgres_passes_conformance_suite() {
 
 #[test]
 fn postgres_supports_all_use_cases() {
+    needs!(POSTGRES);
     let server = fast_server();
     let name = |number: usize| database(&server, &format!("story_{number}"));
     run_cases(use_cases::USE_CASES, |number| use_cases::Fixture::on(Some(&name(number))));
@@ -69,6 +72,7 @@ fn postgres_supports_all_use_cases() {
 
 #[test]
 fn postgres_groups_match_single_sqlite_writes() {
+    needs!(POSTGRES);
     let server = fast_server();
     let name = |number: usize| database(&server, &format!("group_{number}"));
     grouping::assert_groups_match_single_writes(|number| Engine::on(Some(name(number)), 1));
@@ -365,6 +369,7 @@ fn invalid_url_reports_the_reason() {
 
 #[test]
 fn unusable_server_reports_the_fix() {
+    needs!(POSTGRES);
     let runtime = runtime();
     let server = fast_server();
     let admin = Client::new(&server.url());
@@ -401,6 +406,7 @@ fn unusable_server_reports_the_fix() {
 
 #[test]
 fn restarting_server_is_awaited_then_reported() {
+    needs!(POSTGRES);
     const POSTMASTER: &str = "SELECT split_part(pg_read_file('postmaster.pid'), chr(10), 1)::int8";
     let (mut server, clock) = (fast_server(), TestClock::new());
     // After SIGTERM the server accepts no connections and waits for this client.
@@ -418,6 +424,7 @@ fn restarting_server_is_awaited_then_reported() {
 
 #[test]
 fn foreign_or_newer_schema_is_rejected_and_untouched() {
+    needs!(POSTGRES);
     let server = fast_server();
     let admin = Client::new(&server.url());
     let location = format!("schema test_0 of {}/postgres", address(&server));
@@ -456,6 +463,7 @@ async fn migration_runs_once_while_older_build_keeps_writing() {
 
 #[test]
 fn concurrent_starts_create_tables_once() {
+    needs!(POSTGRES);
     let server = fast_server();
     let url = server.url();
     std::thread::scope(|scope| {

@@ -9,6 +9,7 @@ use seawall_store::{
     Batch, Epoch, Expect, Files, LagBound, OpenError, Options, Position, RejectReason, Scope, Server, Shard,
     ShardSet, Sql, WriteOutcome,
 };
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 use tempfile::TempDir;
@@ -205,6 +206,7 @@ async fn writes_are_held_while_a_watched_region_is_silent_unless_it_has_the_prim
 
 #[test]
 fn regions_without_a_common_registry_create_one_set_by_share() {
+    needs!(POSTGRES);
     let server = fast_server();
     let urls = ["a", "b", "empty"].map(|name| database(&server, name));
     let open = |region: &str, second: usize| -> Result<ShardSet, OpenError> {

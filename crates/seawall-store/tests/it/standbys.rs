@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use seawall_policy::Clock;
 use seawall_store::{Freshness, Position, ReadError, RejectReason, Sql, WriteOutcome, limits};
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::{HANG, eventually};
 use tokio::time::timeout;
@@ -107,6 +108,7 @@ fn lags_up_to(e: &Engine, seconds: &str) -> u64 {
 
 #[tokio::test]
 async fn nearest_standby_is_used_whatever_the_url_order() {
+    needs!(POSTGRES);
     const CLUSTER_NAME: Sql = Sql { name: "who answers", text: "SELECT current_setting('cluster_name')" };
     let primary = Cluster::start_new(&[]).await.unwrap();
     // This one takes a second to accept connections, which is within the timeout.
@@ -281,6 +283,7 @@ impl Load {
 
 #[tokio::test]
 async fn rolling_failures_cause_no_loss_duplicates_or_stale_reads() {
+    needs!(POSTGRES);
     let mut primary = Cluster::start_new(&[]).await.unwrap();
     let mut near = primary.start_standby("s1", &[]).await.unwrap();
     let mut far = primary.start_standby("s2", &[]).await.unwrap();
@@ -346,6 +349,7 @@ async fn clients_fail_over_from_frozen_primary() {
 
 #[tokio::test]
 async fn calls_meet_deadlines_while_trying_unresponsive_hosts() {
+    needs!(POSTGRES);
     let mut server = Cluster::start_new(&[]).await.unwrap();
     let e = Engine::on(Some(format!("{}?connect_timeout=180", multi_host_url(&[&server; 2]))), 1);
     server.freeze(true).unwrap();

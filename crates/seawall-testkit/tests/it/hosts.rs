@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::{env, fs};
 
 use seawall_testkit::hosts::{Host, network};
+use seawall_testkit::needs;
 use seawall_testkit::wait::{HANG, eventually_blocking};
 
 /// curl's exit codes. The first is for any error from `connect`, including "no route to host".
@@ -26,6 +27,7 @@ fn connect(from: &Host, to: &Host) -> i32 {
 
 #[test]
 fn silent_host_causes_timeouts_and_no_errors_until_restored() {
+    needs!(HOSTS);
     let [a, b, silent] = &network(["a", "b", "silent"]);
     silent.silence().unwrap();
     std::thread::scope(|scope| {
@@ -50,6 +52,7 @@ fn children(pid: u32) -> Vec<PathBuf> {
 
 #[test]
 fn killed_test_leaves_no_process_or_namespace() {
+    needs!(HOSTS);
     let [host] = network(["host"]);
     if env::var_os(VICTIM).is_some() {
         let mut server = host.command("sh");

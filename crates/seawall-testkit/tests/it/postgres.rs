@@ -1,10 +1,12 @@
 //! Clusters that are copied from one template.
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually_blocking;
 
 #[tokio::test]
 async fn clusters_share_a_template_and_no_data() {
+    needs!(POSTGRES);
     let first = Cluster::start_new(&[]).await.unwrap();
     first.psql(b"CREATE TABLE t (n int)").unwrap();
     let (second, third) = (Cluster::start_new(&[]).await.unwrap(), Cluster::start_new(&[]).await.unwrap());
@@ -18,6 +20,7 @@ async fn clusters_share_a_template_and_no_data() {
 
 #[tokio::test]
 async fn standby_is_promoted_although_its_remaining_wal_removes_rows() {
+    needs!(POSTGRES);
     let primary = Cluster::start_new(&[]).await.unwrap();
     primary.psql(b"CREATE TABLE t AS SELECT 1 AS n").unwrap();
     let standby = primary.start_standby("standby", &["max_standby_streaming_delay=0"]).await.unwrap();

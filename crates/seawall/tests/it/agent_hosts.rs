@@ -4,6 +4,7 @@ use std::fs;
 
 use seawall_rig::fault::process::Process;
 use seawall_testkit::hosts::{Host, network};
+use seawall_testkit::needs;
 use seawall_testkit::tls::Authority;
 use serde_json::{Value, json};
 
@@ -47,6 +48,7 @@ fn dig(host: &Host, name: &str) -> String {
 
 #[test]
 fn agents_outlast_a_silent_server_and_a_dead_agent_is_failed() {
+    needs!(CURL, DIG, HOSTS);
     let [server, a, b] = &network(["server", "a", "b"]);
     let ca = Authority::new();
     let _server =

@@ -9,6 +9,7 @@ use seawall_rig::fault::process::{Process, Spec};
 use seawall_store::outbox::SigningKeys;
 use seawall_testkit::free_address;
 use seawall_testkit::http::receiver::{Received, Receiver};
+use seawall_testkit::needs;
 use seawall_testkit::servers::program::Program;
 use serde_json::{Value, json};
 
@@ -106,6 +107,7 @@ fn assert_same_format(ours: &Received, theirs: &Received) {
 
 #[test]
 fn killed_process_fires_and_resolves_one_alert_across_operators_and_their_restarts() {
+    needs!(ALERTMANAGER);
     let site = Site::temporary();
     let (forwarded, webhook, manager) = (Receiver::start(), Receiver::start(), free_address().unwrap());
     let secret = site.dir.join("webhook.secret");

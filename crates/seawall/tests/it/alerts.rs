@@ -14,6 +14,7 @@ const TEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/prometheus
 
 #[test]
 fn alert_rules_pass_promtool_check_and_test() {
+    needs!(PROMTOOL);
     for args in [["check", "rules", RULES], ["test", "rules", TEST]] {
         let output = needs::command("promtool").args(args).output().unwrap();
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
@@ -118,6 +119,7 @@ fn assert_exported(site: &Site, mut wanted: BTreeSet<String>) {
 
 #[test]
 fn metrics_pass_promtool_and_openmetrics_is_sent_on_request() {
+    needs!(PROMTOOL);
     let site = Site::temporary();
     let _up = site.up_all(&[]);
     site.follow(&site.shorten("https://example.org/")).unwrap();

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use rustix::process::{Pid, Signal, kill_process};
 use seawall_testkit::free_address;
 use seawall_testkit::http::receiver::Receiver;
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 
 use crate::harness::{
@@ -158,6 +159,7 @@ fn added_process_stays_while_degraded_or_unmeasured_and_stops_with_its_host() {
 
 #[test]
 fn processes_outlive_their_operator_and_are_drained_for_the_next_lease_holder() {
+    needs!(PYTHON);
     let command = "command = ['python3', '-m', 'http.server', '--bind', '127.0.0.1', '{port}']";
     let fixture =
         Fixture::new(&format!("[operator.scaling.group.web]\ndriver = 'local'\n{command}\n{FOLLOW_LOAD}"));

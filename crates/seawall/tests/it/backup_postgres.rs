@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use seawall_rig::hosts::LocalPostgres;
+use seawall_testkit::needs;
 use seawall_testkit::servers::program::PGBACKREST;
 use seawall_testkit::servers::seaweedfs::{BUCKET, SeaweedFs};
 use serde_json::{Value, json};
@@ -146,6 +147,7 @@ impl Fixture {
 
 #[test]
 fn restores_reach_their_time_across_timelines_and_are_accepted() {
+    needs!(PGBACKREST);
     const ALL: [&str; 4] = ["first", "second", "abandoned", "after-restore"];
     let mut fixture = Fixture::new();
     fixture.set_up();
@@ -188,6 +190,7 @@ fn restores_reach_their_time_across_timelines_and_are_accepted() {
 
 #[test]
 fn damage_is_reported_by_verify_and_refused_by_restore() {
+    needs!(PGBACKREST);
     let mut fixture = Fixture::new();
     fixture.set_up();
     drop(fixture.up());
@@ -247,6 +250,7 @@ fn damage_is_reported_by_verify_and_refused_by_restore() {
 
 #[test]
 fn up_backs_up_to_s3_and_verifies_on_the_primary_only() {
+    needs!(PGBACKREST, SEAWEEDFS);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let s3 = runtime.block_on(SeaweedFs::start());
     let mut fixture = Fixture::new();
@@ -286,6 +290,7 @@ fn up_backs_up_to_s3_and_verifies_on_the_primary_only() {
 
 #[test]
 fn pruning_deletes_backups_and_wal_unless_they_are_held() {
+    needs!(PGBACKREST);
     let mut fixture = Fixture::new();
     fixture.set_up();
     let back_up = || fixture.json(&["run", "--full"])["id"].as_str().unwrap().to_owned();
@@ -320,6 +325,7 @@ fn pruning_deletes_backups_and_wal_unless_they_are_held() {
 
 #[test]
 fn what_would_leave_the_database_unprotected_is_refused() {
+    needs!(PGBACKREST);
     let mut fixture = Fixture::new();
     assert_exit(&fixture.backup(&["run"]), 1, &["seawall backup setup"]);
 

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{self, Message};
@@ -49,6 +50,7 @@ fn try_suggestion(up: &UpProcess) -> String {
 
 #[test]
 fn to_flag_routes_every_host_and_survives_a_reload() {
+    needs!(CURL);
     let (site, listen) = (Site::temporary(), Site::temporary().balancer);
     let (one, two) = (backend().port().to_string(), format!("http://{}", backend()));
     let up = site.start(&["balancer", "--to", &one, "--to", &two, "--listen", &listen.to_string()]);
@@ -62,6 +64,7 @@ fn to_flag_routes_every_host_and_survives_a_reload() {
 
 #[test]
 fn suggested_command_for_the_default_routes_succeeds() {
+    needs!(CURL);
     let site = Site::temporary();
     let up = site.start(&["registry", "balancer", "links"]);
     site.wait_until_routed();

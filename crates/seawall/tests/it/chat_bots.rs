@@ -126,7 +126,9 @@ impl Session<'_> {
 }
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn discord_py_and_hikari_serve_commands_across_hosts_and_a_kill() {
+    needs!(CURL, DISCORD_PY, HIKARI, HOSTS, POSTGRES);
     let (_network, [edge, db, a, b, c]) = &rig(["edge", "db", "a", "b", "c"]);
     let (postgres, dir) = (Postgres::create(db, &[]).unwrap(), edge.dir().join("cluster"));
     let file = |name: &str| dir.join(name).to_str().unwrap().to_owned();

@@ -12,7 +12,9 @@ use crate::harness::{CHAT_NO_SHEDDING, binary, eventually, stdout_of};
 const PUBLIC: &str = "chat.seawall.test:8443";
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn discord_py_resumes_on_another_host_after_a_freeze_and_a_power_loss() {
+    needs!(CURL, DISCORD_PY, HOSTS, POSTGRES);
     let (network, [edge, db, a, b]) = &rig(["edge", "db", "a", "b"]);
     network.add_name("chat.seawall.test", edge).unwrap();
     let (postgres, dir) = (Postgres::create(db, &[]).unwrap(), edge.dir().join("cluster"));

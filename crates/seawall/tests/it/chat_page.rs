@@ -1,5 +1,6 @@
 //! Tests the chat web page in a real browser.
 
+use seawall_testkit::needs;
 use seawall_testkit::webdriver::{Driver, ENTER, Window};
 
 use crate::chat_server::{ChatServer, string};
@@ -41,6 +42,7 @@ fn message_count(window: &Window<'_>, text: &str) -> usize {
 
 #[test]
 fn two_people_go_from_a_fresh_server_to_talking() {
+    needs!(CHROMIUM);
     let chat = ChatServer::start(&[]);
     let driver = Driver::start(&chat.up.site.dir);
     let (alice, bob) = (driver.open(1280, 800), driver.open(390, 844));
@@ -117,6 +119,7 @@ fn two_people_go_from_a_fresh_server_to_talking() {
 
 #[test]
 fn page_resumes_after_disconnect_and_replays_messages() {
+    needs!(CHROMIUM);
     let chat = ChatServer::start(&[]);
     let alice_token = chat.user("alice");
     let (_, channel) = chat.guild("Harbour crew", "alice");
@@ -149,6 +152,7 @@ fn page_resumes_after_disconnect_and_replays_messages() {
 
 #[test]
 fn user_content_is_rendered_as_text_not_html() {
+    needs!(CHROMIUM);
     let chat = ChatServer::start(&[]);
     let alice_token = chat.user("alice");
     let (guild, channel) = chat.guild("<b>Harbour</b>", "alice");
@@ -204,6 +208,7 @@ const BOT: &str = r#"
 
 #[test]
 fn page_runs_commands_and_starts_threads() {
+    needs!(CHROMIUM);
     let chat = ChatServer::start(&[]);
     let token = chat.user("alice");
     let (guild, _) = chat.guild("Harbour crew", "alice");

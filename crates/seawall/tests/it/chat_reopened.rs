@@ -9,6 +9,7 @@ use seawall_drill::chat::ChatMessage;
 use seawall_drill::chat::listener::Listener;
 use seawall_drill::chat::sender::MessageSender;
 use seawall_net::clock::SystemClock;
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, block_in_place};
@@ -226,6 +227,7 @@ async fn sessions_and_search_continue_after_splits_and_start_again_after_a_rollb
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_process_forgets_what_a_restore_has_lost() {
+    needs!(PYTHON);
     let site = Site::temporary();
     let mut up = start(&site, &[]);
     let ann = User::create(site.chat, "ann");
@@ -266,6 +268,7 @@ async fn stopped_process_forgets_what_a_restore_has_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn running_process_forgets_what_a_promotion_has_lost() {
+    needs!(POSTGRES);
     let mut databases = Databases::start().await;
     let site = Site::temporary();
     let _up = start(&site, &["--set", &databases.setting()]);
@@ -287,6 +290,7 @@ async fn running_process_forgets_what_a_promotion_has_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lookup_rows_are_restored_after_one_shard_has_lost_commits() {
+    needs!(PYTHON);
     let (site, two_shards) = (Site::temporary(), ["--set", "chat.shards=2"]);
     let mut up = start(&site, &two_shards);
     let users: Vec<User> = (0..8).map(|n| User::create(site.chat, &format!("user{n}"))).collect();

@@ -10,6 +10,7 @@ use std::process::{Command, Output};
 
 use seawall_net::access::{Level, Resource, TokenFile, Tokens};
 use seawall_net::tls::PEER_NAME;
+use seawall_testkit::needs;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -75,6 +76,7 @@ fn changed(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) 
 
 #[test]
 fn host_directory_works_wherever_it_is_copied() {
+    needs!(PROMTOOL);
     let operator = Operator::with_cluster();
     stdout_of(&operator.run("promtool", "check config out/prometheus.yml"));
     fs::rename(operator.path("out/192.0.2.2"), operator.path("moved")).unwrap();
@@ -123,6 +125,7 @@ fn each_secret_is_private_and_only_where_it_is_needed() {
 
 #[test]
 fn keys_are_p256() {
+    needs!(OPENSSL);
     let operator = Operator::with_cluster();
     for file in ["ca.pem", "192.0.2.1/node.pem", "192.0.2.1/balancer.pem"] {
         let text = stdout_of(&operator.run("openssl", &format!("x509 -noout -text -in out/{file}")));
@@ -132,6 +135,7 @@ fn keys_are_p256() {
 
 #[test]
 fn openssl_accepts_the_certificates_for_their_names_and_uses_only() {
+    needs!(OPENSSL);
     let operator = Operator::with_cluster();
     let peer = format!("-verify_hostname {PEER_NAME}");
     for (file, options, expected) in [
@@ -181,6 +185,7 @@ fn bad_input_is_refused_and_leaves_nothing() {
 
 #[test]
 fn added_host_inherits_the_changes_of_the_first() {
+    needs!(OPENSSL);
     let operator = Operator::with_cluster();
     let first = operator.path("out/192.0.2.1/seawall.toml");
     fs::write(&first, fs::read_to_string(&first).unwrap().replace("[links]\n", "[links]\nshards = 4\n"))
@@ -203,6 +208,7 @@ fn added_host_inherits_the_changes_of_the_first() {
 
 #[test]
 fn renewal_replaces_only_the_certificates() {
+    needs!(OPENSSL);
     let operator = Operator::with_cluster();
     let before = operator.files();
     let lasts_400_days =
@@ -220,6 +226,7 @@ const PATRONI: &str = "cluster init --out out --domain example.test --patroni";
 
 #[test]
 fn database_hosts_get_a_scoped_token_and_follow_add_and_renew() {
+    needs!(OPENSSL);
     let operator = Operator::new();
     stdout_of(&operator.seawall(&format!("{PATRONI} 192.0.2.3,db2.test,2001:db8::3 {HOSTS}")));
     let before = operator.files();

@@ -3,12 +3,14 @@
 use std::process::Output;
 
 use seawall_testkit::hosts::network;
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 
 use crate::harness::{assert_contains, assert_exit, binary, eventually, json_of, stdout_of};
 
 #[test]
 fn status_shows_every_host_including_those_that_are_down() {
+    needs!(CURL, HOSTS);
     let [a, b, c, operator] = network(["a", "b", "c", "operator"]);
     let run = |program: &str, args: &str| -> Output {
         let mut command = operator.command(program);

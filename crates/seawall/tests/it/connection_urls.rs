@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Output;
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::servers::postgres_tls::serve;
 use seawall_testkit::servers::redis::nodes::Node;
@@ -50,6 +51,7 @@ fn config_commands_show_no_password() {
 
 #[test]
 fn links_runs_on_tls_urls_and_is_degraded_until_redis_accepts_it() {
+    needs!(POSTGRES, REDIS);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (site, ca) = (Site::temporary(), Authority::new());
     let (issued, root) = (ca.issue(&["127.0.0.1"]), ca.ca_file().display());

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Output;
 
 use seawall_testkit::hosts::{Patroni, network};
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually_blocking;
 use serde_json::Value;
 
@@ -18,7 +19,9 @@ fn enable_register_service(config: &Path, token: &str) {
 }
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn patroni_on_the_registry_switches_and_fails_over_without_losing_a_link() {
+    needs!(CURL, HOSTS, PATRONI);
     let [node, databases @ ..] = network(["sw", "pg1.test", "pg2.test", "pg3.test"]);
     let run = |program: &str, args: &str| -> Output {
         node.command(program).args(args.split(' ')).current_dir(node.dir()).output().unwrap()

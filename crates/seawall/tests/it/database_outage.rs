@@ -1,6 +1,7 @@
 //! A database that fails for a while is a temporary error: clients are told to retry, and queued work is kept.
 
 use seawall_drill::block_on;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::Value;
 
@@ -27,6 +28,7 @@ fn fail_reads(database: &Cluster, schema: &str, table: &str) {
 
 #[test]
 fn feed_and_graph_respond_with_503_while_the_database_is_down() {
+    needs!(POSTGRES);
     let (mut database, feed) = start();
     let ada = feed.create_user("ada");
     block_on(database.crash()).unwrap().unwrap();
@@ -41,6 +43,7 @@ fn feed_and_graph_respond_with_503_while_the_database_is_down() {
 
 #[test]
 fn browser_gets_an_error_page_while_its_user_has_no_owner() {
+    needs!(POSTGRES);
     let (mut database, feed) = start();
     let cookie = format!("Cookie: seawall_feed={}", feed.create_user("ada").token);
     let deadline = format!("{}: 500", seawall_policy::deadline::HEADER);
@@ -55,6 +58,7 @@ fn browser_gets_an_error_page_while_its_user_has_no_owner() {
 
 #[test]
 fn notification_is_delivered_after_its_job_has_failed_to_read() {
+    needs!(POSTGRES);
     let (database, feed) = start();
     let [ada, bob] = feed.create_users(["ada", "bob"]);
     fail_reads(&database, "feed_0", "feed_deletions");

@@ -8,6 +8,7 @@ use crate::python;
 
 #[test]
 fn discord_py_misses_nothing_across_four_disconnect_modes() {
+    needs!(DISCORD_PY);
     let site = Site::temporary();
     let _up = site.start(&CHAT_NO_SHEDDING);
     let output = python::run("discord_py.py", needs::DISCORD_PY, &[&site.chat.to_string()]);
@@ -16,6 +17,7 @@ fn discord_py_misses_nothing_across_four_disconnect_modes() {
 
 #[test]
 fn hikari_logs_in_and_parses_every_response_and_event() {
+    needs!(HIKARI);
     let chat = ChatServer::start(&[]);
     let token = string(&chat.json(None, &["bot", "create", "tested"])[0]["token"]);
     let member = string(&chat.json(None, &["user", "create", "member"])[0]["user"]["id"]);

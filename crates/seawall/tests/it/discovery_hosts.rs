@@ -5,6 +5,7 @@ use std::path::Path;
 
 use seawall_rig::fault::process::Process;
 use seawall_testkit::hosts::{Host, network};
+use seawall_testkit::needs;
 use seawall_testkit::tls::Authority;
 use serde_json::Value;
 
@@ -144,6 +145,7 @@ fn write_hosts_file(host: &Host, known: &[&Host]) {
 
 #[test]
 fn cluster_by_name_serves_through_silence_stop_and_shutdown() {
+    needs!(CURL, HOSTS);
     let [h1, h2, h3, edge] = &network(["h1", "h2", "h3", "edge"]);
     let all = [h1, h2, h3, edge];
     let store = tempfile::NamedTempFile::new_in(edge.dir()).unwrap();

@@ -252,11 +252,13 @@ fn feed_account_is_erased(database: &Database) {
 
 #[test]
 fn chat_account_is_erased_on_sqlite() {
+    needs!(PYTHON);
     chat_account_is_erased(&Database(None));
 }
 
 #[test]
 fn chat_account_is_erased_on_postgres() {
+    needs!(POSTGRES);
     chat_account_is_erased(&Database::postgres());
 }
 
@@ -267,5 +269,6 @@ fn feed_account_is_erased_on_sqlite() {
 
 #[test]
 fn feed_account_is_erased_on_postgres() {
+    needs!(POSTGRES);
     feed_account_is_erased(&Database::postgres());
 }

@@ -10,6 +10,7 @@ use seawall_feed::cluster::range_of;
 use seawall_net::clock::SystemClock;
 use seawall_rig::fault::proxy::Proxy;
 use seawall_rig::fault::{Stream, Toxic};
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -275,6 +276,7 @@ fn rankers_run_apart_and_replace_each_other() {
 
 #[test]
 fn feed_that_is_built_from_a_lagging_follower_has_all_earlier_posts() {
+    needs!(POSTGRES);
     let runtime = Runtime::new().unwrap();
     let database = runtime.block_on(Cluster::start_new(&[])).unwrap();
     let proxy = runtime.block_on(Proxy::start(database.address(), 1, Arc::new(SystemClock::new()))).unwrap();

@@ -1,5 +1,6 @@
 //! Two people use the feed from a fresh `seawall up`, with nothing but Chromium: one at 1280 px, one at 390 px.
 
+use seawall_testkit::needs;
 use seawall_testkit::webdriver::{Driver, ENTER, Window};
 use serde_json::json;
 
@@ -43,6 +44,7 @@ fn assert_fits(window: &Window<'_>) {
 
 #[test]
 fn two_people_find_and_follow_each_other() {
+    needs!(CHROMIUM);
     let site = Site::temporary();
     let mut up = site.up_all(&UP);
     let (driver, home) = (Driver::start(&site.dir), format!("http://{}/", site.feed));

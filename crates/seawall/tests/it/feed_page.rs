@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use seawall_testkit::http::Response;
+use seawall_testkit::needs;
 use seawall_testkit::webdriver::{Driver, Window};
 use serde_json::json;
 
@@ -69,6 +70,7 @@ fn sign_up(window: &Window<'_>, feed: SocketAddr, handle: &str, name: &str) {
 
 #[test]
 fn user_content_is_rendered_as_text_not_html() {
+    needs!(CHROMIUM);
     const SCRIPT: &str = "<script>window.owned = true</script>";
     const IMAGE: &str = "\"><img src=x onerror=\"window.owned = true\">";
     const AREA: &str = "</textarea></title><img src=x onerror=\"window.owned = true\">";

@@ -3,6 +3,7 @@
 use std::io::BufRead;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
@@ -99,6 +100,7 @@ fn read_comments(lines: &mut impl Iterator<Item = String>, count: usize) -> (Vec
 
 #[test]
 fn batched_notifications_arrive_once_also_after_a_crash() {
+    needs!(POSTGRES);
     let postgres = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let store = format!("store.url={}", postgres.url());
     let fixture = FeedFixture::start(&["--set", &store]);

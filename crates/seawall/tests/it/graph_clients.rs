@@ -32,6 +32,7 @@ fn cli(addr: SocketAddr, args: &[&str]) -> String {
 
 #[test]
 fn redis_cli_reads_writes_and_shows_help() {
+    needs!(REDIS);
     let site = Site::temporary();
     let _up = site.start(&GRAPH_NO_SHEDDING);
     let addr = site.graph_resp;
@@ -65,6 +66,7 @@ fn redis_cli_reads_writes_and_shows_help() {
 
 #[test]
 fn redis_py_works_unmodified() {
+    needs!(REDIS_PY);
     let site = Site::temporary();
     let _up = site.start(&GRAPH_NO_SHEDDING);
     let output = python::run("redis_py.py", needs::REDIS_PY, &[&site.graph_resp.port().to_string()]);
@@ -73,6 +75,7 @@ fn redis_py_works_unmodified() {
 
 #[test]
 fn javascript_clients_get_exact_ids_and_transactions_write_nothing() {
+    needs!(IOREDIS_5, REDIS_JS);
     let site = Site::temporary();
     let _up = site.start(&GRAPH_NO_SHEDDING);
     let port = site.graph_resp.port().to_string();

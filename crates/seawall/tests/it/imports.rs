@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Output;
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
@@ -139,6 +140,7 @@ fn exports_of_other_shorteners_keep_codes_and_dates() {
 
 #[test]
 fn export_round_trips_into_empty_system() {
+    needs!(POSTGRES);
     // From SQLite to PostgreSQL, so that both engines import.
     let postgres = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let from = System::start("links");

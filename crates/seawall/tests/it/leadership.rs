@@ -300,6 +300,7 @@ fn feed_that_is_cut_off_from_the_graph_hands_over() {
 
 #[test]
 fn single_process_serves_reads_while_its_leases_cannot_be_written() {
+    needs!(PYTHON);
     let site = Site::temporary();
     let _up = start_systems(&site, &["registry"]);
     let data = Data::create(&site);

@@ -1,5 +1,6 @@
 //! Links and their clicks survive `kill -9` and a move to PostgreSQL.
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::json;
 
@@ -49,6 +50,7 @@ fn acknowledged_edits_and_recorded_clicks_survive_kills() {
 
 #[test]
 fn statistics_move_to_postgresql_and_can_be_split_on_a_database_of_their_own() {
+    needs!(POSTGRES);
     let server = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let site = Site::temporary();
     let up = site.start(&["links"]);

@@ -136,6 +136,7 @@ fn every_property_is_set_shown_and_cleared() {
 
 #[test]
 fn password_comes_from_standard_input_or_a_prompt() {
+    needs!(SCRIPT);
     let links = Links::start();
     stdout_of(&links.pipe("#piped\n", &format!("shorten {URL} --alias secret --password-file -")));
     assert!(links.opens("secret", "%23piped"));

@@ -1,6 +1,7 @@
 //! `seawall up links` in redirect-only mode beside a standby: how it waits, registers and follows a split.
 
 use seawall_drill::block_on;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::json;
 
@@ -8,6 +9,7 @@ use crate::harness::{Site, create_link, eventually, http_get, stdout_of};
 
 #[test]
 fn waits_for_the_main_site_and_registers_as_a_service_of_its_own() {
+    needs!(POSTGRES);
     let primary = block_on(Cluster::start_new(&[])).unwrap().unwrap();
     primary.psql(b"CREATE ROLE edge LOGIN IN ROLE pg_read_all_data").unwrap();
     let standby = block_on(primary.start_standby("edge", &[])).unwrap().unwrap();

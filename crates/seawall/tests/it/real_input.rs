@@ -62,6 +62,7 @@ fn ten_thousand_real_urls_survive_import_and_restart() {
 
 #[test]
 fn import_shows_progress_bar_only_on_terminal() {
+    needs!(SCRIPT);
     let site = Site::temporary();
     let _up = site.up_all(&[]);
     let list = site.dir.join("urls.txt");

@@ -3,6 +3,7 @@
 use std::process::Output;
 
 use seawall_testkit::hosts::{Patroni, network};
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually_blocking;
 use serde_json::{Value, json};
 
@@ -21,7 +22,9 @@ databases = ['eu1.test']
 ";
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn planned_failover_and_failback_keep_every_row_and_steer_dns() {
+    needs!(HOSTS, PATRONI);
     let hosts = network(["us1.test", "eu1.test"]);
     let (dir, bin_dir) = (hosts[0].dir(), Patroni::bin_dir().unwrap());
     let run = |program: &str, args: &[&str]| -> Output {

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::consul_cli::ConsulCli;
 
 use crate::harness::{
@@ -14,6 +15,7 @@ fn field(output: &str, name: &str) -> String {
 
 #[test]
 fn consul_acl_commands_manage_the_shared_tokens() {
+    needs!(CONSUL);
     let consul = ConsulCli::find();
     let site = Site::temporary();
     let [tokens, admin_file] = ["tokens", "admin"].map(|name| site.dir.join(name).display().to_string());

@@ -9,6 +9,7 @@ const GOSSIP: &str = "registry.mode=gossip";
 
 #[test]
 fn py_eureka_client_registers_renews_and_follows_deltas() {
+    needs!(PY_EUREKA);
     let site = Site::temporary();
     let _up = site.start(&["registry", "--set", GOSSIP]);
     let output = python::run("py_eureka.py", needs::PY_EUREKA, &[&site.registry.port().to_string()]);

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use seawall_testkit::free_ports;
 use seawall_testkit::http::Response;
+use seawall_testkit::needs;
 use seawall_testkit::servers::consul_cli::ConsulCli;
 use seawall_testkit::tls::Authority;
 use serde_json::{Value, json};
@@ -85,6 +86,7 @@ fn put(site: &Site, path: &str, body: &str) {
 
 #[test]
 fn keys_and_services_are_copied_from_consul() {
+    needs!(CONSUL);
     let cli = ConsulCli::find();
     let (site, ca) = (Site::temporary(), Authority::new());
     let (_up, consul) = (site.start(&["registry"]), Consul::start(&cli, &site, &ca));

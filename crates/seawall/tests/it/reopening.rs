@@ -102,12 +102,15 @@ impl Writers {
 }
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn no_request_fails_during_splits_and_rollbacks_on_sqlite() {
     split_under_writes(&[], &STEPS);
 }
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn no_request_fails_during_splits_and_rollbacks_on_postgres() {
+    needs!(POSTGRES);
     let server = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     split_under_writes(&["--set", &format!("store.url={}", server.url())], &STEPS[..2]);
 }

@@ -4,6 +4,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::json;
 
@@ -43,6 +44,7 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn live_move_loses_nothing_when_processes_are_killed() {
+    needs!(POSTGRES);
     let server = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let site = Site::temporary();
     let systems = ["registry", "links", "graph"];
@@ -111,6 +113,7 @@ fn live_move_loses_nothing_when_processes_are_killed() {
 
 #[test]
 fn verify_checks_and_compares_two_stores() {
+    needs!(POSTGRES);
     let server = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let site = Site::temporary();
     let up = site.start(&["links"]);

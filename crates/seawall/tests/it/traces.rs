@@ -183,6 +183,7 @@ fn trace_runs_from_a_client_through_the_balancer_into_every_system() {
 
 #[test]
 fn trace_follows_a_request_to_the_process_that_owns_its_key() {
+    needs!(POSTGRES);
     let collector = Collector(Receiver::start());
     let database = block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let registry = Site::temporary().start(&["registry"]);

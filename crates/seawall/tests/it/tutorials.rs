@@ -5,6 +5,7 @@ use std::process::Command;
 
 use regex::{Captures, Regex};
 use seawall_testkit::free_ports;
+use seawall_testkit::needs;
 
 use crate::harness::{Site, binary};
 use crate::manual;
@@ -20,16 +21,19 @@ trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT
 
 #[test]
 fn first_ten_minutes_work_as_written() {
+    needs!(CURL);
     follow("getting-started/first-ten-minutes.md");
 }
 
 #[test]
 fn balancer_tutorial_works_as_written() {
+    needs!(CURL, PYTHON);
     follow("getting-started/your-application.md");
 }
 
 #[test]
 fn backup_tutorial_works_as_written() {
+    needs!(CURL);
     follow("getting-started/backup-and-restore.md");
 }
 

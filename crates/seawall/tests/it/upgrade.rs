@@ -108,6 +108,7 @@ fn send_load((addr, path, keeps_alive): (SocketAddr, &str, bool), sent: &AtomicU
 
 #[test]
 fn geodns_keeps_its_ports_and_drained_regions_across_an_upgrade() {
+    needs!(DIG);
     let dns = seawall_testkit::free_address().unwrap();
     let deployment = Deployment::start(&[
         &format!("balancer.pool.p.backends = ['{}']\n[balancer.geodns]\nlisten = ['{dns}']", backend()),

@@ -128,6 +128,7 @@ fn wrong_locations_get_a_clear_error() {
 
 #[test]
 fn age_and_zstd_read_an_encrypted_snapshot() {
+    needs!(AGE);
     let mut site = Site::new();
     let other = site.dir.path().join("other");
     assert!(needs::command("age-keygen").arg("-o").arg(&other).output().unwrap().status.success());
@@ -152,6 +153,7 @@ fn age_and_zstd_read_an_encrypted_snapshot() {
 
 #[test]
 fn full_backup_disk_delays_changes_and_loses_none() {
+    needs!(DISK);
     let mut site = Site::new();
     let disk = Disk::mount(site.dir.path()).unwrap();
     site.config.url = disk.path().join("backups").display().to_string();

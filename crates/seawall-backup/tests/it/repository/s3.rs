@@ -2,6 +2,7 @@ use std::fs;
 
 use seawall_testkit::fault::proxy::Proxy;
 use seawall_testkit::fault::{Stream, Toxic};
+use seawall_testkit::needs;
 use seawall_testkit::servers::seaweedfs::{BUCKET, SeaweedFs};
 use seawall_testkit::wait::{HANG, eventually_blocking};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,6 +21,7 @@ fn site_on(s3: &SeaweedFs) -> Site {
 
 #[test]
 fn large_snapshots_work_over_tls_and_the_monthly_one_is_cold() {
+    needs!(SEAWEEDFS);
     let runtime = Runtime::new().unwrap();
     let s3 = runtime.block_on(SeaweedFs::start());
     let mut site = site_on(&s3);
@@ -52,6 +54,7 @@ fn large_snapshots_work_over_tls_and_the_monthly_one_is_cold() {
 
 #[test]
 fn outage_delays_changes_and_leaves_no_gap() {
+    needs!(SEAWEEDFS);
     let runtime = Runtime::new().unwrap();
     let s3 = runtime.block_on(SeaweedFs::start());
     let mut site = site_on(&s3);

@@ -10,6 +10,7 @@ use crate::fixture::Fixture;
 
 #[test]
 fn grpcio_calls_work_through_the_balancer() {
+    needs!(GRPCIO);
     let mut python = needs::python(needs::GRPCIO)
         .args(["-c", include_str!("grpc_peer.py")])
         .stdin(Stdio::piped())

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use seawall_net::clock::SystemClock;
 use seawall_testkit::fault::process::Process;
 use seawall_testkit::http::blocking::{Connection, request};
+use seawall_testkit::needs;
 use seawall_testkit::servers::program::HAPROXY;
 use seawall_testkit::{hosts, mmdb};
 use serde_json::json;
@@ -181,6 +182,7 @@ fn haproxy(host: &hosts::Host, config: &str) -> Process {
 
 #[test]
 fn haproxy_moves_its_traffic_while_a_region_is_silent() {
+    needs!(HOSTS);
     let [near, far, client] = hosts::network(["near", "far", "client"]);
     let _regions = [&near, &far].map(|host| {
         let reply = format!("http-request return status 200 content-type text/plain string {}", host.name());

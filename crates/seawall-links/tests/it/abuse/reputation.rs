@@ -15,6 +15,7 @@ use seawall_net::host::Host;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Files, Options, Server};
 use seawall_testkit::clock::TestClock;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::{HANG, eventually};
 use serde_json::{Value, json};
@@ -223,5 +224,6 @@ async fn rechecks_are_durable_on_sqlite() {
 
 #[tokio::test]
 async fn rechecks_are_durable_on_postgres() {
+    needs!(POSTGRES);
     rechecks_are_durable(Some(&Cluster::start_new(&[]).await.unwrap())).await;
 }

@@ -1,6 +1,7 @@
 //! The primary, the standby and the edge on three hosts, with cuts that drop packets and report no error.
 
 use seawall_testkit::hosts::{Host, rig};
+use seawall_testkit::needs;
 use tokio::runtime::{Builder, Runtime};
 
 use super::*;
@@ -21,6 +22,7 @@ impl Site {
 
 #[test]
 fn silent_cuts_make_redirects_stale_until_they_heal() {
+    needs!(HOSTS);
     let (network, hosts) = rig(["main", "standby", "edge"]);
     let [main, remote, front] = hosts.map(Site::new);
     let (primary, mut standby, full) = main.run(async || {

@@ -7,6 +7,7 @@ use http::HeaderMap;
 use seawall_links::visitor::Visit;
 use seawall_policy::Wall;
 use seawall_testkit::layout::check;
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually_blocking as eventually;
 use seawall_testkit::webdriver::{Driver, ENTER, Window};
 use serde_json::{Value, json};
@@ -33,6 +34,7 @@ struct Tour<'a> {
 // The browser's calls block this thread, and the server runs on the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_page_works_in_a_browser() {
+    needs!(CHROMIUM, TZDATA);
     let (data, process) = start_fresh(config()).await;
     let driver = Driver::start(data.path());
     let tour = Tour { window: driver.open(1280, 800), addr: process.addr, data: data.path() };

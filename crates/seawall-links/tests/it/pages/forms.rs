@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use futures_util::future::join_all;
 use seawall_testkit::http::Response;
+use seawall_testkit::needs;
 use serde_json::json;
 use url::form_urlencoded::Serializer;
 
@@ -69,6 +70,7 @@ async fn form_that_is_sent_twice_makes_one_link() {
 
 #[tokio::test]
 async fn error_names_the_field_keeps_the_input_and_creates_nothing() {
+    needs!(TZDATA);
     let (_data, process) = start_fresh(config()).await;
     let addr = process.addr;
     api(addr, "POST", "links", json!({"url": "https://example.org/", "alias": "taken"})).await;

@@ -139,6 +139,7 @@ async fn revocation_reaches_an_open_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_cli_connects_by_tls_and_is_told_when_it_does_not() {
+    needs!(REDIS);
     let ca = Authority::new();
     let server = encrypted(&ca, tokens(""), Limits::default()).await;
     let cli = |args: &[&str]| {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use seawall_testkit::hosts::{Host, rig};
 use seawall_testkit::http::blocking;
 use seawall_testkit::http::receiver::Receiver;
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually_blocking;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
@@ -87,6 +88,7 @@ fn start_servers(hosts: &[Host]) -> (TestCluster, Vec<Server<'_>>) {
 
 #[test]
 fn checker_that_is_cut_off_from_the_target_changes_no_status() {
+    needs!(HOSTS);
     let (network, hosts) = rig(["s1", "s2", "s3", "app"]);
     let (_fixture, servers) = start_servers(&hosts[..3]);
     let target = Target::start(&hosts[3], &format!("{}:80", hosts[3].ip()));
@@ -113,6 +115,7 @@ fn checker_that_is_cut_off_from_the_target_changes_no_status() {
 
 #[test]
 fn silent_checker_hands_over_all_but_its_loopback_checks() {
+    needs!(HOSTS);
     let (_network, hosts) = rig(["s1", "s2", "s3", "app"]);
     let (_fixture, servers) = start_servers(&hosts[..3]);
     let target = Target::start(&hosts[3], &format!("{}:80", hosts[3].ip()));

@@ -16,6 +16,7 @@ use seawall_registry::lookup::{Execution, Lookup, LookupError, Owner};
 use seawall_registry::machine::catalog::InstanceView;
 use seawall_registry::machine::{Node, Shared};
 use seawall_registry::{Config, StartError};
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually;
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
@@ -202,6 +203,7 @@ async fn query_sent_during_a_restart_is_answered() {
 
 #[test]
 fn default_port_is_optional_and_a_wildcard_responds_from_the_address_asked() {
+    needs!(HOSTS);
     let [machine] = seawall_testkit::hosts::network(["dns"]);
     let test = async {
         let host = || seawall_testkit::host("registry");

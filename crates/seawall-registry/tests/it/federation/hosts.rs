@@ -8,6 +8,7 @@ use seawall_net::listeners::{Exposure, Listeners};
 use seawall_net::tls::NodeTls;
 use seawall_registry::Config;
 use seawall_testkit::hosts::{Host, network};
+use seawall_testkit::needs;
 use seawall_testkit::tls::Authority;
 use seawall_testkit::wait::eventually_blocking as eventually;
 use tokio::runtime::{Builder, Runtime};
@@ -51,6 +52,7 @@ fn start(host: &Host, datacenter: &str, all: &[(&str, &[&Host])], ca: &Authority
 
 #[test]
 fn requests_pass_a_silent_server_and_fail_for_a_silent_datacenter() {
+    needs!(HOSTS);
     let [home, a, b, c] = &network(["home", "a", "b", "c"]);
     let (ca, all) = (Authority::new(), [("dc1", &[home][..]), ("dc2", &[a, b, c])]);
     let _servers =

@@ -6,6 +6,7 @@ use std::time::Duration;
 use seawall_registry::preservation::STALE_OUTPUT;
 use seawall_testkit::hosts::{Host, rig};
 use seawall_testkit::http::{Response, blocking};
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually_blocking as eventually;
 use tokio::runtime::{Builder, Runtime};
 
@@ -57,6 +58,7 @@ impl Node<'_> {
 
 #[test]
 fn both_sides_of_a_partition_take_writes_and_agree_after_it_heals() {
+    needs!(HOSTS);
     let (network, hosts) = rig(["a", "b", "c", "d"]);
     let [a, b, c] = [0, 1, 2].map(|number| Node::start(&hosts[number], &hosts[0], KEY));
     let stranger = Node::start(&hosts[3], &hosts[0], "the key of another cluster");
@@ -89,6 +91,7 @@ fn both_sides_of_a_partition_take_writes_and_agree_after_it_heals() {
 
 #[test]
 fn silent_node_loses_a_few_instances_but_not_a_large_share_and_gets_them_back() {
+    needs!(HOSTS);
     let (_network, hosts) = rig(["a", "b"]);
     let [a, b] = [0, 1].map(|number| Node::start(&hosts[number], &hosts[0], KEY));
     let count = || a.call("GET", "/v1/catalog/service/web", "").json().as_array().unwrap().len();

@@ -5,6 +5,7 @@ use seawall_net::node::Node;
 use seawall_registry::dns::Listen;
 use seawall_registry::{Config, agent};
 use seawall_testkit::http;
+use seawall_testkit::needs;
 use seawall_testkit::servers::consul_cli::ConsulCli;
 use seawall_testkit::wait::eventually;
 
@@ -31,6 +32,7 @@ async fn dns_answers_for_the_instances_of_other_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn consul_command_works() {
+    needs!(CONSUL);
     let ((a, b), server) = (pair().await, registry().await);
     let fields = |it: serde_json::Value| it.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
     assert_eq!(

@@ -1,6 +1,7 @@
 //! The cache in front of PostgreSQL: it follows its changes and survives its outages.
 
 use seawall_store::cache::Tier;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::servers::redis::nodes::Node;
 
@@ -10,6 +11,7 @@ use super::{Fixture, text};
 
 #[tokio::test]
 async fn follows_postgres_changes_and_serves_stale_during_outage() {
+    needs!(POSTGRES);
     let mut server = Cluster::start_new(&[]).await.unwrap();
     let redis = Node::start().await.unwrap();
     let fixture = Fixture::on(Some(server.url()));
@@ -28,6 +30,7 @@ async fn follows_postgres_changes_and_serves_stale_during_outage() {
 
 #[tokio::test]
 async fn survives_redis_flushes_with_postgres() {
+    needs!(POSTGRES);
     let server = Cluster::start_new(&[]).await.unwrap();
     let redis = Node::start().await.unwrap();
     under_load(&Fixture::on(Some(server.url())), &url(&redis), async || flush_repeatedly(&redis).await).await;

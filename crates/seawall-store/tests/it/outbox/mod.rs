@@ -8,6 +8,7 @@ use std::time::Duration;
 use seawall_store::moving::{MoveFailpoints, Plan, Reshard};
 use seawall_testkit::free_address;
 use seawall_testkit::http::receiver::Receiver;
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually;
 
 use self::site::{SCHEMA, Site, numbers, options};
@@ -39,6 +40,7 @@ fn cases_on_sqlite() {
 
 #[test]
 fn cases_on_postgres() {
+    needs!(POSTGRES);
     let server = fast_server();
     run_cases(CASES, |number| Site::new(Some(server.url()), number));
 }

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use seawall_store::moving::ShardState::Active;
 use seawall_store::moving::{MoveError, Plan};
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually_blocking;
 
@@ -24,6 +25,7 @@ fn placement(site: &Site) -> String {
 
 #[test]
 fn split_into_another_database_needs_that_database() {
+    needs!(POSTGRES);
     let server = fast_server();
     let [a, b, c] = ["a", "b", "c"].map(|name| database(&server, name));
     let mut site = Site::new(&[&a], 1);
@@ -55,6 +57,7 @@ fn split_into_another_database_needs_that_database() {
 
 #[test]
 fn rebalance_moves_whole_shards_under_writes() {
+    needs!(POSTGRES);
     let server = fast_server();
     let [a, b, c] = ["a", "b", "c"].map(|name| database(&server, name));
     let mut site = Site::new(&[&a], 4);
@@ -135,6 +138,7 @@ fn failover_that_loses_the_cutover_returns_to_the_parent_in_a_new_history() {
 
 #[test]
 fn source_whose_database_lost_the_cutover_is_retired_again() {
+    needs!(POSTGRES);
     let server = fast_server();
     let [a, b] = ["a", "b"].map(|name| database(&server, name));
     let mut site = Site::new(&[&a], 2);

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use seawall_store::Spread;
 use seawall_store::moving::{Move, MoveError, MoveFailpoints, Progress};
+use seawall_testkit::needs;
 
 use super::site::{SPLIT, Site};
 use crate::moving::keep_going;
@@ -97,6 +98,7 @@ fn ring_is_refused() {
 
 #[test]
 fn split_set_moves_to_postgres_and_splits_again() {
+    needs!(POSTGRES);
     let (server, mut site) = (fast_server(), Site::new(&[], 2));
     let moving = Move {
         from: site.data.path().to_owned(),

@@ -28,6 +28,7 @@ macro_rules! on_both_engines {
 
             #[test]
             fn postgres() {
+                seawall_testkit::needs!(POSTGRES);
                 let server = super::fast_server();
                 super::$case(super::Site::new(&[&server.url()], $shards));
             }

@@ -1,5 +1,6 @@
 //! Two people go from a fresh server to accounts in Chromium, through the balancer.
 
+use seawall_testkit::needs;
 use seawall_testkit::webdriver::{Driver, Window};
 
 use super::{PASSWORD, PATIENT, between};
@@ -38,6 +39,7 @@ fn call_api(window: &Window<'_>, method: &str, path: &str) -> serde_json::Value 
 
 #[test]
 fn two_people_get_accounts_on_a_fresh_server() {
+    needs!(CHROMIUM);
     let site = Site::temporary();
     let up = site.start(&[&["registry", "balancer", "chat", "graph", "feed"][..], &PATIENT].concat());
     eventually("the table says where to go", || {

@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use seawall_drill::block_on;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::json;
 use tokio_tungstenite::tungstenite::{self, Message, WebSocket};
@@ -53,6 +54,7 @@ impl Pair<'_> {
 
 #[test]
 fn passwords_logouts_and_limits_hold_across_processes() {
+    needs!(POSTGRES);
     let database = block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let url = format!("store.url={}", database.url());
     let first = Site::temporary();

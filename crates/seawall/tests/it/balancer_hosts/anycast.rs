@@ -6,6 +6,7 @@ use std::net::TcpListener;
 
 use seawall_rig::hosts::Router;
 use seawall_testkit::hosts::{Host, network};
+use seawall_testkit::needs;
 
 use super::edge::{KillOnDrop, V4, V6, ask, cli, configure, connect, metrics, start};
 use super::fixture::read;
@@ -39,6 +40,7 @@ fn wait_for_status(node: &Host, text: &str) {
 
 #[test]
 fn routes_follow_health_and_the_operator() {
+    needs!(BIRD, CURL, HOSTS);
     let [client, gateway, a, b] = &network(["client", "gateway", "a", "b"]);
     let router = &Router::start(gateway, &[a, b]).unwrap();
     router.add_client(client).unwrap();
@@ -82,6 +84,7 @@ fn routes_follow_health_and_the_operator() {
 
 #[test]
 fn announcement_ends_with_the_process_and_returns_with_bird() {
+    needs!(BIRD, HOSTS);
     let [gateway, node] = &network(["gateway", "node"]);
     let router = &Router::start(gateway, &[node]).unwrap();
     configure_node(node, router, "lease = '2s'\nwhen_unhealthy = 'withdraw'");
@@ -113,6 +116,7 @@ fn announcement_ends_with_the_process_and_returns_with_bird() {
 
 #[test]
 fn upgrade_keeps_the_route_and_a_stop_withdraws_it_before_the_ports_close() {
+    needs!(BIRD, HOSTS);
     let [gateway, node] = &network(["gateway", "node"]);
     let _successor = KillOnDrop(node);
     let router = &Router::start(gateway, &[node]).unwrap();
@@ -135,6 +139,7 @@ fn upgrade_keeps_the_route_and_a_stop_withdraws_it_before_the_ports_close() {
 
 #[test]
 fn missing_capability_and_missing_include_are_explained() {
+    needs!(BIRD, HOSTS);
     let [gateway, node] = &network(["gateway", "node"]);
     let router = &Router::start(gateway, &[node]).unwrap();
     configure_node(node, router, "");

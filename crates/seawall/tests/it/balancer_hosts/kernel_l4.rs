@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 
 use seawall_rig::fault::process::Process;
 use seawall_testkit::hosts::{Host, rig};
+use seawall_testkit::needs;
 
 use super::edge::{V4, V6, ask, cli, configure, connect, metrics, start, try_start};
 use crate::harness::{assert_contains, eventually};
@@ -112,6 +113,7 @@ fn change_backends([client, node, a, b]: &[Host; 4], up: Process, mut up_b: Proc
 
 #[test]
 fn nat_follows_health_keeps_connections_and_leaves_other_rules_alone() {
+    needs!(CURL, HOSTS, NFTABLES);
     let (_, hosts) = &rig(HOSTS);
     let [client, node, a, b] = hosts;
     prepare(hosts, "mode = 'nat'");
@@ -151,6 +153,7 @@ fn nat_follows_health_keeps_connections_and_leaves_other_rules_alone() {
 
 #[test]
 fn direct_server_return_bypasses_the_node_and_keeps_connections() {
+    needs!(CURL, HOSTS, NFTABLES);
     let (network, hosts) = &rig(HOSTS);
     let [client, node, a, b] = hosts;
     prepare(hosts, "mode = 'dsr', interface = 'eth0'");
@@ -194,6 +197,7 @@ fn direct_server_return_bypasses_the_node_and_keeps_connections() {
 
 #[test]
 fn path_mtu_errors_reach_the_backend_with_direct_server_return() {
+    needs!(CURL, HOSTS, NFTABLES);
     let (_, [client, node, a, b, gateway]) = &rig(["client", "node", "a", "b", "gateway"]);
     prepare(&[client, node, a, b].map(Host::clone), "mode = 'dsr', interface = 'eth0'");
     // Replies pass a gateway that has a small MTU towards the client.
@@ -227,6 +231,7 @@ fn path_mtu_errors_reach_the_backend_with_direct_server_return() {
 
 #[test]
 fn udp_flows_leave_a_drained_backend_in_both_modes() {
+    needs!(CURL, HOSTS, NFTABLES);
     for keys in ["mode = 'nat'", "mode = 'dsr', interface = 'eth0'"] {
         let (_, hosts) = &rig(HOSTS);
         let [client, node, a, b] = hosts;

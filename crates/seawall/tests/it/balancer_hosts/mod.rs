@@ -8,6 +8,7 @@ mod kernel_l4;
 use std::sync::Mutex;
 
 use seawall_testkit::hosts::{Host, network};
+use seawall_testkit::needs;
 use serde_json::json;
 
 use self::fixture::{Deployment, admin, curl, read, serving, up, write};
@@ -26,11 +27,13 @@ fn is_down(balancer: &Host, backend: &Host) -> bool {
 
 #[test]
 fn silent_http1_backend_causes_no_client_errors_and_returns() {
+    needs!(CURL, HOSTS, NGINX);
     silence_a_backend_under_traffic("http1");
 }
 
 #[test]
 fn silent_http2_backend_causes_no_client_errors_and_returns() {
+    needs!(CURL, HOSTS, NGINX);
     silence_a_backend_under_traffic("http2");
 }
 
@@ -80,6 +83,7 @@ fn silence_a_backend_under_traffic(protocol: &str) {
 
 #[test]
 fn idle_connections_to_a_silent_backend_end_whatever_the_idle_timeout() {
+    needs!(CURL, HOSTS, NGINX, OPENSSL);
     let [client, edge, silent, steady] = &network(["client", "edge", "silent", "steady"]);
     let deployment = Deployment::new();
     let (ip, tls) = (silent.ip(), format!("tls.ca_file = '{}'", deployment.ca_file()));
@@ -134,6 +138,7 @@ fn idle_connections_to_a_silent_backend_end_whatever_the_idle_timeout() {
 
 #[test]
 fn balancers_serve_while_the_registry_is_silent_and_catch_up() {
+    needs!(CURL, HOSTS, NGINX);
     let names = ["client", "edge1", "edge2", "registry", "old", "new"];
     let [client, edge1, edge2, registry, old, new] = &network(names);
     let (deployment, address) = (Deployment::new(), format!("{}:8500", registry.ip()));
@@ -192,6 +197,7 @@ fn balancers_serve_while_the_registry_is_silent_and_catch_up() {
 
 #[test]
 fn session_resumes_on_another_host_with_the_same_ticket_key() {
+    needs!(CURL, HOSTS, OPENSSL);
     let [client, first, second, other] = &network(["client", "first", "second", "other"]);
     let deployment = Deployment::new();
     let _balancers = [(first, "a"), (second, "a"), (other, "b")].map(|(host, digit)| {

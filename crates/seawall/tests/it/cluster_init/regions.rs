@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Output;
 
 use seawall_net::access::{TokenFile, Tokens};
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 
 use super::{Operator, changed};
@@ -70,6 +71,7 @@ impl Operator {
 
 #[test]
 fn hosts_get_their_region_and_only_name_servers_serve_dns() {
+    needs!(PROMTOOL);
     let operator = Operator::with_regions(THREE);
     stdout_of(&operator.run("promtool", "check config out/prometheus.yml"));
     let (first, third, follower) =
@@ -112,6 +114,7 @@ fn hosts_get_their_region_and_only_name_servers_serve_dns() {
 
 #[test]
 fn only_the_home_region_can_create_a_primary_and_it_needs_the_lease() {
+    needs!(PYTHON);
     let operator = Operator::with_regions(THREE);
     let home = operator.patroni("192.0.2.12/us.yml");
     let dcs = &home["bootstrap"]["dcs"];
@@ -138,6 +141,7 @@ fn only_the_home_region_can_create_a_primary_and_it_needs_the_lease() {
 
 #[test]
 fn a_host_joins_one_region_and_the_witness_is_renewed() {
+    needs!(OPENSSL);
     let operator = Operator::with_regions(&format!("{TWO}witness.host = '203.0.113.1'"));
     for (args, part) in [
         ("cluster add --offline --dir out 192.0.2.2", "--region with one of us, eu"),

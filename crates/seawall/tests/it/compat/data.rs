@@ -5,6 +5,7 @@ use std::process::Command;
 
 use ring::digest::{SHA256, digest};
 use seawall_testkit::http::blocking::request;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::Value;
 use url::form_urlencoded;
@@ -141,6 +142,7 @@ fn released_data_opens_on_sqlite() {
 
 #[test]
 fn released_data_opens_on_postgresql() {
+    needs!(POSTGRES);
     for release in RELEASES {
         let server = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
         let dump = Command::new("gzip")

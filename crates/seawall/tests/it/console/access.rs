@@ -2,6 +2,7 @@
 
 use seawall_testkit::http::Response;
 use seawall_testkit::layout::check;
+use seawall_testkit::needs;
 use seawall_testkit::webdriver::{Driver, ENTER};
 
 use super::{configure, encoded, links_backend, open, put};
@@ -71,6 +72,7 @@ impl Browser<'_> {
 
 #[test]
 fn scopes_and_csrf_token_decide_what_a_session_reads_and_changes() {
+    needs!(CHROMIUM);
     let site = Site::temporary();
     let tokens = write_tokens(&site, &[ADMIN, READER, OPERATOR, LIMITED, "links:admin"]);
     let _up = site.up_all(&["--config", &configure(&site, ""), "--set", &tokens]);

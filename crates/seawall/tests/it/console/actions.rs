@@ -2,6 +2,7 @@
 
 use seawall_operator::drills::AVAILABLE;
 use seawall_testkit::layout::check;
+use seawall_testkit::needs;
 use seawall_testkit::webdriver::{Driver, Window};
 use serde_json::Value;
 
@@ -10,6 +11,7 @@ use crate::harness::{Site, assert_contains, eventually, http_get, json_lines_of,
 
 #[test]
 fn admin_drains_pins_approves_and_drills_without_javascript() {
+    needs!(CHROMIUM);
     let site = Site::temporary();
     let config = configure(&site, "[operator.scaling]\ninterval = '1s'\nshard_size_max = '1KiB'\n");
     let up = site.up_all(&["--config", &config]);

@@ -1,6 +1,7 @@
 //! A tour of all pages. It is one test because starting the browser takes seconds.
 
 use seawall_testkit::layout::check;
+use seawall_testkit::needs;
 use seawall_testkit::webdriver::{Driver, ENTER, Window};
 use seawall_testkit::{free_address, free_ports};
 use serde_json::json;
@@ -10,6 +11,7 @@ use crate::harness::{Site, UpProcess, eventually, http_get, request};
 
 #[test]
 fn every_page_fits_stays_live_and_shows_users_text_as_text() {
+    needs!(CHROMIUM);
     let site = Site::temporary();
     let sections = format!(
         "[operator.alerts]\ninterval = '1s'\n\

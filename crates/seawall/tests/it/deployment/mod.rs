@@ -12,6 +12,7 @@ use std::time::Duration;
 use memchr::memmem;
 use seawall_rig::fault::process::Process;
 use seawall_testkit::hosts::{Capture, Host, Postgres, Redis, rig};
+use seawall_testkit::needs;
 
 use crate::harness::{binary, stdout_of};
 use crate::manual;
@@ -25,7 +26,9 @@ const IN_CLEAR: &str = "sent7without7tls";
 const SESSION_TIMEOUT: Duration = Duration::from_secs(480);
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
+    needs!(HOSTS, POSTGRES, REDIS, TCPDUMP);
     let names = [
         "sw1.example.org",
         "sw2.example.org",

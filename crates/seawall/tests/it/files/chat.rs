@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use seawall_testkit::http::Response;
 use seawall_testkit::http::receiver::Receiver;
+use seawall_testkit::needs;
 use seawall_testkit::servers::seaweedfs::{BUCKET, SeaweedFs};
 use serde_json::{Value, json};
 
@@ -241,6 +242,7 @@ fn every_kind_of_deletion_ends_a_file_and_purges_it() {
 
 #[test]
 fn files_go_to_a_bucket_and_a_process_with_other_storage_refuses_them() {
+    needs!(SEAWEEDFS);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let s3 = runtime.block_on(SeaweedFs::start());
     let settings = [

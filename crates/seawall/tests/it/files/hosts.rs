@@ -3,6 +3,7 @@
 use std::fs;
 
 use seawall_testkit::hosts::{Host, Postgres, rig};
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 
 use super::{PHOTO, PHOTO_PATH, is_photo, path_of, stored};
@@ -11,6 +12,7 @@ use crate::harness::{CHAT_NO_SHEDDING, binary, eventually, stdout_of};
 
 #[test]
 fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
+    needs!(HOSTS);
     let (_network, [db, a, b]) = &rig(["db", "a", "b"]);
     let (postgres, dir) = (Postgres::create(db, &[]).unwrap(), db.dir().join("cluster"));
     let file = |name: &str| dir.join(name).to_str().unwrap().to_owned();

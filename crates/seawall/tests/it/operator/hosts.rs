@@ -4,12 +4,14 @@ use std::fs;
 use std::net::TcpListener;
 
 use seawall_testkit::hosts::{Host, network};
+use seawall_testkit::needs;
 use serde_json::Value;
 
 use crate::harness::{assert_contains, binary, eventually, json_of, stdout_of};
 
 #[test]
 fn busy_default_port_is_a_warning_unless_the_operator_is_named_or_configured() {
+    needs!(HOSTS);
     let [host] = network(["host"]);
     let read = |file: &str| fs::read_to_string(host.dir().join(file)).unwrap();
     let seawall =
@@ -48,6 +50,7 @@ fn busy_default_port_is_a_warning_unless_the_operator_is_named_or_configured() {
 
 #[test]
 fn lease_moves_from_a_frozen_operator_and_a_silent_host_is_shown_as_down() {
+    needs!(HOSTS);
     let [hosts @ .., client] = network(["a", "b", "c", "client"]);
     let file = |name: &str| client.dir().join("out").join(name).display().to_string();
     // Neither the registry nor the balancer opens the database.
