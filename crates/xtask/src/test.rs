@@ -129,8 +129,13 @@ fn runner(selection: &Selection, declarations: &[Declaration]) -> Command {
             runner.args(["--skip", test.function]);
         }
     }
-    if std::env::var_os("NEXTEST_TEST_THREADS").is_none() {
-        runner.env("NEXTEST_TEST_THREADS", threads.to_string());
+    // Cargo's runner cannot give the heavy tests a larger share, so it runs fewer of all.
+    for (variable, threads) in
+        [("NEXTEST_TEST_THREADS", threads), ("RUST_TEST_THREADS", (2 * threads).div_ceil(3))]
+    {
+        if std::env::var_os(variable).is_none() {
+            runner.env(variable, threads.to_string());
+        }
     }
     runner
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use seawall_chat::storage::{Storage, StorageError};
 use seawall_policy::Wall;
 use seawall_policy::breaker::Trip;
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 
@@ -23,6 +24,7 @@ async fn check(chat: &Chat, channel: &str, reader: &Account, limit: u32) -> Valu
 
 #[tokio::test]
 async fn every_change_through_another_process_is_in_the_next_page() {
+    needs!(POSTGRES);
     let postgres = postgres().await;
     let (a, b) = pair(&postgres, &config()).await;
     let f = fixture(&a).await;
@@ -82,6 +84,7 @@ async fn cached_page_follows_readers_limits_pins_and_erasure() {
 
 #[tokio::test]
 async fn open_breaker_serves_stale_history_and_closes_without_traffic() {
+    needs!(POSTGRES);
     let mut postgres = postgres().await;
     let chat = Machine::start(&postgres, &config()).await;
     let f = fixture(&chat).await;
@@ -119,6 +122,7 @@ async fn open_breaker_serves_stale_history_and_closes_without_traffic() {
 
 #[tokio::test]
 async fn open_write_breaker_rejects_writes_but_not_fences() {
+    needs!(POSTGRES);
     let (mut postgres, data, host) = (postgres().await, tempfile::tempdir().unwrap(), host());
     let mut config = config();
     config.store_breaker.trip = vec![Trip::Consecutive(1)];
@@ -134,6 +138,7 @@ async fn open_write_breaker_rejects_writes_but_not_fences() {
 
 #[tokio::test]
 async fn write_breaker_closes_without_traffic() {
+    needs!(POSTGRES);
     let (mut postgres, data, host) = (postgres().await, tempfile::tempdir().unwrap(), host());
     let mut config = config();
     config.store_breaker.trip = vec![Trip::Consecutive(1)];

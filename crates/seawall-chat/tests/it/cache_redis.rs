@@ -2,6 +2,7 @@
 
 use seawall_chat::Config;
 use seawall_chat::storage::token_hash;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres;
 use seawall_testkit::servers::redis::nodes::{Cluster, MASTER, Node, SentinelGroup};
 use seawall_testkit::wait::eventually;
@@ -38,6 +39,7 @@ async fn second_process_gets_hits(postgres: &postgres::Cluster, url: String) {
 
 #[tokio::test]
 async fn entries_are_shared_through_sentinel() {
+    needs!(POSTGRES, REDIS);
     let (postgres, group) = (postgres().await, SentinelGroup::start().await.unwrap());
     let sentinels = Vec::from_iter(group.sentinels.iter().map(|node| node.address().to_string()));
     second_process_gets_hits(&postgres, format!("redis-sentinel://{}/{MASTER}", sentinels.join(","))).await;
@@ -45,18 +47,21 @@ async fn entries_are_shared_through_sentinel() {
 
 #[tokio::test]
 async fn entries_are_shared_through_a_cluster() {
+    needs!(POSTGRES, REDIS);
     let (postgres, cluster) = (postgres().await, Cluster::start().await.unwrap());
     second_process_gets_hits(&postgres, format!("redis-cluster://{}", cluster.nodes[0].address())).await;
 }
 
 #[tokio::test]
 async fn entries_are_shared_through_one_server() {
+    needs!(POSTGRES, REDIS);
     let (postgres, redis) = (postgres().await, Node::start().await.unwrap());
     second_process_gets_hits(&postgres, format!("redis://{}", redis.address())).await;
 }
 
 #[tokio::test]
 async fn entries_that_missed_their_invalidation_grant_nothing() {
+    needs!(POSTGRES, REDIS);
     let (postgres, mut redis) = (postgres().await, Node::start().await.unwrap());
     let config = with_redis(format!("redis://{}", redis.address()));
     let a = Machine::start(&postgres, &config).await;
@@ -102,6 +107,7 @@ async fn entries_that_missed_their_invalidation_grant_nothing() {
 
 #[tokio::test]
 async fn profile_change_is_visible_through_another_process() {
+    needs!(POSTGRES, REDIS);
     let (postgres, redis) = (postgres().await, Node::start().await.unwrap());
     let (a, b) = pair(&postgres, &with_redis(format!("redis://{}", redis.address()))).await;
     let (ann, ben) = (a.user("ann").await, a.user("ben").await);
@@ -115,6 +121,7 @@ async fn profile_change_is_visible_through_another_process() {
 
 #[tokio::test]
 async fn session_is_found_in_redis_and_an_ended_one_is_refused() {
+    needs!(REDIS);
     let (data, redis) = (tempfile::tempdir().unwrap(), Node::start().await.unwrap());
     let config = with_redis(format!("redis://{}", redis.address()));
     let a = Process::start_with(data.path(), config.clone(), &[]).await;

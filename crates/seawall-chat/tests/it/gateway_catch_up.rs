@@ -6,6 +6,7 @@ use seawall_chat::storage::SET;
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
 use seawall_store::Server;
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually;
 use serde_json::json;
 use tokio::task::spawn_blocking;
@@ -37,6 +38,7 @@ fn position(site: &Site) -> String {
 
 #[tokio::test]
 async fn new_session_gets_the_messages_that_survived_a_promotion_once() {
+    needs!(POSTGRES);
     let mut site = Site::new().await;
     let a = site.start().await;
     let (ann, ben, guild) = a.seed().await;
@@ -76,6 +78,7 @@ async fn new_session_gets_the_messages_that_survived_a_promotion_once() {
 
 #[tokio::test]
 async fn journal_that_outlives_its_events_neither_revives_them_nor_hides_their_successors() {
+    needs!(POSTGRES);
     let site = Site::new().await;
     let a = site.start().await;
     let (ann, ben, guild) = a.seed().await;
@@ -94,6 +97,7 @@ async fn journal_that_outlives_its_events_neither_revives_them_nor_hides_their_s
 
 #[tokio::test]
 async fn later_messages_are_sent_although_those_before_the_outage_have_left_the_change_stream() {
+    needs!(POSTGRES);
     let site = Site::new().await;
     let a = site.start().await;
     let (ann, ben, guild) = a.seed().await;

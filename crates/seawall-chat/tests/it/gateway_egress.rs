@@ -9,6 +9,7 @@ use seawall_chat::storage::{hk_guild, hk_user};
 use seawall_cluster::ownership::Range;
 use seawall_testkit::http::receiver::Receiver;
 use seawall_testkit::http::request;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::servers::redis::nodes::Node;
 use seawall_testkit::wait::eventually;
@@ -129,6 +130,7 @@ async fn until_found(chat: &Process, guild: &TestGuild, user: &TestUser, count: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn process_reads_a_message_once_for_each_part_that_needs_it() {
+    needs!(POSTGRES, REDIS);
     let (postgres, redis, receiver) = (postgres().await, Node::start().await.unwrap(), Receiver::start());
     let (mut config, secret) = (config(), tempfile::NamedTempFile::new().unwrap());
     std::fs::write(&secret, format!("whsec_{}", "A".repeat(32))).unwrap();
@@ -177,6 +179,7 @@ async fn process_reads_a_message_once_for_each_part_that_needs_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_that_are_read_together_with_a_join_are_delivered() {
+    needs!(POSTGRES);
     let postgres = postgres().await;
     let (a, b) = pair(&postgres, &config()).await;
     let ann = a.chat.create_user("ann").await;

@@ -9,6 +9,7 @@ use seawall_chat::storage::{SCHEMA, SET, Storage};
 use seawall_net::clock::SystemClock;
 use seawall_store::moving::Move;
 use seawall_store::{Files, Options, Server};
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
@@ -137,6 +138,7 @@ async fn move_all(listeners: Vec<Listener>, to: &Process, user: &TestUser) -> Ve
 
 #[tokio::test]
 async fn sessions_survive_the_loss_of_their_machine_and_then_of_its_successor() {
+    needs!(POSTGRES);
     const SESSIONS: usize = 40;
     let site = Site::new().await;
     let (a, b, c) = (site.start().await, site.start().await, site.start().await);
@@ -169,6 +171,7 @@ async fn sessions_survive_the_loss_of_their_machine_and_then_of_its_successor() 
 
 #[tokio::test]
 async fn sessions_hop_fifty_times_under_load_without_acknowledging() {
+    needs!(POSTGRES);
     let site = Site::new().await;
     let processes = [site.start().await, site.start().await, site.start().await];
     let (ann, ben, guild) = processes[0].seed().await;
@@ -196,6 +199,7 @@ async fn sessions_hop_fifty_times_under_load_without_acknowledging() {
 
 #[tokio::test]
 async fn gateway_that_wakes_up_late_leaves_its_former_sessions_alone() {
+    needs!(POSTGRES);
     let site = Site::new().await;
     let (a, b) = (site.start().await, site.start().await);
     let (ann, ben, guild) = b.seed().await;
@@ -226,6 +230,7 @@ async fn gateway_that_wakes_up_late_leaves_its_former_sessions_alone() {
 
 #[tokio::test]
 async fn interrupted_takeover_and_interrupted_resume_leave_the_session_resumable() {
+    needs!(POSTGRES);
     let site = Site::new().await;
     let (a, b, storage) = (site.start().await, site.start().await, site.storage().await);
     let (ann, ben, guild) = a.seed().await;
@@ -247,6 +252,7 @@ async fn interrupted_takeover_and_interrupted_resume_leave_the_session_resumable
 
 #[tokio::test]
 async fn delivery_waits_for_the_commit_of_the_journal() {
+    needs!(POSTGRES);
     let mut site = Site::new().await;
     let a = site.start().await;
     let (ann, ben, guild) = a.seed().await;
@@ -274,6 +280,7 @@ async fn delivery_waits_for_the_commit_of_the_journal() {
 
 #[tokio::test]
 async fn sessions_move_between_files_and_rows_after_a_move_of_the_store() {
+    needs!(POSTGRES);
     let (site, data) = (Site::new().await, tempdir().unwrap());
     let old = Process::start(data.path()).await;
     let (ann, ben, guild) = old.seed().await;
@@ -319,6 +326,7 @@ async fn dispatches(client: &mut Client, first: Option<Value>) -> Vec<(Value, Va
 
 #[tokio::test]
 async fn view_changes_in_the_gap_are_replayed_as_they_were_dispatched_live() {
+    needs!(POSTGRES);
     let site = Site::new().await;
     let (a, b) = (site.start().await, site.start().await);
     let (ann, ben, last) = b.seed().await;
@@ -365,6 +373,7 @@ async fn view_changes_in_the_gap_are_replayed_as_they_were_dispatched_live() {
 
 #[tokio::test]
 async fn session_is_invalid_elsewhere_once_its_journal_is_gone() {
+    needs!(POSTGRES);
     let site = Site::new().await;
     let (a, b) = (site.start().await, site.start().await);
     let (_, ben, _) = a.seed().await;
@@ -378,6 +387,7 @@ async fn session_is_invalid_elsewhere_once_its_journal_is_gone() {
 
 #[tokio::test]
 async fn presence_moves_with_the_session() {
+    needs!(POSTGRES);
     let site = Site::new().await;
     let (a, b) = (site.start().await, site.start().await);
     let (ann, ben, _) = b.seed().await;

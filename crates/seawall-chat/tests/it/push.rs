@@ -173,6 +173,7 @@ async fn a_connected_user_is_notified_only_if_the_connection_dies_or_at_level_4(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn web_push_is_encrypted_and_signed_and_services_fail_apart() {
+    needs!(HTTP_ECE);
     let (good, busy, gone, broken) =
         (Receiver::start(), Receiver::start(), Receiver::start(), Receiver::start());
     busy.respond("429 Too Many Requests\r\nretry-after: 3600", "");
@@ -275,7 +276,7 @@ async fn subscriptions_are_validated_bounded_and_end_with_the_token() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_message_is_counted_once_across_processes_and_a_killed_owner() {
-    needs!(POSTGRES);
+    needs!(HTTP_ECE, POSTGRES);
     let (postgres, service) = (Cluster::start_new(&[]).await.unwrap(), Receiver::start());
     let (url, dirs) = (postgres.url(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
     let mut owner = Process::start_on(dirs[0].path(), trusting(&[&service]), Some(&url)).await;

@@ -3,6 +3,7 @@
 use seawall_chat::Config;
 use seawall_chat::storage::hk_user;
 use seawall_policy::rate::{Per, Policy, Rate};
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually;
 use serde_json::json;
 
@@ -34,6 +35,7 @@ async fn read(machine: &Machine, path: &str, user: &Account) -> String {
 
 #[tokio::test]
 async fn limits_and_headers_are_the_same_through_any_process() {
+    needs!(POSTGRES);
     let postgres = postgres().await;
     let (a, b) = pair(&postgres, &limited()).await;
     let mut round = 0;
@@ -64,6 +66,7 @@ async fn limits_and_headers_are_the_same_through_any_process() {
 
 #[tokio::test]
 async fn silent_coordinator_leaves_the_local_limit() {
+    needs!(POSTGRES);
     let postgres = postgres().await;
     let (a, b) = pair(&postgres, &limited()).await;
     let mut user = a.user("user").await;

@@ -1,6 +1,7 @@
 //! Search while ranges move between machines.
 
 use seawall_chat::storage::hk_guild;
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually;
 use serde_json::json;
 
@@ -12,6 +13,7 @@ const GUILDS: u64 = 24;
 
 #[tokio::test]
 async fn each_machine_indexes_its_own_guilds_and_results_are_never_partial() {
+    needs!(POSTGRES);
     let postgres = postgres().await;
     let a = Machine::start(&postgres, &config()).await;
     let ann = a.user("ann").await;

@@ -106,7 +106,7 @@ async fn request_is_retried_once_on_another_server() {
 
 #[test]
 fn resp_client_authenticates_over_tls_and_moves_to_the_next_server() {
-    needs!(HOSTS);
+    needs!(HOSTS, REDIS);
     let [client, db] = &network(["client", "db"]);
     let redis = Redis::create(db, &[]).unwrap();
     let trust = Trust::from_file(redis.ca_file()).unwrap();

@@ -44,6 +44,7 @@ struct Worker<'a> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_clients_read_their_own_writes() {
+    needs!(POSTGRES);
     for seed in seeds(4) {
         println!("SEAWALL_MODEL_SEED={seed}");
         run(Engine::Sqlite, seed).await;

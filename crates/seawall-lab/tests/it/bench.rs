@@ -3,6 +3,7 @@
 
 use seawall_lab::bench::evaluation::Verdict;
 use seawall_lab::bench::{Bench, InjectedFault, Options, Workload, run};
+use seawall_testkit::needs;
 
 async fn run_smoke(bench: Bench, faults: &[InjectedFault], workloads: &[Workload]) -> (Verdict, Vec<String>) {
     let options = Options {
@@ -33,12 +34,14 @@ async fn assert_smoke_report(bench: Bench, fault: InjectedFault, name: &str, par
 
 #[tokio::test]
 async fn links_smoke_run_reports_both_sides() {
+    needs!(NGINX, WRK);
     let parts = ["second nginx map", "CPU µs/op", "RAM MiB", "one of 500 links"];
     assert_smoke_report(Bench::Links, InjectedFault::Itself, "links", &parts).await;
 }
 
 #[tokio::test]
 async fn injected_hop_is_reported_and_counted_into_ours() {
+    needs!(HAPROXY, NGINX, WRK);
     let faults = [InjectedFault::Itself, InjectedFault::SlowServer];
     let (_, lines) = run_smoke(Bench::Balancer, &faults, &[Workload::Http1]).await;
     let text = lines.join("\n");
@@ -63,16 +66,19 @@ async fn assert_balancer_reports(workloads: &[Workload]) {
 
 #[tokio::test]
 async fn balancer_http2_smoke_run_reports_both_baselines() {
+    needs!(HAPROXY, NGHTTP, NGINX);
     assert_balancer_reports(&[Workload::Http2]).await;
 }
 
 #[tokio::test]
 async fn balancer_handshake_and_idle_smoke_runs_report_both_baselines() {
+    needs!(HAPROXY, NGINX);
     assert_balancer_reports(&[Workload::Handshake, Workload::Idle]).await;
 }
 
 #[tokio::test]
 async fn balancer_websocket_smoke_run_reports_both_baselines() {
+    needs!(HAPROXY, NGINX);
     assert_balancer_reports(&[Workload::Websocket]).await;
 }
 
@@ -100,6 +106,7 @@ async fn policy_smoke_run_reports_every_subject() {
 /// Covers all baselines, from starting the servers to counting stale reads.
 #[tokio::test]
 async fn graph_smoke_run_reports_microbenches_and_mixes() {
+    needs!(POSTGRES, REDIS);
     let parts = [
         "injected: our side is replaced by a second Redis",
         "ASSOC.RANGE 0 10 WITHDATA",
@@ -115,6 +122,7 @@ async fn graph_smoke_run_reports_microbenches_and_mixes() {
 /// PostgreSQL on both sides.
 #[tokio::test]
 async fn feed_smoke_run_reports_hits_and_misses() {
+    needs!(POSTGRES);
     let parts = [
         "injected: our side is replaced by a second PostgreSQL",
         "second PostgreSQL, hit",

@@ -50,6 +50,7 @@ async fn edits_reach_every_process_on_sqlite() {
 
 #[tokio::test]
 async fn edits_reach_every_process_on_postgres() {
+    needs!(POSTGRES);
     edits_reach_every_process(Site::postgres().await).await;
 }
 

@@ -97,6 +97,7 @@ async fn filters_find_links_newest_first_on_sqlite() {
 
 #[tokio::test]
 async fn filters_find_links_newest_first_on_postgres() {
+    needs!(POSTGRES);
     filters_find_links_newest_first(Site::postgres().await).await;
 }
 

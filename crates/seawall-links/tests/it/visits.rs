@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use seawall_links::Config;
 use seawall_policy::{Clock, Wall};
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 
@@ -56,6 +57,7 @@ async fn visit_limit_holds_across_processes_on_sqlite() {
 
 #[tokio::test]
 async fn visit_limit_holds_across_processes_on_postgres() {
+    needs!(POSTGRES);
     visit_limit_holds_across_processes(Site::postgres().await).await;
 }
 

@@ -126,6 +126,7 @@ async fn certificates_are_verified_and_tickets_stay_within_their_client_auth() {
 
 #[tokio::test]
 async fn openssl_resumes_on_another_node_with_the_same_key_file() {
+    needs!(OPENSSL);
     let (ca, dir) = (Authority::new(), tempfile::tempdir().unwrap());
     let dir = dir.path();
     openssl(dir, "rand -out secret 80");
@@ -174,6 +175,7 @@ fn tickets_survive_rotation_and_skew_and_expire_after_an_hour() {
 
 #[tokio::test]
 async fn every_key_format_loads_and_is_chosen_by_signature_scheme() {
+    needs!(OPENSSL);
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let mut list = Vec::new();
@@ -221,6 +223,7 @@ async fn every_key_format_loads_and_is_chosen_by_signature_scheme() {
 
 #[tokio::test]
 async fn challenge_is_served_only_to_acme_validation() {
+    needs!(OPENSSL);
     let (ca, dir) = (Authority::new(), tempfile::tempdir().unwrap());
     let dir = dir.path();
     let extension = format!("1.3.6.1.5.5.7.1.31=critical,DER:0420{}", "00".repeat(32));
@@ -259,6 +262,7 @@ async fn client_that_also_lists_p384_gets_x25519_in_one_round_trip() {
 
 #[tokio::test]
 async fn openssl_gets_its_first_group_without_a_hello_retry() {
+    needs!(OPENSSL);
     let (ca, dir) = (Authority::new(), tempfile::tempdir().unwrap());
     let server = serving(vec![issue(&ca, &["a.test"])]);
     for (arguments, expected, hellos) in [

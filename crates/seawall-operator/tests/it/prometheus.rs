@@ -75,6 +75,7 @@ fn sample_series() -> Vec<(&'static str, String, Vec<Option<f64>>)> {
 
 #[test]
 fn expressions_give_the_results_of_prometheus() {
+    needs!(PROMTOOL);
     let (tsdb, series) = (Tsdb::default(), sample_series());
     for (n, instance) in (0..40).flat_map(|n| [(n, "a"), (n, "b")]) {
         let own = series.iter().filter(|entry| entry.0 == instance);
@@ -191,6 +192,7 @@ fn replay(group: &str) -> Value {
 
 #[test]
 fn shipped_rules_raise_the_same_alerts_as_in_prometheus() {
+    needs!(PROMTOOL);
     let groups: Vec<_> = RULE_CASES.split("\n  - ").skip(1).map(replay).collect();
     for rule in &Rules::shipped().alerts {
         let fires = |group: &Value| {
@@ -203,6 +205,7 @@ fn shipped_rules_raise_the_same_alerts_as_in_prometheus() {
 
 #[test]
 fn prometheus_accepts_the_dashboards_queries_and_a_users_rule() {
+    needs!(PROMTOOL);
     let panels = dashboards::BOARDS.iter().flat_map(|board| dashboards::panels(board, "1m"));
     let cases: Vec<_> = panels
         .flat_map(|panel| panel.queries)

@@ -119,18 +119,7 @@ async fn jitter_spreads_arrivals() {
     // Seeded draws from 0 to 200 ms; without jitter all of them would take about 100 ms.
     assert!(took[10] > ms(110), "{took:?}");
 
-    // About half of these draws cancel the whole delay.
-    eventually("a byte arrives early", async || {
-        pair.proxy.set(Stream::Up, Toxic::Latency { delay: HOUR, jitter: 100 * HOUR });
-        pair.client.write_all(b"x").await.unwrap();
-        let is_held = receives_nothing(&mut pair.server).await;
-        if is_held {
-            pair.proxy.clear_all();
-            pair.server.read_u8().await.unwrap();
-        }
-        !is_held
-    })
-    .await;
+    eventually("a byte arrives early", async || pair.up(b"x").await < ms(90)).await;
 }
 
 #[tokio::test]

@@ -120,7 +120,7 @@ fn regions_are_delayed_and_fail_silently() {
 
 #[test]
 fn kill_closes_connections_and_spares_other_hosts() {
-    needs!(HOSTS);
+    needs!(HOSTS, REDIS);
     let [client, victim] = &network(["client", "victim"]);
     let ((_spared, mut local), (mut process, _)) = (server(client), server(victim));
     let mut stream = connect(client, address(victim));
@@ -133,7 +133,7 @@ fn kill_closes_connections_and_spares_other_hosts() {
 
 #[test]
 fn power_loss_tells_no_peer_until_it_writes_after_the_boot() {
-    needs!(HOSTS);
+    needs!(HOSTS, REDIS);
     let [client, victim] = &network(["client", "victim"]);
     let (mut process, _) = server(victim);
     let mut stream = connect(client, address(victim));
@@ -151,7 +151,7 @@ fn power_loss_tells_no_peer_until_it_writes_after_the_boot() {
 
 #[test]
 fn paused_host_accepts_connections_and_responds_after_resuming() {
-    needs!(HOSTS);
+    needs!(HOSTS, REDIS);
     let [client, victim] = &network(["client", "victim"]);
     let _server = server(victim);
     victim.pause().unwrap();
@@ -179,7 +179,7 @@ fn partition_and_cut_drop_only_their_packets_until_healed() {
 
 #[test]
 fn relay_delays_traffic_between_hosts() {
-    needs!(HOSTS);
+    needs!(HOSTS, REDIS);
     let [client, host] = &network(["client", "server"]);
     let _server = server(host);
     let relay = Relay::start(host, PORT + 1, address(host), 1, TestClock::new()).unwrap();
@@ -221,7 +221,7 @@ fn invalid_names_are_refused() {
 
 #[test]
 fn without_privilege_the_error_asks_for_root() {
-    needs!(IPROUTE);
+    needs!(HOSTS);
     const UNPRIVILEGED: &str = "SEAWALL_RIG_UNPRIVILEGED";
     if env::var_os(UNPRIVILEGED).is_some() || Network::create(&["a"]).is_err() {
         let error = Network::create(&["a"]).unwrap_err().to_string();
@@ -235,7 +235,7 @@ fn without_privilege_the_error_asks_for_root() {
 
 #[test]
 fn postgres_requires_tls_and_the_password_and_keeps_commits() {
-    needs!(HOSTS);
+    needs!(HOSTS, POSTGRES);
     let [client, db] = &network(["client", "db"]);
     let mut postgres = Postgres::create(db, &[]).unwrap();
     let psql = |url: &str, sql: &str| run(client.command("psql").args(["-XqAtw", "-c", sql, url]));
@@ -256,7 +256,7 @@ fn postgres_requires_tls_and_the_password_and_keeps_commits() {
 
 #[test]
 fn capture_shows_plain_text_and_nothing_of_redis_over_tls() {
-    needs!(HOSTS);
+    needs!(HOSTS, REDIS, TCPDUMP);
     let (network, [client, db]) = &rig(["client", "db"]);
     let redis = Redis::create(db, &[]).unwrap();
     let capture = Capture::start(network).unwrap();

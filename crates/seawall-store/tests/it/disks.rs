@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 
 use rusqlite::Connection;
 use seawall_store::{Freshness, Migration, Sql, WriteOutcome, limits};
+use seawall_testkit::needs;
 
 use crate::postgres::start_engine;
 use crate::support::{Client, Engine, ITEMS, READ_ONLY, TABLES, batch, insert, insert_op, items, op};
@@ -131,6 +132,7 @@ async fn corrupt_page_is_reported_until_repaired() {
 
 #[tokio::test]
 async fn postgres_reports_disk_faults_and_recovers() {
+    needs!(POSTGRES);
     const DAMAGED: Sql = Sql { name: "meet a damaged page", text: "SELECT damaged()" };
     const FAULTS: &str = "
         SET search_path = test_0;

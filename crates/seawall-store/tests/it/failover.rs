@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use seawall_store::{Failpoints, Freshness, ReadError, WriteOutcome};
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 use tokio::time::timeout;
@@ -38,6 +39,7 @@ fn set(server: &Cluster, setting: &str) {
 
 #[tokio::test]
 async fn former_primary_that_still_accepts_writes_is_left_for_good() {
+    needs!(POSTGRES);
     let (_primary, mut standby, e) = pair().await;
     standby.promote();
     standby.psql(b"INSERT INTO test_0.item VALUES (0, 7, '')").unwrap();
@@ -56,6 +58,7 @@ async fn former_primary_that_still_accepts_writes_is_left_for_good() {
 
 #[tokio::test]
 async fn commit_that_a_promotion_interrupts_is_applied_exactly_once() {
+    needs!(POSTGRES);
     for is_replicated in [true, false] {
         let (primary, standby, e) = pair().await;
         if !is_replicated {
@@ -93,6 +96,7 @@ async fn commit_that_a_promotion_interrupts_is_applied_exactly_once() {
 
 #[tokio::test]
 async fn calls_are_held_after_a_shutdown_and_not_after_a_crash() {
+    needs!(POSTGRES);
     for is_planned in [true, false] {
         let (mut primary, standby, _e) = pair().await;
         // On a clock that stands still, a hold lasts however long the promotion takes.

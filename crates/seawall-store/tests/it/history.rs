@@ -44,6 +44,7 @@ async fn new_history_outdates_a_sqlite_set() {
 
 #[tokio::test]
 async fn new_history_outdates_a_postgres_set() {
+    needs!(POSTGRES);
     let (server, e) = start_engine().await;
     let store = || Client::new(&server.url()).run(&format!("INSERT INTO test_0.{NEW_HISTORY}")).unwrap();
     assert_new_history_outdates_the_set(&e, store).await;

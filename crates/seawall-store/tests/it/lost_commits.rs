@@ -119,6 +119,7 @@ impl VirtualAddress {
 
 #[tokio::test]
 async fn lost_write_starts_one_new_history_before_anything_is_served() {
+    needs!(POSTGRES);
     let (mut primary, mut standby) = pair().await;
     let [writer, other] = [(); 2].map(|()| process(&[&primary, &standby]));
     writer.commit(insert(1)).await;
@@ -145,6 +146,7 @@ async fn lost_write_starts_one_new_history_before_anything_is_served() {
 
 #[tokio::test]
 async fn lost_claim_is_noticed_although_it_took_no_position() {
+    needs!(POSTGRES);
     let (mut primary, mut standby) = pair().await;
     let e = process(&[&primary, &standby]);
     detach(&primary, &mut standby).await;
@@ -155,6 +157,7 @@ async fn lost_claim_is_noticed_although_it_took_no_position() {
 
 #[tokio::test]
 async fn asynchronous_promotions_that_lose_nothing_keep_the_history() {
+    needs!(POSTGRES);
     let (mut first, mut second) = pair().await;
     let third = second.start_standby("s2", &[]).await.unwrap();
     let [writer, bystander, stopped] = [(); 3].map(|()| process(&[&first, &second, &third]));
@@ -194,16 +197,19 @@ async fn survives_a_missing_process(synchronous_standby_names: &str) -> bool {
 
 #[tokio::test]
 async fn missing_process_forces_a_new_history_after_an_asynchronous_promotion() {
+    needs!(POSTGRES);
     assert!(!survives_a_missing_process("").await);
 }
 
 #[tokio::test]
 async fn missing_process_does_not_matter_after_a_synchronous_promotion() {
+    needs!(POSTGRES);
     assert!(survives_a_missing_process("s1").await);
 }
 
 #[tokio::test]
 async fn late_process_behind_a_pooler_finds_its_loss_under_reused_positions() {
+    needs!(PGBOUNCER);
     let (mut primary, mut standby) = pair().await;
     let [near, far] = [(); 2].map(|()| VirtualAddress::to(&primary));
     let database = format!("[databases]\napp = host=127.0.0.1 port={} user=app", far.address.port());
@@ -229,6 +235,7 @@ async fn late_process_behind_a_pooler_finds_its_loss_under_reused_positions() {
 
 #[tokio::test]
 async fn former_primary_at_the_same_address_is_never_used() {
+    needs!(POSTGRES);
     let (mut primary, standby) = pair().await;
     let address = VirtualAddress::to(&primary);
     let e = Engine::on(Some(address.url()), 1);
@@ -253,6 +260,7 @@ async fn former_primary_at_the_same_address_is_never_used() {
 
 #[tokio::test]
 async fn restore_while_stopped_passes_the_shard_map_and_a_wrong_copy_needs_adoption() {
+    needs!(POSTGRES);
     let (primary, mut in_place) = pair().await;
     let (address, registry) = (VirtualAddress::to(&primary), FakeRegistry::default());
     let history_at = |url: &str| open(&[url], registry.maps(), 1).unwrap().get(0).history();

@@ -83,6 +83,7 @@ async fn increment_until_committed(e: &Engine, shard: &Shard, key: u64) {
 
 #[test]
 fn move_under_writes_loses_and_duplicates_nothing() {
+    needs!(POSTGRES);
     let (_server, e, to) = source_and_target(1, "moved");
     block_on(async {
         for id in 0..2000 {
@@ -143,6 +144,7 @@ fn move_under_writes_loses_and_duplicates_nothing() {
 
 #[test]
 fn watcher_follows_shard_to_the_server() {
+    needs!(POSTGRES);
     let (_server, e, to) = source_and_target(1, "watched");
     block_on(e.commit(insert(1)));
     let mut changed = e.shard().changed();
@@ -159,6 +161,7 @@ fn watcher_follows_shard_to_the_server() {
 
 #[test]
 fn all_value_types_survive_a_move() {
+    needs!(POSTGRES);
     let (_server, e, to) = source_and_target(3, "values");
     const SAMPLE: Sql =
         Sql { name: "a sample", text: "INSERT INTO sample VALUES ($1, $2, $3, $4, $5, $6, $7)" };
@@ -197,6 +200,7 @@ fn all_value_types_survive_a_move() {
 
 #[test]
 fn interrupted_move_resumes_and_hides_partial_copy() {
+    needs!(POSTGRES);
     let (_server, e, to) = source_and_target(2, "broken");
     let insert_into = |shard: &Shard, id| {
         let hk = shard.hk_min();
@@ -245,6 +249,7 @@ fn interrupted_move_resumes_and_hides_partial_copy() {
 
 #[test]
 fn cancelled_move_leaves_nothing_behind() {
+    needs!(POSTGRES);
     let (_server, e, to) = source_and_target(1, "back");
     block_on(e.commit(insert(1)));
     let (job, before) = (job(&e, &to), e.other_process());
@@ -277,6 +282,7 @@ fn cancelled_move_leaves_nothing_behind() {
 
 #[test]
 fn shard_moved_by_another_process_is_not_overwritten() {
+    needs!(POSTGRES);
     let (_server, e, to) = source_and_target(1, "meanwhile");
     let second = files_on(None, e.data(), &e.clock, Failpoints::default()).open("second", 1, TABLES).unwrap();
     committed_at(&block_on(second.get(0).write(insert(1), e.deadline())));
@@ -303,6 +309,7 @@ fn shard_moved_by_another_process_is_not_overwritten() {
 
 #[test]
 fn copy_finishes_despite_faster_inserts() {
+    needs!(POSTGRES);
     const ROWS: i64 = 1000;
     let (_server, e, to) = source_and_target(1, "chased");
     let stop = AtomicBool::new(false);
@@ -353,6 +360,7 @@ fn verify_reports_missing_file() {
 
 #[test]
 fn non_empty_target_is_not_overwritten() {
+    needs!(POSTGRES);
     let (server, e, to) = source_and_target(1, "taken");
     Client::new(&to).run("CREATE SCHEMA test_0; CREATE TABLE test_0.mine ()").unwrap();
     let rejected = run_move(&job(&e, &to)).unwrap_err();
@@ -371,6 +379,7 @@ fn non_empty_target_is_not_overwritten() {
 
 #[test]
 fn other_set_at_forwarding_address_is_untouched() {
+    needs!(POSTGRES);
     let (_server, e, to) = source_and_target(1, "namesake");
     run_move(&job(&e, &to)).unwrap();
     Client::new(&to).run("DROP SCHEMA test_0 CASCADE").unwrap();
@@ -383,6 +392,7 @@ fn other_set_at_forwarding_address_is_untouched() {
 
 #[test]
 fn differing_copy_prevents_the_switchover() {
+    needs!(POSTGRES);
     let (_server, e, to) = source_and_target(1, "changed");
     block_on(e.commit(insert(7)));
     let client = Client::new(&to);
@@ -402,6 +412,7 @@ fn differing_copy_prevents_the_switchover() {
 
 #[test]
 fn writers_stay_on_file_if_server_dies_at_switchover() {
+    needs!(POSTGRES);
     let (mut server, e, to) = source_and_target(1, "dead");
     block_on(e.commit(insert(1)));
     let result = job(&e, &to).run(before_switchover(|| block_on(server.crash()).unwrap()));
@@ -416,6 +427,7 @@ fn writers_stay_on_file_if_server_dies_at_switchover() {
 
 #[test]
 fn leave_changes_failpoint_loses_last_changes() {
+    needs!(POSTGRES);
     let (_server, e, to) = source_and_target(1, "failpoint");
     block_on(e.commit(insert(1)));
     let faulty = Move { plants: MoveFailpoints { leave_changes: true }, ..job(&e, &to) };

@@ -1,6 +1,7 @@
 //! The store through PgBouncer in transaction mode: the shared suites, and what a pooler must not be left with.
 
 use seawall_store::{Files, Server};
+use seawall_testkit::needs;
 use seawall_testkit::servers::pgbouncer::PgBouncer;
 use seawall_testkit::servers::postgres::Cluster;
 
@@ -32,24 +33,28 @@ impl Pooled {
 
 #[test]
 fn pgbouncer_passes_conformance_suite() {
+    needs!(PGBOUNCER);
     let pooled = Pooled::start(&[]);
     run_cases(conformance::CASES, |number| Engine::on(Some(pooled.database(number)), 1));
 }
 
 #[test]
 fn pgbouncer_supports_all_use_cases() {
+    needs!(PGBOUNCER);
     let pooled = Pooled::start(&[]);
     run_cases(use_cases::USE_CASES, |number| use_cases::Fixture::on(Some(&pooled.database(number))));
 }
 
 #[test]
 fn pgbouncer_groups_match_single_sqlite_writes() {
+    needs!(PGBOUNCER);
     let pooled = Pooled::start(&["default_pool_size = 4", "server_idle_timeout = 1"]);
     grouping::assert_groups_match_single_writes(|number| Engine::on(Some(pooled.database(number)), 1));
 }
 
 #[test]
 fn pooled_backend_is_left_without_session_state() {
+    needs!(PGBOUNCER);
     const STATE: &str =
         "SELECT (SELECT count(*) FROM pg_settings WHERE source = 'session' AND name <> 'application_name')
                               + (SELECT count(*) FROM pg_prepared_statements)
@@ -69,6 +74,7 @@ fn pooled_backend_is_left_without_session_state() {
 
 #[test]
 fn move_through_a_pooler_is_refused() {
+    needs!(PGBOUNCER);
     let pooled = Pooled::start(&[]);
     let e = Engine::new(1);
     block_on(e.commit(insert(1)));
@@ -79,6 +85,7 @@ fn move_through_a_pooler_is_refused() {
 
 #[test]
 fn absent_server_is_transient_and_unknown_user_is_not() {
+    needs!(PGBOUNCER);
     let is_transient = |url: &str| {
         let (data, server) = (tempfile::tempdir().unwrap(), Server::parse(url, None).unwrap());
         let files = Files::on_servers(options(data.path(), 7), vec![server], no_registry());

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use seawall_policy::Clock;
 use seawall_store::{Position, WriteOutcome};
+use seawall_testkit::needs;
 
 use crate::postgres::{address, start_engine};
 use crate::support::{
@@ -39,6 +40,7 @@ fn record_requests(server: String) -> (String, mpsc::Receiver<(usize, String)>) 
 
 #[tokio::test]
 async fn write_takes_two_round_trips_and_a_repeatable_one_takes_one() {
+    needs!(POSTGRES);
     let (server, _direct) = start_engine().await;
     let (relay, requests) = record_requests(address(&server));
     let e = Engine::on(Some(server.url().replace(&address(&server), &relay)), 1);
@@ -56,6 +58,7 @@ async fn write_takes_two_round_trips_and_a_repeatable_one_takes_one() {
 
 #[tokio::test]
 async fn failure_just_before_the_commit_is_not_acknowledged() {
+    needs!(POSTGRES);
     let (server, e) = start_engine().await;
     let admin = Client::new(&server.url());
     let fail_with = |code: &str| {

@@ -101,6 +101,7 @@ async fn follow_all(set: &ShardSet) {
 
 #[tokio::test]
 async fn idle_load_is_small_with_many_shards() {
+    needs!(PGBOUNCER);
     const WINDOW: Duration = Duration::from_secs(3);
     let (server, _pooler, urls) = both_ways().await;
     // In a database of its own, so that its queries are not counted.
@@ -127,6 +128,7 @@ async fn idle_load_is_small_with_many_shards() {
 
 #[tokio::test]
 async fn events_are_announced_and_unannounced_ones_are_found() {
+    needs!(PGBOUNCER);
     let (server, _pooler, urls) = both_ways().await;
     for (database, url) in urls {
         let (e, admin) = (Engine::on(Some(url), 1), admin(&server, database));
@@ -166,6 +168,7 @@ async fn missing_shard_does_not_hide_changes_of_the_others() {
 
 #[tokio::test]
 async fn no_call_fails_after_a_restart_and_changes_resume() {
+    needs!(POSTGRES);
     let (mut server, e) = start_engine().await;
     let other = e.other_process();
     let mut changed = other.get(0).changed();
@@ -184,6 +187,7 @@ async fn no_call_fails_after_a_restart_and_changes_resume() {
 
 #[tokio::test]
 async fn calls_recover_from_a_restart_behind_the_pooler() {
+    needs!(PGBOUNCER);
     let (mut server, _pooler, [_, (_, url)]) = both_ways().await;
     let e = Engine::on(Some(url), 1);
     e.commit(insert(1)).await;
@@ -195,6 +199,7 @@ async fn calls_recover_from_a_restart_behind_the_pooler() {
 
 #[tokio::test]
 async fn silent_server_fails_reads_and_change_streams() {
+    needs!(POSTGRES);
     let (mut server, e) = start_engine().await;
     let mut changed = e.shard().changed();
     let at = committed_at(&e.other_process().get(0).write(insert(1), e.deadline()).await);
@@ -208,6 +213,7 @@ async fn silent_server_fails_reads_and_change_streams() {
 
 #[tokio::test]
 async fn every_transaction_has_a_short_idle_timeout_a_durable_commit_and_no_jit() {
+    needs!(PGBOUNCER);
     const SHOW: Sql = Sql {
         name: "settings",
         text: "SELECT current_setting('idle_in_transaction_session_timeout'), current_setting('synchronous_commit'),
@@ -227,6 +233,7 @@ async fn every_transaction_has_a_short_idle_timeout_a_durable_commit_and_no_jit(
 
 #[tokio::test]
 async fn writer_that_stops_within_a_statement_loses_its_lock() {
+    needs!(PGBOUNCER);
     let (server, _pooler, urls) = both_ways().await;
     for (database, url) in urls {
         let e = Engine::on(Some(url), 1);
@@ -243,6 +250,7 @@ async fn writer_that_stops_within_a_statement_loses_its_lock() {
 
 #[tokio::test]
 async fn lock_of_another_application_is_awaited() {
+    needs!(POSTGRES);
     let (server, e) = start_engine().await;
     let operator = Client::new(&server.url());
     operator.run("BEGIN; UPDATE test_0.sw_shard SET seq = 41").unwrap();

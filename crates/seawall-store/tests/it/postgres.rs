@@ -116,6 +116,7 @@ impl SyncPair {
 
 #[tokio::test]
 async fn cancelled_commit_is_unknown_until_replicated() {
+    needs!(POSTGRES);
     let mut pair = SyncPair::start().await;
     let e = engine_on(&[&pair.primary]);
     e.commit(increment(1)).await;
@@ -143,6 +144,7 @@ async fn cancelled_commit_is_unknown_until_replicated() {
 
 #[tokio::test]
 async fn commit_without_standby_returns_at_its_deadline() {
+    needs!(POSTGRES);
     let mut pair = SyncPair::start().await;
     let e = engine_on(&[&pair.primary]);
     e.commit(increment(1)).await;
@@ -165,6 +167,7 @@ async fn commit_without_standby_returns_at_its_deadline() {
 
 #[tokio::test]
 async fn failed_transaction_is_not_reported_as_committed() {
+    needs!(POSTGRES);
     let pair = SyncPair::start().await;
     let e = engine_on(&[&pair.primary]);
     e.commit(insert(1)).await;
@@ -187,6 +190,7 @@ async fn failed_transaction_is_not_reported_as_committed() {
 
 #[tokio::test]
 async fn retry_after_failover_resolves_unknown_outcome() {
+    needs!(POSTGRES);
     let mut pair = SyncPair::start().await;
     let e = engine_on(&[&pair.primary, &pair.standby]);
     e.commit(increment(1)).await;
@@ -254,18 +258,21 @@ async fn count_through_crashes(failpoints: Failpoints) -> (i64, i64) {
 
 #[tokio::test]
 async fn acknowledged_writes_survive_server_crashes_exactly_once() {
+    needs!(POSTGRES);
     let (acknowledged, counted) = count_through_crashes(Failpoints::default()).await;
     assert_eq!(counted, acknowledged);
 }
 
 #[tokio::test]
 async fn server_crashes_expose_ack_before_commit() {
+    needs!(POSTGRES);
     let (acknowledged, counted) = count_through_crashes(Failpoints { ack_before_commit: true }).await;
     assert!(counted < acknowledged, "{counted} of {acknowledged}");
 }
 
 #[tokio::test]
 async fn frozen_server_times_out_and_is_used_again() {
+    needs!(POSTGRES);
     let (mut server, e) = start_engine().await;
     e.commit(increment(1)).await;
     // `Busy` means that the writer never took the batch, for example because the freeze caught it in
@@ -290,6 +297,7 @@ async fn frozen_server_times_out_and_is_used_again() {
 
 #[tokio::test]
 async fn deadline_shorter_than_group_time_is_honoured() {
+    needs!(POSTGRES);
     let (mut server, e) = start_engine().await;
     e.commit(increment(1)).await;
     // A round that a stall has delayed is repeated.
@@ -312,6 +320,7 @@ async fn deadline_shorter_than_group_time_is_honoured() {
 
 #[tokio::test]
 async fn duplicate_batch_times_out_at_its_own_deadline() {
+    needs!(POSTGRES);
     let (server, e) = start_engine().await;
     let (other, lock) = (Client::new(&server.url()), WriteLock::new(&e));
     other.run("BEGIN; LOCK TABLE test_0.counter").unwrap();
@@ -446,6 +455,7 @@ fn foreign_or_newer_schema_is_rejected_and_untouched() {
 
 #[tokio::test]
 async fn migration_runs_once_while_older_build_keeps_writing() {
+    needs!(POSTGRES);
     const NEXT: &[Migration] = &[
         TABLES[0],
         Migration { version: 2, sql: "ALTER TABLE item ADD COLUMN size BIGINT; UPDATE item SET size = 7" },

@@ -94,6 +94,7 @@ async fn pause_replay(standby: &Cluster) {
 
 #[tokio::test]
 async fn remote_process_reads_its_regions_standby_but_never_less_than_it_has_seen() {
+    needs!(POSTGRES);
     let primary = primary().await;
     let (e2, w1, mut w2) =
         (standby(&primary, "e2").await, standby(&primary, "w1").await, standby(&primary, "w2").await);
@@ -128,6 +129,7 @@ async fn remote_process_reads_its_regions_standby_but_never_less_than_it_has_see
 
 #[tokio::test]
 async fn awaited_write_is_read_by_the_regions_other_processes() {
+    needs!(POSTGRES);
     let primary = primary().await;
     let w1 = standby(&primary, "w1").await;
     let servers = [("east", &primary), ("west", &w1)];
@@ -144,6 +146,7 @@ async fn awaited_write_is_read_by_the_regions_other_processes() {
 
 #[tokio::test]
 async fn remote_write_in_one_round_trip_is_atomic_and_fenced() {
+    needs!(POSTGRES);
     let primary = primary().await;
     let west = Process::start("west", &[("east", &primary)], LagBound::default());
     let write = async |mut ops: Vec<seawall_store::Op>| {
@@ -163,6 +166,7 @@ async fn remote_write_in_one_round_trip_is_atomic_and_fenced() {
 
 #[tokio::test]
 async fn writes_are_held_while_a_watched_region_is_silent_unless_it_has_the_primary() {
+    needs!(POSTGRES);
     let mut primary = primary().await;
     let mut w1 = standby(&primary, "w1").await;
     let regions = vec!["east".to_owned(), "west".to_owned()];

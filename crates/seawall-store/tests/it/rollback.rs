@@ -10,6 +10,7 @@ use seawall_store::moving::{Move, MoveError, MoveFailpoints, Phase, Progress};
 use seawall_store::{
     Epoch, Failpoints, Migration, OpenError, Position, Scope, ShardSet, WriteOutcome, limits,
 };
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::{HANG, eventually_blocking};
 use tempfile::TempDir;
@@ -85,6 +86,7 @@ const ITEMS: &str = "SELECT count(*) FROM item";
 
 #[test]
 fn repeated_moves_and_rollbacks_lose_no_calls() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     let (e, other) = (&m.e, m.e.other_process());
     let (stop, committed) = (AtomicBool::new(false), AtomicU64::new(0));
@@ -121,6 +123,7 @@ fn repeated_moves_and_rollbacks_lose_no_calls() {
 
 #[test]
 fn soak_streams_every_kind_of_change() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     let mut changes = [
         format!("INSERT INTO test_0.sample VALUES ({HK}, 1, -1, -0.1, 'Grüße 🌊', '\\x00ff', true)"),
@@ -151,6 +154,7 @@ fn soak_streams_every_kind_of_change() {
 
 #[test]
 fn interrupted_rollback_resumes() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     let rows = limits::MOVE_ROWS_MAX as i64 + 10;
     m.run(&format!("INSERT INTO test_0.item SELECT {HK}, i, 'x' FROM generate_series(3, {rows}) AS i"));
@@ -170,6 +174,7 @@ fn interrupted_rollback_resumes() {
 
 #[test]
 fn any_access_finishes_a_killed_rollback() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     let write = || assert!(m.insert(3) > Position(2));
     let accessors: [&dyn Fn(); 4] =
@@ -185,6 +190,7 @@ fn any_access_finishes_a_killed_rollback() {
 
 #[test]
 fn writer_finishes_a_killed_move() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     m.run("ALTER TABLE test_0.sw_meta RENAME TO sw_arriving");
     m.run("ALTER TABLE test_0.sw_shard RENAME TO moved_sw_shard");
@@ -194,6 +200,7 @@ fn writer_finishes_a_killed_move() {
 
 #[test]
 fn file_stays_inactive_until_standby_has_the_rollback() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     m.roll_back_halfway();
     let wait_for = |standby: &str| {
@@ -211,6 +218,7 @@ fn file_stays_inactive_until_standby_has_the_rollback() {
 
 #[test]
 fn stale_file_copy_cannot_activate_either_side() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     let copy = m.copy_of_file();
     m.roll_back();
@@ -223,6 +231,7 @@ fn stale_file_copy_cannot_activate_either_side() {
 
 #[test]
 fn writer_that_missed_rollback_skips_the_next_copy() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     m.roll_back();
     assert_eq!(m.job.prepare(keep_going).unwrap()[0].rows, 2);
@@ -233,6 +242,7 @@ fn writer_that_missed_rollback_skips_the_next_copy() {
 
 #[test]
 fn server_is_not_needed_after_rollback() {
+    needs!(POSTGRES);
     let mut m = MovedShard::new();
     let mut changed = m.e.shard().changed();
     assert_eq!((m.items(), m.items()), (vec![1, 2], vec![1, 2]));
@@ -250,6 +260,7 @@ fn server_is_not_needed_after_rollback() {
 
 #[test]
 fn fence_survives_rollback() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     committed_at(&block_on(m.e.shard().fence(Scope::Shard, Epoch(5))));
     m.roll_back();
@@ -259,6 +270,7 @@ fn fence_survives_rollback() {
 
 #[test]
 fn direct_connection_blocks_rollback_and_fails_after_it() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     let open_directly = || m.e.open(Some(&m.job.to), TABLES);
     let (busy, idle) = (open_directly().unwrap(), open_directly().unwrap());
@@ -283,6 +295,7 @@ fn direct_connection_blocks_rollback_and_fails_after_it() {
 
 #[test]
 fn change_log_overflow_makes_rollback_copy_again() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     m.run(&format!("SELECT setval('test_0.sw_touched_item_n', {})", limits::MOVE_CHANGES_MAX));
     m.insert(0);
@@ -294,6 +307,7 @@ fn change_log_overflow_makes_rollback_copy_again() {
 
 #[test]
 fn rollback_keeps_migrations_applied_on_server() {
+    needs!(POSTGRES);
     const NEWER: &[Migration] = &[
         TABLES[0],
         Migration {
@@ -316,6 +330,7 @@ fn rollback_keeps_migrations_applied_on_server() {
 
 #[test]
 fn differing_row_in_file_prevents_rollback() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     m.e.file().execute_batch("UPDATE moved_item SET body = 'another'").unwrap();
     let rejected = m.job.roll_back(keep_going);
@@ -327,6 +342,7 @@ fn differing_row_in_file_prevents_rollback() {
 
 #[test]
 fn writers_stay_on_server_if_backup_blocks_switchover() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     m.run("BEGIN; SELECT * FROM test_0.sw_shard");
     let rejected = m.job.roll_back(keep_going);
@@ -344,6 +360,7 @@ fn writers_stay_on_server_if_backup_blocks_switchover() {
 
 #[test]
 fn writers_stay_on_file_if_backup_blocks_switchover() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     m.roll_back();
     m.job.prepare(keep_going).unwrap();
@@ -359,6 +376,7 @@ const KILL_CONNECTIONS: &str = "SELECT pg_terminate_backend(pid, 5000) FROM pg_s
 
 #[test]
 fn disconnected_rollback_still_excludes_other_moves() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     let result = m.job.roll_back(before_switchover(|| {
         m.run(KILL_CONNECTIONS);
@@ -373,6 +391,7 @@ fn disconnected_rollback_still_excludes_other_moves() {
 
 #[test]
 fn forwarded_open_waits_for_long_migration() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     m.run(&format!("BEGIN; SELECT pg_advisory_xact_lock({})", hk(b"test_0")));
     std::thread::scope(|scope| {
@@ -387,6 +406,7 @@ fn forwarded_open_waits_for_long_migration() {
 
 #[test]
 fn server_that_lost_the_rollback_is_not_used() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     assert_eq!((m.items(), m.items()), (vec![1, 2], vec![1, 2]));
     m.roll_back();
@@ -398,6 +418,7 @@ fn server_that_lost_the_rollback_is_not_used() {
 
 #[test]
 fn leave_changes_failpoint_is_detected_on_rollback() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     let faulty = Move { plants: MoveFailpoints { leave_changes: true }, ..job(&m.e, &m.job.to) };
     faulty.roll_back(before_switchover(|| assert!(m.insert(3) > Position(0)))).unwrap();
@@ -406,6 +427,7 @@ fn leave_changes_failpoint_is_detected_on_rollback() {
 
 #[test]
 fn completed_move_keeps_only_the_forwarding_address() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     let fill = format!(
         "INSERT INTO test_0.sample (hk, id, text) SELECT {HK}, i, repeat('x', 100000) FROM generate_series(1, 50) AS i"
@@ -431,6 +453,7 @@ fn completed_move_keeps_only_the_forwarding_address() {
 
 #[test]
 fn file_keeps_rows_if_server_is_stale_empty_or_foreign() {
+    needs!(POSTGRES);
     let m = MovedShard::new();
     let assert_rejected = |expected: &str| {
         for error in [m.job.complete().unwrap_err(), m.job.roll_back(keep_going).unwrap_err()] {

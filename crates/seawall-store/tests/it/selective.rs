@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use seawall_store::limits::EVENT_BYTES_MAX;
 use seawall_store::{Batch, Change, ChangesError, Event, Position, SelectiveReader, Shard};
+use seawall_testkit::needs;
 use seawall_testkit::servers::pgbouncer::PgBouncer;
 use seawall_testkit::wait::eventually;
 
@@ -71,6 +72,7 @@ async fn announced_events_cost_a_query_only_if_needed(e: &Engine) {
 
 #[tokio::test]
 async fn events_of_other_processes_cost_a_query_only_if_needed() {
+    needs!(PGBOUNCER);
     let (server, e) = start_engine().await;
     announced_events_cost_a_query_only_if_needed(&e).await;
     crate::postgres::database(&server, "pooled");
@@ -80,6 +82,7 @@ async fn events_of_other_processes_cost_a_query_only_if_needed() {
 
 #[tokio::test]
 async fn reader_that_is_behind_gets_every_event_and_can_read_skipped_bodies_until_they_are_deleted() {
+    needs!(POSTGRES);
     let (_server, e) = start_engine().await;
     for key in [WANTED, OTHER, WANTED, OTHER] {
         e.commit(events(key, 400, 10)).await;
@@ -102,6 +105,7 @@ async fn reader_that_is_behind_gets_every_event_and_can_read_skipped_bodies_unti
 
 #[tokio::test]
 async fn bodies_beyond_the_limit_of_one_read_take_several() {
+    needs!(POSTGRES);
     let (_server, e) = start_engine().await;
     let mut end = Position(0);
     for _ in 0..24 {

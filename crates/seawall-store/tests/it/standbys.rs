@@ -53,6 +53,7 @@ async fn read(e: &Engine, freshness: Freshness) -> Result<usize, ReadError> {
 
 #[tokio::test]
 async fn standby_serves_reads_within_their_freshness() {
+    needs!(POSTGRES);
     let (_primary, standby, e) = pair().await;
     // Standby lag is measured only while the primary is watched.
     let _changed = e.shard().changed();
@@ -81,6 +82,7 @@ async fn standby_serves_reads_within_their_freshness() {
 
 #[tokio::test]
 async fn seen_and_current_freshness_use_the_standby_but_never_its_stale_rows() {
+    needs!(POSTGRES);
     let (_primary, standby, e) = pair().await;
     let other = e.other_process();
     eventually("the standby serves both", async || {
@@ -136,6 +138,7 @@ async fn until_all_are_connected(e: &Engine, standby: &Client, except_pid: i64) 
 
 #[tokio::test]
 async fn standby_serves_stale_reads_when_primary_is_down() {
+    needs!(POSTGRES);
     let (mut primary, _standby, e) = pair().await;
     let known = e.shard().read(Freshness::Primary, &ITEMS, vec![]).await.unwrap().at;
     primary.crash().await.unwrap();
@@ -146,6 +149,7 @@ async fn standby_serves_stale_reads_when_primary_is_down() {
 
 #[tokio::test]
 async fn lost_standby_connection_is_replaced_under_load() {
+    needs!(POSTGRES);
     let (_primary, standby, e) = pair().await;
     let admin = Client::new(&standby.url());
     until_all_are_connected(&e, &admin, 0).await;
@@ -157,6 +161,7 @@ async fn lost_standby_connection_is_replaced_under_load() {
 
 #[tokio::test]
 async fn disconnected_reader_leaves_reads_to_connected_one() {
+    needs!(POSTGRES);
     let (mut primary, standby, e) = pair().await;
     let admin = Client::new(&standby.url());
     until_all_are_connected(&e, &admin, 0).await;
@@ -191,6 +196,7 @@ impl Drop for ResumeOnDrop {
 
 #[tokio::test]
 async fn frozen_standby_delays_reads_only_briefly() {
+    needs!(POSTGRES);
     let (_primary, mut standby, e) = pair().await;
     assert_eq!(read(&e, Freshness::Any).await, Ok(1));
     // A round that a stall has delayed is repeated.
@@ -327,6 +333,7 @@ async fn rolling_failures_cause_no_loss_duplicates_or_stale_reads() {
 
 #[tokio::test]
 async fn clients_fail_over_from_frozen_primary() {
+    needs!(POSTGRES);
     let SyncPair { mut primary, standby, .. } = SyncPair::start().await;
     let load = Load::on(engine_on(&[&primary, &standby]));
     // Another process, which sees commits only by polling. Skipping the frozen host takes longer than a

@@ -27,7 +27,7 @@ fn connect(from: &Host, to: &Host) -> i32 {
 
 #[test]
 fn silent_host_causes_timeouts_and_no_errors_until_restored() {
-    needs!(HOSTS);
+    needs!(CURL, HOSTS);
     let [a, b, silent] = &network(["a", "b", "silent"]);
     silent.silence().unwrap();
     std::thread::scope(|scope| {

@@ -142,8 +142,11 @@ fn log_lines_name_their_system_once() {
         up.wait_exit();
         let log = up.log();
         assert!(log.contains(&format!("{field}\"balancer\"")) && log.contains("backend is up"), "{log}");
+        // Only this line is about the whole process.
+        let notice = "not for production or benchmarks";
+        assert_eq!(log.matches(notice).count(), usize::from(cfg!(debug_assertions)), "{log}");
         for line in log.lines() {
-            assert_eq!(line.matches(field).count(), 1, "{line}");
+            assert_eq!(line.matches(field).count(), usize::from(!line.contains(notice)), "{line}");
             assert_eq!(serde_json::from_str::<serde_json::Value>(line).is_ok(), format == "json", "{line}");
         }
     }

@@ -264,6 +264,7 @@ fn chat_account_is_erased_on_postgres() {
 
 #[test]
 fn feed_account_is_erased_on_sqlite() {
+    needs!(PYTHON);
     feed_account_is_erased(&Database(None));
 }
 

@@ -96,6 +96,7 @@ fn wait_for_posts(feed: &FeedFixture, readers: &[&User], expected: &[String]) {
 
 #[test]
 fn no_request_fails_while_processes_join_and_drain() {
+    needs!(POSTGRES);
     const POSTS_MAX: usize = 200;
     let backends = Backends::start();
     let first = backends.start_feed(&[]);
@@ -142,6 +143,7 @@ fn no_request_fails_while_processes_join_and_drain() {
 
 #[test]
 fn no_post_is_missing_or_doubled_after_a_process_freezes_or_dies() {
+    needs!(POSTGRES);
     let backends = Backends::start();
     let (first, mut second) = (backends.start_feed(&[]), backends.start_feed(&[]));
     wait_until_settled(&[&first, &second]);
@@ -197,6 +199,7 @@ fn no_post_is_missing_or_doubled_after_a_process_freezes_or_dies() {
 
 #[test]
 fn events_blocks_limits_and_operator_commands_span_processes() {
+    needs!(POSTGRES);
     let backends = Backends::start();
     let limits = ["feed.follow_rate.rate=1/h", "feed.follow_rate.burst=3"];
     let first = backends.start_feed(&limits);
@@ -255,6 +258,7 @@ fn events_blocks_limits_and_operator_commands_span_processes() {
 
 #[test]
 fn rankers_run_apart_and_replace_each_other() {
+    needs!(POSTGRES);
     let backends = Backends::start();
     let api = backends.start_feed(&["feed.role=api"]);
     let mut rankers = [(); 2].map(|()| backends.start_feed(&["feed.role=ranker"]));

@@ -91,6 +91,7 @@ fn javascript_clients_get_exact_ids_and_transactions_write_nothing() {
 
 #[test]
 fn redis_benchmark_runs_graph_commands() {
+    needs!(REDIS);
     let site = Site::temporary();
     let _up = site.start(&GRAPH_NO_SHEDDING);
     let addr = site.graph_resp;

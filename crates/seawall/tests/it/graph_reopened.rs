@@ -12,6 +12,7 @@ use seawall_drill::graph::worker::{Shared, Worker};
 use seawall_graph::id::{Id, LogicalShard};
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually;
 use serde_json::Value;
 use tokio::task::{JoinSet, block_in_place};
@@ -167,6 +168,7 @@ async fn idempotency_keys_tickets_and_export_cursors_outlast_a_split_and_its_rol
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inverses_are_repaired_from_the_shard_that_lost_nothing() {
+    needs!(PYTHON);
     let (site, two_shards) = (Site::temporary(), ["--set", "graph.shards=2"]);
     let mut up = start(&site, &two_shards);
     let mut client = GraphClient::new(site.graph_resp);
@@ -200,6 +202,7 @@ async fn inverses_are_repaired_from_the_shard_that_lost_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_tickets_read_the_current_state_after_a_promotion_that_lost_commits() {
+    needs!(POSTGRES);
     let mut databases = Databases::start().await;
     let site = Site::temporary();
     let _up = start(&site, &["--set", &databases.setting()]);

@@ -178,6 +178,7 @@ fn is_success(response: &Response) -> bool {
 
 #[test]
 fn leader_that_is_cut_off_from_the_store_serves_no_unmarked_read() {
+    needs!(POSTGRES);
     let hosts = Hosts::start();
     let first = &hosts.first.site;
     hosts.data.wait_for_unmarked(first, "old");
@@ -209,6 +210,7 @@ fn leader_that_is_cut_off_from_the_store_serves_no_unmarked_read() {
 
 #[test]
 fn stopped_leader_is_replaced_and_serves_no_unmarked_read_when_it_continues() {
+    needs!(POSTGRES);
     let mut hosts = Hosts::start();
     let second = hosts.start_standby();
     hosts.data.wait_for_unmarked(&hosts.first.site, "old");
@@ -224,6 +226,7 @@ fn stopped_leader_is_replaced_and_serves_no_unmarked_read_when_it_continues() {
 
 #[test]
 fn sigterm_hands_over_without_a_failed_request() {
+    needs!(POSTGRES);
     let mut hosts = Hosts::start();
     let second = hosts.start_standby();
     let mut events = Connection::open(hosts.first.site.feed).unwrap();

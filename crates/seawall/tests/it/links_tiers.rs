@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use seawall_drill::block_on;
 use seawall_testkit::http::Response;
+use seawall_testkit::needs;
 use seawall_testkit::servers::nginx::{self, Role};
 use seawall_testkit::servers::redis::nodes::Node;
 
@@ -35,6 +36,7 @@ fn served_by(site: &Site, tier: &str) -> u64 {
 
 #[test]
 fn cdn_caches_only_with_ttl_and_misses_deletions() {
+    needs!(NGINX);
     for (ttl, cache, origin_requests, after_deletion) in [("0s", "MISS", 3, 410), ("1h", "HIT", 1, 302)] {
         let site = Site::temporary();
         let _up = start_links(&site, &[&format!("links.cdn_ttl={ttl}")]);
@@ -55,6 +57,7 @@ fn cdn_caches_only_with_ttl_and_misses_deletions() {
 
 #[test]
 fn each_redirect_is_counted_for_exactly_one_tier() {
+    needs!(REDIS);
     let (site, redis) = (Site::temporary(), block_on(Node::start()).unwrap().unwrap());
     let url = format!("links.redis.url=redis://{}", redis.address());
     let _up = start_links(&site, &[&url, "links.cache_ttl=100ms"]);

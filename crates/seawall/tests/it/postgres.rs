@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use seawall_policy::placement::ranges::Ranges;
 use seawall_store::hk;
+use seawall_testkit::needs;
 use seawall_testkit::servers::pgbouncer::PgBouncer;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::json;
@@ -45,6 +46,7 @@ fn sqlite_files(dir: &Path) -> Vec<String> {
 
 #[test]
 fn links_survive_kill_and_loss_of_data_directory() {
+    needs!(POSTGRES);
     let (_server, setting) = server();
     let mut links = Vec::new();
     for round in 0..3 {
@@ -66,6 +68,7 @@ fn links_survive_kill_and_loss_of_data_directory() {
 
 #[test]
 fn graph_and_feed_run_on_two_databases() {
+    needs!(POSTGRES);
     let (_servers, settings) = two_servers();
     let fixture = FeedFixture::start(&up_args(&[], &settings));
     let [ada, bob] = fixture.create_users(["ada", "bob"]);
@@ -91,6 +94,7 @@ fn graph_and_feed_run_on_two_databases() {
 
 #[test]
 fn chat_runs_on_two_databases() {
+    needs!(POSTGRES);
     let (_servers, settings) = two_servers();
     let chat = ChatServer::start(&up_args(&["registry"], &settings));
     let ann = chat.user("ann");
@@ -118,6 +122,7 @@ fn is_stored(site: &Site, alias: &str) -> bool {
 
 #[test]
 fn killing_one_database_leaves_other_shard_available() {
+    needs!(POSTGRES);
     let ([_first, mut second], settings) = two_servers();
     let site = Site::temporary();
     let _up = site.start(&up_args(&["registry", "links", "graph"], &settings));
@@ -152,6 +157,7 @@ fn killing_one_database_leaves_other_shard_available() {
 
 #[test]
 fn shard_locations_persist_and_wrong_database_is_rejected() {
+    needs!(POSTGRES);
     let ([_first, second], settings) = two_servers();
     let site = Site::temporary();
     let up = site.start(&up_args(&["registry", "links"], &settings));
@@ -174,6 +180,7 @@ fn shard_locations_persist_and_wrong_database_is_rejected() {
 
 #[test]
 fn unusable_server_is_reported_in_one_line() {
+    needs!(POSTGRES);
     let site = Site::temporary();
     let output = site.run(&["config", "check", "--set", "store.url=postgres://x@db.example/x?service=a"]);
     assert_exit(&output, 78, &["store.url: service: not supported"]);
@@ -199,6 +206,7 @@ fn wait_for_cause(addr: std::net::SocketAddr, cause: &str) {
 
 #[test]
 fn systems_wait_for_an_absent_database() {
+    needs!(POSTGRES);
     let (mut server, setting) = server();
     seawall_drill::block_on(server.crash()).unwrap().unwrap();
     let site = Site::temporary();
@@ -227,6 +235,7 @@ fn systems_wait_for_an_absent_database() {
 
 #[test]
 fn start_is_retried_after_a_query_fails() {
+    needs!(POSTGRES);
     let (server, setting) = server();
     let site = Site::temporary();
     drop(site.start(&["links", "--set", &setting]));
@@ -242,6 +251,7 @@ fn start_is_retried_after_a_query_fails() {
 
 #[test]
 fn sigterm_stops_a_process_that_waits_for_the_registry() {
+    needs!(POSTGRES);
     let (_servers, settings) = two_servers();
     let site = Site::temporary();
     let mut up = site.up(&up_args(&["links"], &settings));
@@ -252,6 +262,7 @@ fn sigterm_stops_a_process_that_waits_for_the_registry() {
 
 #[test]
 fn breakers_close_after_a_database_restart() {
+    needs!(POSTGRES);
     let (mut server, setting) = server();
     let site = Site::temporary();
     let _up = site.start(&["links", "graph", "--set", &setting]);
@@ -278,6 +289,7 @@ fn breakers_close_after_a_database_restart() {
 
 #[test]
 fn links_without_its_database_is_not_ready_and_marks_cached_redirects() {
+    needs!(POSTGRES);
     let (mut server, setting) = server();
     let site = Site::temporary();
     let _up = site.start(&["registry", "balancer", "links", "--set", &setting]);
@@ -299,6 +311,7 @@ fn links_without_its_database_is_not_ready_and_marks_cached_redirects() {
 
 #[test]
 fn all_systems_run_through_pgbouncer() {
+    needs!(PGBOUNCER);
     let (server, _) = server();
     let pooler = seawall_drill::block_on(PgBouncer::start(&server, &[])).unwrap().unwrap();
     let fixture = FeedFixture::start(&["--set", &format!("store.url={}", pooler.url("postgres"))]);
@@ -310,12 +323,14 @@ fn all_systems_run_through_pgbouncer() {
 
 #[test]
 fn idle_process_holds_few_connections_and_runs_few_transactions() {
+    needs!(POSTGRES);
     let (server, _) = server();
     assert_becomes_quiet(&server, &server.url().replace("/postgres", "/idle"));
 }
 
 #[test]
 fn idle_process_is_as_quiet_through_pgbouncer() {
+    needs!(PGBOUNCER);
     let (server, _) = server();
     // By default the pooler keeps the connections of the start-up for ten minutes, and round robin keeps them in use.
     let settings = ["server_round_robin = 0", "server_idle_timeout = 2"];

@@ -21,7 +21,9 @@ const FILE_BYTES_MAX: u64 = 2 << 20;
 const SEARCH_MAX: Duration = Duration::from_secs(120);
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn ten_thousand_real_urls_survive_import_and_restart() {
+    needs!(CURL);
     let dir = tempfile::tempdir().unwrap();
     let urls = urls();
     assert!(

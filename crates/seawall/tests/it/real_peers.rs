@@ -34,6 +34,7 @@ fn start_balancer(site: &Site, backends: &[SocketAddr]) -> UpProcess {
 
 #[test]
 fn balancer_proxies_curl_to_nginx() {
+    needs!(CURL, NGINX);
     let site = Site::temporary();
     let nginx = origin();
     let _up = start_balancer(&site, &[nginx.address()]);
@@ -51,6 +52,7 @@ fn balancer_proxies_curl_to_nginx() {
 
 #[test]
 fn backend_failure_is_hidden_while_another_is_up() {
+    needs!(NGINX);
     let site = Site::temporary();
     let (first, second) = (origin(), origin());
     let _up = start_balancer(&site, &[first.address(), second.address()]);

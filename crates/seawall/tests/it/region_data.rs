@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use seawall_drill::block_on;
 use seawall_testkit::http::Response;
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 
 use crate::chat_server::ChatServer;
@@ -55,6 +56,7 @@ fn until_local(addr: SocketAddr, what: &str, mut read: impl FnMut() -> bool) {
 
 #[test]
 fn chat_and_links_read_locally_hold_writes_and_follow_a_promotion() {
+    needs!(POSTGRES);
     let mut pair = Pair::start();
     let west =
         ChatServer::start(&refs(&in_region(&pair, "west", &["links"], &["chat.rates.reads.burst=60000"])));
@@ -120,6 +122,7 @@ fn chat_and_links_read_locally_hold_writes_and_follow_a_promotion() {
 
 #[test]
 fn follower_region_fills_the_graph_locally_and_the_feed_reports_a_failover() {
+    needs!(POSTGRES);
     let mut pair = Pair::start();
     let policy = "feed.degradation=feed-immediate";
     let east = FeedFixture::start(&refs(&in_region(&pair, "east", &[], &[policy])));

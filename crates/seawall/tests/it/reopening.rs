@@ -204,6 +204,7 @@ fn split_under_writes(store: &[&str], steps: &[(&[&str], u64)]) {
 
 #[test]
 fn system_whose_store_keeps_changing_during_its_starts_recovers() {
+    needs!(PYTHON);
     let site = Site::temporary();
     let _up = site.start(&["links"]);
     let script = "for n in range(1, 200):\n  \
@@ -220,6 +221,7 @@ fn system_whose_store_keeps_changing_during_its_starts_recovers() {
 
 #[test]
 fn jobs_that_a_rollback_brings_back_are_run() {
+    needs!(PYTHON);
     let mut fixture = FeedFixture::start(&[]);
     let [ada, bob] = fixture.create_users(["ada", "bob"]);
     fixture.up.process.kill().unwrap();
@@ -234,6 +236,7 @@ fn jobs_that_a_rollback_brings_back_are_run() {
 
 #[test]
 fn feed_follows_a_graph_that_was_restored_alone() {
+    needs!(PYTHON);
     let site = Site::temporary();
     let (_registry, mut graph) = (site.start(&["registry"]), site.start(&["graph"]));
     let fixture =

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use seawall_drill::block_on;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::{Cluster, USER};
 use seawall_testkit::servers::redis::nodes::Node;
 use serde_json::{Value, json};
@@ -59,6 +60,7 @@ fn until_standby_serves(addr: SocketAddr, what: &str, mut read: impl FnMut()) {
 
 #[test]
 fn chat_history_comes_from_a_standby_unless_it_is_behind() {
+    needs!(POSTGRES);
     let pair = Pair::start();
     let chat = ChatServer::start(&["--set", &pair.setting]);
     let ann = chat.user("ann");
@@ -81,6 +83,7 @@ fn chat_history_comes_from_a_standby_unless_it_is_behind() {
 
 #[test]
 fn graph_and_feed_read_from_a_standby_unless_it_is_behind() {
+    needs!(POSTGRES);
     let pair = Pair::start();
     let fixture = FeedFixture::start(&["--set", &pair.setting]);
     let addr = fixture.site.graph;
@@ -118,6 +121,7 @@ fn graph_and_feed_read_from_a_standby_unless_it_is_behind() {
 
 #[test]
 fn lost_link_and_lost_deletion_leave_both_cache_tiers_without_a_flush() {
+    needs!(POSTGRES, REDIS);
     let mut pair = Pair::start();
     let redis = block_on(Node::start()).unwrap().unwrap();
     let site = Site::temporary();

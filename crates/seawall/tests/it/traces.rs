@@ -115,6 +115,7 @@ fn strs(args: &[String]) -> Vec<&str> {
 
 #[test]
 fn trace_runs_from_a_client_through_the_balancer_into_every_system() {
+    needs!(OPENTELEMETRY_PY);
     let (collector, site) = (Collector(Receiver::start()), Site::temporary());
     let routes =
         [("links", site.links), ("chat", site.chat), ("feed", site.feed), ("registry", site.registry)];
@@ -183,7 +184,7 @@ fn trace_runs_from_a_client_through_the_balancer_into_every_system() {
 
 #[test]
 fn trace_follows_a_request_to_the_process_that_owns_its_key() {
-    needs!(POSTGRES);
+    needs!(OPENTELEMETRY_PY, POSTGRES);
     let collector = Collector(Receiver::start());
     let database = block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let registry = Site::temporary().start(&["registry"]);
@@ -248,6 +249,7 @@ fn trace_follows_a_request_to_the_process_that_owns_its_key() {
 
 #[test]
 fn balancer_has_a_span_for_each_attempt_and_logs_the_ids() {
+    needs!(OPENTELEMETRY_PY);
     for (format, logged) in
         [("text", "trace_id=\"TRACE\" span_id=\"SPAN\""), ("json", r#""trace_id":"TRACE","span_id":"SPAN"}"#)]
     {

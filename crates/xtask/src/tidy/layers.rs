@@ -323,7 +323,10 @@ mod tests {
             ("seawall-store", "dev-dependencies", TESTKIT, 0),
             ("seawall-store", "dependencies", TESTKIT, 1),
             ("seawall-store", "dev-dependencies", "seawall-lab", 1),
-            (TESTKIT, "dependencies", "seawall-drill", 0),
+            (TESTKIT, "dependencies", "seawall-rig", 0),
+            (TESTKIT, "dependencies", "seawall-drill", 1),
+            (TESTKIT, "dependencies", "seawall-needs", 0),
+            ("seawall-store", "dependencies", "seawall-needs", 1),
             (TESTKIT, "dependencies", "seawall-chat", 1),
         ] {
             let manifest = format!("[{table}]\n{dependency}.workspace = true\n");

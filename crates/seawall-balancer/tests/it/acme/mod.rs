@@ -10,6 +10,7 @@ use std::time::Duration;
 use seawall_testkit::clock::TestClock;
 use seawall_testkit::free_address;
 use seawall_testkit::http::blocking::Connection;
+use seawall_testkit::needs;
 use seawall_testkit::tls::Authority;
 use seawall_testkit::wait::eventually_blocking;
 
@@ -42,6 +43,7 @@ fn metric(fixture: &Fixture, name: &str) -> u64 {
 
 #[test]
 fn http_01_is_the_fallback_and_is_answered_before_the_redirect() {
+    needs!(CURL, OPENSSL, PEBBLE);
     let pebble = Pebble::start();
     // The CA cannot reach this `https` listener.
     let listeners = listeners(pebble.http, free_address().unwrap(), "");
@@ -54,6 +56,7 @@ fn http_01_is_the_fallback_and_is_answered_before_the_redirect() {
 
 #[test]
 fn tls_alpn_01_works_on_a_listener_that_requires_client_certificates() {
+    needs!(CURL, OPENSSL, PEBBLE);
     let (pebble, clients) = (Pebble::start(), Authority::new());
     let (alice, own) = (clients.issue(&["alice"]), clients.issue(&["own.test"]));
     let secure = format!(", client_ca_file = {:?}", clients.ca_file());
@@ -72,6 +75,7 @@ fn tls_alpn_01_works_on_a_listener_that_requires_client_certificates() {
 
 #[test]
 fn domains_change_live_and_a_failing_one_keeps_its_backoff() {
+    needs!(CURL, OPENSSL, PEBBLE);
     let pebble = Pebble::start();
     let config = |domains: &[&str], email: &str| {
         let listeners = listeners(pebble.http, pebble.https, "");
@@ -99,6 +103,7 @@ fn domains_change_live_and_a_failing_one_keeps_its_backoff() {
 
 #[test]
 fn certificate_is_renewed_and_survives_a_restart_without_the_ca() {
+    needs!(CURL, OPENSSL, PEBBLE);
     let mut pebble = Pebble::start();
     let config = parse(&(listeners(pebble.http, pebble.https, "") + &pebble.section(&["a.test"])));
     let (dir, clock) = (Arc::new(tempfile::tempdir().unwrap()), TestClock::new());
@@ -140,6 +145,7 @@ fn certificate_is_renewed_and_survives_a_restart_without_the_ca() {
 
 #[test]
 fn damaged_certificate_and_forgotten_account_are_replaced() {
+    needs!(CURL, OPENSSL, PEBBLE);
     let pebble = Pebble::start();
     let config = parse(&(listeners(pebble.http, pebble.https, "") + &pebble.section(&["a.test"])));
     let dir = Arc::new(tempfile::tempdir().unwrap());

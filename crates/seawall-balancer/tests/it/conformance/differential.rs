@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use seawall_testkit::free_address;
+use seawall_testkit::needs;
 use seawall_testkit::servers::program::NGINX;
 
 use super::balancer_for;
@@ -55,6 +56,7 @@ fn verdicts() -> Vec<(&'static str, [Verdict; 3])> {
 
 #[test]
 fn balancer_agrees_with_nginx_and_haproxy() {
+    needs!(HAPROXY, NGINX);
     let mut listed: BTreeSet<&str> = table::rows(DIFFERENCES).into_iter().map(|[name, _]| name).collect();
     let (is_reference, mut failures, mut unanimous) = (are_reference_versions(), Vec::new(), 0);
     let show = |verdict: &Verdict| {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use seawall_testkit::free_address;
+use seawall_testkit::needs;
 use seawall_testkit::servers::program::Program;
 
 use super::origin::Origin;
@@ -27,6 +28,7 @@ fn load(proxy: SocketAddr, args: &[&str]) {
 
 #[test]
 fn large_bodies_cross_http2_in_both_directions() {
+    needs!(CURL, NGHTTP);
     let (origin, body) = (Origin::start(), "0123456789".repeat(300_000));
     origin.respond_with("$OKContent-Length: 3000000||<300000*0123456789>");
     let second = balancer_for(origin.addr);
@@ -46,6 +48,7 @@ fn large_bodies_cross_http2_in_both_directions() {
 
 #[test]
 fn backend_limits_on_requests_and_streams_fail_no_post() {
+    needs!(NGHTTP, NGINX);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "hi").unwrap();
     for directives in ["keepalive_requests 100;", "http2_max_concurrent_streams 16;"] {
@@ -58,6 +61,7 @@ fn backend_limits_on_requests_and_streams_fail_no_post() {
 
 #[test]
 fn backend_restart_fails_no_request() {
+    needs!(NGHTTP, NGINX);
     let addrs = [free_address().unwrap(), free_address().unwrap()];
     let [first, _second] = addrs.map(|addr| h2c_backend(addr, ""));
     let fixture = balancer("", "http2", &[("*", &addrs)]);

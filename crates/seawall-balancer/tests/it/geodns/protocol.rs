@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
+use seawall_testkit::needs;
 use seawall_testkit::wait::HANG;
 
 use super::*;
@@ -13,6 +14,7 @@ const QUERY: &[u8] = b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x03www\x01z\x04test\0\0\x01\
 
 #[test]
 fn dig_gets_authoritative_answers_over_udp_and_tcp() {
+    needs!(DIG);
     let records = format!(
         "records = [
             {{ name = 'z.test', type = 'MX', value = '10 mail.other.test', ttl = '5m' }},
@@ -78,6 +80,7 @@ fn idle_connections_do_not_lock_out_a_pipelining_client() {
 
 #[test]
 fn limited_client_is_sent_to_tcp() {
+    needs!(DIG);
     let limit = "[geodns]\nrate_limit = { responses_per_second = 1, slip = 1, exempt = [] }";
     let dns = Dns::start(|config| config.replace("[geodns]", limit));
     let (socket, mut response) = (UdpSocket::bind("127.0.0.1:0").unwrap(), [0; 512]);

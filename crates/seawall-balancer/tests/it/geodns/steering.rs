@@ -17,6 +17,7 @@ const EUROPE: &str = "10.1.2.0/24";
 
 #[test]
 fn client_subnet_selects_the_region_and_gets_the_widest_safe_scope() {
+    needs!(DIG);
     let dns = Dns::start(|config| config);
     for (args, subnet, answer) in [
         ("+subnet=10.1.2.0/24", "10.1.2.0/24/17", "A 192.0.2.2"),
@@ -39,6 +40,7 @@ fn client_subnet_selects_the_region_and_gets_the_widest_safe_scope() {
 
 #[test]
 fn files_locate_clients_and_are_followed() {
+    needs!(DIG);
     let dir = tempfile::tempdir().unwrap();
     let (database, networks) = (dir.path().join("geo.mmdb"), dir.path().join("ap.txt"));
     let place = |continent, country| json!({ "continent": { "code": continent }, "country": { "iso_code": country } });
@@ -96,6 +98,7 @@ fn a_region_that_needs_more_backends_than_its_pool_has_is_refused() {
 
 #[test]
 fn clients_follow_the_failover_order_and_keep_the_last_good_answer() {
+    needs!(DIG);
     let dns = Dns::start(|config| config);
     let [us, eu, ap] = &dns.backends;
     eu.set_ready(false);
@@ -123,6 +126,7 @@ fn clients_follow_the_failover_order_and_keep_the_last_good_answer() {
 
 #[test]
 fn drained_region_gets_no_clients_even_after_a_restart() {
+    needs!(DIG);
     let Dns { fixture, addr, backends, config } = Dns::start(|config| config);
     let (dir, settings) = (Arc::new(tempfile::tempdir().unwrap()), fixture.config.clone());
     let restart = |old: Fixture| {
@@ -155,6 +159,7 @@ fn drained_region_gets_no_clients_even_after_a_restart() {
 
 #[test]
 fn reload_moves_the_port_whole_or_not_at_all() {
+    needs!(DIG);
     let (dns, next) = (Dns::start(|config| config), free_address().unwrap());
     let moved =
         dns.config.replace(&dns.addr.to_string(), &next.to_string()).replace("192.0.2.1'", "192.0.2.9'");
@@ -182,7 +187,7 @@ fn haproxy(host: &hosts::Host, config: &str) -> Process {
 
 #[test]
 fn haproxy_moves_its_traffic_while_a_region_is_silent() {
-    needs!(HOSTS);
+    needs!(HAPROXY, HOSTS);
     let [near, far, client] = hosts::network(["near", "far", "client"]);
     let _regions = [&near, &far].map(|host| {
         let reply = format!("http-request return status 200 content-type text/plain string {}", host.name());

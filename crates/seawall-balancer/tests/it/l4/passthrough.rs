@@ -73,7 +73,7 @@ fn bad_slow_oversized_and_unknown_hellos_are_closed() {
 
 #[test]
 fn curl_verifies_the_certificate_of_nginx_which_learns_the_client_address() {
-    needs!(CURL);
+    needs!(CURL, NGINX);
     let (authority, addr) = (Authority::new(), free_address().unwrap());
     let issued = authority.issue(&["a.test"]);
     let (cert, key) = (&issued.cert, &issued.key);

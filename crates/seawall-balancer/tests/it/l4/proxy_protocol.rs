@@ -1,6 +1,7 @@
 //! The PROXY protocol, in and out, with HAProxy and nginx as peers.
 
 use seawall_testkit::free_address;
+use seawall_testkit::needs;
 use seawall_testkit::tls::Authority;
 
 use super::*;
@@ -28,6 +29,7 @@ fn get(addr: SocketAddr, header: &str) -> String {
 
 #[test]
 fn client_of_haproxy_becomes_the_forwarded_address() {
+    needs!(HAPROXY);
     let (backend, authority) = (Backend::start(Behavior::Respond), Authority::new());
     let issued = authority.issue(&["a.test"]);
     let certificate = format!("[[certificate]]\ncert_file = {:?}\nkey_file = {:?}", issued.cert, issued.key);
@@ -56,6 +58,7 @@ fn client_of_haproxy_becomes_the_forwarded_address() {
 
 #[test]
 fn nginx_and_haproxy_learn_each_client_and_pass_the_probes() {
+    needs!(HAPROXY, NGINX);
     let nginx = free_address().unwrap();
     let server = format!(
         "server {{ listen {nginx} proxy_protocol; return 200 '$proxy_protocol_addr $proxy_protocol_port'; }}"

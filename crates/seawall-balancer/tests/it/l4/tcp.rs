@@ -5,6 +5,7 @@ use std::os::unix::net::UnixListener;
 
 use seawall_net::host::End;
 use seawall_testkit::free_address;
+use seawall_testkit::needs;
 use seawall_testkit::tls::Authority;
 
 use super::*;
@@ -185,6 +186,7 @@ fn backend_may_be_a_unix_socket() {
 
 #[test]
 fn pool_with_tls_encrypts_the_backend_side() {
+    needs!(NGINX);
     let (authority, addr) = (Authority::new(), free_address().unwrap());
     let (issued, dir) = (authority.issue(&["db.test"]), tempfile::tempdir().unwrap());
     let (data, root) = (pattern(0, 2 << 20), dir.path());

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use seawall_testkit::free_address;
+use seawall_testkit::needs;
 use seawall_testkit::servers::program::NGINX;
 use seawall_testkit::tls::Authority;
 use seawall_testkit::wait::eventually_blocking;
@@ -60,6 +61,7 @@ impl Origin {
 
 #[test]
 fn backend_gets_server_name_client_certificate_and_reused_connections() {
+    needs!(NGINX);
     let origin = Origin::start("http2");
     let with_identity = format!("{}, {}", origin.trusted(), pair(&origin.ca.issue(&["balancer"])));
     for (protocol, tls, expected) in [
@@ -77,6 +79,7 @@ fn backend_gets_server_name_client_certificate_and_reused_connections() {
 
 #[test]
 fn failed_backend_handshake_gives_502_and_names_the_cause() {
+    needs!(NGINX);
     let (origin, other_ca) = (Origin::start(""), Authority::new());
     for (protocol, tls, cause) in [
         (

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 
+use seawall_testkit::needs;
 use seawall_testkit::tls::{Authority, Issued};
 use seawall_testkit::wait::eventually_blocking;
 
@@ -17,6 +18,7 @@ fn pem(issued: &Issued) -> String {
 
 #[test]
 fn sni_selects_exact_name_then_wildcard_then_first() {
+    needs!(CURL, OPENSSL);
     let (ca, backend) = (Authority::new(), Backend::start(Behavior::Respond));
     let [first, wildcard, exact] = ["a.test", "*.b.test", "www.b.test"].map(|name| ca.issue(&[name]));
     let fixture = Fixture::from_toml(&site(backend.addr, &[&first, &wildcard, &exact], ""));
@@ -36,6 +38,7 @@ fn sni_selects_exact_name_then_wildcard_then_first() {
 
 #[test]
 fn certificates_change_on_disk_and_by_reload_while_a_connection_stays_open() {
+    needs!(OPENSSL);
     let (ca, backend) = (Authority::new(), Backend::start(Behavior::Respond));
     let [live, renewed, reloaded] = [(); 3].map(|()| ca.issue(&["a.test"]));
     let fixture = Fixture::from_toml(&site(backend.addr, &[&live], ""));
@@ -64,6 +67,7 @@ fn certificates_change_on_disk_and_by_reload_while_a_connection_stays_open() {
 
 #[test]
 fn broken_replacement_keeps_the_old_certificate_until_it_is_repaired() {
+    needs!(OPENSSL);
     let (ca, backend) = (Authority::new(), Backend::start(Behavior::Respond));
     let [live, renewed] = [(); 2].map(|()| ca.issue(&["a.test"]));
     let fixture = Fixture::from_toml(&site(backend.addr, &[&live], ""));

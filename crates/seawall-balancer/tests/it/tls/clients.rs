@@ -6,6 +6,7 @@ use std::time::Duration;
 use seawall_net::tls::Certificate;
 use seawall_policy::Clock;
 use seawall_testkit::clock::TestClock;
+use seawall_testkit::needs;
 use seawall_testkit::tls::Authority;
 
 use super::site;
@@ -24,6 +25,7 @@ fn is_resumed(fixture: &Fixture, args: &[&str]) -> bool {
 
 #[test]
 fn client_certificate_is_verified_and_its_subject_cannot_be_forged() {
+    needs!(CURL);
     let (ca, backend) = (Authority::new(), Backend::start(Behavior::Respond));
     let other_ca = Authority::new();
     let (server, alice, stranger) = (ca.issue(&["a.test"]), ca.issue(&["alice"]), other_ca.issue(&["alice"]));
@@ -55,6 +57,7 @@ fn client_certificate_is_verified_and_its_subject_cannot_be_forged() {
 
 #[test]
 fn only_balancers_with_the_same_ticket_key_resume_each_others_sessions() {
+    needs!(OPENSSL);
     let (ca, backend, dir) =
         (Authority::new(), Backend::start(Behavior::Respond), tempfile::tempdir().unwrap());
     let config = site(backend.addr, &[&ca.issue(&["a.test"])], "");
@@ -74,6 +77,7 @@ fn only_balancers_with_the_same_ticket_key_resume_each_others_sessions() {
 
 #[test]
 fn session_is_not_resumed_after_the_client_certificate_expires() {
+    needs!(OPENSSL);
     let (ca, backend) = (Authority::new(), Backend::start(Behavior::Respond));
     let (server, alice) = (ca.issue(&["a.test"]), ca.issue(&["alice"]));
     let config = parse(&site(backend.addr, &[&server], &format!("client_ca_file = {:?}", ca.ca_file())));

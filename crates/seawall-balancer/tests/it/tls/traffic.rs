@@ -4,6 +4,7 @@ use std::net::TcpListener;
 
 use seawall_testkit::free_address;
 use seawall_testkit::http::blocking::Connection;
+use seawall_testkit::needs;
 use seawall_testkit::tls::Authority;
 use tokio_tungstenite::tungstenite::{self, Message};
 
@@ -14,6 +15,7 @@ use crate::fixture::Fixture;
 
 #[test]
 fn alpn_selects_the_http_version() {
+    needs!(CURL);
     let (ca, backend) = (Authority::new(), Backend::start(Behavior::Respond));
     let fixture = Fixture::from_toml(&site(backend.addr, &[&ca.issue(&["a.test"])], ""));
     for (options, expected) in [
@@ -32,6 +34,7 @@ fn alpn_selects_the_http_version() {
 
 #[test]
 fn large_bodies_pass_both_ways() {
+    needs!(CURL);
     let body: String = (0..400_000).map(|i| format!("{i:07} ")).collect();
     let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     let (ca, backend) = (Authority::new(), Backend::start(Behavior::Raw(response)));

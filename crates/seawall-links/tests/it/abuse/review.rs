@@ -2,6 +2,7 @@
 
 use seawall_links::Config;
 use seawall_store::cache::Redis;
+use seawall_testkit::needs;
 use seawall_testkit::servers::redis::nodes::Node;
 use seawall_testkit::wait::{HANG, eventually};
 use serde_json::{Value, json};
@@ -47,6 +48,7 @@ async fn only_a_review_clears_a_hold_or_a_block() {
 
 #[tokio::test]
 async fn takedown_reaches_redis_and_other_processes() {
+    needs!(REDIS);
     let redis = Node::start().await.unwrap();
     let url = format!("redis://{}", redis.address());
     // No entry expires during the test.

@@ -1,6 +1,7 @@
 //! A standby that lags, is lost, is promoted or is rebuilt.
 
 use seawall_store::limits::REGISTRATION_EVERY;
+use seawall_testkit::needs;
 
 use super::*;
 
@@ -17,6 +18,7 @@ async fn sites() -> (Cluster, Cluster, Node, Node) {
 
 #[tokio::test]
 async fn lagging_standby_is_stale_and_an_idle_primary_is_not() {
+    needs!(POSTGRES);
     let (primary, standby, full, edge) = sites().await;
     full.create(json!({"alias": "uncached"})).await;
     wait_for_replay(&primary, &standby).await;
@@ -36,6 +38,7 @@ async fn lagging_standby_is_stale_and_an_idle_primary_is_not() {
 
 #[tokio::test]
 async fn cache_is_served_stale_while_the_standby_is_lost_and_kept_across_its_restart() {
+    needs!(POSTGRES);
     let (_primary, mut standby, full, edge) = sites().await;
     standby.freeze(true).unwrap();
     edge.wait_for("known", STALE_OLD).await;
@@ -53,6 +56,7 @@ async fn cache_is_served_stale_while_the_standby_is_lost_and_kept_across_its_res
 
 #[tokio::test]
 async fn promoted_standby_is_current_and_its_new_history_is_followed() {
+    needs!(POSTGRES);
     let (mut primary, standby, full, mut edge) = sites().await;
     primary.crash().await.unwrap();
     full.process.stop().await;
@@ -71,6 +75,7 @@ async fn promoted_standby_is_current_and_its_new_history_is_followed() {
 /// primary. The test records the new lineage as writers do that miss no commit: without a new history.
 #[tokio::test]
 async fn older_standby_is_not_used_and_its_promotion_empties_the_cache() {
+    needs!(POSTGRES);
     let mut primary = primary(&[]).await;
     let full = Node::full(&primary.url()).await;
     full.create(json!({"alias": "known"})).await;

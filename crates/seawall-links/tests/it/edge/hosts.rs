@@ -22,7 +22,7 @@ impl Site {
 
 #[test]
 fn silent_cuts_make_redirects_stale_until_they_heal() {
-    needs!(HOSTS);
+    needs!(HOSTS, POSTGRES);
     let (network, hosts) = rig(["main", "standby", "edge"]);
     let [main, remote, front] = hosts.map(Site::new);
     let (primary, mut standby, full) = main.run(async || {

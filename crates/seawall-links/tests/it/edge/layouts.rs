@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use seawall_store::moving::{Move, Plan, Reshard};
+use seawall_testkit::needs;
 
 use super::*;
 
@@ -11,6 +12,7 @@ const CODES: [&str; 8] = ["one", "two", "three", "four", "five", "six", "seven",
 
 #[tokio::test]
 async fn split_is_followed_on_the_standby() {
+    needs!(POSTGRES);
     let primary = primary(&[]).await;
     let standby = standby_of(&primary).await;
     let mut full = Node::full(&primary.url()).await;
@@ -40,6 +42,7 @@ async fn split_is_followed_on_the_standby() {
 
 #[tokio::test]
 async fn move_to_postgresql_and_back_is_followed() {
+    needs!(POSTGRES);
     let primary = primary(&[]).await;
     let full = Node::full("").await;
     let mut edge = Node::start(edge_config(), "", Some(full.data.path())).await;

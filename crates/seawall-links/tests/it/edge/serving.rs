@@ -1,5 +1,6 @@
 //! What a redirect-only process serves, refuses and needs in order to start.
 
+use seawall_testkit::needs;
 use seawall_testkit::wait::eventually;
 
 use super::*;
@@ -59,6 +60,7 @@ async fn serves_only_redirects(full: &Node, edge: &Node) {
 
 #[tokio::test]
 async fn serves_from_a_standby_with_a_role_that_only_reads() {
+    needs!(POSTGRES);
     let primary = primary(&[]).await;
     let standby = standby_of(&primary).await;
     let full = Node::full(&primary.url()).await;
@@ -69,6 +71,7 @@ async fn serves_from_a_standby_with_a_role_that_only_reads() {
 
 #[tokio::test]
 async fn clicks_reach_the_main_site_through_the_analytics_database() {
+    needs!(POSTGRES);
     let primary = primary(&[]).await;
     let standby = standby_of(&primary).await;
     let full = Node::full(&primary.url()).await;
@@ -90,6 +93,7 @@ async fn clicks_reach_the_main_site_through_the_analytics_database() {
 
 #[tokio::test]
 async fn serves_from_a_primary_and_does_not_write_although_its_role_may() {
+    needs!(POSTGRES);
     let primary = primary(&[]).await;
     let full = Node::full(&primary.url()).await;
     let edge = Node::edge(&primary.url()).await;
@@ -106,6 +110,7 @@ async fn serves_from_sqlite() {
 
 #[tokio::test]
 async fn open_waits_for_the_schema_and_the_privileges_and_creates_nothing() {
+    needs!(POSTGRES);
     let (primary, clock) = (primary(&[]).await, TestClock::new());
     sql(&primary, "CREATE ROLE guest LOGIN");
     for url in [String::new(), primary.url()] {
@@ -132,6 +137,7 @@ async fn open_waits_for_the_schema_and_the_privileges_and_creates_nothing() {
 
 #[tokio::test]
 async fn starts_without_the_primary_and_serves_what_it_has_never_seen() {
+    needs!(POSTGRES);
     let mut primary = primary(&[]).await;
     let standby = standby_of(&primary).await;
     let code = Node::full(&primary.url()).await.create(json!({})).await;
@@ -148,6 +154,7 @@ async fn starts_without_the_primary_and_serves_what_it_has_never_seen() {
 
 #[tokio::test]
 async fn link_that_has_not_replicated_is_not_found_only_briefly() {
+    needs!(POSTGRES);
     let primary = primary(&[]).await;
     let standby = standby_of(&primary).await;
     let full = Node::full(&primary.url()).await;

@@ -6,6 +6,7 @@ use seawall_links::notifications::{PurgeConfig, PurgeKind};
 use seawall_testkit::clock::TestClock;
 use seawall_testkit::free_address;
 use seawall_testkit::http::receiver::Receiver;
+use seawall_testkit::needs;
 use seawall_testkit::servers::varnish;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
@@ -39,6 +40,7 @@ async fn wait_until_served(cdn: SocketAddr, host: &str, code: &str, location: Op
 
 #[tokio::test]
 async fn varnish_serves_an_edit_a_shadowing_alias_and_a_delete() {
+    needs!(VARNISH);
     let (data, origin) = (tempdir().unwrap(), free_address().unwrap());
     let varnish = varnish::start(origin).await.unwrap();
     let cdn = varnish.address();

@@ -34,7 +34,7 @@ struct Tour<'a> {
 // The browser's calls block this thread, and the server runs on the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_page_works_in_a_browser() {
-    needs!(CHROMIUM, TZDATA);
+    needs!(CHROMIUM, TZDATA, ZBAR);
     let (data, process) = start_fresh(config()).await;
     let driver = Driver::start(data.path());
     let tour = Tour { window: driver.open(1280, 800), addr: process.addr, data: data.path() };

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::program::ZBARIMG;
 use serde_json::{Value, json};
 
@@ -22,6 +23,7 @@ pub(super) fn decode(png: &[u8]) -> String {
 
 #[tokio::test]
 async fn png_has_the_requested_size_and_holds_the_short_url() {
+    needs!(ZBAR);
     let (_data, process) = start_fresh(config()).await;
     let (addr, long) = (process.addr, "x".repeat(64));
     for (alias, domain) in [("menu", None), ("menu", Some("brand.example")), (&long, None)] {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use seawall_net::listeners::WriteAccess;
 use seawall_net::resp::Limits;
+use seawall_testkit::needs;
 
 use super::TestServer;
 use super::redis::Redis;
@@ -267,6 +268,7 @@ fn protocol_cases() -> Vec<Case> {
 
 #[tokio::test]
 async fn unusual_input_gets_the_same_replies_as_redis() {
+    needs!(REDIS);
     let redis = Redis::start(&[]);
     let server = TestServer::start(Limits::default()).await;
     compare(&redis, &server, protocol_cases()).await;
@@ -274,6 +276,7 @@ async fn unusual_input_gets_the_same_replies_as_redis() {
 
 #[tokio::test]
 async fn unauthenticated_limits_match_redis() {
+    needs!(REDIS);
     let redis = Redis::start(&["--requirepass", "s3cret"]);
     let writes = WriteAccess::Token(Arc::from(["s3cret".to_owned()]));
     let server = TestServer::with(Limits::default(), writes, 100).await;

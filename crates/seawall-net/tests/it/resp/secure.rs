@@ -100,6 +100,7 @@ async fn each_command_needs_its_scope() {
 
 #[tokio::test]
 async fn refusals_have_the_text_of_redis() {
+    needs!(REDIS);
     let (server, redis) = (exposed(false).await, Redis::start(&["--requirepass", "graph:read"]));
     let mut real = super::RawClient(tokio::net::TcpStream::connect(redis.addr).await.unwrap());
     let mut ours = server.connect().await;
@@ -194,6 +195,7 @@ async fn stalled_handshake_times_out() {
 
 #[tokio::test]
 async fn client_authenticates_and_names_the_cause_of_a_refusal() {
+    needs!(REDIS);
     let server = encrypted(&Authority::new(), tokens("graph:admin"), Limits::default()).await;
     let (tls, plain, tasks) = (server.host.node().connector(), Connector::default(), &server.host.tasks);
     let connection = Connection::connect(&tls, server.addr, Some("graph:read"), HANG, tasks).await.unwrap();

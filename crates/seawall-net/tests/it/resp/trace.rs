@@ -4,6 +4,7 @@ use seawall_net::listeners::WriteAccess;
 use seawall_net::resp::client::{Connection, Pipeline};
 use seawall_net::resp::{Limits, Value};
 use seawall_testkit::http::receiver::Receiver;
+use seawall_testkit::needs;
 
 use super::TestServer;
 use super::redis::Redis;
@@ -38,6 +39,7 @@ async fn sampled_pipeline_gets_its_own_replies_and_one_server_span() {
 
 #[tokio::test]
 async fn server_that_does_not_know_the_command_still_runs_the_pipeline() {
+    needs!(REDIS);
     let (collector, redis) = (Receiver::start(), Redis::start(&[]));
     let (host, exporter) = traced_host(&collector);
     let connection =

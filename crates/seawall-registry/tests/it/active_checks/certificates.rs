@@ -29,6 +29,7 @@ impl Drop for Server {
 
 #[tokio::test]
 async fn home_made_certificates_are_judged_as_in_consul() {
+    needs!(OPENSSL);
     let dir = tempfile::tempdir().unwrap();
     let new = "-nodes -subj /CN=localhost -newkey";
     let curve = "ec -pkeyopt ec_paramgen_curve:P-256";

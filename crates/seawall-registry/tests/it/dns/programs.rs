@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use seawall_registry::dns::DnsConfig;
 use seawall_testkit::fault::process::{Process, Spec};
 use seawall_testkit::http::receiver::Receiver;
+use seawall_testkit::needs;
 use seawall_testkit::servers::program::{HAPROXY, Program};
 use seawall_testkit::wait::eventually;
 use seawall_testkit::{free_address, http};
@@ -16,6 +17,7 @@ const DIG: Program = Program { name: "dig" };
 
 #[tokio::test]
 async fn dig_reads_each_kind_of_record_and_retries_over_tcp() {
+    needs!(DIG);
     let (r, dns) = registry_with_dns(DnsConfig::default()).await;
     let dig = async |arguments: &str| {
         let mut command = tokio::process::Command::new(DIG.find().unwrap());
@@ -48,6 +50,7 @@ async fn dig_reads_each_kind_of_record_and_retries_over_tcp() {
 
 #[tokio::test]
 async fn haproxy_server_template_follows_the_healthy_instances() {
+    needs!(HAPROXY);
     let (r, dns) = registry_with_dns(DnsConfig::default()).await;
     let backends = [("one", Receiver::start()), ("two", Receiver::start())];
     for (id, backend) in &backends {

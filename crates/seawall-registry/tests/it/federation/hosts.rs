@@ -52,7 +52,7 @@ fn start(host: &Host, datacenter: &str, all: &[(&str, &[&Host])], ca: &Authority
 
 #[test]
 fn requests_pass_a_silent_server_and_fail_for_a_silent_datacenter() {
-    needs!(HOSTS);
+    needs!(CURL, HOSTS);
     let [home, a, b, c] = &network(["home", "a", "b", "c"]);
     let (ca, all) = (Authority::new(), [("dc1", &[home][..]), ("dc2", &[a, b, c])]);
     let _servers =

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use seawall_store::cache::{Redis, Tier};
 use seawall_testkit::free_address;
+use seawall_testkit::needs;
 use seawall_testkit::servers::redis::nodes::Node;
 use seawall_testkit::tls::Authority;
 
@@ -67,6 +68,7 @@ async fn set_user(node: &Node, rule: &str) {
 
 #[tokio::test]
 async fn documented_acl_rule_suffices_and_each_permission_is_needed() {
+    needs!(REDIS);
     let (fixture, redis, rule) = (Fixture::new(), Node::start().await.unwrap(), documented_rule());
     set_user(&redis, &rule).await;
     let url = format!("redis://seawall:PASSWORD@{}", redis.address());
@@ -93,6 +95,7 @@ async fn documented_acl_rule_suffices_and_each_permission_is_needed() {
 
 #[tokio::test]
 async fn login_failure_and_silence_are_reported_until_they_end() {
+    needs!(REDIS);
     let (fixture, mut redis) = (Fixture::new(), Node::start().await.unwrap());
     set_user(&redis, "default >right").await;
     let (url, file) = (format!("redis://{}", redis.address()), fixture.data.path().join("password"));
@@ -111,6 +114,7 @@ async fn login_failure_and_silence_are_reported_until_they_end() {
 
 #[tokio::test]
 async fn tls_checks_both_sides_and_names_the_cause() {
+    needs!(REDIS);
     let (ca, foreign) = (Authority::new(), Authority::new());
     let redis = Node::start_tls(ca.ca_file(), &ca.issue(&["localhost"]), "", &[]).await.unwrap();
     let expired = Node::start_tls(ca.ca_file(), &ca.issue_expired(&["localhost"]), "", &[]).await.unwrap();
@@ -145,6 +149,7 @@ fn tls_parameters(trusted: &Authority, issuer: &Authority) -> String {
 
 #[tokio::test]
 async fn sentinel_works_with_tls_and_acl_users() {
+    needs!(REDIS);
     let ca = Authority::new();
     let (issued, tls) = (ca.issue(&["127.0.0.1"]), tls_parameters(&ca, &ca));
     let master = Node::start_tls(ca.ca_file(), &issued, "", &[]).await.unwrap();
@@ -170,6 +175,7 @@ async fn sentinel_works_with_tls_and_acl_users() {
 
 #[tokio::test]
 async fn cluster_works_with_tls_and_acl_users() {
+    needs!(REDIS);
     let ca = Authority::new();
     let (issued, mut nodes) = (ca.issue(&["127.0.0.1"]), Vec::new());
     for _ in 0..3 {

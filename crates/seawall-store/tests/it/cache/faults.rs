@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use seawall_policy::Rng;
 use seawall_store::cache::Tier;
+use seawall_testkit::needs;
 use seawall_testkit::servers::redis::nodes::{Cluster, Node, SentinelGroup};
 use seawall_testkit::wait::HANG;
 use tokio::time::timeout;
@@ -77,6 +78,7 @@ pub(super) async fn under_load(fixture: &Fixture, url: &str, inject_fault: impl 
 
 #[tokio::test]
 async fn survives_redis_restarts() {
+    needs!(REDIS);
     let mut redis = Node::start().await.unwrap();
     under_load(&Fixture::new(), &url(&redis), async || {
         for _ in 0..3 {
@@ -91,6 +93,7 @@ async fn survives_redis_restarts() {
 
 #[tokio::test]
 async fn survives_redis_pauses() {
+    needs!(REDIS);
     let mut redis = Node::start().await.unwrap();
     under_load(&Fixture::new(), &url(&redis), async || {
         for _ in 0..3 {
@@ -105,6 +108,7 @@ async fn survives_redis_pauses() {
 
 #[tokio::test]
 async fn survives_redis_flushes() {
+    needs!(REDIS);
     let redis = Node::start().await.unwrap();
     under_load(&Fixture::new(), &url(&redis), async || flush_repeatedly(&redis).await).await;
 }
@@ -119,6 +123,7 @@ pub(super) async fn flush_repeatedly(redis: &Node) {
 
 #[tokio::test]
 async fn survives_sentinel_failover() {
+    needs!(REDIS);
     let mut watched = SentinelGroup::start().await.unwrap();
     under_load(&Fixture::new(), &sentinels(&watched), async || {
         let port = watched.servers[1].address().port().to_string();
@@ -132,6 +137,7 @@ async fn survives_sentinel_failover() {
 
 #[tokio::test]
 async fn survives_cluster_failover() {
+    needs!(REDIS);
     let mut six = Cluster::start().await.unwrap();
     under_load(&Fixture::new(), &cluster(&six), async || {
         six.nodes[2].kill().await.unwrap();
@@ -144,6 +150,7 @@ async fn survives_cluster_failover() {
 
 #[tokio::test]
 async fn survives_frozen_master_and_sentinel() {
+    needs!(REDIS);
     let mut watched = SentinelGroup::start().await.unwrap();
     under_load(&Fixture::new(), &sentinels(&watched), async || {
         let port = watched.servers[1].address().port().to_string();
@@ -156,6 +163,7 @@ async fn survives_frozen_master_and_sentinel() {
 
 #[tokio::test]
 async fn survives_frozen_cluster_master() {
+    needs!(REDIS);
     let mut six = Cluster::start().await.unwrap();
     under_load(&Fixture::new(), &cluster(&six), async || {
         six.nodes[0].process().pause().unwrap();
@@ -167,6 +175,7 @@ async fn survives_frozen_cluster_master() {
 
 #[tokio::test]
 async fn survives_cluster_resharding() {
+    needs!(REDIS);
     let six = Cluster::start().await.unwrap();
     let pair = [Cluster::node().await.unwrap(), Cluster::node().await.unwrap()];
     under_load(&Fixture::new(), &cluster(&six), async || six.grow(&pair).await.unwrap()).await;

@@ -11,7 +11,7 @@ use super::{Fixture, text};
 
 #[tokio::test]
 async fn follows_postgres_changes_and_serves_stale_during_outage() {
-    needs!(POSTGRES);
+    needs!(POSTGRES, REDIS);
     let mut server = Cluster::start_new(&[]).await.unwrap();
     let redis = Node::start().await.unwrap();
     let fixture = Fixture::on(Some(server.url()));
@@ -30,7 +30,7 @@ async fn follows_postgres_changes_and_serves_stale_during_outage() {
 
 #[tokio::test]
 async fn survives_redis_flushes_with_postgres() {
-    needs!(POSTGRES);
+    needs!(POSTGRES, REDIS);
     let server = Cluster::start_new(&[]).await.unwrap();
     let redis = Node::start().await.unwrap();
     under_load(&Fixture::on(Some(server.url())), &url(&redis), async || flush_repeatedly(&redis).await).await;

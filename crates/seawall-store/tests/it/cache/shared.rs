@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use seawall_store::cache::{Lookup, Redis, Tier};
 use seawall_store::{Sql, hk};
+use seawall_testkit::needs;
 use seawall_testkit::servers::redis::nodes::{Cluster, MASTER, Node, SentinelGroup};
 
 use super::{FACTS, Fixture, LoadError, Process, eventually, some};
@@ -41,6 +42,7 @@ async fn floor_at(redis: &Node, key: &str) -> u64 {
 
 #[tokio::test]
 async fn entry_loaded_by_one_process_is_shared() {
+    needs!(REDIS);
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
     let (a, b) = fixture.two_processes(&url(&redis)).await;
     a.put("a", 1).await;
@@ -56,6 +58,7 @@ async fn entry_loaded_by_one_process_is_shared() {
 
 #[tokio::test]
 async fn entries_and_floors_of_another_history_are_ignored() {
+    needs!(REDIS);
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
     let before = fixture.process(&url(&redis)).await;
     for _ in 0..5 {
@@ -79,6 +82,7 @@ async fn entries_and_floors_of_another_history_are_ignored() {
 
 #[tokio::test]
 async fn lower_half_of_a_split_never_raises_the_floor_of_its_parent() {
+    needs!(REDIS);
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
     let cutover = fixture.process(&url(&redis)).await.put("a", 1).await;
     let floor_keys = async || redis.cli(&["keys", "*:heard"]).await.unwrap();
@@ -99,6 +103,7 @@ async fn lower_half_of_a_split_never_raises_the_floor_of_its_parent() {
 
 #[tokio::test]
 async fn change_invalidates_entry_for_all_processes() {
+    needs!(REDIS);
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
     let (a, b) = fixture.two_processes(&url(&redis)).await;
     for value in 1..20 {
@@ -112,6 +117,7 @@ async fn change_invalidates_entry_for_all_processes() {
 
 #[tokio::test]
 async fn slow_load_from_before_change_is_not_cached() {
+    needs!(REDIS);
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
     let (a, b) = fixture.two_processes(&url(&redis)).await;
     a.put("a", "old").await;
@@ -130,6 +136,7 @@ async fn slow_load_from_before_change_is_not_cached() {
 
 #[tokio::test]
 async fn two_processes_share_one_load() {
+    needs!(REDIS);
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
     let (a, b) = fixture.two_processes(&url(&redis)).await;
     for p in [&a, &b] {
@@ -151,6 +158,7 @@ async fn two_processes_share_one_load() {
 
 #[tokio::test]
 async fn redis_serves_stale_value_when_source_fails() {
+    needs!(REDIS);
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
     let (a, b) = fixture.two_processes(&url(&redis)).await;
     a.put("a", 1).await;
@@ -166,6 +174,7 @@ async fn redis_serves_stale_value_when_source_fails() {
 
 #[tokio::test]
 async fn entries_from_before_a_stream_gap_are_never_served() {
+    needs!(REDIS);
     const TRIM: Sql =
         Sql { name: "trim unread events", text: "UPDATE sw_shard SET seq = seq + 5, trimmed = seq + 5" };
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
@@ -188,6 +197,7 @@ async fn entries_from_before_a_stream_gap_are_never_served() {
 
 #[tokio::test]
 async fn rolled_back_redis_is_distrusted_until_replayed() {
+    needs!(REDIS);
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
     let a = fixture.process(&url(&redis)).await;
     a.put("a", "old").await;
@@ -215,6 +225,7 @@ async fn rolled_back_redis_is_distrusted_until_replayed() {
 
 #[tokio::test]
 async fn commits_without_events_do_not_disable_redis() {
+    needs!(REDIS);
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
     let a = fixture.process(&url(&redis)).await;
     a.put("a", 1).await;
@@ -228,6 +239,7 @@ async fn commits_without_events_do_not_disable_redis() {
 
 #[tokio::test]
 async fn sentinel_and_cluster_share_and_invalidate_entries() {
+    needs!(REDIS);
     let watched = SentinelGroup::start().await.unwrap();
     let six = Cluster::start().await.unwrap();
     for url in [sentinels(&watched), cluster(&six)] {
@@ -258,6 +270,7 @@ fn calls(p: &Process, outcome: &str) -> u64 {
 
 #[tokio::test]
 async fn ttls_are_jittered_and_short_for_negative_entries() {
+    needs!(REDIS);
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
     let p = Process::start(&fixture, long_timeout(&redis)).await;
     let ttl_left = async |name: &str| {
@@ -278,6 +291,7 @@ async fn ttls_are_jittered_and_short_for_negative_entries() {
 
 #[tokio::test]
 async fn five_failures_open_a_configured_breaker_for_its_minute() {
+    needs!(REDIS);
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
     let breaker = seawall_policy::breaker::Policy::consecutive_failures();
     let p = Process::start(&fixture, Redis { breaker, ..long_timeout(&redis) }).await;
@@ -297,6 +311,7 @@ async fn five_failures_open_a_configured_breaker_for_its_minute() {
 
 #[tokio::test]
 async fn calls_beyond_in_flight_limit_go_to_source() {
+    needs!(REDIS);
     let (fixture, mut redis) = (Fixture::new(), Node::start().await.unwrap());
     let p = Process::start(&fixture, Redis { in_flight_max: 3, ..long_timeout(&redis) }).await;
     redis.process().pause().unwrap();

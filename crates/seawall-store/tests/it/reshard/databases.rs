@@ -103,6 +103,7 @@ fn wait_for_replay(primary: &Cluster, standby: &Cluster) {
 
 #[test]
 fn split_resumes_after_a_failover() {
+    needs!(POSTGRES);
     let (mut primary, standby) = pair();
     let site = Site::new(&[&multi_host_url(&[&primary, &standby])], 1);
     let (job, process) = (site.job(SPLIT), site.process());
@@ -119,6 +120,7 @@ fn split_resumes_after_a_failover() {
 
 #[test]
 fn failover_that_loses_the_cutover_returns_to_the_parent_in_a_new_history() {
+    needs!(POSTGRES);
     let (mut primary, mut standby) = pair();
     let site = Site::new(&[&multi_host_url(&[&primary, &standby])], 1);
     let job = site.job(SPLIT);

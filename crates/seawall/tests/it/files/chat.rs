@@ -77,6 +77,7 @@ impl Member<'_> {
 
 #[test]
 fn files_are_checked_served_safely_and_survive_a_crash_and_a_restore() {
+    needs!(PYTHON);
     let chat = ChatServer::start(&[&UNLIMITED[..], &["--set", "chat.files.size_max=1MiB"]].concat());
     let (token, site) = (chat.user("alice"), chat.up.site.clone());
     let (alice, channel) = (Member::new(&chat, &token), chat.guild("crew", "alice").1);

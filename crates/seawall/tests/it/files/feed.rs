@@ -1,6 +1,7 @@
 //! Pictures in posts, through the balancer of a whole `seawall up`.
 
 use seawall_testkit::http::Response;
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 
 use super::{BOMB, MULTIPART, PHOTO, SVG, download, form, has_make, let_an_hour_pass, path_of, stored};
@@ -19,6 +20,7 @@ fn start(site: &Site) -> crate::harness::UpProcess {
 
 #[test]
 fn pictures_are_upright_anonymous_and_end_with_their_post_or_account() {
+    needs!(PYTHON);
     let site = Site::temporary();
     let up = start(&site);
     let call = |token: &str, method: &str, path: &str, body: &[u8], headers: &[&str]| -> Response {

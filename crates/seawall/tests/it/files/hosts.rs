@@ -12,7 +12,7 @@ use crate::harness::{CHAT_NO_SHEDDING, binary, eventually, stdout_of};
 
 #[test]
 fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
-    needs!(HOSTS);
+    needs!(CURL, HOSTS, POSTGRES);
     let (_network, [db, a, b]) = &rig(["db", "a", "b"]);
     let (postgres, dir) = (Postgres::create(db, &[]).unwrap(), db.dir().join("cluster"));
     let file = |name: &str| dir.join(name).to_str().unwrap().to_owned();

@@ -49,8 +49,9 @@ fn busy_default_port_is_a_warning_unless_the_operator_is_named_or_configured() {
 }
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn lease_moves_from_a_frozen_operator_and_a_silent_host_is_shown_as_down() {
-    needs!(HOSTS);
+    needs!(CURL, HOSTS);
     let [hosts @ .., client] = network(["a", "b", "c", "client"]);
     let file = |name: &str| client.dir().join("out").join(name).display().to_string();
     // Neither the registry nor the balancer opens the database.
