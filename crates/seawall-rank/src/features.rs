@@ -12,7 +12,7 @@ use super::decay::DecayedCounts;
 
 /// The raw ranking signals of one candidate post, for one reader.
 ///
-/// Counts are finite and non-negative; [`wire`](super::wire) rejects anything else.
+/// Counts are finite and non-negative; `wire` rejects anything else.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct CandidateSignals {
     /// The reader's interactions with the author: likes, comments, visits.
@@ -160,7 +160,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// All reasons, in [`wire`](super::wire) order.
+    /// All reasons, in `wire` order.
     pub const ALL: [Reason; 5] =
         [Reason::New, Reason::YouToThem, Reason::TheyToYou, Reason::Author, Reason::Response];
 }

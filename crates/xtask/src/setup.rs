@@ -37,6 +37,12 @@ pub(crate) fn install(needs: &[&'static Need]) {
 
 /// Like [`install`], for a command that cannot do without any of `needs`.
 pub(crate) fn require(needs: &[&'static Need]) -> Result<(), Failure> {
+    if let Some(denied) = needs.iter().find(|need| need.is_privilege() && !need.is_met()) {
+        return Err(Failure::new(format!(
+            "this needs root, and in a container --privileged, for {}",
+            denied.name
+        )));
+    }
     install(needs);
     let missing = unmet(needs);
     if missing.is_empty() {

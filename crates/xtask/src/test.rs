@@ -78,7 +78,11 @@ fn prepare(selection: &Selection, declarations: &[Declaration], report: &mut Rep
     let Some(filter) = selection.filter else {
         return std::thread::scope(|scope| {
             let installing = scope.spawn(|| install(&selected));
-            report.time("compile", compile)?;
+            let compiled = report.time("compile", compile);
+            if !installing.is_finished() {
+                println!("waiting for the installation to finish");
+            }
+            compiled?;
             report
                 .time("install", || installing.join().map_err(|_| Failure::new("the installation panicked")))
         });
@@ -89,10 +93,18 @@ fn prepare(selection: &Selection, declarations: &[Declaration], report: &mut Rep
     let mut list = run::cargo(["test", "--quiet", "--tests"]);
     let list = run::capture(list.args(selection.packages()).args(["--", "--list", filter]))?;
     let names: Vec<&str> = list.lines().filter_map(|line| line.strip_suffix(": test")).collect();
-    if names.is_empty() {
-        return Err(Failure::usage(format!("no test has `{filter}` in its name")));
+    let is_named = |test: &Declaration, name: &str| name.rsplit("::").next() == Some(test.function);
+    let check_of =
+        |name: &str| declarations.iter().filter(|test| is_named(test, name)).find_map(|test| test.check);
+    if !names.iter().any(|name| check_of(name) == selection.check()) {
+        return Err(Failure::usage(match names.first().map(|name| check_of(name)) {
+            None => format!("no test has `{filter}` in its name"),
+            Some(None) => format!("`{filter}` names no scenario; leave out --scenarios"),
+            Some(Some(SCENARIOS)) => format!("`{filter}` names only long tests; add --scenarios"),
+            Some(Some(check)) => format!("`{filter}` names only tests of `cargo xtask verify {check}`"),
+        }));
     }
-    selected.retain(|test| names.iter().any(|name| name.rsplit("::").next() == Some(test.function)));
+    selected.retain(|test| names.iter().any(|name| is_named(test, name)));
     report.time("install", || {
         install(&selected);
         Ok(())
@@ -163,10 +175,14 @@ impl<'a> Selection<'a> {
         self.package.map_or_else(|| vec!["--workspace"], |package| vec!["--package", package])
     }
 
+    /// The check that the selected tests name in their `ignore` attribute.
+    fn check(&self) -> Option<&'static str> {
+        self.is_scenarios.then_some(SCENARIOS)
+    }
+
     /// Whether `test` is in the selected crate and tier.
     fn includes(&self, test: &Declaration) -> bool {
-        self.package.is_none_or(|package| package == test.package)
-            && test.check == self.is_scenarios.then_some(SCENARIOS)
+        self.package.is_none_or(|package| package == test.package) && test.check == self.check()
     }
 }
 

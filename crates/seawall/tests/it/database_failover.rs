@@ -19,7 +19,6 @@ fn enable_register_service(config: &Path, token: &str) {
 }
 
 #[test]
-#[ignore = "cargo xtask verify scenarios"]
 fn patroni_on_the_registry_switches_and_fails_over_without_losing_a_link() {
     needs!(CURL, HOSTS, PATRONI);
     let [node, databases @ ..] = network(["sw", "pg1.test", "pg2.test", "pg3.test"]);

@@ -24,7 +24,7 @@ databases = ['eu1.test']
 #[test]
 #[ignore = "cargo xtask verify scenarios"]
 fn planned_failover_and_failback_keep_every_row_and_steer_dns() {
-    needs!(CURL, DIG, HOSTS, PATRONI);
+    needs!(CURL, HOSTS, PATRONI);
     let hosts = network(["us1.test", "eu1.test"]);
     let (dir, bin_dir) = (hosts[0].dir(), Patroni::bin_dir().unwrap());
     let run = |program: &str, args: &[&str]| -> Output {

@@ -51,7 +51,8 @@ fn in_file<'a>(path: &'a str, text: &'a str) -> Vec<Declaration<'a>> {
 /// The compiler rejects a name that is not in the catalog.
 fn needs_of(body: &str) -> Vec<&'static Need> {
     // After a long name, the brace has a line of its own.
-    let arguments = body.trim_start_matches([' ', '\n', '{']).strip_prefix(NEEDS);
+    let arguments =
+        body.trim_start_matches([' ', '\n', '{']).trim_start_matches("seawall_testkit::").strip_prefix(NEEDS);
     let (names, _) = arguments.and_then(|arguments| arguments.split_once(')')).unwrap_or_default();
     names.split(',').filter_map(|name| Need::named(name.trim())).collect()
 }
@@ -94,7 +95,7 @@ mod tests {
             "#[tokio::test(flavor = \"multi_thread\")]\n#[ignore = \"cargo xtask verify scenarios\"]",
             "async fn long()\n {\n    needs!(\n        HOSTS,\n        REDIS\n    );\n}",
             "fn helper() {\n}",
-            "    #[test]\n    fn short() {\n        needs!(POSTGRES);\n    }",
+            "    #[test]\n    fn short() {\n        seawall_testkit::needs!(POSTGRES);\n    }",
             "#[test]\nfn pure() {\n    run(REDIS);\n}",
         ]);
         let test = |function, needs, check| Declaration { package: "a", function, needs, check };

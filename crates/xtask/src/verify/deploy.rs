@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use seawall_needs::catalog::{COMPOSE, KUBERNETES};
+use seawall_needs::catalog::{COMPOSE, KUBERNETES, OPENSSL};
 use serde_json::{Value, json};
 
 use crate::run::{self, Failure};
@@ -36,7 +36,7 @@ const MANIFEST_FAULTS: &[Fault] = &[
 ];
 
 pub(super) fn verify() -> Result<(), Failure> {
-    setup::require(&[KUBERNETES, COMPOSE])?;
+    setup::require(&[KUBERNETES, COMPOSE, OPENSSL])?;
     let tools = Tools { scratch: run::target_dir().join("deploy-check") };
     files::empty_dir(&tools.scratch)?;
     check_with_controls(COMPOSE_FILE, COMPOSE_FAULTS, &tools, |file| {

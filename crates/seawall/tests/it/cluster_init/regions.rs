@@ -114,7 +114,7 @@ fn hosts_get_their_region_and_only_name_servers_serve_dns() {
 
 #[test]
 fn only_the_home_region_can_create_a_primary_and_it_needs_the_lease() {
-    needs!(PYTHON);
+    needs!(PATRONI);
     let operator = Operator::with_regions(THREE);
     let home = operator.patroni("192.0.2.12/us.yml");
     let dcs = &home["bootstrap"]["dcs"];

@@ -28,7 +28,7 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(480);
 #[test]
 #[ignore = "cargo xtask verify scenarios"]
 fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
-    needs!(CURL, HOSTS, POSTGRES, REDIS, TCPDUMP);
+    needs!(CURL, HOSTS, OPENSSL, POSTGRES, REDIS, TCPDUMP);
     let names = [
         "sw1.example.org",
         "sw2.example.org",
