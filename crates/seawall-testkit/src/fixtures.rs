@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::{Failpoints, Host, RestartHistory};
 use seawall_net::listeners::{Exposure, Listeners};
 use seawall_net::tasks::Tasks;
 use seawall_net::telemetry::Scope;
+use seawall_policy::shed;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 
@@ -23,6 +25,10 @@ pub fn host(system: &str) -> Host {
 /// Like [`host`], with its tasks on `runtime`.
 #[must_use]
 pub fn host_on(system: &str, runtime: &Handle) -> Host {
+    // As `seawall up` does. A login shell allows 1,024 open files, and under `cargo test` all tests share them.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+
     Host {
         clock: Arc::new(SystemClock::new()),
         listeners: Listeners::new(Exposure::default()),
@@ -44,4 +50,10 @@ pub fn host_on(system: &str, runtime: &Handle) -> Host {
 pub fn disk_dir() -> TempDir {
     let executable = std::env::current_exe().expect("the path of the test");
     tempfile::tempdir_in(executable.with_file_name("")).expect("the build directory is writable")
+}
+
+/// A policy that admits everything. The default sheds once requests queue for 20 ms, as they do on a busy machine.
+#[must_use]
+pub fn no_shedding() -> shed::Policy {
+    shed::Policy { steps: vec![shed::Step::default()], ..shed::Policy::priority_default() }
 }

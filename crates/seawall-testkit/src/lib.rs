@@ -29,7 +29,7 @@ pub mod wait;
 pub mod webdriver;
 
 pub use error::ServerError;
-pub use fixtures::{disk_dir, host, host_on};
+pub use fixtures::{disk_dir, host, host_on, no_shedding};
 pub use seawall_rig::fault;
 pub use seawall_rig::fault::process::free_ports;
 pub use servers::free_address;

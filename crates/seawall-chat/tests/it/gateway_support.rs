@@ -19,9 +19,8 @@ use seawall_net::node::Node;
 use seawall_net::tls::NodeTls;
 use seawall_net::transport::Stream;
 use seawall_policy::Clock;
+use seawall_policy::degradation;
 use seawall_policy::rate::{Per, Policy, Rate};
-use seawall_policy::shed::Step;
-use seawall_policy::{degradation, shed};
 use seawall_store::{Files, Options, Server};
 use seawall_testkit::http::{Response, encode, request};
 use seawall_testkit::tls::Authority;
@@ -60,7 +59,7 @@ pub(crate) fn config() -> Config {
     Config {
         listener: ListenerConfig {
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
-            shed: shed::Policy { steps: vec![Step::default()], ..shed::Policy::priority_default() },
+            shed: seawall_testkit::no_shedding(),
             ..Config::default().listener
         },
         identify_max: 1000,

@@ -82,7 +82,11 @@ pub(crate) async fn start(rates: Rates, host: Host) -> Chat {
     let data = tempfile::tempdir().unwrap();
     let listen = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = Config {
-        listener: ListenerConfig { listen, ..Config::default().listener },
+        listener: ListenerConfig {
+            listen,
+            shed: seawall_testkit::no_shedding(),
+            ..Config::default().listener
+        },
         shards: 2,
         rates,
         degradation: degradation::Policy::chat_manual(),

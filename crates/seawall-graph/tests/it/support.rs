@@ -45,7 +45,11 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) fn config(shards: u32) -> Config {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     Config {
-        listener: ListenerConfig { listen: any, ..Config::default().listener },
+        listener: ListenerConfig {
+            listen: any,
+            shed: seawall_testkit::no_shedding(),
+            ..Config::default().listener
+        },
         resp_listen: any,
         shards,
         ..Config::default()

@@ -40,6 +40,7 @@ impl Process {
 pub(crate) fn config() -> Config {
     Config {
         listener: ListenerConfig {
+            shed: seawall_testkit::no_shedding(),
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             ..Config::default().listener
         },

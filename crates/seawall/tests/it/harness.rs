@@ -187,8 +187,16 @@ impl Site {
     }
 
     /// Starts `seawall up ARGS`, which runs until the result is dropped.
+    ///
+    /// No system sheds load unless `args` configure that, because a busy machine would then decide the responses.
     pub(crate) fn up(&self, args: &[&str]) -> UpProcess {
-        self.up_with(args, self.settings())
+        let mut settings = self.settings();
+        for key in ["links.shed", "chat.shed", "graph.shed", "feed.shed", "operator.shed"] {
+            if !args.iter().any(|arg| arg.starts_with(key)) {
+                settings.extend(["--set".to_owned(), format!("{key}.steps=[{{}}]")]);
+            }
+        }
+        self.up_with(args, settings)
     }
 
     /// Like [`Site::up`], with other arguments in place of [`Site::settings`].

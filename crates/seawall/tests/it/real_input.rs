@@ -75,8 +75,12 @@ fn import_shows_progress_bar_only_on_terminal() {
     assert!(plain.status.success() && plain.stderr.is_empty(), "{plain:?}");
     // `script` gives the command a terminal.
     let line = format!("{} {}", binary().display(), args.join(" "));
-    let shown =
-        needs::command("script").args(["-qec", &line, "/dev/null"]).stdin(Stdio::null()).output().unwrap();
+    let shown = needs::command("script")
+        .args(["-qec", &line, "/dev/null"])
+        .env("TERM", "xterm")
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
     let shown = String::from_utf8_lossy(&shown.stdout);
     assert!(shown.contains("/2000") && shown.contains("imported 2000"), "{shown}");
 }
