@@ -72,7 +72,7 @@ async fn balancer_http2_smoke_run_reports_both_baselines() {
 
 #[tokio::test]
 async fn balancer_handshake_and_idle_smoke_runs_report_both_baselines() {
-    needs!(HAPROXY, NGINX);
+    needs!(HAPROXY, NGINX, WRK);
     assert_balancer_reports(&[Workload::Handshake, Workload::Idle]).await;
 }
 

@@ -221,7 +221,7 @@ fn invalid_names_are_refused() {
 
 #[test]
 fn without_privilege_the_error_asks_for_root() {
-    needs!(HOSTS);
+    needs!(IPROUTE);
     const UNPRIVILEGED: &str = "SEAWALL_RIG_UNPRIVILEGED";
     if env::var_os(UNPRIVILEGED).is_some() || Network::create(&["a"]).is_err() {
         let error = Network::create(&["a"]).unwrap_err().to_string();
