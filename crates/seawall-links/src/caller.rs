@@ -17,6 +17,7 @@ use http::{HeaderValue, Method, StatusCode, Version};
 use seawall_net::access::{ClientAddr, Level, Requirement, Resource, Token, Tokens};
 use seawall_net::host::Host;
 use seawall_net::listeners::Listeners;
+use seawall_net::local_user::LocalConnection;
 use seawall_net::page::{Credential, Login, origin};
 use seawall_net::problem::Problem;
 use seawall_policy::Wall;
@@ -42,6 +43,8 @@ pub struct Caller {
     /// It has no credential, and is on another machine or is a web page of another site.
     pub is_anonymous: bool,
     pub address: Option<IpAddr>,
+    /// Set for a local caller.
+    pub connection: Option<LocalConnection>,
 }
 
 impl Caller {
@@ -53,7 +56,11 @@ impl Caller {
     }
 
     pub(crate) fn local(request: &Parts) -> Caller {
-        Caller { own_links_only: true, ..Caller::operator(request) }
+        Caller {
+            own_links_only: true,
+            connection: request.extensions.get().copied(),
+            ..Caller::operator(request)
+        }
     }
 
     pub(crate) fn with_key(key: &Key, request: &Parts, service: &Service) -> Caller {
@@ -98,10 +105,14 @@ impl Caller {
         Ok(self.sees_all_links() || self.is_local() && keys::issued(service).await? == Issued::Nothing)
     }
 
-    /// Whether a caller with the admin level may manage keys. A local one may only until there is an admin key, which
-    /// someone has to create.
+    /// Whether a caller with the admin level may manage keys. Without a credential, only the server's own user may, and
+    /// only until there is an admin key, which someone has to create.
     pub(crate) async fn manages_keys(&self, service: &Service) -> Result<bool, Problem> {
-        Ok(!self.is_local() || keys::issued(service).await? != Issued::Admin)
+        if !self.is_local() {
+            return Ok(true);
+        }
+        let is_own_user = self.connection.is_some_and(|connection| connection.is_from_own_user());
+        Ok(is_own_user && keys::issued(service).await? != Issued::Admin)
     }
 }
 

@@ -21,6 +21,7 @@ pub mod layer;
 pub mod listener_config;
 pub mod listeners;
 pub mod load;
+pub mod local_user;
 pub mod node;
 pub mod openapi;
 pub mod operator;

@@ -4,8 +4,8 @@
 //! check a fixed list of tokens themselves.
 //!
 //! If the server has tokens, the caller must present one. Otherwise the caller must connect directly from
-//! this machine. A local proxy also connects from loopback and may add no forwarding headers, so configure
-//! tokens when using one. Requests with forwarding headers are rejected. So are browser requests, since any
+//! this machine. A local proxy also connects from loopback and may add no forwarding headers, so a port also checks
+//! [the caller's user](crate::local_user). Requests with forwarding headers are rejected. So are browser requests, since any
 //! web page could trigger them, and requests for a non-local `Host`, which prevents DNS rebinding.
 
 use std::net::SocketAddr;
@@ -21,7 +21,8 @@ use crate::problem::Problem;
 
 const BROWSER_HEADERS: [HeaderName; 2] = [ORIGIN, HeaderName::from_static("sec-fetch-site")];
 
-pub(crate) const LOCAL_ADVICE: &str = "call from the server's own machine, not through a proxy or a web page";
+pub(crate) const LOCAL_ADVICE: &str = "call from the server's own machine, as root or the user that runs the server, \
+                                       and not through a proxy or a web page";
 
 /// Whether a request may use operator endpoints. `tokens` are in clear, and an empty list trusts local callers.
 #[must_use]

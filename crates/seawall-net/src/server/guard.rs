@@ -19,10 +19,12 @@ use crate::access::{Denial, Grant, Level, Requirement, Resource, Token, TokenErr
 use crate::auth::{self, Caller};
 use crate::exchange::Exchange;
 use crate::listeners::{Bound, Listeners, WriteAccess};
+use crate::local_user::{self, LocalConnection};
 use crate::operator;
 use crate::problem::Problem;
 
 pub(super) struct Guard {
+    listen: SocketAddr,
     listeners: Listeners,
     tokens: Arc<Tokens>,
     /// Whether other machines can connect, or the port's creator asked for tokens as if they could.
@@ -63,12 +65,19 @@ impl Guard {
             tokens = Arc::default();
             tokens.set_file(crate::access::TokenFile::in_clear(list));
         }
+        local_user::detect_support();
         Guard {
+            listen: bound.addr,
             listeners: listeners.clone(),
             tokens,
             is_exposed: has_list || !bound.addr.ip().is_loopback(),
             is_api: has_list || listeners.is_api(bound.addr),
         }
+    }
+
+    /// `None` on a server with tokens, where the caller's user gives no right.
+    pub(super) fn local_connection(&self, peer: SocketAddr) -> Option<LocalConnection> {
+        LocalConnection::new(peer, self.listen).filter(|_| self.tokens.is_empty())
     }
 
     #[inline]
@@ -149,6 +158,7 @@ impl<E: Exchange> Check<'_, E> {
         if !has_tokens
             && self.is_direct_from_this_machine()
             && operator::is_local_operator(Some(self.peer), self.request.headers())
+            && self.guard.local_connection(self.peer).is_some_and(|local| local.is_from_own_user())
         {
             return Ok(Verdict::Allowed);
         }

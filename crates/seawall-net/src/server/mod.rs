@@ -408,6 +408,9 @@ impl<E: Exchange> Port<E> {
                 request.extensions_mut().insert(admitted.clone());
                 request.extensions_mut().insert(deadline);
                 describe_caller(&mut request, client, remote);
+                if let Some(connection) = self.guard.local_connection(remote.addr) {
+                    request.extensions_mut().insert(connection);
+                }
                 if let Verdict::Granted { grant, .. } = verdict {
                     request.extensions_mut().insert(grant);
                 }

@@ -67,6 +67,7 @@ mod links_keys;
 mod links_tiers;
 mod links_webhooks;
 mod load;
+mod local_users;
 mod manual;
 mod node;
 mod operator;

@@ -1,0 +1,36 @@
+//! Without tokens, another user of the machine, such as a proxy's, is not an operator.
+
+use std::os::unix::process::CommandExt;
+
+use seawall_testkit::needs;
+
+use crate::harness::{Site, stdout_of};
+
+const ROOT: u32 = 0;
+const NOBODY: u32 = 65_534;
+
+fn status_for(uid: u32, url: &str) -> String {
+    let mut curl = needs::command("curl");
+    curl.args(["--silent", "--noproxy", "*", "--output", "/dev/null", "--write-out", "%{http_code}", url]);
+    stdout_of(&curl.uid(uid).current_dir("/").output().unwrap())
+}
+
+#[test]
+fn only_the_servers_user_is_an_operator() {
+    // `HOSTS` means root, who can change the user.
+    needs!(CURL, HOSTS);
+    let site = Site::temporary();
+    let _up =
+        site.start(&["links", "chat", "--set", "links.shed.steps=[{}]", "--set", "chat.shed.steps=[{}]"]);
+
+    for (addr, path, for_others) in [
+        (site.chat, "/-/ownership", "403"),
+        (site.links, "/api/v1/keys", "403"),
+        (site.links, "/admin/keys", "303"),
+        (site.links, "/api/v1/links", "200"),
+    ] {
+        let url = format!("http://{addr}{path}");
+        assert_eq!(status_for(ROOT, &url), "200", "{path}");
+        assert_eq!(status_for(NOBODY, &url), for_others, "{path}");
+    }
+}
