@@ -101,7 +101,10 @@ impl GraphClient {
                 let mut fresh = Connection::new(self.endpoint.connect(self.server, TIMEOUT).await?);
                 // After a refusal, every command gets NOAUTH, which the caller sees.
                 if let Some(token) = self.endpoint.token() {
-                    fresh.pipeline(&[vec!["AUTH".to_owned(), token.to_owned()]]).await?;
+                    let replies = fresh.pipeline(&[vec!["AUTH".to_owned(), token.to_owned()]]).await?;
+                    if replies.iter().any(is_retryable) {
+                        return Err(io::Error::other("the server accepts no tokens yet"));
+                    }
                 }
                 if let Some(ticket) = &self.ticket {
                     fresh.pipeline(&[vec!["TICKET".to_owned(), ticket.clone()]]).await?;
