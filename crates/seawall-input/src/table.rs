@@ -172,7 +172,7 @@ impl Table {
                 };
                 let fields = self.splitter.split_line(text);
                 let has_value = fields.iter().any(|field| (self.is_value)(field));
-                // A dump has no comments, and nobody comments out an empty first field.
+                // A dump has no comments, and a comment does not follow an empty first field.
                 let may_be_row = self.layout.keeps_hash_rows
                     || self.layout.dialect != Dialect::Quoted
                     || text.starts_with('\t') && has_value;

@@ -263,7 +263,7 @@ fn listener<'de, D: Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Er
     Config::default().main.overlay(input)
 }
 
-/// It ignores statuses. A 5xx usually concerns one path, and whoever requests that path could take the backend out.
+/// It ignores statuses. A 5xx usually concerns one path, and any client that requests that path could take the backend out.
 fn default_breaker() -> breaker::Policy {
     breaker::Policy { count: vec![Class::Timeout, Class::Unreachable], ..breaker::Policy::failure_ratio() }
 }

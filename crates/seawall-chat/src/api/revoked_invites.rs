@@ -1,4 +1,4 @@
-//! Deletes a user's invites once all of its tokens are revoked, because whoever held one could have created them.
+//! Deletes a user's invites once all of its tokens are revoked, because the holder of one could have created them.
 //!
 //! They are on their guilds' shards, so this follows the revocation's commit. After an error, repeat the revocation.
 

@@ -31,7 +31,7 @@ const BOT_TOKEN: Sql = Sql {
     text: "SELECT hash FROM chat_tokens WHERE hk = $1 AND user_id = $2 ORDER BY hash LIMIT 1",
 };
 
-/// Deletes a user's tokens, logins, password, reset link and push subscriptions: whoever held one token could have
+/// Deletes a user's tokens, logins, password, reset link and push subscriptions: the holder of one token could have
 /// set a password and created the others. Shard key: the user.
 pub(crate) fn revoke_all(user: Id) -> Vec<Op> {
     let mut statements = vec![ops::tokens_revoke(user), push::subscriptions_delete(user)];

@@ -22,7 +22,7 @@ pub(super) fn differing_restriction(
         return Some("visits");
     }
 
-    // Without a code, only the URL says that the two are one link. A stricter one that nobody has edited is another row's.
+    // Without a code, only the URL says that the two are one link. A stricter one that was never edited is another row's.
     weaker_restriction(imported, stored).filter(|_| given.code.is_none() && stored.version == 0)
 }
 

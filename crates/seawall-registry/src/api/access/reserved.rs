@@ -18,7 +18,7 @@ const BOOTSTRAP: &str = "seawall/tokens/acl/bootstrap";
 /// A scope that covers this prefix is meant for the user's keys, because it does not name `seawall`.
 const USER_PREFIX: &str = "seawal";
 
-/// Refuses to read the ACL records as keys, whoever asks.
+/// Refuses to read the ACL records as keys, for every caller.
 pub(in crate::api) fn check_readable(key: &str) -> Result<()> {
     if key.starts_with(ACL) {
         return Err(denied("policies and their tokens are not keys; use /v1/acl"));
