@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use crate::installation::InstallationError;
 use crate::limits;
 use crate::sql::postgres::ServerError;
 use crate::sql::sqlite;
@@ -313,6 +314,20 @@ pub enum OpenError {
         /// The schema and its server.
         place: String,
     },
+    /// The database cannot hold all of Unicode.
+    #[error(
+        "{database} has the encoding {encoding}, which cannot hold all text; use a database made with CREATE DATABASE \
+         NAME ENCODING 'UTF8' TEMPLATE template0"
+    )]
+    Encoding {
+        /// The database.
+        database: String,
+        /// Its encoding.
+        encoding: String,
+    },
+    /// The shards are not those that the data directory has used.
+    #[error(transparent)]
+    Installation(Box<InstallationError>),
     /// Any other SQLite error.
     #[error("cannot open {}; {}", path.display(), sqlite::advice(source))]
     Engine {

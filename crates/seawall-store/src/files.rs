@@ -20,6 +20,7 @@ use tokio::sync::watch;
 
 use crate::changes::Watcher;
 use crate::error::OpenError;
+use crate::installation::{self, Engine, Installation, Opening};
 use crate::layout::{Layout, Placement, Storage, Survey};
 use crate::limits;
 use crate::metrics::Metrics;
@@ -73,6 +74,7 @@ pub struct Migration {
 #[derive(Clone)]
 pub struct Files {
     inner: Arc<Inner>,
+    installation: Option<Installation>,
 }
 
 struct Inner {
@@ -88,7 +90,25 @@ struct Inner {
     read_only: OnceLock<Files>,
 }
 
-type OpenSet = ((Spread, Layout), Vec<OpenShard>);
+struct OpenSet {
+    spread: Spread,
+    layout: Layout,
+    identity: Option<installation::Identity>,
+    shards: Vec<OpenShard>,
+}
+
+impl OpenSet {
+    fn outdated(&self) -> &OutdatedFlag {
+        &self.shards[0].running.core.outdated
+    }
+}
+
+/// A set whose shards exist and are migrated.
+pub(crate) struct Located {
+    pub(crate) layout: Layout,
+    pub(crate) locations: Vec<ShardLocation>,
+    pub(crate) identity: Option<installation::Identity>,
+}
 
 struct OpenShard {
     location: ShardLocation,
@@ -109,13 +129,14 @@ impl Files {
     #[must_use]
     pub fn on_servers(options: Options, databases: Vec<Server>, maps: Box<ShardMapStore>) -> Files {
         assert!(!databases.is_empty(), "shards need a database");
-        Files::with(options, Some(Servers { all: databases, maps }), Metrics::new(), false)
+        Files::with(options, Some(Servers { all: databases, maps: maps.into() }), Metrics::new(), false)
     }
 
     fn with(options: Options, servers: Option<Servers>, metrics: Metrics, is_read_only: bool) -> Files {
         let databases = Arc::new(Databases::new(&options.clock, &metrics));
         let (sets, read_only) = Default::default();
         Files {
+            installation: None,
             inner: Arc::new(Inner { options, servers, databases, metrics, sets, is_read_only, read_only }),
         }
     }
@@ -134,7 +155,7 @@ impl Files {
             let options = Options { data: options.data.clone(), clock: options.clock.clone(), ..*options };
             let servers = servers.as_ref().map(|servers| Servers {
                 all: servers.all.iter().map(Server::read_only).collect(),
-                maps: Box::new(|_, _, _| Ok(None)),
+                maps: Arc::new(|_, _, _| Ok(None)),
             });
             Files::with(options, servers, metrics.clone(), true)
                 .with_connections_max(databases.connections_max.load(Ordering::Relaxed))
@@ -152,6 +173,20 @@ impl Files {
         assert!(connections_max >= limits::CONNECTIONS_MIN, "the connection budget is too small");
         self.inner.databases.connections_max.store(connections_max, Ordering::Relaxed);
         self
+    }
+
+    /// Sets that are opened through the result are checked against the data directory's record, and get an identity.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_installation(self, installation: Installation) -> Files {
+        Files { installation: Some(installation), ..self }
+    }
+
+    /// The argument of [`Files::with_installation`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn installation(&self) -> Option<&Installation> {
+        self.installation.as_ref()
     }
 
     /// Sets the lag bound of all databases that have [regions](Server::with_regions). It applies at once.
@@ -177,7 +212,7 @@ impl Files {
         let flag = {
             let slot = self.inner.slot(set);
             let open = slot.lock().unwrap_or_else(PoisonError::into_inner);
-            open.as_ref().map(|(_, shards)| shards[0].running.core.outdated.clone())
+            open.as_ref().map(|open| open.outdated().clone())
         };
         match flag {
             Some(flag) => flag.wait().await,
@@ -220,7 +255,8 @@ impl Files {
         // Use a separate thread: the caller may be inside a runtime, where connecting to a server must not
         // block.
         let open = || {
-            let mut results = (0..limits::SURVEYS_MAX).map(|_| self.inner.open(set, spread, shards, schema));
+            let mut results = (0..limits::SURVEYS_MAX)
+                .map(|_| self.inner.open(set, spread, shards, schema, self.installation()));
             // A cutover may retire a shard while it is being opened.
             let settled = results.find(|result| !matches!(result, Err(OpenError::Retired { .. })));
             settled.unwrap_or_else(|| Err(OpenError::Retired { place: format!("a shard of {set}") }))
@@ -240,17 +276,21 @@ impl Inner {
         spread: Spread,
         shards: u32,
         schema: &'static [Migration],
+        installation: Option<&Installation>,
     ) -> Result<ShardSet, OpenError> {
         // Held while opening: two systems must not both open a file for the first time.
         let slot = self.slot(set);
         let mut open = slot.lock().unwrap_or_else(PoisonError::into_inner);
-        let outdated = open.take_if(|(_, shards)| shards[0].running.core.outdated.get().is_some());
-        let _outdated = CloseInBackground(outdated.map(|(_, shards)| shards));
-        let ((found, layout), open_shards) = match &*open {
-            Some(open_shards) => open_shards,
+        let outdated = open.take_if(|open| open.outdated().get().is_some());
+        let resharded = outdated.as_ref().filter(|old| old.outdated().get() == Some(Outdated::Resharded));
+        let kept_identity = resharded.and_then(|old| old.identity.clone());
+        let _outdated = CloseInBackground(outdated.map(|old| old.shards));
+        let OpenSet { spread: found, layout, identity, shards: open_shards } = match &*open {
+            Some(open) => open,
             None => {
-                let (layout, open_shards) = self.open_all(set, spread, shards, schema)?;
-                open.insert(((spread, layout), open_shards))
+                let opening = installation.map(|installation| self.check(installation, set, kept_identity));
+                let located = self.locate(set, spread, shards, schema, opening.transpose()?)?;
+                open.insert(self.start_all(set, spread, located)?)
             }
         };
         let place = || open_shards[0].running.core.location.clone();
@@ -278,6 +318,7 @@ impl Inner {
             shards: handles.collect::<Result<_, OpenError>>()?,
             placement,
             created: layout.created,
+            identity: identity.clone().map(Arc::new),
         })
     }
 
@@ -298,13 +339,29 @@ impl Inner {
         }
     }
 
-    fn open_all(
+    /// Compares a set with the data directory's record, unless it has kept its identity through a cutover.
+    fn check<'a>(
+        &self,
+        installation: &'a Installation,
+        set: &'a str,
+        kept_identity: Option<installation::Identity>,
+    ) -> Result<Opening<'a>, OpenError> {
+        let databases = self.servers.as_ref().map_or(&[][..], |servers| &servers.all);
+        let engine = if databases.is_empty() { Engine::Sqlite } else { Engine::Postgres };
+        match kept_identity {
+            Some(identity) => Ok(Opening::resume(installation, set, engine, identity)),
+            None => Ok(Opening::check(installation, set, databases)?),
+        }
+    }
+
+    fn locate(
         &self,
         set: &'static str,
         spread: Spread,
         shards: u32,
         schema: &'static [Migration],
-    ) -> Result<(Layout, Vec<OpenShard>), OpenError> {
+        opening: Option<Opening<'_>>,
+    ) -> Result<Located, OpenError> {
         let data = &self.options.data;
         create_dir_durably(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
         let (layout, locations) = match &self.servers {
@@ -312,15 +369,29 @@ impl Inner {
                 let storage =
                     servers.as_ref().map_or(Storage::Directory(data), |s| Storage::Databases(&s.all));
                 let identity = Identity { set, index: 0, shards, spread };
-                read_only::locate(&storage, &identity, schema, &self.options.clock)?
+                return read_only::locate(&storage, &identity, schema, &self.options.clock);
             }
             None => self.open_files(set, spread, shards, schema)?,
             Some(servers) => {
-                let (layout, schema_locations) =
-                    servers.open_set(&self.options, set, spread, shards, schema)?;
+                let generation = opening.as_ref().and_then(Opening::restored_generation);
+                let restored = generation.map(|generation| servers.of_generation(generation));
+                let (layout, schema_locations) = restored.as_ref().unwrap_or(servers).open_set(
+                    &self.options,
+                    set,
+                    spread,
+                    shards,
+                    schema,
+                )?;
                 (layout, schema_locations.into_iter().map(ShardLocation::Schema).collect())
             }
         };
+        let identity = opening.map(|opening| opening.finish(&layout, &locations)).transpose()?;
+        Ok(Located { layout, locations, identity })
+    }
+
+    fn start_all(&self, set: &'static str, spread: Spread, located: Located) -> Result<OpenSet, OpenError> {
+        let data = &self.options.data;
+        let Located { layout, locations, identity } = located;
         let (mut open_shards, outdated) = (Vec::new(), OutdatedFlag::default());
         for (entry, location) in layout.entries.iter().zip(locations) {
             let running = Arc::new(self.start(set, entry.id.index, entry.parent, &location, &outdated)?);
@@ -328,7 +399,7 @@ impl Inner {
         }
         // Sync the directory, so that new files survive a power loss.
         sync_dir(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
-        Ok((layout, open_shards))
+        Ok(OpenSet { spread, layout, identity, shards: open_shards })
     }
 
     /// Finds or creates the files of a set, and migrates them.
@@ -592,6 +663,7 @@ pub struct ShardSet {
     shards: Arc<[Shard]>,
     placement: Arc<Placement>,
     created: u32,
+    identity: Option<Arc<installation::Identity>>,
 }
 
 #[expect(clippy::len_without_is_empty, reason = "a set has at least one shard")]
@@ -606,6 +678,14 @@ impl ShardSet {
     #[must_use]
     pub fn initial_len(&self) -> u32 {
         self.created
+    }
+
+    /// The store's identity, which is the same for all its processes. A new one makes the set outdated. `None` without
+    /// [`Files::with_installation`], and for a read-only set that has not been given one yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn identity(&self) -> Option<&installation::Identity> {
+        self.identity.as_deref()
     }
 
     /// The shard-key hash of `key`, which is the first column of its rows.

@@ -10,6 +10,7 @@ use seawall_policy::Clock;
 
 use crate::error::OpenError;
 use crate::files::{ShardLocation, retry_while_locked};
+use crate::installation::stamp;
 use crate::moving::forward;
 use crate::outdated::Outdated;
 use crate::reader::ReadError;
@@ -110,12 +111,15 @@ pub(crate) fn load(
 }
 
 /// Declares that a PostgreSQL database was restored on purpose, and is the one to use from now on. Starts a new
-/// history in each of its shards of `sets`, at an epoch above that of every other copy, and returns their names.
+/// generation and history in each of its shards of `sets`, at an epoch above that of every other copy, and returns their names.
 /// Running processes open their sets again. Blocks; must not be called from async code.
 ///
 /// # Errors
 /// If the database cannot be used. Repeating the call is safe.
 pub fn adopt(database: &Server, sets: &[&str], clock: &Arc<dyn Clock>) -> Result<Vec<String>, OpenError> {
+    // First, because the new history makes processes read it.
+    stamp::start_generation(database, sets, clock)?;
+
     let mut adopted = Vec::new();
     for set in sets {
         adopted.extend(postgres::history::restart_all(database, set, clock)?);

@@ -28,6 +28,8 @@
 pub mod archive;
 pub mod cache;
 mod changes;
+#[doc(hidden)]
+pub mod claim;
 pub mod cursor;
 mod error;
 mod files;
@@ -35,6 +37,8 @@ mod headers;
 mod history;
 mod hold;
 mod housekeeping;
+#[doc(hidden)]
+pub mod installation;
 mod job_state;
 mod layout;
 pub mod limits;

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use seawall_policy::Clock;
 
 use crate::error::OpenError;
-use crate::files::{Migration, ShardLocation};
-use crate::layout::{Found, Layout, Storage, Survey};
+use crate::files::{Located, Migration, ShardLocation};
+use crate::installation::stamp;
+use crate::layout::{Found, Storage, Survey};
 use crate::moving::forward;
 use crate::sql::postgres::{self, SchemaLocation};
 use crate::sql::schema::Identity;
@@ -20,12 +21,13 @@ pub(crate) fn locate(
     identity: &Identity,
     schema: &[Migration],
     clock: &Arc<dyn Clock>,
-) -> Result<(Layout, Vec<ShardLocation>), OpenError> {
+) -> Result<Located, OpenError> {
     let set = identity.set;
     let survey = take_survey(storage, set, clock)?;
     let missing = |name: String| OpenError::NotPrepared { place: name, problem: "is missing".to_owned() };
     let layout = survey.layout_or_original().ok_or_else(|| missing(format!("the shard set {set}")))?;
     let mut locations = Vec::new();
+    let mut set_identity = None;
     for entry in &layout.entries {
         let find =
             |survey: &Survey| survey.all(entry.id).is_empty().then(|| missing(entry.id.schema_name(set)));
@@ -44,9 +46,12 @@ pub(crate) fn locate(
             let (place, database) = (shard.location.to_string(), first.location.to_string());
             return Err(OpenError::OtherSet { place, database });
         }
+        if entry.id.index == 0 {
+            set_identity = stamp::read(&shard.meta, &shard.location)?;
+        }
         locations.push(shard.location.clone());
     }
-    Ok((layout, locations))
+    Ok(Located { layout, locations, identity: set_identity })
 }
 
 fn take_survey(storage: &Storage<'_>, set: &str, clock: &Arc<dyn Clock>) -> Result<Survey, OpenError> {

@@ -10,6 +10,7 @@
 //! After a split or a rebalance the shards themselves say which of them are current (`layout`). The map then
 //! guards against a database from before the cutover, which would not know.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::Rng;
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::OpenError;
 use crate::files::{Migration, Options};
 use crate::history;
+use crate::installation::GenerationId;
 use crate::layout::control::set_meta_sql;
 use crate::layout::{Layout, Storage, Survey};
 use crate::limits;
@@ -170,10 +172,20 @@ pub(crate) fn spread_by_share(shares: &[u32], shards: usize) -> Vec<usize> {
 pub(crate) struct Servers {
     /// At least one.
     pub(crate) all: Vec<Server>,
-    pub(crate) maps: Box<ShardMapStore>,
+    pub(crate) maps: Arc<ShardMapStore>,
 }
 
 impl Servers {
+    /// The same databases with the maps of a restored generation. Its higher epochs, in the original's map, would make
+    /// the original an old copy.
+    pub(crate) fn of_generation(&self, generation: GenerationId) -> Servers {
+        let maps = self.maps.clone();
+        Servers {
+            all: self.all.clone(),
+            maps: Arc::new(move |set, update, timeout| maps(&format!("{set}.{generation}"), update, timeout)),
+        }
+    }
+
     /// Finds or creates the shards of a set, and migrates them.
     pub(crate) fn open_set(
         &self,

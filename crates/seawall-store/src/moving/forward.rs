@@ -111,7 +111,7 @@ pub(crate) fn should_return_to_file(core: &Core, location: &SchemaLocation, is_i
     })
 }
 
-fn read_file_meta(path: &Path) -> Result<ShardMeta, OpenError> {
+pub(crate) fn read_file_meta(path: &Path) -> Result<ShardMeta, OpenError> {
     retry_while_locked(path, 0, || Ok(read_meta(&sqlite::connect(path, false)?)?))
 }
 

@@ -50,7 +50,9 @@ use seawall_policy::placement::spread::Spread;
 
 use self::shard::MovingShard;
 use self::source::Source;
+use crate::error::OpenError;
 use crate::files::Migration;
+use crate::installation::{Engine, Installation};
 use crate::limits;
 use crate::sql::postgres::{self, BulkConnection};
 use crate::sql::schema::ShardMeta;
@@ -140,7 +142,9 @@ impl Move {
         address.extend(
             self.password_file.iter().map(|file| (forward::PASSWORD_FILE, file.display().to_string())),
         );
-        self.move_all(Some(&address), &mut on_progress)
+        let reports = self.move_all(Some(&address), &mut on_progress)?;
+        self.record_engine(Engine::Postgres)?;
+        Ok(reports)
     }
 
     /// Does everything except the switchover. Changes are captured from then on, so [`Move::run`] need not
@@ -218,7 +222,9 @@ impl Move {
             true => shard.rollback_transfer()?.run(Some(&mut forward::Address(&address)), &mut on_progress),
             false => Ok(shard.unchanged_report()),
         };
-        shards.iter().map(move_back).collect()
+        let reports = shards.iter().map(move_back).collect::<Result<_, _>>()?;
+        self.record_engine(Engine::Sqlite)?;
+        Ok(reports)
     }
 
     /// Makes the move final: the server stops capturing changes, and the SQLite files keep only the
@@ -258,6 +264,19 @@ impl Move {
             for location in [&shard.location].into_iter().chain(&shard.tombstone()) {
                 postgres::drop_copy(location, &self.clock, shard.id)?;
             }
+        }
+        Ok(())
+    }
+
+    fn installation(&self) -> Result<Option<Installation>, OpenError> {
+        Ok(Installation::find(&self.from, &self.clock)?)
+    }
+
+    /// Running processes follow a move without opening their sets again, so they do not record it.
+    fn record_engine(&self, engine: Engine) -> Result<(), MoveError> {
+        let Some(installation) = self.installation()? else { return Ok(()) };
+        for shard in self.shards()? {
+            installation.record_engine(shard.identity.set, engine).map_err(OpenError::from)?;
         }
         Ok(())
     }

@@ -89,6 +89,11 @@ impl Move {
         if shards.is_empty() {
             return Err(MoveError::Nothing { path: self.from.clone() });
         }
+        if shards.iter().any(|shard| shard.has_moved)
+            && let Some(installation) = self.installation()?
+        {
+            installation.check_access(&[server]).map_err(OpenError::from)?;
+        }
         Ok(shards)
     }
 }
@@ -118,7 +123,7 @@ impl MovingShard<'_> {
         let meta = self.layout_meta(self.generation);
         let target =
             PostgresTarget::open(connection, &self.identity, self.id, &meta, migrations, &file.tables);
-        if matches!(target, Err(OpenError::Occupied { .. })) {
+        if matches!(target, Err(OpenError::Occupied { .. } | OpenError::Encoding { .. })) {
             // This target is unusable, so leave the SQLite file free to move elsewhere.
             file.stop_capture()?;
         }

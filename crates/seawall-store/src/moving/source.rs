@@ -7,6 +7,7 @@
 use super::table::Table;
 use super::{MoveError, forward};
 use crate::history::KEY as HISTORY;
+use crate::installation::META_KEY as IDENTITY;
 use crate::layout::control::upsert_sql;
 use crate::limits;
 use crate::sql::schema::ShardMeta;
@@ -46,6 +47,7 @@ pub(crate) struct SwitchoverState {
     pub(crate) trimmed: i64,
     pub(crate) switch: i64,
     pub(crate) history: Option<String>,
+    pub(crate) identity: Option<String>,
     /// SQL that activates the target of a resharding. A move's targets have their own.
     pub(crate) activation: Option<String>,
 }
@@ -53,10 +55,11 @@ pub(crate) struct SwitchoverState {
 impl SwitchoverState {
     /// SQL that stores it on the still inactive target, whose metadata table is `meta`.
     pub(crate) fn to_sql(&self, meta: &str) -> String {
-        let SwitchoverState { epoch, seq, trimmed, switch, history, .. } = self;
+        let SwitchoverState { epoch, seq, trimmed, switch, history, identity, .. } = self;
         let mut sql = format!("UPDATE moved_sw_shard SET epoch = {epoch}, seq = {seq}, trimmed = {trimmed};");
         sql.push_str(&upsert_sql(meta, forward::SWITCH, &switch.to_string()));
         sql.extend(history.iter().map(|history| upsert_sql(meta, HISTORY, history)));
+        sql.extend(identity.iter().map(|identity| upsert_sql(meta, IDENTITY, identity)));
         sql
     }
 }
@@ -107,7 +110,8 @@ pub(crate) trait Source {
         let [epoch, seq, trimmed] = self.query_ints("SELECT epoch, seq, trimmed FROM sw_shard")?;
         let mut meta = self.meta()?;
         let (switch, history) = (meta.number(forward::SWITCH).max(0) + 1, meta.0.remove(HISTORY));
-        Ok(SwitchoverState { epoch, seq, trimmed, switch, history, activation: None })
+        let identity = meta.0.remove(IDENTITY);
+        Ok(SwitchoverState { epoch, seq, trimmed, switch, history, identity, activation: None })
     }
 
     /// Runs a query that returns one row of integers.

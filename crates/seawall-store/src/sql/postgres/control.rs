@@ -79,11 +79,15 @@ pub(crate) fn control<T>(
 ) -> Result<T, OpenError> {
     let deadline = clock.now() + limits::MOVE_STEP_TIME_MAX;
     transaction_until(&mut connect(location, clock)?, location, deadline, |shard| {
-        work(shard).map_err(|error| match error {
-            PrepareError::Fatal(error) => error,
-            PrepareError::Engine(source) => OpenError::Engine { path: location.to_string().into(), source },
-        })
+        work(shard).map_err(|error| to_open_error(error, location))
     })
+}
+
+pub(super) fn to_open_error(error: PrepareError, location: &SchemaLocation) -> OpenError {
+    match error {
+        PrepareError::Fatal(error) => error,
+        PrepareError::Engine(source) => OpenError::Engine { path: location.to_string().into(), source },
+    }
 }
 
 impl Control for SchemaSession<'_> {
@@ -105,6 +109,7 @@ impl Control for SchemaSession<'_> {
     }
 
     fn wipe(&mut self) -> Result<(), PrepareError> {
+        self.check_encoding()?;
         // Processes that open the set queue behind these locks.
         let (schema, timeout) = (&self.location.schema, lock_timeout_sql());
         self.run(&format!(

@@ -17,6 +17,7 @@ mod maintenance;
 mod monitor;
 mod move_source;
 mod move_target;
+pub(crate) mod neighbours;
 mod one_trip;
 mod pool;
 mod read;

@@ -39,6 +39,14 @@ const SHARDS: Sql = Sql {
            WHERE c.relname = 'sw_meta' AND starts_with(n.nspname::text, $1)",
 };
 
+/// The database's encoding if it cannot hold all text, and its number of shards. `SQL_ASCII` stores any bytes.
+const NARROW_ENCODING: Sql = Sql {
+    name: "check the encoding",
+    text:
+        "SELECT current_setting('server_encoding'), (SELECT count(*) FROM pg_class WHERE relname = 'sw_meta')
+           WHERE current_setting('server_encoding') NOT IN ('UTF8', 'SQL_ASCII')",
+};
+
 /// Metadata key: whether all shards of the set were to be created in this database.
 const COLOCATED: &str = "together";
 
@@ -203,12 +211,25 @@ impl<'a> SchemaSession<'a> {
         Ok((!found.is_empty()).then_some(names))
     }
 
+    /// Refuses a database that cannot hold all text. One that is already in use keeps serving.
+    pub(super) fn check_encoding(&mut self) -> Result<(), OpenError> {
+        let Some(row) = self.query(call_no_args(&NARROW_ENCODING))?.pop() else { return Ok(()) };
+        let encoding = row.text(0).unwrap_or_default().to_owned();
+        let error = OpenError::Encoding { database: self.location.server.to_string(), encoding };
+        if row.int(1).is_ok_and(|shards| shards == 0) {
+            return Err(error);
+        }
+        tracing::error!(%error, "writes of other characters fail; dump the database and restore it into a new one");
+        Ok(())
+    }
+
     pub(super) fn create(
         &mut self,
         identity: &Identity,
         id: i64,
         is_colocated: bool,
     ) -> Result<(), OpenError> {
+        self.check_encoding()?;
         let found = self.tables()?;
         let has = |name: &str| found.iter().flatten().any(|table| table == name);
         if has("sw_meta") {

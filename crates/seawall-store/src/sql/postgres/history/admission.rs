@@ -43,7 +43,7 @@ const COMMIT_LEVEL: Sql =
 const FENCE: Sql =
     Sql { name: "fence a history", text: "UPDATE sw_shard SET epoch = greatest(epoch + 1, $1)" };
 
-const FORGET_PROCESSES: Sql = Sql {
+pub(crate) const FORGET_PROCESSES: Sql = Sql {
     name: "forget all processes",
     text: "DELETE FROM sw_meta WHERE starts_with(name, 'server_process_')",
 };

@@ -34,10 +34,12 @@ use crate::limits;
 use crate::shard::Core;
 use crate::types::Sql;
 use crate::value::{Rows, Value};
+pub(crate) use admission::FORGET_PROCESSES;
 use admission::{Admission, Applicant};
 pub(super) use identity::Contacts;
 use identity::{NOW, started_sql};
 use record::PROCESS;
+pub(crate) use record::registrations;
 pub(crate) use witness::Witness;
 pub(super) use witness::{READ_STAMP, STANDBY_STAMP, Source, Stamp, WRITE_STAMP, poll_stamp_sql};
 

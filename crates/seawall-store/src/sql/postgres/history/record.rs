@@ -130,6 +130,21 @@ impl Record {
     }
 }
 
+/// A process that uses a shard. Times are the server's, in microseconds.
+pub(crate) struct Registration {
+    pub(crate) started_at: i64,
+    pub(crate) renewed_at: i64,
+}
+
+pub(crate) fn registrations(meta: &ShardMeta) -> impl Iterator<Item = Registration> {
+    meta.0.iter().filter_map(|(name, value)| {
+        Some(Registration {
+            started_at: number(name.strip_prefix(PROCESS)?, 0)?,
+            renewed_at: number(value, 0)?,
+        })
+    })
+}
+
 fn number(text: &str, index: usize) -> Option<i64> {
     text.split(' ').nth(index)?.parse().ok()
 }
