@@ -122,7 +122,7 @@ async fn start_system(
 
     let frontends = Frontends::new(start_engine(&config, &host, balancer.clone()).await?, &host);
     let table_changed = Arc::new(Notify::new());
-    let discovery = Discovery::start(deps.discovery, &host);
+    let discovery = Discovery::start(deps.discovery, &host).within(deps.files.installation());
     let mut controller = Controller::new(
         config.clone(),
         deps.config,

@@ -109,8 +109,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let addr = host.node().advertised(bound.addr);
     let ranker_addr = ranker_bound.as_ref().map(|bound| host.node().advertised(bound.addr));
     let data_dir = deps.files.data_dir().to_owned();
+    let installation = deps.files.installation().cloned();
     let storage = Storage::open(deps.files, config.shards, &host).await?;
-    let discovery = Discovery::start(deps.discovery, &host);
+    let discovery = Discovery::start(deps.discovery, &host).within(installation.as_ref());
     let metrics = Metrics::new(&host.metrics);
     let relay = Relay::new(&storage.shards, &host);
 
@@ -139,7 +140,14 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         },
         clock.clone(),
     );
-    let graph = Graph::new(&discovery, &host);
+    let discovery = discovery.join(NAME, addr, &storage.shards).await?;
+    let identity = storage.shards.identity().cloned();
+    let trust = identity.zip(installation).map(|(feed, installation)| graph::Trust {
+        feed,
+        installation,
+        discovery: discovery.clone(),
+    });
+    let graph = Graph::new(&discovery, trust, &host);
     let breaker = config.rank_breaker.clone();
     let ranker = RankerClient::new(ranker_addr, breaker, config.rank_timeout, &discovery, &host);
     let ranker = Arc::new(ranker.with_heavy(models, degradation.clone()));
@@ -196,7 +204,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     ownership.start(settings, Arc::new(RangeHooks(service.clone())), &host).await?;
     host.tasks.critical("feed-pins", broadcast::adopt_pins(service.clone(), host.tasks.clone()));
     let state = publish_state(ownership.clone(), graph.clone(), degradation.clone(), &host);
-    let (discovery, state) = discovery.for_store(NAME, addr, &storage.shards, state).await?;
+    let state = discovery.gate(state);
 
     let worker = Arc::new(Worker {
         storage: storage.clone(),
@@ -215,7 +223,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     notification_batch::start(worker, &host);
     pictures::start_cleanup(&service, &host)?;
     people_index::start(service.clone(), &host);
-    erasure::start(service.clone(), config.listener.deadline, &discovery, &host);
+    if !host.node().is_isolated {
+        erasure::start(service.clone(), config.listener.deadline, &discovery, &host);
+    }
     let monitored = (degradation, ranker, cache, storage);
     let monitor =
         HealthMonitor::new(monitored, home_feeds, metrics.clone(), graph.clone(), &discovery, &host);

@@ -37,6 +37,8 @@ pub struct Node {
     pub services: BTreeMap<String, ServiceOptions>,
     /// If set, requests are traced, and calls to other Seawall processes carry their trace context.
     pub tracer: Option<Tracer>,
+    /// The process serves a copy of a backup: it refuses users' writes, and sends nothing to outside services.
+    pub is_isolated: bool,
 }
 
 /// How one service is discovered. `None` means the setting of the whole process.
@@ -65,6 +67,7 @@ impl Default for Node {
             fallback_registries: Vec::new(),
             services: BTreeMap::new(),
             tracer: None,
+            is_isolated: false,
         }
     }
 }

@@ -12,10 +12,13 @@ pub(super) struct Check {
     output: String,
 }
 
+pub(super) fn is_stale(checks: Option<&[Check]>) -> bool {
+    checks.unwrap_or_default().iter().any(|check| check.output.starts_with(STALE_PREFIX))
+}
+
 /// Drops the stale entries if most are fresh. A fresh minority might not carry the whole load.
 pub(super) fn prefer<T>(entries: &mut Vec<T>, checks: fn(&T) -> Option<&[Check]>) {
-    let is_stale = |check: &Check| check.output.starts_with(STALE_PREFIX);
-    let is_fresh = |entry: &T| !checks(entry).unwrap_or_default().iter().any(is_stale);
+    let is_fresh = |entry: &T| !is_stale(checks(entry));
     if 2 * entries.iter().filter(|entry| is_fresh(entry)).count() > entries.len() {
         entries.retain(is_fresh);
     }

@@ -17,9 +17,11 @@
 mod cache;
 mod fallback;
 mod fresh;
+mod generations;
 mod keys;
 mod register;
 pub(crate) mod registries;
+mod rivals;
 mod same_store;
 mod section;
 mod watch_loop;
@@ -36,6 +38,7 @@ use seawall_net::host::Host;
 use seawall_net::node::ServiceOptions;
 use seawall_net::resolve::Resolver;
 use seawall_policy::Wall;
+use seawall_store::installation::Installation;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -180,6 +183,8 @@ pub struct Discovery {
     inner: Arc<Inner>,
     /// Set by [`Discovery::for_store`].
     store: Option<Arc<StoreGuard>>,
+    /// Set by [`Discovery::within`].
+    installation: Option<Installation>,
 }
 
 struct Inner {
@@ -212,7 +217,7 @@ impl Discovery {
         });
         let (host, watched) = (host.clone(), Mutex::default());
         let inner = Inner { settings, host, registries, fallback_registries, resolver, watched };
-        Discovery { inner: Arc::new(inner), store: None }
+        Discovery { inner: Arc::new(inner), store: None, installation: None }
     }
 
     /// The client for any other request or blocking query.
@@ -247,6 +252,11 @@ impl Discovery {
             return receiver;
         }
         watched.insert(key, receiver.clone());
+        if self.inner.host.node().is_isolated {
+            // Only the static list, for as long as the system runs: a restored catalog names live instances.
+            self.inner.host.tasks.critical("discovery-watch", async move { sender.closed().await });
+            return receiver;
+        }
         let watch = Watch::new(self.clone(), service, with_fallback, sender);
         self.inner.host.tasks.critical("discovery-watch", watch.run());
         receiver
@@ -254,6 +264,9 @@ impl Discovery {
 
     /// Registers this process as an instance, keeps it passing, and deregisters it when the system stops.
     pub fn register(&self, registration: Registration) {
+        if self.inner.host.node().is_isolated {
+            return;
+        }
         let this = self.clone();
         let task = async move { this.keep_registered(registration).await };
         self.inner.host.tasks.critical("discovery-register", task);

@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::registries::{Cursor, Failure};
-use super::{Discovery, same_store};
+use super::{Discovery, generations};
 
 /// An instance has this key in its metadata if its port speaks TLS with a node's certificate.
 pub const PEER_TLS_KEY: &str = "seawall-peer-tls";
@@ -76,7 +76,7 @@ impl Discovery {
         }
         let (_always, mut is_admitted) = watch::channel(Some(true));
         if let Some(store) = &self.store {
-            registration.meta.insert(same_store::META_KEY.to_owned(), store.id.clone());
+            registration.meta.extend(generations::meta(&store.id, store.set.identity()));
             is_admitted = store.is_admitted.clone();
         }
         let mut cursor = Cursor::default();

@@ -1,22 +1,21 @@
-//! Keeps a process out of its service while the other instances use a different store.
+//! Keeps a process out of its service while the other instances use a different store, or another generation of it.
 //!
-//! Each store has a random id, which every registration carries. A process registers only after it has seen that
-//! no passing instance has another id. Two that start together may both see an empty list and register; the store
-//! with the oldest registration then stays, so exactly one of them withdraws.
+//! Every registration carries its store's id and identity. A process registers only after it has seen the list of
+//! instances, and while `rivals` admits it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::host::{Fault, Host, State};
+use seawall_store::installation::{Identity, Refusal};
 use seawall_store::{Batch, Expect, Freshness, Op, ShardSet, Sql, WriteOutcome};
 use tokio::sync::watch;
 
+use super::rivals::{Rivals, Verdict};
 use super::wire::{self, Listed};
 use super::{Discovery, send_if_changed};
 
-/// The key of the store's id in an instance's metadata.
-pub(super) const META_KEY: &str = "seawall-store";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 // `sw_owner`, because every set has it and `store move` copies it.
@@ -32,6 +31,7 @@ pub(super) struct StoreGuard {
     pub(super) id: String,
     /// Whether this process may be registered; `None` until a registry has responded.
     pub(super) is_admitted: watch::Receiver<Option<bool>>,
+    verdict: watch::Receiver<Verdict>,
     pub(super) set: ShardSet,
 }
 
@@ -46,64 +46,101 @@ impl Discovery {
         service: &str,
         addr: SocketAddr,
         set: &ShardSet,
-        mut state: watch::Receiver<State>,
+        state: watch::Receiver<State>,
     ) -> Result<(Discovery, watch::Receiver<State>), Fault> {
-        let (host, registries) = (&self.inner.host, self.registries().clone());
+        let joined = self.join(service, addr, set).await?;
+        let readiness = joined.gate(state);
+        Ok((joined, readiness))
+    }
+
+    /// The first half of [`Discovery::for_store`], for a system that needs the client before it has a state.
+    #[doc(hidden)]
+    pub async fn join(&self, service: &str, addr: SocketAddr, set: &ShardSet) -> Result<Discovery, Fault> {
+        let host = &self.inner.host;
         let id = store_id(set, host).await.map_err(Fault::and_transient)?;
-        let (verdict, mut is_admitted) = watch::channel(None);
-        let guard =
-            Arc::new(StoreGuard { id: id.clone(), is_admitted: is_admitted.clone(), set: set.clone() });
-        let (service, tasks) = (service.to_owned(), host.tasks.clone());
+        let identity = set.identity().cloned();
+        let mut rivals = Rivals::new(addr.to_string(), id.clone(), identity.clone());
+        let (admissions, is_admitted) = watch::channel(None);
+        let (verdicts, verdict) = watch::channel(Verdict::Admitted);
+
+        let this = self.clone();
+        let service = service.to_owned();
         host.tasks.critical("discovery-store", async move {
+            let host = &this.inner.host;
             let judge = |result: Result<Vec<Listed>, String>| {
-                let Ok(instances) = result else { return };
-                let rival = rival(&instances, &id, addr);
-                if send_if_changed(&verdict, Some(rival.is_none()))
-                    && let Some(Listed { address, .. }) = rival
-                {
-                    tracing::error!(
-                        service,
-                        instance = address,
-                        "not joining the service: its instances use a different store; give all of them the \
-                         same store.url"
-                    );
+                let Ok(instances) = result else {
+                    rivals.end_list(host.clock.now());
+                    return;
+                };
+                let verdict = rivals.judge(&instances, host.clock.now());
+                send_if_changed(&admissions, Some(verdict == Verdict::Admitted));
+                if send_if_changed(&verdicts, verdict.clone()) {
+                    log_refusal(&service, identity.as_ref(), &verdict);
                 }
             };
             let path = wire::path(&service);
             tokio::select! {
-                never = registries.follow(&path, wire::parse, judge) => match never {},
-                _ = tasks.stopping() => {}
+                never = this.registries().follow(&path, wire::parse, judge) => match never {},
+                _ = host.tasks.stopping() => {}
             }
         });
+
+        let guard = StoreGuard { id, is_admitted, verdict, set: set.clone() };
+        Ok(Discovery { store: Some(Arc::new(guard)), ..self.clone() })
+    }
+
+    /// The second half of [`Discovery::for_store`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn gate(&self, mut state: watch::Receiver<State>) -> watch::Receiver<State> {
+        let Some(mut verdict) = self.store.as_ref().map(|store| store.verdict.clone()) else { return state };
         let (gated, readiness) = watch::channel(state.borrow().clone());
-        host.tasks.critical("discovery-store-state", async move {
+        self.inner.host.tasks.critical("discovery-store-state", async move {
             loop {
-                let next = match *is_admitted.borrow_and_update() {
-                    Some(false) => {
+                let next = match *verdict.borrow_and_update() {
+                    Verdict::Admitted => state.borrow_and_update().clone(),
+                    Verdict::OtherStore { .. } => {
                         State::Starting("the other instances use a different store; check store.url")
                     }
-                    _ => state.borrow_and_update().clone(),
+                    Verdict::OtherGeneration { .. } => {
+                        State::Starting("another generation of this installation is registered; see the log")
+                    }
                 };
                 send_if_changed(&gated, next);
                 tokio::select! {
                     Ok(()) = state.changed() => {}
-                    Ok(()) = is_admitted.changed() => {}
+                    Ok(()) = verdict.changed() => {}
                     else => return,
                 }
             }
         });
-        Ok((Discovery { inner: self.inner.clone(), store: Some(guard) }, readiness))
+        readiness
+    }
+
+    /// Whether a registry has shown that no other store or generation serves the service that this client has joined.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_admitted(&self) -> bool {
+        self.store.as_ref().is_some_and(|store| *store.is_admitted.borrow() == Some(true))
     }
 }
 
-/// The instance that keeps a process at `addr` with the store `id` out of the service, if any.
-fn rival<'a>(instances: &'a [Listed], id: &str, addr: SocketAddr) -> Option<&'a Listed> {
-    let (own, is_same) =
-        (addr.to_string(), |listed: &Listed| listed.meta.get(META_KEY).map(|other| other == id));
-    // Older builds register no id. An entry at this address with another id is left from a previous run.
-    let counts = |listed: &&Listed| is_same(listed).is_some_and(|same| same || listed.address != own);
-    let oldest = instances.iter().filter(counts).min_by_key(|listed| (listed.create_index, &listed.id));
-    oldest.filter(|listed| is_same(listed) == Some(false))
+fn log_refusal(service: &str, own: Option<&Identity>, verdict: &Verdict) {
+    const REMEDY: &str =
+        "to replace it, stop it and restart this process; to run beside it, set another discovery.registry";
+    let (instance, reason) = match (verdict, own) {
+        (Verdict::Admitted, _) => return,
+        (Verdict::OtherStore { address }, _) => {
+            (address, "its instances use a different store; give all of them the same store.url".to_owned())
+        }
+        (Verdict::OtherGeneration { address, identity: Some(other) }, Some(own)) => {
+            (address, Refusal::new("this process", own, "the instance", other, REMEDY).to_string())
+        }
+        (Verdict::OtherGeneration { address, .. }, _) => {
+            (address, format!("the instance may use another copy of this store; {REMEDY}"))
+        }
+    };
+    tracing::error!(service, instance, "not joining the service: {reason}");
 }
 
 async fn store_id(set: &ShardSet, host: &Host) -> Result<String, Fault> {
@@ -125,38 +162,4 @@ async fn store_id(set: &ShardSet, host: &Host) -> Result<String, Fault> {
         return Err(Fault::because("cannot write the store's id", reason));
     }
     read().await?.ok_or_else(|| Fault::new("cannot write the store's id: the database did not respond"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn store_with_the_oldest_registration_stays() {
-        let listed = |(port, store, create_index): &(u16, &str, u64)| Listed {
-            address: format!("127.0.0.1:{port}"),
-            meta: (!store.is_empty())
-                .then(|| (META_KEY.to_owned(), (*store).to_owned()))
-                .into_iter()
-                .collect(),
-            create_index: *create_index,
-            ..Listed::default()
-        };
-        for (case, instances, is_admitted) in [
-            ("alone", &[][..], true),
-            ("same store", &[(2, "ours", 1)], true),
-            ("other store", &[(2, "theirs", 1)], false),
-            ("older build", &[(2, "", 1)], true),
-            ("own previous run", &[(1, "theirs", 1)], true),
-            ("registered first", &[(1, "ours", 1), (2, "theirs", 2)], true),
-            ("registered second", &[(1, "ours", 2), (2, "theirs", 1)], false),
-        ] {
-            let instances: Vec<Listed> = instances.iter().map(listed).collect();
-            assert_eq!(
-                rival(&instances, "ours", ([127, 0, 0, 1], 1).into()).is_none(),
-                is_admitted,
-                "{case}"
-            );
-        }
-    }
 }

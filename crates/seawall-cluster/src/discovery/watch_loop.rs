@@ -86,7 +86,8 @@ impl Watch {
             };
             match (&reading, &mut last) {
                 (Some(listed), _) => {
-                    let instances = self.resolve(listed, &mut unresolved).await;
+                    let mut instances = self.resolve(listed, &mut unresolved).await;
+                    self.discovery.hide_original(service, &mut instances).await;
                     self.publish(instances, &mut last).await;
                 }
                 (None, Some(last)) => self.use_cache(&mut last.cached, reason.is_some()),
@@ -128,7 +129,8 @@ impl Watch {
     async fn load(&self) -> Option<LastResponse> {
         let inner = &self.discovery.inner;
         let (dir, name) = (inner.settings.cache_dir.clone(), self.cache_name());
-        let cached = inner.host.tasks.blocking(move || cache::load(&dir, &name)).await.ok().flatten()?;
+        let mut cached = inner.host.tasks.blocking(move || cache::load(&dir, &name)).await.ok().flatten()?;
+        self.discovery.hide_original(&self.service, &mut cached.instances).await;
         Some(LastResponse { saved_at: cached.since, cached })
     }
 

@@ -74,6 +74,8 @@ pub(super) struct Listed {
     pub(super) meta: BTreeMap<String, String>,
     /// Orders registrations by age.
     pub(super) create_index: u64,
+    /// It passes only through self-preservation.
+    pub(super) is_stale: bool,
 }
 
 impl Listed {
@@ -142,7 +144,7 @@ impl Entry {
     }
 }
 
-fn instance(Entry { node, service, .. }: Entry) -> Option<Listed> {
+fn instance(Entry { node, service, checks }: Entry) -> Option<Listed> {
     // As in Consul, a service without its own address uses its node's address.
     let host = if service.address.is_empty() { &node.address } else { &service.address };
     let address = with_port(host, service.port);
@@ -157,6 +159,7 @@ fn instance(Entry { node, service, .. }: Entry) -> Option<Listed> {
         tags: service.tags.unwrap_or_default(),
         meta: service.meta.unwrap_or_default(),
         create_index: service.create_index,
+        is_stale: super::fresh::is_stale(checks.as_deref()),
     })
 }
 

@@ -31,7 +31,8 @@ const NO_MEMBER: u32 = 0;
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub(super) number: u32,
-    /// Different for every start. After an `@` it names the network namespace.
+    /// Different for every start. Before a `+` it names a restored store's generation, and after an `@` the network
+    /// namespace.
     pub(super) holder: String,
     pub(super) address: String,
     /// The secret that other processes present to it.
@@ -78,6 +79,13 @@ impl Member {
 
     fn is_home_of(&self, range: Range) -> bool {
         self.homes.iter().any(|(first, last)| (*first..=*last).contains(&range.index()))
+    }
+
+    /// `other` as this member may use it. A restored store lists the processes of its original, which may still run, so
+    /// they have no address until their leases have expired here.
+    pub(super) fn view_of(&self, other: &Member) -> Member {
+        let [ours, theirs] = [self, other].map(|member| member.holder.split_once('+').map(|(id, _)| id));
+        if ours == theirs { other.clone() } else { Member { address: String::new(), ..other.clone() } }
     }
 
     /// Whether `other` has exited, because this member has bound its port. The address alone does not prove that:

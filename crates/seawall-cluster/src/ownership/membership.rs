@@ -269,8 +269,8 @@ impl Membership {
             return;
         }
         let shared = &self.ownership.0;
-        let (members, has_resigned) =
-            (Vec::from_iter(members().cloned().map(Arc::new)), self.ownership.has_resigned());
+        let members = Vec::from_iter(members().map(|member| Arc::new(self.candidate.view_of(member))));
+        let has_resigned = self.ownership.has_resigned();
         let find = |number: u32| members.iter().find(|member| member.number == number).cloned();
         let is_modified = shared.view.send_if_modified(|view| {
             if view.own.as_ref().is_some_and(|known| Some(known.number) != own) {

@@ -85,7 +85,9 @@ async fn start(
 ) -> Result<(), Fault> {
     let Settings { system, set, statements, address, is_follower_only } = settings;
     let namespace = network_namespace().map(|id| format!("@{id}")).unwrap_or_default();
-    let holder = format!("{}{namespace}", seawall_net::random::hex_id()?);
+    let restored = set.identity().filter(|identity| identity.is_restored());
+    let generation = restored.map(|identity| format!("{}+", identity.generation().id)).unwrap_or_default();
+    let holder = format!("{generation}{}{namespace}", seawall_net::random::hex_id()?);
     let (key, region) = (ownership.0.key.clone(), set.get(0).region().map(str::to_owned));
     let candidate =
         Member { holder: holder.clone(), address, key, is_follower_only, region, ..Member::default() };

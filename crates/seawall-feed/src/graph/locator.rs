@@ -15,14 +15,16 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use seawall_cluster::{Snapshot, lease};
-use seawall_net::host::Host;
+use seawall_net::host::{Host, chain};
 use seawall_net::resp::Value;
 use seawall_net::resp::client::{Pipeline, PipelineReplies};
+use seawall_store::installation::Identity;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::connections::{Connections, RequestClass};
 use super::query;
+use super::trust::Trust;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause between two probes of an instance that does not serve.
@@ -53,6 +55,8 @@ pub(super) struct Locator {
     link: watch::Sender<Link>,
     has_found: watch::Sender<bool>,
     check: Notify,
+    /// `None` if the feed's store has no identity.
+    trust: Option<Trust>,
     host: Host,
 }
 
@@ -72,11 +76,16 @@ enum Cause {
 
 impl Locator {
     /// Keeps running during shutdown, because requests that drain still need the graph.
-    pub(super) fn start(mut instances: watch::Receiver<Snapshot>, host: &Host) -> Arc<Locator> {
+    pub(super) fn start(
+        mut instances: watch::Receiver<Snapshot>,
+        trust: Option<Trust>,
+        host: &Host,
+    ) -> Arc<Locator> {
         let locator = Arc::new(Locator {
             link: watch::Sender::new(Link::Down("no instance has responded yet".into())),
             has_found: watch::Sender::new(false),
             check: Notify::new(),
+            trust,
             host: host.clone(),
         });
         let this = locator.clone();
@@ -170,7 +179,8 @@ impl Locator {
             sleep(RETURN_INTERVAL).await;
             let listed = Vec::from_iter(instances.borrow().instances.iter().map(|instance| instance.addr));
             for addr in listed.into_iter().filter(|addr| self.is_local(*addr)).take(INSTANCES_MAX) {
-                if probe_after(Duration::ZERO, self.connections(addr)).await.1.is_ok() {
+                let instance = self.connections(addr);
+                if probe(&instance, true).await.is_ok() && self.identify(&instance).await.is_ok() {
                     return;
                 }
             }
@@ -204,6 +214,7 @@ impl Locator {
             tokio::select! {
                 Some((instance, result)) = probes.next() => {
                     // Not part of the probe, whose latency must reflect only the distance.
+                    let result = if result.is_ok() { self.identify(&instance).await } else { result };
                     let result = if result.is_ok() { sync(&instance).await } else { result };
                     let (addr, Err(error)) = (instance.addr, result) else { return instance };
                     if !wanted.contains(&addr) {
@@ -219,6 +230,22 @@ impl Locator {
                 else => std::future::pending().await,
             }
         }
+    }
+
+    /// Checks that the instance serves this feed's graph.
+    async fn identify(&self, instance: &Connections) -> Result<(), ProbeError> {
+        let Some(trust) = &self.trust else { return Ok(()) };
+        let refused = |reason| ProbeError { cause: Cause::Refused, reason };
+
+        let mut pipeline = Pipeline::new();
+        pipeline.command(2).arg("INFO").arg("installation");
+        let replies = send(instance, RequestClass::Cached, &pipeline).await?;
+        let info = replies.values().next().and_then(Value::text);
+        let info = info.ok_or_else(|| refused("it refused INFO".to_owned()))?;
+
+        let identity =
+            info.lines().find_map(|line| Identity::from_label(line.strip_prefix("installation:")?));
+        trust.check(identity, &self.host.tasks).await.map_err(|error| refused(chain(&error)))
     }
 
     /// Publishes why the search has not succeeded, unless it is likely to succeed soon.
@@ -298,14 +325,14 @@ async fn probe(instance: &Connections, checks_writes: bool) -> Result<(), ProbeE
     let mut pipeline = Pipeline::new();
     pipeline.command(1).arg("GRAPH.CHANGES");
     if checks_writes {
-        // The graph checks the permission first, and then rejects the id with `ERR`.
+        // The graph checks the permission first, and then rejects the id with `ERR`. An opened backup says `READONLY`.
         pipeline.command(2).arg("OBJ.DELETE").arg("probe");
     }
     let replies = send(instance, RequestClass::Cached, &pipeline).await?;
     let mut replies = replies.values();
     for index in 0..pipeline.len() {
         if let Some(Value::Error(message)) = replies.clone().next() {
-            let is_expected = index == 1 && message.starts_with(b"ERR");
+            let is_expected = index == 1 && (message.starts_with(b"ERR") || message.starts_with(b"READONLY"));
             // An overloaded follower is still the follower.
             if !is_expected && !message.starts_with(b"TRYAGAIN") {
                 let reason = String::from_utf8_lossy(message).into_owned();

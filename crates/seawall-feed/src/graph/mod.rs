@@ -23,6 +23,7 @@ mod decode;
 mod locator;
 pub mod query;
 mod rounds;
+mod trust;
 mod write;
 
 use std::collections::BTreeSet;
@@ -46,7 +47,7 @@ use crate::lock;
 
 pub use decode::{
     Comment, Edge, EdgeWithFields, Object, Post, Profile, counts, edge_time, edges, edges_with_fields,
-    interaction_counts, number, objects,
+    interaction_counts, number, object, objects,
 };
 pub use write::RequestKey;
 
@@ -55,6 +56,7 @@ use decode::array;
 pub(crate) use locator::Link;
 use locator::Locator;
 pub(crate) use rounds::Rounds;
+pub(crate) use trust::Trust;
 
 /// Registry name of the graph's RESP port.
 const SERVICE: &str = "graph-resp";
@@ -98,9 +100,9 @@ struct AttemptError {
 impl Graph {
     /// Creates a client that tracks the graph's instances in the registry.
     #[must_use]
-    pub fn new(discovery: &Discovery, host: &Host) -> Graph {
+    pub(crate) fn new(discovery: &Discovery, trust: Option<Trust>, host: &Host) -> Graph {
         Graph(Arc::new(Inner {
-            locator: Locator::start(discovery.watch(SERVICE), host),
+            locator: Locator::start(discovery.watch(SERVICE), trust, host),
             clock: host.clock.clone(),
             rng: Mutex::new(Rng::new(host.seed)),
             read_retry: retry::Policy::fast_read(),

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use seawall_net::host::{Fault, Host, chain};
 use seawall_policy::Clock;
+use seawall_store::installation::Installation;
 use seawall_store::{
-    Expect, Files, Freshness, Mismatch, Op, Options, RejectReason, Rows, ShardSet, Sql, Value, WriteOutcome,
+    Expect, Files, Freshness, Mismatch, Op, Options, RejectReason, Rows, Server, ShardSet, Sql, Value,
+    WriteOutcome,
 };
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -38,6 +40,8 @@ impl From<Mismatch> for StoreError {
 
 pub(super) struct Store {
     files: Files,
+    /// `links.analytics.database`, which a restored directory must not share with its original.
+    own_database: Option<(Server, Installation)>,
     clock: Arc<dyn Clock>,
     /// `None` until the first attempt to open the set has ended.
     current: watch::Sender<Option<Result<ShardSet, String>>>,
@@ -46,17 +50,18 @@ pub(super) struct Store {
 impl Store {
     /// `files` hold the links.
     pub(super) fn new(config: &Config, files: Files, host: &Host) -> Result<Store, Fault> {
-        let files =
-            match config.server().map_err(|error| Fault::because("links.analytics.database", error))? {
-                None => files,
-                Some(server) => {
-                    let (data, clock) = (files.data_dir().to_owned(), host.clock.clone());
-                    let options = Options { data, clock, seed: host.seed, plants: Default::default() };
-                    // One database needs no shard map, and the registry's may describe the set in `store.url`.
-                    Files::on_servers(options, vec![server], Box::new(|_, update, _| Ok(update.cloned())))
-                }
-            };
-        Ok(Store { files, clock: host.clock.clone(), current: watch::Sender::new(None) })
+        let server = config.server().map_err(|error| Fault::because("links.analytics.database", error))?;
+        let own_database = server.clone().zip(files.installation().cloned());
+        let files = match server {
+            None => files,
+            Some(server) => {
+                let (data, clock) = (files.data_dir().to_owned(), host.clock.clone());
+                let options = Options { data, clock, seed: host.seed, plants: Default::default() };
+                // One database needs no shard map, and the registry's may describe the set in `store.url`.
+                Files::on_servers(options, vec![server], Box::new(|_, update, _| Ok(update.cloned())))
+            }
+        };
+        Ok(Store { files, own_database, clock: host.clock.clone(), current: watch::Sender::new(None) })
     }
 
     /// Keeps the set open, and calls `on_open` each time that it has opened it. Never returns.
@@ -77,8 +82,12 @@ impl Store {
     /// On a thread of its own, because an attempt can block for half a minute.
     async fn open(&self) -> Result<ShardSet, String> {
         let (files, (reply, result)) = (self.files.clone(), oneshot::channel());
+        let own_database = self.own_database.clone();
         let open = move || {
-            let opened = files.open(SET, 1, SCHEMA).map_err(|error| chain(&error));
+            let access =
+                own_database.map_or(Ok(()), |(server, installation)| installation.check_access(&[server]));
+            let opened = access.map_err(Into::into).and_then(|()| files.open(SET, 1, SCHEMA));
+            let opened = opened.map_err(|error| chain(&error));
             drop(files);
             drop(reply.send(opened));
         };

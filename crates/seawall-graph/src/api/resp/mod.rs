@@ -240,7 +240,11 @@ impl Commands for GraphCommands {
             "keyspace_hits:{}\r\nkeyspace_misses:{}\r\nevicted_keys:{}\r\ncached_items:{}\r\n",
             usage.hits, usage.misses, usage.evicted, usage.items,
         );
-        vec![("Memory", memory), ("Graph", graph)]
+        let mut sections = vec![("Memory", memory), ("Graph", graph)];
+        if let Some(identity) = self.service.upstream().shard_set().identity() {
+            sections.push(("Installation", format!("installation:{}\r\n", identity.label())));
+        }
+        sections
     }
 }
 
