@@ -80,6 +80,8 @@ enum Noun {
     /// Migrate data to another database, or verify its integrity
     #[command(subcommand)]
     Store(cmd::store::Verb),
+    /// Show which installation a data directory belongs to, and resolve a refusal to start
+    Installation(cmd::installation::InstallationArgs),
     /// Take, list, verify and prune backups
     Backup(cmd::backup::BackupArgs),
     /// Restore a backup into an empty directory, up to any archived second
@@ -186,6 +188,7 @@ impl Cli {
             Noun::Graph(args) => cmd::graph::run(args),
             Noun::Feed(args) => cmd::feed::run(args),
             Noun::Store(verb) => cmd::store::run(verb),
+            Noun::Installation(args) => cmd::installation::run(&args),
             Noun::Backup(args) => cmd::backup::run(args),
             Noun::Restore(args) => cmd::backup::restore(args),
             Noun::Drill(verb) => cmd::drill::run(verb),

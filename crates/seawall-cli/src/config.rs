@@ -88,6 +88,8 @@ pub(crate) struct Origin {
     /// The same for any key in `[operator]`. A configuration without one may be older than the operator, and must not
     /// fail because of it.
     pub(crate) sets_operator: bool,
+    /// Whether `seawall backup open` has built it. See [`seawall_net::node::Node::is_isolated`].
+    pub(crate) is_isolated: bool,
 }
 
 impl PartialEq for Origin {
@@ -217,7 +219,8 @@ impl Config {
         config.degradation = degradation;
         let sets_registry = table.get("discovery").is_some_and(|section| section.get("registry").is_some());
         let file = source.map(|source| source.path.clone());
-        config.origin = Origin { file, sets_registry, sets_operator: table.contains_key("operator") };
+        let sets_operator = table.contains_key("operator");
+        config.origin = Origin { file, sets_registry, sets_operator, is_isolated: false };
         Ok(config)
     }
 
@@ -226,6 +229,9 @@ impl Config {
         let mut problems = Vec::new();
         if self.up.workers == 0 || self.up.workers > 256 {
             problems.push("up.workers: must be between 1 and 256".into());
+        }
+        if let Err(error) = self.up.installation_id() {
+            problems.push(format!("up.installation: {error}; `seawall installation` shows the id"));
         }
         if self.up.upgrade_timeout.is_zero() {
             problems.push("up.upgrade_timeout: use a positive duration, such as \"30s\"".into());

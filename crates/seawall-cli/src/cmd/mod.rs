@@ -14,6 +14,7 @@ pub(crate) mod feed;
 pub(crate) mod generate;
 pub(crate) mod graph;
 mod http;
+pub(crate) mod installation;
 pub(crate) mod links;
 pub(crate) mod load;
 mod peers;

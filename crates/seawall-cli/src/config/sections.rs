@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use seawall_store::installation::{InstallationId, InvalidId};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::paths::RelativeTo;
@@ -14,6 +15,8 @@ use super::store_regions::Lag;
 pub(crate) struct Up {
     /// The host name or IP address at which other machines reach this one.
     pub(crate) advertise: String,
+    /// The installation id that a new data directory takes; empty for a random one.
+    pub(crate) installation: String,
     /// Where the relative paths in the configuration file start.
     pub(crate) paths_relative_to: RelativeTo,
     /// Worker threads in each system's runtime. A RESP port gets the same number again.
@@ -30,10 +33,17 @@ pub(crate) struct Up {
     pub(crate) upgrade_drain: Duration,
 }
 
+impl Up {
+    pub(crate) fn installation_id(&self) -> Result<Option<InstallationId>, InvalidId> {
+        (!self.installation.is_empty()).then(|| self.installation.parse()).transpose()
+    }
+}
+
 impl Default for Up {
     fn default() -> Up {
         Up {
             advertise: String::new(),
+            installation: String::new(),
             paths_relative_to: RelativeTo::WorkingDirectory,
             workers: 1,
             drain: Duration::from_secs(10),

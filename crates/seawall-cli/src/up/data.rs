@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use seawall_backup::restore::STAGING_DIR;
 use seawall_cluster::shards;
-use seawall_net::host::Failpoints;
+use seawall_net::host::{Failpoints, chain};
 use seawall_policy::Clock;
 use seawall_store::Files;
+use seawall_store::installation::Installation;
 
 use super::System;
 use crate::config::{self, Config};
@@ -75,16 +76,21 @@ pub(crate) fn random_seed() -> Result<u64, String> {
     seawall_net::random::bytes().map(u64::from_ne_bytes).map_err(|e| e.to_string())
 }
 
-/// Configures the storage locations without opening anything.
+/// Configures the storage locations without opening a shard.
 pub(super) fn storage(
     data: &Path,
     clock: Arc<dyn Clock>,
     seed: u64,
     failpoints: &Failpoints,
-    store: &config::Store,
+    config: &Config,
     discovery: &seawall_cluster::Settings,
     node: &seawall_net::node::Node,
 ) -> Result<Storage, String> {
+    let new_id = config.up.installation_id().map_err(|error| format!("up.installation: {error}"))?;
+    let installation = Installation::open_with(data, new_id, clock.clone()).map_err(|error| chain(&error))?;
+    let installation = installation.isolated(node.is_isolated);
+
+    let store = &config.store;
     let options = || seawall_store::Options {
         data: data.to_owned(),
         clock: clock.clone(),
@@ -108,7 +114,7 @@ pub(super) fn storage(
         )
         .with_connections_max(store.connections_max)
     };
-    let storage = Storage { local, store: files };
+    let storage = Storage { local, store: files.with_installation(installation) };
     storage.reload(store);
     Ok(storage)
 }
@@ -116,7 +122,7 @@ pub(super) fn storage(
 /// The storage location of each system.
 pub(super) struct Storage {
     local: Files,
-    /// The same as `local`, unless a database is configured.
+    /// Checked against the directory's record. The same files as `local`, unless a database is configured.
     store: Files,
 }
 
@@ -126,11 +132,12 @@ impl Storage {
         self.store.set_lag_bound(config.lag.bound());
     }
 
-    /// The registry and the balancer always use local files: everything else depends on them, so they must
-    /// not depend on a database.
+    /// The registry always uses local files: everything else depends on it, so it must not depend on a database.
     pub(super) fn for_system(&self, system: System) -> &Files {
         match system {
-            System::Registry | System::Agent | System::Balancer | System::Operator => &self.local,
+            System::Registry | System::Agent | System::Operator => &self.local,
+            // It opens no shards, and only reads the record.
+            System::Balancer => &self.store,
             System::Links | System::Chat | System::Graph | System::Feed => &self.store,
         }
     }

@@ -75,9 +75,24 @@ pub(crate) struct Up {
     /// Enable a failpoint, to verify that a test or drill detects the fault
     #[arg(long, alias = "plant", hide = true, value_name = "FAULT")]
     failpoint: Vec<String>,
+    /// Takes the place of the file, the environment and `--set`, also in a reload.
+    #[arg(skip)]
+    fixed_config: Option<Box<Config>>,
 }
 
 impl Up {
+    pub(crate) fn with_config(config: Config, systems: Vec<System>, data: PathBuf, json: bool) -> Up {
+        Up {
+            systems,
+            shortcut: Shortcut::default(),
+            data,
+            source: ConfigSource { file: None, set: Vec::new() },
+            json,
+            failpoint: Vec::new(),
+            fixed_config: Some(Box::new(config)),
+        }
+    }
+
     /// Runs until a shutdown signal arrives.
     pub(crate) fn run(mut self) -> Result<ExitCode, Failure> {
         let mut systems = self.systems()?;
@@ -105,6 +120,7 @@ impl Up {
             tracing::warn!(failpoint, "failpoint enabled; do not use this process in production");
         }
         data::prepare(&self.data).map_err(Failure::Failed)?;
+        let _lock = backup::layout::lock_to_run(&self.data, &systems).map_err(Failure::Failed)?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let seed = data::random_seed().map_err(Failure::Failed)?;
         let discovery = data::discovery(&config, &self.data).map_err(Failure::Failed)?;
@@ -118,7 +134,7 @@ impl Up {
             clock.clone(),
             seed,
             &failpoints,
-            &config.store,
+            &config,
             &discovery,
             listeners.node(),
         );
@@ -300,6 +316,9 @@ impl Up {
     }
 
     fn load(&self, systems: &[System]) -> Result<Config, Failure> {
+        if let Some(config) = &self.fixed_config {
+            return Ok(Config::clone(config));
+        }
         Config::load_for(self.source.file.as_deref(), &self.source.set, systems)
     }
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use seawall_net::tls::PEER_NAME;
+use seawall_store::installation::InstallationId;
 use toml::Table;
 
 use super::authority::{Authority, CA_CERTIFICATE};
@@ -27,6 +28,7 @@ pub(super) struct NewCluster<'a> {
     pub(super) args: &'a InitArgs,
     /// The contents of `tokens.jsonl`.
     pub(super) tokens: String,
+    installation: InstallationId,
 }
 
 impl<'a> NewCluster<'a> {
@@ -43,7 +45,8 @@ impl<'a> NewCluster<'a> {
             directory::create(&root.join(name))?;
             tokens += &host::write_own_token(&root.join(name), name, manifest.regions)?.to_line();
         }
-        Ok(NewCluster { root, authority, manifest, args, tokens })
+        let installation = InstallationId::random().map_err(Failure::internal)?;
+        Ok(NewCluster { root, authority, manifest, args, tokens, installation })
     }
 
     /// Completes the directories of `hosts`, which form one registry cluster. Returns the first one's configuration.
@@ -56,6 +59,7 @@ impl<'a> NewCluster<'a> {
         let domain = &self.manifest.domain;
         let template = TEMPLATE.replace("{domain}", domain).replace("{peer_name}", PEER_NAME);
         let mut shared: Table = template.parse().map_err(Failure::internal)?;
+        host::set(&mut shared, "up.installation", self.installation.to_string())?;
         for (key, value) in &databases.keys {
             host::set(&mut shared, key, value.clone())?;
         }
