@@ -8,8 +8,11 @@
 //!
 //! A node that lost its disk returns with a new id at a known address. Its old id can never vote again and is
 //! removed first; otherwise three nodes would count as four, and one more failure would lose quorum.
+//!
+//! A voter with a backup goes before all empty ones; see [`restored`](crate::restored).
 
 use crate::entry::{Member, Members, NodeId};
+use crate::restored::RestoreRole;
 
 /// A configured seed address and the node found there.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +31,7 @@ pub struct PeerInfo {
     pub cluster: Option<u64>,
     /// Whether it wants to be a voter. A learner never bootstraps a cluster.
     pub wants_vote: bool,
+    pub restore: RestoreRole,
 }
 
 /// What a node should do next to become a member.
@@ -67,6 +71,9 @@ pub fn next_action(
     if let Some(other) = reachable().find(|other| other.cluster.is_some()) {
         return BootstrapAction::Follow(other.id);
     }
+    if reachable().any(|other| other.wants_vote && matches!(other.restore, RestoreRole::Holds(_))) {
+        return BootstrapAction::Wait;
+    }
     let is_lowest = reachable().all(|other| me.address < other.address || !other.wants_vote);
     let all_responded = seeds.iter().all(|other| other.info.is_some());
     if wants_vote && is_lowest && all_responded { BootstrapAction::Bootstrap } else { BootstrapAction::Wait }
@@ -88,6 +95,7 @@ mod tests {
             address: address.into(),
             cluster,
             wants_vote: true,
+            restore: RestoreRole::NoBackup,
         });
         SeedPeer { address: format!("0.{address}"), info }
     }

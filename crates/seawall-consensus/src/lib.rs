@@ -32,6 +32,7 @@ pub mod node;
 pub mod peers;
 pub mod recovery;
 mod replica;
+pub mod restored;
 pub mod wire;
 
 pub use core::Timing;

@@ -10,10 +10,11 @@ use std::path::Path;
 
 use seawall_store::log::disk::Disk;
 
-use crate::entry::{LogId, Member, Members};
+use crate::entry::{LogId, Member, Members, NodeId};
 use crate::replica::{
     RECEIVED_FILE, ReplicaError, Result, SNAPSHOT_FILE, SnapshotHeader, StateMachine, Storage, parse_snapshot,
 };
+use crate::restored::next_generation;
 
 /// How far the index jumps on recovery: about an hour of writes at 250 per second.
 pub const RECOVERY_INDEX_GAP: u64 = 1_000_000;
@@ -30,38 +31,69 @@ pub struct RecoveryPoint {
     pub members: Members,
 }
 
-/// Whether `dir` has no snapshot, which means that its node has never been in a cluster.
+/// Whether `dir` has no snapshot, which means that its node has neither a cluster nor a restored backup.
 #[must_use]
 pub fn is_empty(dir: &Path) -> bool {
     ![SNAPSHOT_FILE, RECEIVED_FILE].iter().any(|name| dir.join(name).exists())
 }
 
-/// Turns the node on `disk` into a single-node cluster. Returns the previous membership and the state machine
-/// after replaying the whole log, which may include entries that were never committed.
-///
-/// # Errors
-/// [`ReplicaError::NoState`] if the disk is empty.
-pub fn force_new_cluster<M: StateMachine, D: Disk>(
-    disk: D,
-    mut machine: M,
-    cluster: u64,
-    identity: (&str, &str),
-) -> Result<(RecoveryPoint, M)> {
-    let (mut storage, recovered) = Storage::open(disk, u64::MAX, cluster)?;
-    let state = storage.state()?.ok_or(ReplicaError::NoState)?;
-    machine.restore(&state).map_err(ReplicaError::machine(recovered.snapshot.index))?;
-    let (mut applied, last) = (recovered.snapshot.index, recovered.terms.last());
-    while applied < last.index {
-        let entries = storage.read(applied + 1, REPLAY_ENTRIES_MAX, REPLAY_BYTES_MAX)?;
-        let indexed = (applied + 1..).zip(&entries);
-        let commands: Vec<_> =
-            indexed.filter_map(|(index, entry)| Some((index, entry.as_command()?))).collect();
-        machine.apply(&commands).map_err(ReplicaError::machine(applied + 1))?;
-        applied += entries.len() as u64;
+/// A node that is not running, with its whole log applied. That may include entries that were never committed.
+pub struct StoppedNode<M, D: Disk> {
+    pub machine: M,
+    storage: Storage<D>,
+    header: SnapshotHeader,
+}
+
+impl<M: StateMachine, D: Disk> StoppedNode<M, D> {
+    /// # Errors
+    /// [`ReplicaError::NoState`] if the disk is empty.
+    pub fn open(disk: D, mut machine: M, seed: u64) -> Result<Self> {
+        let (storage, recovered) = Storage::open(disk, u64::MAX, seed)?;
+        if let Some(header) = storage.load_restored(&mut machine)? {
+            return Ok(StoppedNode { machine, storage, header });
+        }
+
+        let state = storage.state()?.ok_or(ReplicaError::NoState)?;
+        let mut applied = recovered.snapshot.index;
+        machine.restore(&state).map_err(ReplicaError::machine(applied))?;
+
+        let last = recovered.terms.last();
+        while applied < last.index {
+            let entries = storage.read(applied + 1, REPLAY_ENTRIES_MAX, REPLAY_BYTES_MAX)?;
+            let indexed = (applied + 1..).zip(&entries);
+            let commands: Vec<_> =
+                indexed.filter_map(|(index, entry)| Some((index, entry.as_command()?))).collect();
+            machine.apply(&commands).map_err(ReplicaError::machine(applied + 1))?;
+            applied += entries.len() as u64;
+        }
+
+        let members = recovered.members.last().map(|(_, members)| members.clone()).unwrap_or_default();
+        let header = storage.header(last, &members).ok_or(ReplicaError::NoState)?;
+        Ok(StoppedNode { machine, storage, header })
     }
-    let members = recovered.members.last().map(|(_, members)| members.clone()).unwrap_or_default();
-    start_new_cluster(&mut storage, &mut machine, cluster, last, identity)?;
-    Ok((RecoveryPoint { last, members }, machine))
+
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.storage.me()
+    }
+
+    #[must_use]
+    pub fn point(&self) -> RecoveryPoint {
+        RecoveryPoint { last: self.header.last, members: self.header.members.clone() }
+    }
+
+    /// Turns the node into a single-node cluster, whose id derives from `random`.
+    pub fn force_new_cluster(mut self, random: u64, identity: (&str, &str)) -> Result<M> {
+        let cluster = next_generation(self.header.cluster, random);
+        start_new_cluster(&mut self.storage, &mut self.machine, cluster, self.header.last, identity)?;
+        Ok(self.machine)
+    }
+
+    /// Turns the node into a [`restored`](crate::restored) one. If it has peers, `id` must be new: the old one may
+    /// have voted since the backup. `learners` are the addresses of the cluster's other nodes than its voters.
+    pub fn mark_restored(self, id: NodeId, learners: Vec<String>) -> Result<()> {
+        self.storage.replace_with_restored(id, self.header, learners, self.machine.snapshot())
+    }
 }
 
 /// Creates a single-node cluster on the empty `disk` from a snapshot.
@@ -72,16 +104,16 @@ pub fn restore<M: StateMachine, D: Disk>(
     disk: D,
     mut machine: M,
     snapshot: &[u8],
-    cluster: u64,
+    random: u64,
     identity: (&str, &str),
 ) -> Result<RecoveryPoint> {
-    let (SnapshotHeader { last, members, .. }, state) = parse_snapshot("backup", snapshot)?;
-    let (mut storage, _) = Storage::open(disk, u64::MAX, cluster)?;
-    if storage.cluster().is_some() {
+    let (SnapshotHeader { cluster, last, members, .. }, state) = parse_snapshot("backup", snapshot)?;
+    let (mut storage, _) = Storage::open(disk, u64::MAX, random)?;
+    if storage.cluster().is_some() || storage.restored().is_some() {
         return Err(ReplicaError::NotEmpty);
     }
     machine.restore(state).map_err(ReplicaError::machine(last.index))?;
-    start_new_cluster(&mut storage, &mut machine, cluster, last, identity)?;
+    start_new_cluster(&mut storage, &mut machine, next_generation(cluster, random), last, identity)?;
     Ok(RecoveryPoint { last, members })
 }
 
@@ -92,6 +124,13 @@ pub fn verify<'a, M: StateMachine>(snapshot: &'a [u8], machine: &mut M) -> Resul
     Ok((RecoveryPoint { last, members }, state))
 }
 
+/// Moves `machine` to where a new cluster continues data that ends with `last`.
+pub(crate) fn skip_past(last: LogId, machine: &mut impl StateMachine) -> LogId {
+    let index = last.index.max(machine.last_index()) + RECOVERY_INDEX_GAP;
+    machine.skip_to(index);
+    LogId { term: last.term, index }
+}
+
 fn start_new_cluster<M: StateMachine, D: Disk>(
     storage: &mut Storage<D>,
     machine: &mut M,
@@ -99,8 +138,7 @@ fn start_new_cluster<M: StateMachine, D: Disk>(
     last: LogId,
     (name, address): (&str, &str),
 ) -> Result<()> {
-    let first = LogId { term: last.term, index: last.index + RECOVERY_INDEX_GAP };
-    machine.skip_to(first.index);
+    let first = skip_past(last, machine);
     let me = Member { id: storage.me(), name: name.to_owned(), address: address.to_owned() };
     storage.bootstrap(cluster, first, &Members(vec![me]), machine.snapshot())
 }

@@ -115,7 +115,7 @@ impl Registry {
         let (now, dir) = (self.wall(), settings.dir.clone());
         let is_due = {
             let (dir, since) = (dir.clone(), file_name(before(now, settings.every)));
-            move || Ok::<_, io::Error>(list(&dir)?.last().is_none_or(|newest| *newest <= since))
+            move || list(&dir).map(|names| is_due(&names, &since, &file_name(now)))
         };
         let is_due = self.tasks.blocking(is_due).await.map_err(|panicked| panicked.0)?;
         if !is_due.map_err(|error| error.to_string())? {
@@ -123,14 +123,21 @@ impl Registry {
         }
         let writer = self.log.node.backup().await.ok_or("the cluster is not bootstrapped yet")?;
         let (temp, keep_from) = (format!("{}.new", self.cluster().me), file_name(before(now, settings.keep)));
+        let count_min = settings.keep.div_duration_f64(settings.every) as usize;
         let write = move || {
             let file = dir.join(file_name(now));
             write_verified(&dir.join(temp), &file, writer)?;
-            remove_old(&dir, &keep_from).map_err(|error| format!("cannot remove old backups: {error}"))?;
+            remove_old(&dir, &keep_from, count_min)
+                .map_err(|error| format!("cannot remove old backups: {error}"))?;
             Ok(Some(file))
         };
         self.tasks.blocking(write).await.map_err(|panicked| panicked.0)?
     }
+}
+
+/// A backup that is named after `now` was written under a wrong clock, and must not hold up the next ones.
+fn is_due(names: &[String], since: &str, now: &str) -> bool {
+    !names.iter().any(|name| since < name.as_str() && name.as_str() <= now)
 }
 
 fn before(now: Wall, duration: Duration) -> Wall {
@@ -169,11 +176,11 @@ fn write_verified(temp: &Path, file: &Path, writer: SnapshotWriter) -> Result<()
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(write_error)
 }
 
-/// Removes backups whose names sort before `keep_from`, except the newest. Call only once the newest is
-/// verified.
-fn remove_old(dir: &Path, keep_from: &str) -> io::Result<()> {
+/// Removes backups whose names sort before `keep_from`, but leaves `count_min` and at least one, so that a clock
+/// that is ahead cannot expire them all. Call only once the newest is verified.
+fn remove_old(dir: &Path, keep_from: &str, count_min: usize) -> io::Result<()> {
     let mut names = list(dir)?;
-    names.pop();
+    names.truncate(names.len().saturating_sub(count_min.max(1)));
     names.iter().filter(|name| name.as_str() < keep_from).try_for_each(|name| fs::remove_file(dir.join(name)))
 }
 
@@ -195,11 +202,19 @@ mod tests {
         for file in [day(1), day(2), day(3), other.clone()] {
             fs::write(dir.path().join(file), "x").unwrap();
         }
-        remove_old(dir.path(), &day(2)).unwrap();
+        remove_old(dir.path(), &day(2), 0).unwrap();
+        remove_old(dir.path(), &day(9), 2).unwrap();
         assert_eq!(list(dir.path()).unwrap(), [day(2), day(3)]);
-        remove_old(dir.path(), &day(9)).unwrap();
+        remove_old(dir.path(), &day(9), 0).unwrap();
         assert_eq!(list(dir.path()).unwrap(), [day(3)]);
         assert!(dir.path().join(other).exists());
+    }
+
+    #[test]
+    fn backup_from_the_future_does_not_delay_the_next() {
+        let [old, since, now, future] = [1, 2, 3, 4].map(|seconds| file_name(Wall(seconds * 1000)));
+        assert!(is_due(&[old, future.clone()], &since, &now));
+        assert!(!is_due(&[now.clone(), future], &since, &now));
     }
 
     #[test]

@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::caller::Caller;
 use crate::machine::{Command, Reply, Status};
+use crate::restored;
 use crate::servers::{self, ServerInfo};
 use crate::service::{Registry, RegistryError, Result};
 use crate::storage::RaftError;
@@ -239,14 +240,22 @@ impl Registry {
                 has_caught_up = self.catch_up().await.is_ok();
             }
             let next = match current.leader {
-                _ if current.cluster.is_none() => Readiness::Starting("waiting for the other registry nodes"),
+                None if current.disk_error.is_some() => {
+                    Readiness::Starting("the disk is full or failing; only stale reads are served")
+                }
+                _ if current.cluster.is_none() => Readiness::Starting(
+                    current
+                        .restore_wait
+                        .as_ref()
+                        .map_or("waiting for the other registry nodes", restored::advice),
+                ),
                 // A rolling restart waits for readiness before stopping the next node. Reporting ready before
                 // this node can vote would lose the quorum.
                 _ if !has_caught_up => Readiness::Starting("catching up with the other registry nodes"),
                 _ if *leader_lost.borrow_and_update() => {
                     Readiness::Starting("no leader; waiting for a majority of the registry nodes")
                 }
-                Some(_) => Readiness::Ready,
+                Some(_) => self.read_only_state().unwrap_or(Readiness::Ready),
                 None => Readiness::Degraded("no leader: writes are blocked, reads may be stale".into()),
             };
             ready.send_if_modified(|state| {
@@ -261,6 +270,12 @@ impl Registry {
         }
         // Dropping the sender would mark this system's state as unknown.
         ready.closed().await;
+    }
+
+    /// The readiness of a sole voter that cannot write its log.
+    pub(crate) fn read_only_state(&self) -> Option<Readiness> {
+        let error = self.log.node.status.borrow().disk_error.clone()?;
+        Some(Readiness::Degraded(format!("writes are refused and health is not updated: {error}").into()))
     }
 
     /// Waits for shutdown, then hands leadership to another voter, so that no request waits for an election.

@@ -38,6 +38,7 @@ pub mod metrics;
 pub mod preservation;
 mod queries;
 pub mod recovery;
+mod restored;
 pub mod result;
 pub mod servers;
 pub mod service;
@@ -79,7 +80,14 @@ pub enum StartError {
 }
 
 /// Starts the registry; returns once it accepts connections.
-pub fn start(config: Config, deps: Deps<Config>) -> Starting<StartError> {
+pub fn start(mut config: Config, mut deps: Deps<Config>) -> Starting<StartError> {
+    if deps.host.node().is_isolated {
+        config.cluster.join.clear();
+        config.federation = Default::default();
+        config.backup = Default::default();
+        // No reload may bring them back.
+        deps.config = tokio::sync::watch::channel(config.clone().into()).1;
+    }
     gossip::start(config, deps)
 }
 

@@ -7,7 +7,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
 use bytes::Bytes;
-use seawall_consensus::recovery::{self, RecoveryPoint};
+use seawall_consensus::entry::NodeId;
+use seawall_consensus::recovery::{self, RecoveryPoint, StoppedNode};
 pub use seawall_consensus::{ReplicaError, SNAPSHOT_BYTES_MAX};
 use seawall_consensus::{SnapshotWriter, StateMachine};
 use seawall_store::log::disk::Directory;
@@ -15,7 +16,12 @@ use serde::Serialize;
 
 use crate::config::Config;
 use crate::machine::{Command, Machine, Reply};
+use crate::servers::server_records;
 use crate::storage::{RAFT_DIR, decode, snapshot_writer};
+use crate::{agent, gossip, restored};
+
+/// The subdirectories of the data directory in which a server, a gossip node and an agent keep their state.
+pub const DIRECTORIES: [&str; 3] = [RAFT_DIR, gossip::DIR, agent::DIR];
 
 /// The highest index accepted from a backup: JSON numbers are exact up to here, and it leaves room to grow.
 const INDEX_MAX: u64 = 1 << 53;
@@ -70,7 +76,7 @@ pub fn restore(data: &Path, backup: &[u8], config: &Config) -> Result<BackupSumm
     let summary = verify(backup)?;
     let (name, address) = config.member_identity(config.cluster.listen);
     let machine = OfflineMachine::default();
-    recovery::restore(open_dir(data)?, machine, backup, new_cluster_id(data), (&name, &address))?;
+    recovery::restore(open_dir(&data.join(RAFT_DIR))?, machine, backup, random_id(data), (&name, &address))?;
     Ok(summary)
 }
 
@@ -80,38 +86,79 @@ pub fn restore(data: &Path, backup: &[u8], config: &Config) -> Result<BackupSumm
 /// # Errors
 /// A running node is using `data`, it holds no registry state, or it cannot be read or written.
 pub fn force_new_cluster(data: &Path, config: &Config) -> Result<BackupSummary, ReplicaError> {
-    if !data.join(RAFT_DIR).exists() {
-        return Err(ReplicaError::NoState);
-    }
+    let node = open_node(&data.join(RAFT_DIR))?.ok_or(ReplicaError::NoState)?;
+    let point = node.point();
+
     let (name, address) = config.member_identity(config.cluster.listen);
-    let (disk, machine) = (open_dir(data)?, OfflineMachine::default());
-    let (point, offline) =
-        recovery::force_new_cluster(disk, machine, new_cluster_id(data), (&name, &address))?;
+    let offline = node.force_new_cluster(random_id(data), (&name, &address))?;
     Ok(BackupSummary::new(&offline.0, &point))
 }
 
-/// Turns the registry in a data directory that was restored from a backup into a new single-node cluster, so that it
-/// neither waits for the old members nor disturbs them. Returns `None` if the directory has no registry state.
-pub fn finish_restore(data: &Path, config: &Config) -> Result<Option<BackupSummary>, ReplicaError> {
-    if recovery::is_empty(&data.join(RAFT_DIR)) {
+/// Prepares the registry in a data directory that is being restored from a backup. A server then asks its peers
+/// before it serves that state. Returns `None` if the directory has no server's state.
+pub fn finish_restore(data: &Path) -> Result<Option<BackupSummary>, ReplicaError> {
+    if let Some(node) = open_node(&data.join(agent::LOG_DIR))? {
+        mark_restored(node, NodeId(random_id(data)))?;
+    }
+    let cache = data.join(agent::CACHE_FILE);
+    if cache.exists() {
+        std::fs::remove_file(&cache).map_err(|source| ReplicaError::DataDir { path: cache, source })?;
+    }
+
+    // It keeps its id, or the claims of its former self would compete with its own.
+    if let Some(mut node) = open_node(&data.join(gossip::DIR))? {
+        let id = node.id();
+        node.machine.execute(&[gossip::restored::mark()]);
+        mark_restored(node, id)?;
+    }
+
+    let server = open_node(&data.join(RAFT_DIR))?;
+    server.map(|node| mark_restored(node, NodeId(random_id(data)))).transpose()
+}
+
+fn mark_restored(mut node: OfflineNode, id: NodeId) -> Result<BackupSummary, ReplicaError> {
+    let mut commands = restored::change_server_id(&node.machine.0, &node.id().to_string(), &id.to_string());
+    commands.extend(restored::remove_own_instances(&node.machine.0));
+    node.machine.execute(&commands);
+
+    let summary = BackupSummary::new(&node.machine.0, &node.point());
+    let servers = server_records(&node.machine.0).into_iter().map(|record| record.server.peer_address);
+    let learners = servers.filter(|address| summary.voters.iter().all(|(_, voter)| voter != address));
+    node.mark_restored(id, learners.collect())?;
+    Ok(summary)
+}
+
+/// `None` if `dir` has no state.
+fn open_node(dir: &Path) -> Result<Option<OfflineNode>, ReplicaError> {
+    if recovery::is_empty(dir) {
         return Ok(None);
     }
-    force_new_cluster(data, config).map(Some)
+    StoppedNode::open(open_dir(dir)?, OfflineMachine::default(), random_id(dir)).map(Some)
 }
 
-fn open_dir(data: &Path) -> Result<Directory, ReplicaError> {
-    let path = data.join(RAFT_DIR);
-    Directory::open(&path).map_err(|source| ReplicaError::DataDir { path, source })
+fn open_dir(dir: &Path) -> Result<Directory, ReplicaError> {
+    Directory::open(dir).map_err(|source| ReplicaError::DataDir { path: dir.to_owned(), source })
 }
 
-/// A random cluster id, from the same source as hash table keys. It must be unique.
-fn new_cluster_id(data: &Path) -> u64 {
+/// An id for a cluster or a node, from the same source as hash table keys. It must be unique.
+fn random_id(data: &Path) -> u64 {
     RandomState::new().hash_one(data) | 1
 }
+
+type OfflineNode = StoppedNode<OfflineMachine, Directory>;
 
 /// A state machine without watchers or leases.
 #[derive(Default)]
 struct OfflineMachine(Machine);
+
+impl OfflineMachine {
+    /// Applies commands that are in no log.
+    fn execute(&mut self, commands: &[Command]) {
+        for command in commands {
+            self.0.apply(self.0.log_index() + 1, command);
+        }
+    }
+}
 
 impl StateMachine for OfflineMachine {
     type Reply = Reply;

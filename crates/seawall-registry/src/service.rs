@@ -106,6 +106,8 @@ pub struct Registry {
     /// What catalog reads see: `state`, except on a gossip node.
     pub(crate) catalog: Arc<State>,
     pub(crate) is_server: bool,
+    /// An opened backup, which shows the catalog as it was: nothing is checked and nothing expires.
+    pub(crate) is_isolated: bool,
     pub(crate) log: RaftLog,
     limits: CapacityLimits,
     /// Its mode is never `Auto`.
@@ -156,6 +158,7 @@ impl Registry {
         Arc::new(Registry {
             catalog: catalog.unwrap_or_else(|| state.clone()),
             is_server,
+            is_isolated: host.node().is_isolated,
             state,
             log,
             limits,

@@ -58,6 +58,9 @@ pub enum RaftError {
     #[error("leader lost during the write; it may or may not have been applied")]
     #[serde(rename = "Unsettled")]
     OutcomeUnknown,
+    /// The only voter cannot write its log.
+    #[error("the registry's disk is full or failing; nothing was written")]
+    ReadOnly,
 }
 
 impl From<RequestError> for RaftError {
@@ -100,8 +103,9 @@ impl RaftLog {
     /// Submits a command without waiting. While this node leads, commands are applied in submission order.
     ///
     /// # Errors
-    /// [`RaftError::Busy`]; the command was not submitted.
+    /// [`RaftError::Busy`] or [`RaftError::ReadOnly`]; the command was not submitted.
     pub fn submit(&self, command: &Command) -> Result<Proposal, RaftError> {
+        self.check_writable()?;
         let Some(withheld) = &self.withheld else {
             return Ok(Proposal(Some(self.node.submit(encode(command)).map_err(RequestError::from)?)));
         };
@@ -117,11 +121,18 @@ impl RaftLog {
     /// leader may have received newer heartbeats.
     ///
     /// # Errors
-    /// [`RaftError::Busy`], or [`RaftError::NoLeader`] if this node is not the leader.
+    /// As [`RaftLog::submit`], or [`RaftError::NoLeader`] if this node is not the leader.
     pub fn submit_as_leader(&self, command: &Command) -> Result<Proposal, RaftError> {
+        self.check_writable()?;
         let term = self.node.leader_term().ok_or(RaftError::NoLeader)?;
         let submitted = self.node.propose_in_term(encode(command), term);
         Ok(Proposal(Some(submitted.map_err(RequestError::from)?)))
+    }
+
+    /// One of several voters reports [`RaftError::NoLeader`] instead, on which clients move to another.
+    fn check_writable(&self) -> Result<(), RaftError> {
+        let status = self.node.status.borrow();
+        if status.disk_error.is_some() && status.is_active_leader { Err(RaftError::ReadOnly) } else { Ok(()) }
     }
 
     /// Submits a command and waits until it is committed and applied on this node.

@@ -8,6 +8,7 @@ use bytes::BytesMut;
 use seawall_consensus::bootstrap::{self, BootstrapAction, PeerInfo, SeedPeer};
 use seawall_consensus::entry::{Member, NodeId};
 use seawall_consensus::message::{Message, Request};
+use seawall_consensus::restored::RestoreRole;
 use seawall_consensus::{Outcome, Replica, ReplicaError, SavedSnapshot, Settings, Transport, wire};
 use seawall_net::telemetry::Scope;
 use seawall_policy::{Clock, Mono, Rng, Wall};
@@ -16,11 +17,14 @@ use seawall_registry::metrics::Metrics;
 use seawall_registry::state::State;
 use seawall_registry::storage::RaftStateMachine;
 use seawall_registry::watch::WatchHub;
-use seawall_store::log::{Error, MemoryDisk, OpenError};
+use seawall_store::log::MemoryDisk;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::machine::{CheckedMachine, Fault, Fingerprints};
 use crate::network::{MS, Network};
+
+/// How often a node tries to open its log again after a disk error.
+const REOPEN_INTERVAL: u64 = 50 * MS;
 
 /// The simulated time, shared by all nodes.
 #[derive(Default)]
@@ -226,11 +230,7 @@ impl SimCluster {
                 self.wake(node, self.now());
             }
             // An injected I/O error, not corruption: retry later.
-            Err(
-                ReplicaError::Write { .. }
-                | ReplicaError::Open(OpenError::Disk { .. })
-                | ReplicaError::Log(Error::Disk { .. }),
-            ) => {
+            Err(error) if error.is_disk_error() => {
                 self.schedule(self.now() + 300 * MS, Event::Start { node });
             }
             Err(error) => self.violation = Some(format!("node {node} cannot recover from its disk: {error}")),
@@ -264,7 +264,9 @@ impl SimCluster {
     pub(crate) fn submit(&mut self, node: usize, request_id: u64, request: Request) -> bool {
         let now = self.now();
         let host = &mut self.hosts[node];
-        let Some(replica) = host.replica.as_mut() else { return false };
+        let Some(replica) = host.replica.as_mut().filter(|replica| !replica.is_suspended()) else {
+            return false;
+        };
         host.last_request_id += 1;
         host.client_requests.insert(host.last_request_id, request_id);
         replica.submit(Mono(now), host.last_request_id, request);
@@ -282,7 +284,9 @@ impl SimCluster {
         let mut bytes = BytesMut::new();
         wire::encode(&message, &mut bytes);
         self.record_trace(&bytes, to);
-        let Some(replica) = self.hosts[to].replica.as_mut() else { return };
+        let Some(replica) = self.hosts[to].replica.as_mut().filter(|replica| !replica.is_suspended()) else {
+            return;
+        };
         let received = replica.receive(Mono(now), from, message);
         self.handle_result(to, received);
         self.wake(to, now);
@@ -310,6 +314,11 @@ impl SimCluster {
             return self.wake(node, now);
         }
         let Some(replica) = host.replica.as_mut() else { return };
+        if replica.is_suspended() {
+            let result = replica.reopen(Mono(now));
+            self.handle_result(node, result);
+            return self.wake(node, now + REOPEN_INTERVAL);
+        }
         let mut outbox = Outbox(Vec::new());
         let mut outcomes = Vec::new();
         let result = replica.run_once(Mono(now), &mut outbox, &mut |request_id, outcome| {
@@ -342,13 +351,17 @@ impl SimCluster {
         }
     }
 
-    /// Returns whether the node is still healthy. After a disk error it exits and is restarted, as by a
-    /// supervisor; a state machine error is a violation.
+    /// Returns whether the node is still healthy. After a disk error it is suspended, and after other errors of
+    /// its storage it is restarted, as by a supervisor. A state machine error is a violation.
     fn handle_result(&mut self, node: usize, result: Result<(), ReplicaError>) -> bool {
         match result {
             Ok(()) => true,
             Err(ReplicaError::StateMachine { reason, .. }) => {
                 self.violation = Some(format!("node {node}: {reason}"));
+                false
+            }
+            Err(error) if error.is_disk_error() => {
+                self.suspend(node);
                 false
             }
             Err(_) => {
@@ -357,6 +370,17 @@ impl SimCluster {
                 false
             }
         }
+    }
+
+    fn suspend(&mut self, node: usize) {
+        let host = &mut self.hosts[node];
+        let Some(replica) = host.replica.as_mut() else { return };
+        replica.suspend(&mut |request_id, outcome| {
+            if let Some(client_request_id) = host.client_requests.remove(&request_id) {
+                self.responses.push((client_request_id, node, outcome));
+            }
+        });
+        self.wake(node, self.now() + REOPEN_INTERVAL);
     }
 
     /// Takes the node's next step to bootstrap or join the cluster.
@@ -368,6 +392,7 @@ impl SimCluster {
                 address: address(index),
                 cluster: replica.cluster(),
                 wants_vote: true,
+                restore: RestoreRole::NoBackup,
             };
             SeedPeer { address: address(index), info: host.replica.as_ref().map(peer_info) }
         };

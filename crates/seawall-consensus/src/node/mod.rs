@@ -26,6 +26,7 @@ use crate::peers::{Hello, PeerEvent, PeerEventHandler, Peers, Secret};
 use crate::replica::{
     Caller, Outcome, Replica, ReplicaError, SavedSnapshot, Settings, SnapshotWriter, StateMachine,
 };
+use crate::restored::{RestoreRole, RestoreWait};
 
 mod thread;
 
@@ -49,7 +50,7 @@ pub struct NodeConfig {
     pub seeds: Vec<String>,
     /// Whether to become a voter or stay a learner.
     pub wants_vote: bool,
-    /// Bootstrap a cluster immediately, because the state machine already has data. Other nodes join it.
+    /// Bootstrap a cluster immediately, without asking the seeds. Other nodes join it.
     pub force_bootstrap: bool,
     pub timing: Timing,
     /// Log size in bytes that triggers a snapshot and compaction.
@@ -69,6 +70,11 @@ pub struct Status {
     pub members: Arc<Members>,
     /// The other voters to which this node has no connection.
     pub unreachable: Vec<NodeId>,
+    /// Why a restored node has no cluster yet.
+    pub restore_wait: Option<RestoreWait>,
+    /// Why the node cannot write its log. It takes no part in the cluster meanwhile. A sole voter stays the leader,
+    /// because nothing can be committed without it.
+    pub disk_error: Option<Arc<str>>,
 }
 
 impl Status {
@@ -172,8 +178,11 @@ pub async fn start<M: StateMachine>(
     let replica =
         opened.map_err(|panicked| ReplicaError::Corrupt { file: "log", reason: panicked.to_string() })??;
 
-    let hello =
+    let mut hello =
         Hello::new(replica.core().me(), &config.name, &config.address, replica.cluster(), config.wants_vote);
+    if let Some(backup) = replica.restored() {
+        hello.restore = RestoreRole::Holds(backup.last);
+    }
     let (hello_tx, me) = watch::channel(hello);
     let (sender, inputs) = mpsc::channel();
     let inbox = Inbox { sender, gauges: Arc::default() };

@@ -7,16 +7,17 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use seawall_net::host::Host;
+use seawall_net::host::{Host, chain};
 use seawall_policy::{Clock, Mono};
 use seawall_store::log::Directory;
 use tokio::sync::{oneshot, watch};
 
 use crate::bootstrap::{self, BootstrapAction, PeerInfo, SeedPeer};
 use crate::entry::{Member, NodeId};
-use crate::message::Request;
+use crate::message::{Message, Rejection, Request, Response};
 use crate::peers::{Hello, PeerEvent, Peers, SendQueues};
-use crate::replica::{Call, Caller, Outcome, Replica, ReplicaError, Result, StateMachine};
+use crate::replica::{Call, Caller, Outcome, Replica, ReplicaError, Result, StateMachine, Transport};
+use crate::restored::{INVITED_MAX, RestoreRole, RestoreWait};
 
 use super::{Gauges, INPUTS_MAX, Inbox, IncomingCall, Input, NodeConfig, Status, new_cluster_id};
 
@@ -26,6 +27,8 @@ const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait before repeating a membership request.
 const MEMBERSHIP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node tries to open its log again after a disk error.
+const REOPEN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The thread's connections to the rest of the process.
 pub(super) struct Handles {
@@ -58,6 +61,9 @@ pub(super) struct RaftThread<M: StateMachine> {
     avoided_leader: Option<NodeId>,
     next_upstream_switch: Mono,
     upstream_attempt: usize,
+    /// The nodes that this one asked before it bootstrapped a cluster from its backup.
+    invited: Option<Vec<NodeId>>,
+    next_reopen: Mono,
 }
 
 impl<M: StateMachine> RaftThread<M> {
@@ -68,11 +74,18 @@ impl<M: StateMachine> RaftThread<M> {
         host: &Host,
     ) -> RaftThread<M> {
         let core = replica.core();
+        // The first node of a cluster often has no seeds, and the others may list only that one.
+        if let Some(backup) = replica.restored().filter(|backup| backup.had(&config.address)) {
+            config.seeds.extend_from_slice(&backup.voters);
+            config.seeds.sort_unstable();
+            config.seeds.dedup();
+        }
         // All nodes may have the same list. This one's own address is never dialed, so it would never respond.
         config.seeds.retain(|seed| *seed != config.address);
         // Also dial the stored members: the configured seeds may be gone.
         let members = core.members().0.iter().map(|member| &member.address);
         config.seeds.iter().chain(members).for_each(|address| handles.peers.dial(address));
+        let must_ask = replica.restored().is_some() && !config.seeds.is_empty();
         let status = watch::Sender::new(Status {
             me: core.me(),
             cluster: replica.cluster(),
@@ -81,6 +94,8 @@ impl<M: StateMachine> RaftThread<M> {
             term: core.term(),
             members: Arc::new(core.members().clone()),
             unreachable: Vec::new(),
+            restore_wait: must_ask.then(|| RestoreWait::Silent(config.seeds.clone())),
+            disk_error: None,
         });
         RaftThread {
             replica,
@@ -100,6 +115,8 @@ impl<M: StateMachine> RaftThread<M> {
             next_upstream_switch: Mono::default(),
             // Wraps to 0 on the first attempt.
             upstream_attempt: usize::MAX,
+            invited: None,
+            next_reopen: Mono::default(),
         }
     }
 
@@ -107,7 +124,7 @@ impl<M: StateMachine> RaftThread<M> {
         self.status.subscribe()
     }
 
-    /// Spawns the thread, which runs until the application shuts down or storage fails.
+    /// Spawns the thread, which runs until the application shuts down or the stored data is unusable.
     pub(super) fn spawn(
         mut self,
         inputs: mpsc::Receiver<Input<M::Reply>>,
@@ -126,36 +143,100 @@ impl<M: StateMachine> RaftThread<M> {
     fn run(&mut self, inputs: &mpsc::Receiver<Input<M::Reply>>, inbox: &Inbox<M::Reply>) -> Result<()> {
         // The application holds the receiver of the calls, and drops it when it shuts down.
         while !self.handles.calls.is_closed() {
-            let now = self.clock.now();
-            let first = inputs.recv_timeout(self.replica.next_deadline(now).since(now)).ok();
-            let now = self.clock.now();
-            let mut handled = 0;
-            for input in first.into_iter().chain(inputs.try_iter().take(INPUTS_MAX)) {
-                handled += 1;
-                self.handle_input(now, input)?;
+            match self.iterate(inputs, inbox) {
+                Err(error) if error.is_disk_error() => self.suspend(&error),
+                result => result?,
             }
-            self.handles.gauges.queued.fetch_sub(handled, Ordering::Relaxed);
-            let waiting = &mut self.waiting;
-            self.replica.run_once(now, &mut self.queues, &mut |request_id, outcome| {
-                if let Some(done) = waiting.remove(&request_id) {
-                    // The caller may have stopped waiting.
-                    drop(done.send(outcome));
-                }
-            })?;
-            self.ensure_membership(now)?;
-            // Publish first: the application checks leadership when it handles a call.
-            self.publish_status();
-            self.dispatch_calls();
-            if let Some(work) = self.replica.maybe_start_snapshot() {
-                let inbox = inbox.clone();
-                let write = move || {
-                    inbox.push(Input::SnapshotSaved(work()));
-                };
-                if let Err(source) = std::thread::Builder::new().name("registry-snapshot".into()).spawn(write)
-                {
-                    self.replica.finish_snapshot(Err(ReplicaError::Write { file: "snapshot", source }))?;
-                }
+        }
+        Ok(())
+    }
+
+    fn iterate(&mut self, inputs: &mpsc::Receiver<Input<M::Reply>>, inbox: &Inbox<M::Reply>) -> Result<()> {
+        let now = self.clock.now();
+        let timeout = if self.replica.is_suspended() {
+            self.config.timing.heartbeat.min(REOPEN_INTERVAL)
+        } else {
+            self.replica.next_deadline(now).since(now)
+        };
+        let first = inputs.recv_timeout(timeout).ok();
+
+        let now = self.clock.now();
+        let mut handled = 0;
+        let result = first.into_iter().chain(inputs.try_iter().take(INPUTS_MAX)).try_for_each(|input| {
+            handled += 1;
+            if self.replica.is_suspended() {
+                self.refuse_input(now, input)
+            } else {
+                self.handle_input(now, input)
             }
+        });
+        self.handles.gauges.queued.fetch_sub(handled, Ordering::Relaxed);
+        result?;
+
+        if self.replica.is_suspended() && now >= self.next_reopen {
+            self.replica.reopen(now)?;
+        }
+        if self.replica.is_suspended() {
+            if self.status.borrow().is_active_leader {
+                self.handles.gauges.last_contact.store(now.0, Ordering::Relaxed);
+            }
+            return Ok(());
+        }
+
+        self.replica.run_once(now, &mut self.queues, &mut respond_to(&mut self.waiting))?;
+        self.ensure_membership(now)?;
+        // Publish first: the application checks leadership when it handles a call.
+        self.publish_status();
+        if self.status.send_if_modified(|status| status.disk_error.take().is_some()) {
+            tracing::info!("the registry can write its log again");
+        }
+        self.dispatch_calls();
+
+        if let Some(work) = self.replica.maybe_start_snapshot() {
+            let inbox = inbox.clone();
+            let write = move || {
+                inbox.push(Input::SnapshotSaved(work()));
+            };
+            if let Err(source) = std::thread::Builder::new().name("registry-snapshot".into()).spawn(write) {
+                self.replica.finish_snapshot(Err(ReplicaError::Write { file: "snapshot", source }))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops taking part in the cluster until the log can be opened again.
+    fn suspend(&mut self, error: &ReplicaError) {
+        let core = self.replica.core();
+        let applied_members = core.members_at(self.replica.applied().index);
+        let is_sole_voter = core.members().0.len() == 1 && applied_members.0.len() == 1;
+
+        self.status.send_modify(|status| {
+            if status.disk_error.is_none() {
+                let error = chain(error);
+                tracing::error!(error, "the registry refuses writes until its disk accepts them again");
+                status.disk_error = Some(error.into());
+            }
+            status.is_active_leader &= is_sole_voter;
+            status.leader = status.leader.filter(|_| status.is_active_leader);
+        });
+
+        self.replica.suspend(&mut respond_to(&mut self.waiting));
+        self.next_reopen = self.clock.now() + REOPEN_INTERVAL;
+    }
+
+    /// Keeps messages and requests from a suspended replica.
+    fn refuse_input(&mut self, now: Mono, input: Input<M::Reply>) -> Result<()> {
+        match input {
+            Input::Peer(PeerEvent::Message { from, message: Message::Request { request_id, .. } }) => {
+                let response = Response::Rejected(Rejection::NoLeader);
+                self.queues.send(from, Message::Response { request_id, response });
+            }
+            Input::Peer(PeerEvent::Message { .. }) | Input::CallReply(..) => {}
+            Input::Request(_, done) | Input::ProposeInTerm { done, .. } => {
+                drop(done.send(Outcome::Rejected(Rejection::NoLeader)));
+            }
+            Input::TransferLeadership(_, done) => drop(done.send(Err(Rejection::NoLeader))),
+            other => self.handle_input(now, other)?,
         }
         Ok(())
     }
@@ -167,8 +248,9 @@ impl<M: StateMachine> RaftThread<M> {
                 self.queues.open(hello.id, queue);
                 // Forget the peer's previous address.
                 self.peer_info.retain(|_, info| info.id != hello.id || info.address == hello.address);
-                let Hello { id, cluster, wants_vote, .. } = hello;
-                self.peer_info.insert(address, PeerInfo { id, address: hello.address, cluster, wants_vote });
+                let Hello { id, cluster, wants_vote, restore, .. } = hello;
+                self.peer_info
+                    .insert(address, PeerInfo { id, address: hello.address, cluster, wants_vote, restore });
             }
             Input::Peer(PeerEvent::DuplicateId { address, is_copy }) => {
                 if is_copy {
@@ -241,6 +323,10 @@ impl<M: StateMachine> RaftThread<M> {
         let seed_peer =
             |address: &String| SeedPeer { address: address.clone(), info: connected_info(address) };
         let seed_peers: Vec<_> = seeds.iter().map(seed_peer).collect();
+        if let Some(backup) = self.replica.restored() {
+            let wait = backup.reason_to_wait(&me, wants_vote, &seed_peers);
+            return self.settle_restore(now, &me, wait, &seed_peers);
+        }
         let request = match bootstrap::next_action(&me, wants_vote, cluster, core.members(), &seed_peers) {
             BootstrapAction::Wait => return Ok(()),
             BootstrapAction::Bootstrap => {
@@ -257,6 +343,43 @@ impl<M: StateMachine> RaftThread<M> {
         self.last_request_id += 1;
         self.replica.submit(now, self.last_request_id, request);
         Ok(())
+    }
+
+    /// Publishes why this restored node waits, or else bootstraps a cluster from its backup.
+    fn settle_restore(
+        &mut self,
+        now: Mono,
+        me: &Member,
+        wait: Option<RestoreWait>,
+        seeds: &[SeedPeer],
+    ) -> Result<()> {
+        if wait.is_some() {
+            self.status
+                .send_if_modified(|status| std::mem::replace(&mut status.restore_wait, wait.clone()) != wait);
+            return Ok(());
+        }
+
+        let peers = seeds.iter().filter_map(|seed| seed.info.as_ref());
+        self.invited = Some(peers.map(|peer| peer.id).take(INVITED_MAX).collect());
+        self.replica.bootstrap(now, new_cluster_id(&me.address), &me.name, &me.address)?;
+        tracing::info!(node = me.name, "bootstrapped a new registry cluster from the restored state");
+        Ok(())
+    }
+
+    /// Whether this node may replicate from `peer`.
+    fn may_follow(&self, peer: &PeerInfo) -> bool {
+        if self.replica.restored().is_some() {
+            let status = self.status.borrow();
+            return matches!(&status.restore_wait, Some(RestoreWait::Joining(ids)) if ids.contains(&peer.id));
+        }
+        if self.replica.cluster().is_some() {
+            return peer.cluster == self.replica.cluster();
+        }
+
+        // A node that is no seed may be a copy with a cluster of its own, so the seeds' word counts first.
+        let seeds = self.config.seeds.iter().filter_map(|seed| self.peer_info.get(seed));
+        let clusters: Vec<u64> = seeds.filter_map(|seed| seed.cluster).collect();
+        peer.cluster.is_some_and(|cluster| clusters.is_empty() || clusters.contains(&cluster))
     }
 
     /// Picks the node to replicate from as a learner. The leader comes last, because it already sends to all
@@ -276,11 +399,8 @@ impl<M: StateMachine> RaftThread<M> {
         }
         self.next_upstream_switch = now + UPSTREAM_TIMEOUT;
         self.upstream_attempt = self.upstream_attempt.wrapping_add(1);
-        let cluster = self.replica.cluster();
-        let is_candidate =
-            |info: &&PeerInfo| info.cluster.is_some() && (cluster.is_none() || info.cluster == cluster);
         let mut candidates: Vec<NodeId> =
-            self.peer_info.values().filter(is_candidate).map(|info| info.id).collect();
+            self.peer_info.values().filter(|info| self.may_follow(info)).map(|info| info.id).collect();
         candidates.sort_unstable_by_key(|id| (Some(*id) == leader, id.0 ^ me.0));
         self.upstream = candidates.get(self.upstream_attempt % candidates.len().max(1)).copied();
         self.replica.follow(self.upstream);
@@ -296,7 +416,12 @@ impl<M: StateMachine> RaftThread<M> {
         gauges.last_contact.store(last_contact, Ordering::Relaxed);
         gauges.log_bytes.store(self.replica.log_bytes(), Ordering::Relaxed);
         gauges.learners.store(core.learner_count(), Ordering::Relaxed);
-        hello_tx.send_if_modified(|hello| std::mem::replace(&mut hello.cluster, cluster) != cluster);
+        if hello_tx.borrow().cluster != cluster {
+            hello_tx.send_modify(|hello| {
+                hello.cluster = cluster;
+                hello.restore = self.invited.clone().map_or(RestoreRole::NoBackup, RestoreRole::Invites);
+            });
+        }
         let (leader, is_active_leader, term) = (core.leader(), self.replica.is_active_leader(), core.term());
         let voters = core.members().0.iter().map(|member| member.id);
         let unreachable: Vec<NodeId> =
@@ -312,6 +437,7 @@ impl<M: StateMachine> RaftThread<M> {
                 return false;
             }
             status.unreachable = unreachable;
+            status.restore_wait.take_if(|_| cluster.is_some());
             // A node without an address has no peers, and so no elections to report.
             let is_alone = self.config.address.is_empty();
             if has_new_members {
@@ -354,5 +480,15 @@ impl<M: StateMachine> RaftThread<M> {
         let connected = self.peer_info.iter().filter(is_connected).map(|(address, _)| address);
         let needed = members.chain(&self.config.seeds).chain(connected).cloned().collect();
         self.handles.peers.retain_addresses(&needed);
+    }
+}
+
+/// Passes each outcome to the caller that waits for it.
+fn respond_to<R>(waiting: &mut HashMap<u64, oneshot::Sender<Outcome<R>>>) -> impl FnMut(u64, Outcome<R>) {
+    move |request_id, outcome| {
+        if let Some(done) = waiting.remove(&request_id) {
+            // The caller may have stopped waiting.
+            drop(done.send(outcome));
+        }
     }
 }

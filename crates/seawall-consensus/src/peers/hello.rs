@@ -4,6 +4,7 @@ use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::entry::NodeId;
+use crate::restored::RestoreRole;
 
 use super::channel::{ConnectionError, frame};
 
@@ -23,6 +24,8 @@ pub struct Hello {
     pub cluster: Option<u64>,
     #[serde(rename = "votes")]
     pub wants_vote: bool,
+    #[serde(default)]
+    pub restore: RestoreRole,
 }
 
 impl Hello {
@@ -36,6 +39,7 @@ impl Hello {
             address: address.to_owned(),
             cluster,
             wants_vote,
+            restore: RestoreRole::NoBackup,
         }
     }
 
@@ -54,7 +58,7 @@ impl Hello {
         if self.protocol != other.protocol {
             Err(ConnectionError::VersionMismatch { ours: self.protocol, theirs: other.protocol })
         } else if matches!(clusters, (Some(ours), Some(theirs)) if ours != theirs) {
-            // Before the ids: a restored copy has its original's id, and a cluster of its own.
+            // Before the ids: a recovered copy has its original's id, and a cluster of its own.
             Err(ConnectionError::OtherCluster)
         } else if self.id == other.id {
             let is_self = self.address == other.address;

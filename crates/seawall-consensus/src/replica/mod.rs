@@ -26,9 +26,12 @@ use crate::core::{Core, InitialState, Outgoing, Timing};
 use crate::entry::{EntryKind, LogId, Member, Members, NodeId};
 use crate::failpoint::Failpoint;
 use crate::message::{AppendEntries, Message, Rejection, RelayInfo};
+use crate::recovery::skip_past;
+use crate::restored::{Backup, next_generation};
 use crate::wire::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, SNAPSHOT_CHUNK_BYTES};
 
 mod pending;
+mod reopen;
 mod requests;
 mod snapshot_receiver;
 mod snapshot_sender;
@@ -152,6 +155,9 @@ pub struct Replica<M: StateMachine, D: Disk> {
     /// The node to replicate from as a learner.
     upstream: Option<NodeId>,
     last_follow_sent: Mono,
+    /// A peer's snapshot that the state machine has and the disk may lack.
+    unsaved_snapshot: Option<SnapshotHeader>,
+    is_suspended: bool,
 }
 
 impl<M: StateMachine, D: Disk> Replica<M, D> {
@@ -185,15 +191,23 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
             previous_leader: None,
             upstream: None,
             last_follow_sent: Mono::default(),
+            unsaved_snapshot: None,
+            is_suspended: false,
         })
     }
 
-    /// Bootstraps a cluster with this node as the only voter, starting from the state machine's current
-    /// state.
-    pub fn bootstrap(&mut self, now: Mono, cluster: u64, name: &str, address: &str) -> Result<()> {
+    /// Bootstraps a cluster with this node as the only voter, starting from its restored backup, or else from the
+    /// state machine's current state. The cluster's id derives from `random`.
+    pub fn bootstrap(&mut self, now: Mono, random: u64, name: &str, address: &str) -> Result<()> {
         let me = Member { id: self.core.me(), name: name.to_owned(), address: address.to_owned() };
         let members = Members(vec![me]);
-        let first = LogId { term: 0, index: self.machine.last_index().max(1) };
+        let backup = self.storage.load_restored(&mut self.machine)?;
+        let cluster = backup.as_ref().map_or(random, |backup| next_generation(backup.cluster, random));
+        let first = match backup {
+            Some(backup) => skip_past(backup.last, &mut self.machine),
+            None => LogId { term: 0, index: self.machine.last_index().max(1) },
+        };
+
         self.storage.bootstrap(cluster, first, &members, self.machine.snapshot())?;
         self.applied = first;
         self.core.snapshot_installed(first, members);
@@ -232,7 +246,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
 
     /// Runs one iteration and reports finished local requests to `on_outcome` by request id. Call it after
     /// messages or requests arrive, and at [`Replica::next_deadline`].
-    /// After an error the replica must be reopened.
+    /// After an error the replica must be dropped or [suspended](Replica::suspend).
     pub fn run_once(
         &mut self,
         now: Mono,
@@ -289,7 +303,11 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
 
     /// Handles the result of a snapshot job and compacts the log.
     pub fn finish_snapshot(&mut self, result: Result<SavedSnapshot>) -> Result<()> {
-        if let Some(compacted) = self.storage.finish_snapshot(result, self.settings.trailing_entries)? {
+        if self.is_suspended {
+            self.storage.abandon_snapshot();
+        } else if let Some(compacted) =
+            self.storage.finish_snapshot(result, self.settings.trailing_entries)?
+        {
             self.core.compact(compacted);
         }
         Ok(())
@@ -299,6 +317,9 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     /// may run on any thread. `None` without a cluster.
     #[must_use]
     pub fn backup(&self) -> Option<SnapshotWriter> {
+        if let Some(unsaved) = &self.unsaved_snapshot {
+            return self.storage.backup(unsaved.last, &unsaved.members, self.machine.snapshot());
+        }
         let members = self.core.members_at(self.applied.index);
         self.storage.backup(self.applied, members, self.machine.snapshot())
     }
@@ -350,6 +371,11 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     #[must_use]
     pub fn cluster(&self) -> Option<u64> {
         self.storage.cluster()
+    }
+
+    /// The backup that this node holds until it has a cluster.
+    pub(crate) fn restored(&self) -> Option<&Backup> {
+        self.storage.restored()
     }
 
     /// Time since the last contact with the leader; `None` if there has been none.

@@ -21,6 +21,10 @@ pub(super) struct IncomingSnapshot {
 
 impl<M: StateMachine, D: Disk> Replica<M, D> {
     pub(super) fn on_install_snapshot(&mut self, from: NodeId, chunk: InstallSnapshot) {
+        // A cluster without a leader may have lost its majority, and the backup may then be needed.
+        if self.restored().is_some() && self.core.leader().is_none() {
+            return;
+        }
         let InstallSnapshot { last_included, offset, total, data: bytes, .. } = chunk;
         let is_stale = last_included.index <= self.applied.index
             && self.settings.failpoint != Some(Failpoint::InstallStaleSnapshot);
@@ -86,7 +90,9 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         // Restore in memory first: if this build cannot read the snapshot, its own state on disk stays
         // intact.
         restore(&mut self.machine)?;
+        self.unsaved_snapshot = Some(header.clone());
         self.storage.install(header, &snapshot.bytes)?;
+        self.unsaved_snapshot = None;
         self.applied = last_included;
         self.core.snapshot_installed(last_included, members);
         self.pending.on_snapshot_installed(last_included.index);

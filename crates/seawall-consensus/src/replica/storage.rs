@@ -9,25 +9,36 @@
 //!
 //! A node belongs to a cluster once it has a snapshot: bootstrapping writes the first one, and joining
 //! receives it. So a node never has a log without knowing its cluster id.
+//!
+//! In a restored directory, `snapshot` is marked as a backup and makes the node a member of nothing. Bootstrapping
+//! replaces that file and joining outranks it, so either decision takes effect with one rename.
 
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use seawall_policy::Rng;
-use seawall_store::log::disk::Disk;
+use seawall_store::log::disk::{Disk, File};
 use seawall_store::log::{Log, OpenError, Options, atomic_file};
 use serde::{Deserialize, Serialize};
 
 use crate::core::HardState;
 use crate::core::terms::LogTerms;
 use crate::entry::{Entry, LogId, Members, NodeId};
+use crate::restored::Backup;
+
+use super::StateMachine;
 
 const FORMAT_VERSION: u32 = 1;
+/// Marks a snapshot as a restored backup. Older builds refuse it, where they would continue the original cluster.
+const FORMAT_RESTORED: u32 = 2;
+/// Free space that the disk must have before the log is opened again: enough for a new segment and many writes.
+const PROBE_BYTES: usize = 64 * 1024;
 /// Maximum bytes of entries per append call. One iteration rarely has more.
 const WRITE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Records per read while the log is scanned at start-up.
 const SCAN_RECORDS_MAX: usize = 4096;
 
+const PROBE_FILE: &str = "probe.tmp";
 const VOTE_FILE: &str = "vote";
 pub(crate) const SNAPSHOT_FILE: &str = "snapshot";
 pub(crate) const RECEIVED_FILE: &str = "received";
@@ -35,7 +46,7 @@ pub(crate) const RECEIVED_FILE: &str = "received";
 /// Serializes a captured state into a writer.
 pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
-/// A fatal error, usually from storage. The replica cannot continue.
+/// An error after which the replica cannot continue as it is.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplicaError {
@@ -88,6 +99,17 @@ pub enum ReplicaError {
 pub(crate) type Result<T, E = ReplicaError> = std::result::Result<T, E>;
 
 impl ReplicaError {
+    /// Whether the disk is full or failing, which can pass, while the data on it may be sound.
+    #[must_use]
+    pub fn is_disk_error(&self) -> bool {
+        matches!(
+            self,
+            ReplicaError::Write { .. }
+                | ReplicaError::Open(OpenError::Disk { .. })
+                | ReplicaError::Log(seawall_store::log::Error::Disk { .. })
+        )
+    }
+
     /// For `map_err` on the result of a state machine call at `index`.
     pub(crate) fn machine(index: u64) -> impl FnOnce(String) -> ReplicaError {
         move |reason| ReplicaError::StateMachine { index, reason }
@@ -112,6 +134,21 @@ pub(crate) struct SnapshotHeader {
     pub(crate) last: LogId,
     /// The voters as of that entry.
     pub(crate) members: Members,
+    /// Only in a restored backup: the addresses of the learners.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    learners: Vec<String>,
+}
+
+impl SnapshotHeader {
+    pub(crate) fn new(cluster: u64, last: LogId, members: &Members) -> SnapshotHeader {
+        SnapshotHeader {
+            format: FORMAT_VERSION,
+            cluster,
+            last,
+            members: members.clone(),
+            learners: Vec::new(),
+        }
+    }
 }
 
 /// A snapshot that has been written to disk.
@@ -138,6 +175,8 @@ pub(crate) struct Storage<D: Disk> {
     log: Log<D>,
     me: NodeId,
     newest: Option<(SnapshotHeader, &'static str)>,
+    /// Set while the node has a backup and no cluster.
+    restored: Option<Backup>,
     /// The size of the newest snapshot. The log must grow by at least this much before the next one.
     snapshot_bytes: u64,
     /// Bytes appended since the last snapshot.
@@ -156,8 +195,17 @@ impl<D: Disk> Storage<D> {
                 saved
             }
         };
-        let [local, received] = [SNAPSHOT_FILE, RECEIVED_FILE].map(|name| read_header(&disk, name));
-        let snapshots = [local?, received?].into_iter().flatten();
+        let mut local = read_header(&disk, SNAPSHOT_FILE)?;
+        let received = read_header(&disk, RECEIVED_FILE)?;
+        let restored = local.take_if(|(header, ..)| header.format == FORMAT_RESTORED);
+        let restored = restored.filter(|_| received.is_none()).map(|(header, ..)| Backup {
+            cluster: header.cluster,
+            last: header.last,
+            voters: header.members.0.into_iter().map(|member| member.address).collect(),
+            learners: header.learners,
+        });
+
+        let snapshots = [local, received].into_iter().flatten();
         let newest = snapshots.max_by_key(|(header, _, _)| header.last.index);
         let mut log = Log::open(disk.clone(), Options { segment_bytes, ..Options::default() })?;
         let snapshot = newest.as_ref().map_or(LogId::default(), |(header, _, _)| header.last);
@@ -169,9 +217,91 @@ impl<D: Disk> Storage<D> {
         let newest = newest.map(|(header, name, _)| (header, name));
         let (me, bytes_since_snapshot) = (saved.me, log.bytes());
         let hard_state = HardState { term: saved.term, voted_for: saved.voted_for };
-        let storage =
-            Storage { disk, log, me, newest, snapshot_bytes, bytes_since_snapshot, is_snapshotting: false };
+        let storage = Storage {
+            disk,
+            log,
+            me,
+            newest,
+            restored,
+            snapshot_bytes,
+            bytes_since_snapshot,
+            is_snapshotting: false,
+        };
         Ok((storage, RecoveredState { hard_state, terms, members, snapshot }))
+    }
+
+    /// Opens the same disk again. This storage must not be written afterwards.
+    pub(super) fn reopen(&self, segment_bytes: u64) -> Result<(Self, RecoveredState)> {
+        let (storage, recovered) = Storage::open(self.disk.clone(), segment_bytes, self.me.0)?;
+        if storage.me != self.me {
+            return Err(ReplicaError::Corrupt {
+                file: VOTE_FILE,
+                reason: "it was removed while in use".into(),
+            });
+        }
+        Ok((storage, recovered))
+    }
+
+    /// Checks that the disk accepts writes, which costs far less than opening the log.
+    pub(super) fn probe(&self) -> Result<()> {
+        let write = |file: D::File| file.write_at(&vec![1; PROBE_BYTES], 0).and_then(|()| file.sync());
+        let written = self.disk.create(PROBE_FILE).and_then(write);
+        let removed = self.disk.remove(PROBE_FILE);
+        written.and(removed).map_err(|source| ReplicaError::Write { file: PROBE_FILE, source })
+    }
+
+    pub(crate) fn restored(&self) -> Option<&Backup> {
+        self.restored.as_ref()
+    }
+
+    /// Loads the restored backup into `machine`. `None` without one.
+    pub(crate) fn load_restored(&self, machine: &mut impl StateMachine) -> Result<Option<SnapshotHeader>> {
+        if self.restored.is_none() {
+            return Ok(None);
+        }
+
+        let bytes = read_file(&self.disk, SNAPSHOT_FILE)?.unwrap_or_default();
+        let (header, state) = parse_snapshot(SNAPSHOT_FILE, &bytes)?;
+        machine.restore(state).map_err(ReplicaError::machine(header.last.index))?;
+        Ok(Some(header))
+    }
+
+    /// Leaves only a restored backup, for a node with the id `me`. Not atomic: for a directory that is discarded
+    /// after a crash.
+    pub(crate) fn replace_with_restored(
+        mut self,
+        me: NodeId,
+        header: SnapshotHeader,
+        learners: Vec<String>,
+        state: SnapshotWriter,
+    ) -> Result<()> {
+        write_vote_file(&self.disk, &VoteFile { format: FORMAT_VERSION, me, term: 0, voted_for: None })?;
+        save_snapshot(&self.disk, SnapshotHeader { format: FORMAT_RESTORED, learners, ..header }, state)?;
+        self.remove(RECEIVED_FILE)?;
+        Ok(self.log.reset(1)?)
+    }
+
+    fn remove(&self, file: &'static str) -> Result<()> {
+        match self.disk.remove(file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => {
+                removed.and_then(|()| self.disk.sync()).map_err(|source| ReplicaError::Write { file, source })
+            }
+        }
+    }
+
+    /// Describes this cluster's state as of `last`. `None` without a cluster.
+    pub(crate) fn header(&self, last: LogId, members: &Members) -> Option<SnapshotHeader> {
+        Some(SnapshotHeader::new(self.cluster()?, last, members))
+    }
+
+    pub(super) fn is_snapshotting(&self) -> bool {
+        self.is_snapshotting
+    }
+
+    /// Notes the end of a snapshot job without touching the log. Reopening finds the snapshot.
+    pub(super) fn abandon_snapshot(&mut self) {
+        self.is_snapshotting = false;
     }
 
     pub(crate) fn me(&self) -> NodeId {
@@ -241,7 +371,7 @@ impl<D: Disk> Storage<D> {
         self.log.read(from, count, bytes_max)?.into_iter().map(decode_entry).collect()
     }
 
-    /// Writes the first snapshot of a new cluster.
+    /// Writes a snapshot and starts an empty log after it.
     pub(crate) fn bootstrap(
         &mut self,
         cluster: u64,
@@ -249,9 +379,9 @@ impl<D: Disk> Storage<D> {
         members: &Members,
         state: SnapshotWriter,
     ) -> Result<()> {
-        let header = SnapshotHeader { format: FORMAT_VERSION, cluster, last, members: members.clone() };
-        let saved = save_snapshot(&self.disk, header, state)?;
+        let saved = save_snapshot(&self.disk, SnapshotHeader::new(cluster, last, members), state)?;
         self.log.reset(last.index + 1)?;
+        self.restored = None;
         (self.newest, self.snapshot_bytes, self.bytes_since_snapshot) =
             (Some((saved.header, SNAPSHOT_FILE)), saved.bytes, 0);
         Ok(())
@@ -269,8 +399,7 @@ impl<D: Disk> Storage<D> {
         members: &Members,
         state: SnapshotWriter,
     ) -> Option<SnapshotWriter> {
-        let cluster = self.cluster()?;
-        let header = SnapshotHeader { format: FORMAT_VERSION, cluster, last, members: members.clone() };
+        let header = self.header(last, members)?;
         Some(Box::new(move |out| encode_snapshot(out, &header, state).map(drop)))
     }
 
@@ -283,7 +412,7 @@ impl<D: Disk> Storage<D> {
     ) -> impl FnOnce() -> Result<SavedSnapshot> + Send + use<D> {
         (self.is_snapshotting, self.bytes_since_snapshot) = (true, 0);
         let cluster = self.cluster().unwrap_or(0);
-        let header = SnapshotHeader { format: FORMAT_VERSION, cluster, last, members: members.clone() };
+        let header = SnapshotHeader::new(cluster, last, members);
         let disk = self.disk.clone();
         move || save_snapshot(&disk, header, state)
     }
@@ -326,6 +455,10 @@ impl<D: Disk> Storage<D> {
     pub(super) fn install(&mut self, header: SnapshotHeader, content: &[u8]) -> Result<()> {
         let written = atomic_file::replace(&self.disk, RECEIVED_FILE, |out| out.write_all(content));
         written.map_err(|source| ReplicaError::Write { file: RECEIVED_FILE, source })?;
+        if self.restored.take().is_some() {
+            self.remove(SNAPSHOT_FILE)?;
+            tracing::warn!("the registry's cluster is running; discarded the restored state and joined it");
+        }
         let last = header.last;
         let is_in_log = last.index >= self.log.first() && last.index < self.log.next();
         let is_match =
@@ -452,9 +585,10 @@ fn parse_versioned<T: serde::de::DeserializeOwned>(file: &'static str, bytes: &[
     }
     let corrupt = |error: serde_json::Error| ReplicaError::Corrupt { file, reason: error.to_string() };
     let Versioned { format } = serde_json::from_slice(bytes).map_err(corrupt)?;
-    if format > FORMAT_VERSION {
-        let reason =
-            format!("it has format {format}, this build reads up to {FORMAT_VERSION}; start the newer build");
+    if format > FORMAT_RESTORED {
+        let reason = format!(
+            "it has format {format}, this build reads up to {FORMAT_RESTORED}; start the newer build"
+        );
         return Err(ReplicaError::Corrupt { file, reason });
     }
     serde_json::from_slice(bytes).map_err(corrupt)

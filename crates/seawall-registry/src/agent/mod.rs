@@ -52,9 +52,9 @@ use crate::start::local;
 use crate::{StartError, dns};
 
 /// In the data directory.
-const DIR: &str = "agent";
-const LOG_DIR: &str = "agent/log";
-const CACHE_FILE: &str = "agent/cache";
+pub(crate) const DIR: &str = "agent";
+pub(crate) const LOG_DIR: &str = "agent/log";
+pub(crate) const CACHE_FILE: &str = "agent/cache";
 
 struct Agent {
     config: Arc<Config>,
@@ -199,6 +199,7 @@ impl Agent {
     /// An agent without servers is degraded rather than unready: it still serves.
     async fn track_readiness(self: Arc<Self>, ready: watch::Sender<Readiness>) {
         let (mut is_away, mut synced) = (self.upstream.is_away.subscribe(), self.synced.subscribe());
+        let mut log = self.local.log.node.status.clone();
         loop {
             let (away, result) = (*is_away.borrow_and_update(), synced.borrow_and_update().clone());
             let state = match result {
@@ -209,10 +210,11 @@ impl Agent {
             };
             self.metrics.servers_reachable.set((!away).into());
             self.metrics.in_sync.set((state == Readiness::Ready).into());
-            ready.send_replace(state);
+            ready.send_replace(self.local.read_only_state().unwrap_or(state));
             tokio::select! {
                 _ = is_away.changed() => {}
                 _ = synced.changed() => {}
+                Ok(()) = log.changed() => {}
                 () = ready.closed() => return,
             }
         }

@@ -79,6 +79,7 @@ impl From<RegistryError> for ApiError {
             RegistryError::Raft(error) => {
                 let status = match error {
                     RaftError::Busy => StatusCode::TOO_MANY_REQUESTS,
+                    RaftError::ReadOnly => StatusCode::SERVICE_UNAVAILABLE,
                     RaftError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
                     RaftError::NoLeader | RaftError::OutcomeUnknown => StatusCode::INTERNAL_SERVER_ERROR,
                 };

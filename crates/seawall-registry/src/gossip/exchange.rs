@@ -202,7 +202,7 @@ impl Exchange {
             () if silent > 0 => {
                 Readiness::Degraded("some gossip nodes are silent: their instances may be stale".into())
             }
-            () => Readiness::Ready,
+            () => self.node.registry.read_only_state().unwrap_or(Readiness::Ready),
         };
         ready.send_if_modified(|state| std::mem::replace(state, next.clone()) != next);
     }

@@ -22,14 +22,14 @@ use crate::api::parse::ParseOptions;
 use crate::eureka::api::Eureka;
 use crate::machine::{Command, Machine};
 use crate::service::Registry;
-use crate::start::{local, server};
+use crate::start::{local, registration, server};
 use crate::state::State;
 use crate::storage::RAFT_DIR;
 use crate::watch::WatchHub;
 use crate::{Config, StartError, dns, preservation, servers};
 
 /// The private registry's subdirectory.
-const DIR: &str = "registry-gossip";
+pub(crate) const DIR: &str = "registry-gossip";
 /// The key in the private registry with the generation and the first index of the last start.
 const START_KEY: &str = "start";
 /// Indexes reserved for one run, in case the clock is behind at the next start.
@@ -77,6 +77,9 @@ async fn start_node(mut config: Config, deps: Deps<Config>) -> Result<Running, S
     let catalog = State::new(Machine::new(), WatchHub::new(config.watchers_max, false), host.clock.clone());
     let opened = local::open(&config, DIR, Some(catalog), addr, &files, &host).await?;
     let registry = opened.registry.clone();
+    let own =
+        if config.cluster.address.is_empty() { address.to_string() } else { config.cluster.address.clone() };
+    super::restored::check_address(&registry, &own, &config.cluster.join).await?;
     let generation = begin_generation(&registry).await?;
     let feed = registry.state.follow();
     let node = Node::open(registry.clone(), config.instances_max).await;
@@ -101,7 +104,7 @@ async fn start_node(mut config: Config, deps: Deps<Config>) -> Result<Running, S
     let exchange =
         Arc::new(Exchange { node: node.clone(), gossip, members: Mutex::new(members), address, interval });
 
-    let stored = registry.state.machine().key(PEERS_KEY);
+    let stored = registry.state.machine().key(PEERS_KEY).filter(|_| !host.node().is_isolated);
     let peers: Vec<String> =
         stored.and_then(|entry| serde_json::from_slice(&entry.value).ok()).unwrap_or_default();
     let (seeds, has_all) = resolve(&resolver, &config.cluster.join).await;
@@ -126,7 +129,7 @@ async fn start_node(mut config: Config, deps: Deps<Config>) -> Result<Running, S
     });
     host.tasks.critical("gossip seeds", exchange.clone().run_seeds(seeds, host.clone()));
     host.tasks.critical("gossip claims", node.clone().run(feed, interval / READS_PER_INTERVAL));
-    server::register_api(&registry, addr, discovery, &host);
+    registration::register_api(&registry, addr, discovery, &host);
 
     let options = ParseOptions { datacenter: config.datacenter.clone(), kv_value_max: 0 };
     let api = GossipApi {

@@ -132,7 +132,7 @@ pub struct Registration {
 }
 
 /// A node registration; the fields are those of [`Node`](super::Node).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSpec {
     pub name: String,
     pub id: String,

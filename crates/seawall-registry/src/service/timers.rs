@@ -16,8 +16,8 @@ impl Registry {
         // Waiting for the disk or the network between two ticks would look like a process pause, and reset every TTL.
         tokio::select! {
             () = self.run_ticks(leader_timeout) => {}
-            () = self.run_reaper() => {}
-            () = self.run_preservation_probes(Resolver::new(self.clock.clone())) => {}
+            () = self.run_reaper(), if !self.is_isolated => {}
+            () = self.run_preservation_probes(Resolver::new(self.clock.clone())), if !self.is_isolated => {}
         }
     }
 
@@ -32,7 +32,7 @@ impl Registry {
         while self.tasks.sleep(TICK).await {
             // Only the leader receives heartbeats, so only it may expire leases.
             let is_leader = self.sync_leadership();
-            if is_leader {
+            if is_leader && !self.is_isolated {
                 self.expire(seed);
             }
             let is_lost =

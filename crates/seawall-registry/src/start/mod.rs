@@ -1,6 +1,7 @@
 //! The start-up that servers, agents and gossip nodes share: open the log, run the timers, serve HTTP.
 
 pub mod local;
+pub(crate) mod registration;
 pub(crate) mod server;
 
 use std::net::SocketAddr;
@@ -74,7 +75,9 @@ impl Opened {
         );
         let leader_timeout = LEADER_TIMEOUT_MIN.max(config.cluster.election * 4);
         host.tasks.critical("registry timers", registry.clone().run_timers(leader_timeout));
-        checks::start(&registry, config, host);
+        if !registry.is_isolated {
+            checks::start(&registry, config, host);
+        }
         Ok(Opened { registry, stop_log, stop_after: None })
     }
 

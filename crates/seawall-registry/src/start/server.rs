@@ -1,24 +1,18 @@
 //! Starts a member of a Raft cluster.
 
-use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
 
-use seawall_cluster::{Deps, Discovery, Registration, Settings};
+use seawall_cluster::Deps;
 use seawall_consensus::{NodeConfig, Secret, Timing};
 use seawall_net::host::{Host, Running, State};
 use seawall_net::listeners::Purpose;
 
 use super::Opened;
+use super::registration::register_api;
 use crate::federation::Federation;
-use crate::service::{Registry, Role};
+use crate::service::Role;
 use crate::storage::{RAFT_DIR, RaftSetup};
-use crate::{Config, StartError, dns, servers};
-
-/// The service under which the HTTP API is registered, for routes of the balancer.
-const NAME: &str = "registry";
-/// The TTL of that registration, as for the other systems.
-const HEARTBEAT_TTL: Duration = Duration::from_secs(10);
+use crate::{Config, StartError, dns};
 
 /// Minimum length of the cluster secret.
 const KEY_BYTES_MIN: usize = 16;
@@ -31,12 +25,21 @@ pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running,
     let raft = prepare_raft(&config, &host).await?;
     let opened = Opened::open(&config, Role::Server, raft, addr, &files, &host).await?;
     let registry = opened.registry.clone();
-    host.tasks.critical("registry heartbeats", registry.clone().run_heartbeats());
-    host.tasks.critical("registry failed agents", registry.clone().remove_failed_agents());
+    if !registry.is_isolated {
+        host.tasks.critical("registry heartbeats", registry.clone().run_heartbeats());
+        host.tasks.critical("registry failed agents", registry.clone().remove_failed_agents());
+    }
     if !config.backup.dir.as_os_str().is_empty() {
         host.tasks.critical("registry backups", registry.clone().run_backups(config.backup.clone()));
     }
-    let is_single_node = config.cluster.join.is_empty() && registry.cluster().members.0.len() <= 1;
+
+    let status = registry.cluster();
+    let asks_peers = status.restore_wait.is_some();
+    if asks_peers {
+        host.tasks.critical("registry restore", registry.clone().report_restore(files.data_dir().to_owned()));
+    }
+
+    let is_single_node = config.cluster.join.is_empty() && status.members.0.len() <= 1 && !asks_peers;
     if is_single_node {
         // A single node needs no peers, so it catches up and registers itself before serving.
         registry.catch_up().await.map_err(StartError::CatchUp)?;
@@ -54,18 +57,6 @@ pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running,
     let dns = dns::start(dns::REGISTRY_KEY, &config, federation.for_dns(), &host)?;
     let http = opened.serve(&config, bound, Some(federation), readiness.clone(), &host);
     Ok(Running::new([http].into_iter().chain(dns).collect(), readiness, &host.tasks))
-}
-
-/// Registers the HTTP API as a service.
-pub(crate) fn register_api(registry: &Registry, addr: SocketAddr, mut discovery: Settings, host: &Host) {
-    // Otherwise the catalog starts as Consul's does, and `consul` is the only name for the API.
-    if host.node().advertise.is_some() || host.node().tls.is_some() {
-        let mut registration = Registration::new(NAME, addr, HEARTBEAT_TTL);
-        registration.meta.insert(servers::ID.to_owned(), registry.me.id.clone());
-        // Other systems withhold a token that may not be meant for the registry, but these are the registry's own.
-        discovery.token = discovery.token.or_else(|| host.node().tokens.credential());
-        Discovery::start(discovery, host).register(registration);
-    }
 }
 
 /// Loads the cluster secret, and decides from it where the peer port may be bound.
@@ -99,7 +90,7 @@ async fn prepare_raft(config: &Config, host: &Host) -> Result<RaftSetup, StartEr
         address,
         seeds: cluster.join.clone(),
         wants_vote: cluster.votes,
-        force_bootstrap: false,
+        force_bootstrap: host.node().is_isolated,
         timing: Timing { heartbeat: cluster.heartbeat, election: cluster.election },
         log_bytes_max: cluster.log_max,
     };

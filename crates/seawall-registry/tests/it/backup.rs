@@ -107,25 +107,6 @@ async fn offline_restore_requires_an_empty_directory() {
     assert_eq!(chain(&missing), "there is no state in this directory");
 }
 
-#[tokio::test]
-async fn restored_data_directory_becomes_a_new_cluster() {
-    let (dir, config) = (tempfile::tempdir().unwrap(), Config::default());
-    assert_eq!(recovery::finish_restore(dir.path(), &config).unwrap(), None);
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-    let old = registry_in(dir.path(), config.clone()).await.unwrap();
-    old.put_ok("/v1/kv/a", "1").await;
-    let seen_index = old.get("/v1/kv/a").await.index();
-    let copy = tempfile::tempdir().unwrap();
-    fs::create_dir(copy.path().join("registry")).unwrap();
-    for entry in fs::read_dir(dir.path().join("registry")).unwrap().map(Result::unwrap) {
-        fs::copy(entry.path(), copy.path().join("registry").join(entry.file_name())).unwrap();
-    }
-    let summary = recovery::finish_restore(copy.path(), &config).unwrap().unwrap();
-    assert!(summary.keys == 1 && summary.index > seen_index + 1_000, "{summary:?}");
-    let new = registry_in(copy.path(), config).await.unwrap();
-    assert!(new.get("/v1/kv/a").await.text().contains("MQ=="));
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn survivor_forces_new_cluster_and_others_rejoin_empty() {
     let (fixture, nodes) = start_cluster(3).await;

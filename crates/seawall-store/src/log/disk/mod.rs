@@ -72,8 +72,8 @@ pub(super) fn create_atomically<D: Disk>(
     fill: impl FnOnce(&D::File) -> io::Result<()>,
 ) -> io::Result<()> {
     let file = disk.create(temp_name)?;
-    fill(&file)?;
-    file.sync()?;
+    // A partial snapshot would keep the disk full.
+    fill(&file).and_then(|()| file.sync()).inspect_err(|_| drop(disk.remove(temp_name)))?;
     disk.rename(temp_name, name)?;
     disk.sync()
 }

@@ -39,6 +39,17 @@ enum Port {
     Gossip,
 }
 
+impl Port {
+    fn serves(self, rule: &Rule) -> bool {
+        match self {
+            Port::Gossip => true,
+            Port::Server => !rule.target.starts_with("/eureka/"),
+            // This agent has no token file to list.
+            Port::Agent | Port::AgentAlone => rule.target.starts_with("/v1/"),
+        }
+    }
+}
+
 struct World {
     cluster: Cluster,
     rng: Rng,
@@ -163,7 +174,7 @@ impl World {
 
         for rule in rules {
             let is_allowed = rule.needs.split('+').all(|right| caller.has(right));
-            if is_allowed && rule.is_destructive {
+            if (is_allowed && rule.is_destructive) || !port.serves(rule) {
                 continue;
             }
             let response = connection
@@ -197,6 +208,10 @@ fn is_expected(port: Port, rule: &Rule, is_allowed: bool, status: u16, text: &st
         // Anyone gets an empty list.
         (Port::AgentAlone, 200) if rule.target == "/v1/event/list" && text == "[]" => true,
         (_, 403) => !is_allowed,
+        (_, 401) if !rule.target.starts_with("/v1/") => !is_allowed,
+        (Port::Gossip, _) if rule.method == "POST" && rule.target.starts_with("/eureka/") => {
+            is_allowed && status == 204
+        }
         (_, 400 | 404) => is_allowed || rule.needs == "nobody",
         // The health of a service or of the cluster is a status.
         (_, 429 | 503) => is_allowed && rule.target.contains("/health"),

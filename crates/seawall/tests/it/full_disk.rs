@@ -1,0 +1,104 @@
+//! All systems of one process on a disk that fills up.
+
+use std::net::SocketAddr;
+
+use seawall_testkit::fault::disk::Disk;
+use seawall_testkit::http::Response;
+use seawall_testkit::needs;
+use serde_json::{Value, json};
+
+use crate::chat_server::{ChatServer, string};
+use crate::feed::FeedFixture;
+use crate::harness::{CHAT_NO_SHEDDING, Site, eventually, http_get, request};
+
+/// A write to one system, and a read that shows its first result.
+struct Client {
+    addr: SocketAddr,
+    authorization: String,
+    method: &'static str,
+    write_path: String,
+    body: Value,
+    read_path: String,
+}
+
+impl Client {
+    fn new(addr: SocketAddr, path: &str, body: Value) -> Client {
+        let path = path.to_owned();
+        Client {
+            addr,
+            authorization: String::new(),
+            method: "POST",
+            write_path: path.clone(),
+            body,
+            read_path: path,
+        }
+    }
+
+    fn send(&self, method: &str, path: &str, body: &str) -> Response {
+        let authorization = format!("Authorization: {}", self.authorization);
+        let mut headers = vec!["Content-Type: application/json"];
+        headers.extend((!self.authorization.is_empty()).then_some(authorization.as_str()));
+        request(self.addr, method, path, "localhost", &headers, body.as_bytes())
+    }
+
+    fn write(&self) -> Response {
+        self.send(self.method, &self.write_path, &self.body.to_string())
+    }
+
+    /// Writes, and from then on reads the item that the response names in `field`.
+    fn with_item(self, field: &str) -> Client {
+        let id = string(&self.write().json()[field]);
+        Client { read_path: format!("{}/{id}", self.write_path), ..self }
+    }
+}
+
+#[test]
+fn every_system_serves_reads_and_resumes_writes() {
+    needs!(DISK);
+    let site = Site::temporary();
+    let disk = Disk::mount(&site.dir).unwrap();
+    std::os::unix::fs::symlink(disk.path(), site.dir.join("data")).unwrap();
+    let no_shedding = ["feed", "graph", "links"].map(|system| format!("--set={system}.shed.steps=[{{}}]"));
+    let up = site.up_all(&[&CHAT_NO_SHEDDING[1..], &no_shedding.each_ref().map(String::as_str)].concat());
+
+    let chat = ChatServer { addr: site.chat, up };
+    let alice = chat.user("alice");
+    let messages = format!("/api/v10/channels/{}/messages", chat.guild("Guild", "alice").1);
+    let feed = FeedFixture { site: site.clone(), up: chat.up };
+    let ada = format!("Bearer {}", feed.create_user("ada").token);
+    let code = site.shorten("https://example.org/");
+
+    let clients = [
+        Client { method: "PUT", ..Client::new(site.registry, "/v1/kv/kept", json!("x".repeat(10_000))) },
+        Client::new(site.links, "/api/v1/links", json!({"url": "https://example.org/kept"}))
+            .with_item("code"),
+        Client::new(site.graph, "/v1/objects", json!({"type": "user", "fields": {"name": "kept"}}))
+            .with_item("id"),
+        Client { authorization: alice, ..Client::new(site.chat, &messages, json!({"content": "kept"})) }
+            .with_item("id"),
+        Client { authorization: ada, ..Client::new(site.feed, "/api/v1/posts", json!({"text": "kept"})) }
+            .with_item("id"),
+    ];
+    assert_eq!(clients[0].write().status, 200);
+
+    disk.fill().unwrap();
+    for client in &clients {
+        eventually(&format!("{} fails", client.write_path), || client.write().status >= 500);
+    }
+    for client in &clients {
+        let response = client.send("GET", &client.read_path, "");
+        assert!(
+            response.status == 200 && response.text().contains("kept"),
+            "{}: {response:?}",
+            client.read_path
+        );
+    }
+    assert!(site.follow(&code).is_some());
+    assert_eq!(http_get(site.operator, "/-/ready").status, 200);
+
+    disk.repair().unwrap();
+    for client in &clients {
+        eventually(&format!("{} succeeds", client.write_path), || client.write().status < 300);
+    }
+    assert!(!feed.up.log().contains("restarting"), "{}", feed.up.log());
+}
