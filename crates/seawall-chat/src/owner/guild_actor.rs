@@ -417,7 +417,7 @@ async fn sweep(term: &OwnershipTerm, location: ChannelLocation, channels: Vec<Id
                 Ok(false) if !term.is_lost() => {}
                 Ok(false) => return,
                 Err(error) => {
-                    tracing::warn!(%channel, %error, "cannot delete the messages of a deleted channel; they remain stored but unreachable");
+                    tracing::warn!(%channel, %error, "cannot delete the messages of a deleted channel; a daily job will try again");
                     break;
                 }
             }

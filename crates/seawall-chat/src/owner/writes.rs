@@ -85,7 +85,7 @@ pub(super) fn put_lookup(lookup: &LookupRow) -> (i64, Op) {
     }
 }
 
-/// The write that deletes a lookup row. A channel's row is never deleted: it is harmless, and the channel's
+/// The write that deletes a lookup row. A channel's row is left to a daily job, because the channel's
 /// messages may still be requested while they are being swept.
 pub(super) fn delete_lookup(lookup: &LookupRow) -> Option<(i64, Op)> {
     match lookup {

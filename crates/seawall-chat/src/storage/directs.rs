@@ -32,7 +32,7 @@ const DIRECTS_OF: Sql = Sql {
 };
 
 impl Storage {
-    /// A channel's location; `None` if the channel never existed. Cached after the first read.
+    /// A channel's location; `None` if it never existed or was deleted long ago. Cached after the first read.
     pub async fn channel_location(&self, channel: Id) -> Result<Option<ChannelLocation>, StorageError> {
         if let Some(location) = self.locations.get(&channel) {
             return Ok(Some(location));

@@ -20,6 +20,7 @@ mod guilds;
 mod interrupted;
 mod invites;
 mod journals;
+mod leftovers;
 mod local;
 mod lookups;
 mod messages;
@@ -64,6 +65,7 @@ pub use error::{ChangeStreamError, Committed, StorageError};
 pub(crate) use interrupted::InterruptedSession;
 pub use invites::INVITES_MAX;
 pub use journals::{FENCES_MAX, Fence, JOURNAL_ROW_BYTES, JournalPage, JournalRow};
+pub(crate) use leftovers::ReferenceKey;
 pub(crate) use lookups::LookupScan;
 pub use messages::{PAGE_MAX, Page};
 pub use placement::{

@@ -27,7 +27,7 @@ const REACTIONS: Sql = Sql {
 
 impl Storage {
     /// Deletes one chunk of a deleted channel's messages and reactions. Returns true when none are left; the
-    /// caller repeats until then. Rows left behind by a crash are unreachable.
+    /// caller repeats until then. A daily job finds the rows that a crash leaves.
     pub async fn sweep_channel(&self, location: ChannelLocation, channel: Id) -> Result<bool, StorageError> {
         let hk = location.hk(channel);
         let args = || vec![hk.into(), channel.into(), STEP_ROWS.into()];

@@ -1,4 +1,4 @@
-//! Erases the data of deleted accounts, in the process that owns the first range.
+//! Erases the data of deleted accounts, and of deleted `posts`, in the process that owns the first range.
 //!
 //! One pass serves up to [`ACCOUNTS_MAX`] accounts, in three stages: their lists in the graph (`lists`), their comments
 //! (`objects`), and the notifications that they caused. Every step may be repeated, and the progress is saved, so the
@@ -6,6 +6,7 @@
 
 mod lists;
 mod objects;
+mod posts;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +30,8 @@ use crate::service::Service;
 use crate::storage::{NotificationKey, Storage, StoredDeletion};
 use crate::time::unix_seconds;
 
+/// The name of the saved pass.
+const PASS: &str = "erasure";
 const ACCOUNTS_MAX: usize = 100;
 /// Notifications per read.
 const NOTIFICATIONS_PER_READ: usize = 1000;
@@ -72,12 +75,14 @@ pub(crate) fn start(service: Arc<Service>, request_timeout: Duration, discovery:
     let ownership = service.deps().ownership.clone();
     let scanner = ObjectScanner::new(discovery, host);
     let settle = request_timeout.max(JOB_TIMEOUT);
-    let mut eraser = Eraser { service, scanner, settle, step_started: host.clock.now(), saved_at: None };
+    let mut eraser =
+        Eraser { service: service.clone(), scanner, settle, step_started: host.clock.now(), saved_at: None };
     host.tasks.critical("feed-erasure", async move {
         loop {
             until_first(&ownership, true).await;
             tokio::select! {
                 () = eraser.run() => {}
+                () = posts::run(service.deps(), settle) => {}
                 () = until_first(&ownership, false) => {}
             }
         }
@@ -106,7 +111,7 @@ impl Eraser {
     async fn run_pass(&mut self) -> Result<Duration, FeedError> {
         let service = self.service.clone();
         let (storage, clock) = (&service.deps().storage, &service.deps().clock);
-        let mut pass = match storage.erasure_progress::<Pass>().await? {
+        let mut pass = match storage.erasure_progress::<Pass>(PASS).await? {
             Some(pass) => pass,
             None => {
                 let pending = storage.pending_deletions(ACCOUNTS_MAX).await?;
@@ -137,7 +142,7 @@ impl Eraser {
             storage.finish_deletion(user, items).await?;
             tracing::info!(%user, items, "account erased");
         }
-        storage.save_erasure_progress(None).await?;
+        storage.save_erasure_progress(PASS, None).await?;
         Ok(Duration::ZERO)
     }
 
@@ -148,7 +153,7 @@ impl Eraser {
         if self.saved_at.is_none_or(|at| now.since(at) >= SAVE_INTERVAL) {
             self.saved_at = Some(now);
             let state = serde_json::to_string(pass).map_err(|e| FeedError::Internal(e.to_string()))?;
-            deps.storage.save_erasure_progress(Some(state)).await?;
+            deps.storage.save_erasure_progress(PASS, Some(state)).await?;
         }
         tokio::time::sleep(now.since(self.step_started).min(PAUSE_MAX)).await;
         self.step_started = deps.clock.now();
@@ -194,8 +199,8 @@ async fn erase_notifications(
 ) -> Result<Option<NotificationKey>, FeedError> {
     let page = storage.scan_notifications(after, NOTIFICATIONS_PER_READ).await?;
     let mut keys = Vec::new();
-    for (key, from) in &page {
-        if let Some(items) = from.and_then(|from| pass.users.get_mut(&from)) {
+    for (key, notification) in &page {
+        if let Some(items) = notification.and_then(|notification| pass.users.get_mut(&notification.from)) {
             *items += 1;
             keys.push(*key);
         }
@@ -209,7 +214,7 @@ pub(crate) async fn with_progress(
     storage: &Storage,
     stored: &[StoredDeletion],
 ) -> Result<Vec<Deletion>, FeedError> {
-    let pass = storage.erasure_progress::<Pass>().await?;
+    let pass = storage.erasure_progress::<Pass>(PASS).await?;
     let report = |deletion: &StoredDeletion| {
         let running = pass.as_ref().and_then(|pass| pass.users.get(&deletion.user));
         let (state, items) = match (deletion.finished_at, running) {

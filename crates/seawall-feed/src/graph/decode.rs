@@ -61,7 +61,8 @@ pub fn objects(replies: &mut Replies<'_>) -> Result<Vec<Option<Object>>, FeedErr
     (0..array(replies)?).map(|_| object(replies)).collect()
 }
 
-fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
+/// Decodes an `OBJ.GET` reply.
+pub fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
     let pairs = match next_reply(replies)? {
         Value::Null => return Ok(None),
         Value::Array(values) => values / 2,

@@ -186,7 +186,11 @@ impl Service {
     pub async fn delete(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
         let subject = pictures::subject(user, post);
-        match self.own_post(user, post, deadline).await {
+        let found = self.own_post(user, post, deadline).await;
+        if found.is_ok() {
+            self.deps.storage.queue_deleted_post(user, post, deadline).await?;
+        }
+        match found {
             Ok(Post { has_pictures: true, .. }) => {
                 self.write_pictures(user, vec![subject.check_at(self.check_time())]).await?;
                 self.deps.graph.delete(post, deadline).await?;

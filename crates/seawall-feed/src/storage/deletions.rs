@@ -15,9 +15,6 @@ use super::revocations::DELETE_REVOCATION;
 use super::{Storage, StorageError, StoredNotification, batch, expect_any, hk_user, read_shard, user_op};
 use crate::id::Id;
 
-/// The shard key of the one row of `feed_erasure`.
-const ERASURE: &[u8] = b"erasure";
-
 const FIND: Sql = Sql {
     name: "a deletion",
     text: "SELECT user_id, requested_at, finished_at, items, handle FROM feed_deletions
@@ -147,18 +144,18 @@ impl Storage {
     /// Lists at most `max` unfinished deletions with their times, the longest waiting first.
     pub(crate) async fn pending_deletions(&self, max: usize) -> Result<Vec<(Wall, Id)>, StorageError> {
         let rows = self.merged(&PENDING, Vec::new(), max).await?;
-        rows.iter().map(|row| Ok((Wall(row.int(0)?), user_id(row, 1)?))).collect()
+        rows.iter().map(|row| Ok((Wall(row.int(0)?), id_at(row, 1)?))).collect()
     }
 
-    /// Lists the next `max` notifications of all users, each with the user that caused it.
+    /// Lists the next `max` notifications of all users; `None` for one that cannot be parsed.
     pub(crate) async fn scan_notifications(
         &self,
         after: NotificationKey,
         max: usize,
-    ) -> Result<Vec<(NotificationKey, Option<Id>)>, StorageError> {
+    ) -> Result<Vec<(NotificationKey, Option<StoredNotification>)>, StorageError> {
         let parse = |row: &Row| {
             let notification = serde_json::from_str::<StoredNotification>(row.text(3)?).ok();
-            Ok((NotificationKey([row.int(0)?, row.int(1)?, row.int(2)?]), notification.map(|n| n.from)))
+            Ok((NotificationKey([row.int(0)?, row.int(1)?, row.int(2)?]), notification))
         };
         self.merged(&ALL_NOTIFICATIONS, after.args(), max).await?.iter().map(parse).collect()
     }
@@ -167,16 +164,24 @@ impl Storage {
         self.write_background(key.0[0], vec![expect_any(&DELETE_NOTIFICATION, key.args())]).await
     }
 
-    pub(crate) async fn erasure_progress<T: DeserializeOwned>(&self) -> Result<Option<T>, StorageError> {
-        let rows = self.read(&PROGRESS, hk(ERASURE), Vec::new()).await?;
+    /// The saved progress of the pass called `name`, which is the shard key of its row.
+    pub(crate) async fn erasure_progress<T: DeserializeOwned>(
+        &self,
+        name: &str,
+    ) -> Result<Option<T>, StorageError> {
+        let rows = self.read(&PROGRESS, hk(name.as_bytes()), Vec::new()).await?;
         let Some(row) = rows.first() else { return Ok(None) };
         serde_json::from_str(row.text(0)?)
             .map_err(|e| StorageError::Failed(format!("cannot parse the erasure's progress: {e}")))
     }
 
     /// Saves the erasure's progress; `None` deletes it.
-    pub(crate) async fn save_erasure_progress(&self, state: Option<String>) -> Result<(), StorageError> {
-        let hk = hk(ERASURE);
+    pub(crate) async fn save_erasure_progress(
+        &self,
+        name: &str,
+        state: Option<String>,
+    ) -> Result<(), StorageError> {
+        let hk = hk(name.as_bytes());
         let op = match state {
             Some(state) => expect_any(&SAVE_PROGRESS, vec![hk.into(), state.into()]),
             None => expect_any(&DELETE_PROGRESS, vec![hk.into()]),
@@ -184,7 +189,7 @@ impl Storage {
         self.write_background(hk, vec![op]).await
     }
 
-    async fn write_background(&self, hk: i64, ops: Vec<Op>) -> Result<(), StorageError> {
+    pub(super) async fn write_background(&self, hk: i64, ops: Vec<Op>) -> Result<(), StorageError> {
         self.write(batch(hk, None, ops), self.background_deadline()).await.map(drop)
     }
 
@@ -208,14 +213,14 @@ impl Storage {
     }
 }
 
-fn user_id(row: &Row, column: usize) -> Result<Id, StorageError> {
+pub(super) fn id_at(row: &Row, column: usize) -> Result<Id, StorageError> {
     Id::try_from(row.int(column)?)
         .map_err(|e| StorageError::Failed(format!("a deletion's row is corrupt: {e}")))
 }
 
 fn parse(row: &Row) -> Result<StoredDeletion, StorageError> {
     Ok(StoredDeletion {
-        user: user_id(row, 0)?,
+        user: id_at(row, 0)?,
         requested_at: Wall(row.int(1)?),
         finished_at: row.opt_int(2)?.map(Wall),
         items: row.int(3)?.cast_unsigned(),

@@ -3,6 +3,7 @@
 
 mod accounts;
 mod activity;
+mod deleted_posts;
 mod deletions;
 mod held;
 mod models;

@@ -141,6 +141,15 @@ pub const SCHEMA: &[Migration] = &[Migration {
         -- Set by the API on a token that descends from a password, and not from the token of a sign-up.
         ALTER TABLE feed_tokens ADD COLUMN is_from_password BIGINT NOT NULL DEFAULT 0;
         CREATE INDEX feed_handles_user ON feed_handles (user_id);" },
+    Migration { version: 11, sql: "
+        -- Posts whose comments, reactions and shares are yet to be deleted. attempts counts the requests to delete it.
+        CREATE TABLE feed_deleted_posts (
+            hk BIGINT NOT NULL,
+            user_id BIGINT NOT NULL,
+            post_id BIGINT NOT NULL,
+            attempts BIGINT NOT NULL,
+            PRIMARY KEY (hk, user_id, post_id)
+        );" },
 ];
 
 /// Where the processes record who owns each range.

@@ -1,5 +1,5 @@
 //! Deletes accounts through a standby, kills the process that erases them, and then searches every table for their
-//! data. Runs on both engines, with two shards.
+//! data. Does the same for deleted posts and channels. Runs on both engines, with two shards.
 
 use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
@@ -16,10 +16,10 @@ const MARKER: &str = "zqmarker";
 /// The change stream and the idempotency records, which expire by themselves.
 const EXPIRING: [&str; 2] = ["sw_log", "sw_idem"];
 
-/// Prints `TABLE ROW` for each row of each shard in a directory, or runs a statement on each shard of chat.
+/// Prints `TABLE ROW` for each row of the shards whose paths have a prefix, or runs a statement on each.
 const SQLITE_SCRIPT: &str = r#"
 import glob, sqlite3, sys
-for file in glob.glob(sys.argv[1] + ("/chat-*.db" if sys.argv[2] else "/*.db")):
+for file in glob.glob(sys.argv[1] + "*.db"):
     db = sqlite3.connect(file, timeout=60, isolation_level=None)
     if sys.argv[2]:
         db.execute(sys.argv[2])
@@ -43,18 +43,23 @@ impl Database {
         shards.into_iter().chain(url).flat_map(|setting| ["--set".to_owned(), setting]).collect()
     }
 
-    fn sqlite(site: &Site, statement: &str) -> String {
+    fn sqlite(site: &Site, system: &str, statement: &str) -> String {
         let mut python = needs::command("python3");
         stdout_of(
-            &python.args(["-c", SQLITE_SCRIPT]).arg(site.dir.join("data")).arg(statement).output().unwrap(),
+            &python
+                .args(["-c", SQLITE_SCRIPT])
+                .arg(site.dir.join("data").join(system))
+                .arg(statement)
+                .output()
+                .unwrap(),
         )
     }
 
-    fn on_chat_shards(&self, site: &Site, statement: &str) {
-        let Some(server) = &self.0 else { return drop(Database::sqlite(site, statement)) };
+    fn on_shards(&self, site: &Site, system: &str, statement: &str) {
+        let Some(server) = &self.0 else { return drop(Database::sqlite(site, system, statement)) };
         let script = format!(
             "SELECT format('SET search_path = %I', schemaname), $q${statement}$q$
-             FROM pg_tables WHERE tablename = 'chat_messages' \\gexec"
+             FROM pg_tables WHERE tablename = '{system}_deletions' \\gexec"
         );
         server.psql(script.as_bytes()).unwrap();
     }
@@ -66,7 +71,7 @@ impl Database {
                       FROM pg_tables WHERE schemaname NOT IN ('pg_catalog', 'information_schema') \\gexec";
         let rows = match &self.0 {
             Some(server) => server.psql(script.as_bytes()).unwrap(),
-            None => Database::sqlite(site, ""),
+            None => Database::sqlite(site, "", ""),
         };
         let hex: String = text.bytes().map(|byte| format!("{byte:02x}")).collect();
         let found = rows.lines().filter(|row| row.contains(text) || row.contains(&hex));
@@ -75,6 +80,14 @@ impl Database {
         tables.sort();
         tables.dedup();
         tables
+    }
+
+    fn wait_for_tables(&self, site: &Site, text: &str, expected: &[&str]) {
+        eventually(&format!("{text} is only in {expected:?}"), || {
+            // Each search starts a program.
+            std::thread::sleep(std::time::Duration::from_millis(500));
+            self.tables_with(site, text) == expected
+        });
     }
 }
 
@@ -132,8 +145,9 @@ fn chat_account_is_erased(database: &Database) {
     };
     eventually("search finds the message", || hits() == Some(1));
     // Enough messages to keep the erasure busy for some seconds.
-    database.on_chat_shards(
+    database.on_shards(
         &site,
+        "chat",
         &format!(
             "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 6000)
              INSERT INTO chat_messages (hk, channel_id, id, author_id, author, content, kind, flags, mention_everyone)
@@ -249,6 +263,110 @@ fn feed_account_is_erased(database: &Database) {
     assert_eq!([&profile["followers"], &profile["follows"], &profile["posts"]], [0, 0, 1]);
     assert_eq!([&post["reactions"], &post["comments"], &post["shares"]], [1, 0, 0]);
     assert_ne!(f.create_user(MARKER).id, id, "the handle is free");
+}
+
+fn deleted_post_leaves_only_tombstones(database: &Database) {
+    let settings = database.settings();
+    let mut args: Vec<&str> = settings.iter().map(String::as_str).collect();
+    args.extend(["--set", "graph.shed.steps=[{}]"]);
+    let mut f = FeedFixture::start(&args);
+    let [ada, bob] = f.create_users(["ada", "bob"]);
+
+    // Ada's own comment notifies nobody, so only the queue leads to it.
+    let [kept, queued, unqueued] = ["kept", "queued", "unqueued"].map(|text| f.post(&ada, text));
+    for (post, user, text) in [(&kept, &bob, "kept"), (&queued, &ada, MARKER), (&unqueued, &bob, MARKER)] {
+        f.request_ok(user, "POST", &format!("/posts/{post}/comments"), &json!({"text": text}));
+        f.request_ok(user, "PUT", &format!("/posts/{post}/reaction"), &json!({"reaction": "like"}));
+    }
+    eventually("ada is notified", || f.get(&ada, "/notifications")["items"].as_array().unwrap().len() == 4);
+
+    f.delete(&ada, &format!("/posts/{queued}"));
+    // As release 0.2.0 deletes it.
+    request(f.site.graph, "DELETE", &format!("/v1/objects/{unqueued}"), "localhost", &[], b"");
+    f.delete(&ada, &format!("/posts/{unqueued}"));
+    f.up.process.kill().unwrap();
+    database.on_shards(&f.site, "feed", "DELETE FROM feed_erasure");
+    f.up =
+        f.site.start(&[&["registry", "graph", "feed", "--set", "feed.shed.steps=[{}]"], &args[..]].concat());
+
+    for post in [queued, unqueued] {
+        database.wait_for_tables(&f.site, &post, &["graph_lists", "graph_objects"]);
+    }
+    assert_eq!(database.tables_with(&f.site, MARKER), [""; 0]);
+    let post = f.get(&ada, &format!("/posts/{kept}"));
+    assert_eq!([&post["reactions"], &post["comments"]], [1, 1]);
+    assert_eq!(f.get(&ada, "/notifications")["items"].as_array().unwrap().len(), 2);
+}
+
+fn deleted_channel_leaves_no_rows(database: &Database) {
+    /// Two days, in a snowflake.
+    const AGE: u64 = (2 * 86_400_000) << 22;
+    let settings = database.settings();
+    let args: Vec<&str> = settings.iter().map(String::as_str).collect();
+    let mut chat = ChatServer::start(&args);
+    let site = chat.up.site.clone();
+    let alice = chat.user("alice");
+    let post = |path: &str, body: Value| {
+        let headers = [&*format!("Authorization: {alice}"), "Content-Type: application/json"];
+        let path = format!("/api/v10/channels/{path}");
+        request(site.chat, "POST", &path, "localhost", &headers, body.to_string().as_bytes()).json()
+    };
+
+    let [kept, deleted] = ["Kept", "Deleted"].map(|name| chat.guild(name, "alice").1);
+    for channel in [&kept, &deleted] {
+        let message = chat.run_ok(Some(&alice), &["send", channel, "text"]);
+        post(&format!("{channel}/messages/{message}/ack"), json!({}));
+    }
+    let thread = string(&post(&format!("{kept}/threads"), json!({"name": "thread", "type": 11}))["id"]);
+    let webhook = string(&post(&format!("{kept}/webhooks"), json!({"name": "hook"}))["id"]);
+
+    // As after a crash right after the deletion, two days ago.
+    chat.up.process.kill().unwrap();
+    database.on_shards(&site, "chat", &format!("DELETE FROM chat_channels WHERE id = {deleted}"));
+    for (column, tables) in
+        [("id", ["channels", "threads", "webhooks"]), ("channel_id", ["homes", "read_states", "messages"])]
+    {
+        for table in tables {
+            database.on_shards(
+                &site,
+                "chat",
+                &format!("UPDATE chat_{table} SET {column} = {column} - {AGE}"),
+            );
+        }
+    }
+    let [kept, deleted, thread, webhook] =
+        [kept, deleted, thread, webhook].map(|id| (id.parse::<u64>().unwrap() - AGE).to_string());
+    let tables = |id: &String| database.tables_with(&site, id);
+    let before = [&kept, &thread, &webhook].map(tables);
+    assert_eq!(tables(&deleted), ["chat_homes", "chat_messages", "chat_read_states"]);
+
+    chat.up = site.start(&[&CHAT_NO_SHEDDING, &args[..]].concat());
+    database.wait_for_tables(&site, &deleted, &[]);
+    eventually("the others' remain", || [&kept, &thread, &webhook].map(tables) == before);
+}
+
+#[test]
+fn deleted_post_leaves_only_tombstones_on_sqlite() {
+    needs!(PYTHON);
+    deleted_post_leaves_only_tombstones(&Database(None));
+}
+
+#[test]
+fn deleted_post_leaves_only_tombstones_on_postgres() {
+    needs!(POSTGRES);
+    deleted_post_leaves_only_tombstones(&Database::postgres());
+}
+
+#[test]
+fn deleted_channel_leaves_no_rows_on_sqlite() {
+    needs!(PYTHON);
+    deleted_channel_leaves_no_rows(&Database(None));
+}
+
+#[test]
+fn deleted_channel_leaves_no_rows_on_postgres() {
+    needs!(POSTGRES);
+    deleted_channel_leaves_no_rows(&Database::postgres());
 }
 
 #[test]

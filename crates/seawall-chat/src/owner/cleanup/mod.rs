@@ -9,6 +9,7 @@
 
 mod erasure;
 mod expiry;
+mod leftovers;
 mod plan;
 mod requests;
 mod retention;
@@ -57,11 +58,18 @@ enum JobKind {
     GuildRetention,
     AccountRetention,
     Expiry,
+    Leftovers,
 }
 
 /// Starts the jobs, which end with the term.
 pub(super) fn start(term: &Arc<OwnershipTerm>) {
-    for kind in [JobKind::Erasure, JobKind::GuildRetention, JobKind::AccountRetention, JobKind::Expiry] {
+    for kind in [
+        JobKind::Erasure,
+        JobKind::GuildRetention,
+        JobKind::AccountRetention,
+        JobKind::Expiry,
+        JobKind::Leftovers,
+    ] {
         let job = Job { term: term.clone(), working_since: term.clock.now() };
         let term = term.clone();
         term.tasks.clone().critical("chat-cleanup", async move {
@@ -98,18 +106,20 @@ struct Job {
 impl Job {
     async fn run(mut self, kind: JobKind) {
         let (mut wake, mut backoff) = (self.term.cleanup_wake.subscribe(), BACKOFF_MIN);
+        let idle = if matches!(kind, JobKind::Leftovers) { leftovers::CHECK_INTERVAL } else { IDLE_INTERVAL };
         loop {
             wake.mark_unchanged();
             self.working_since = self.term.clock.now();
             let had_work = match kind {
                 JobKind::Erasure => erasure::run(&mut self).await,
                 JobKind::Expiry => expiry::run(&mut self).await,
+                JobKind::Leftovers => leftovers::run(&mut self).await,
                 JobKind::GuildRetention => retention::run_guilds(&mut self).await,
                 JobKind::AccountRetention => retention::run_accounts(&mut self).await,
             };
             match had_work {
                 Ok(true) => backoff = BACKOFF_MIN,
-                Ok(false) => drop(tokio::time::timeout(IDLE_INTERVAL, wake.changed()).await),
+                Ok(false) => drop(tokio::time::timeout(idle, wake.changed()).await),
                 Err(error) => {
                     tracing::warn!(job = ?kind, ?error, "clean-up interrupted; it will continue after a delay");
                     tokio::time::sleep(backoff).await;
