@@ -27,7 +27,7 @@ pub enum Extent {
 pub struct Verification {
     /// Empty if the backups are good.
     pub problems: Vec<String>,
-    /// The test restore, if it succeeded.
+    /// The test restore, if it gave back every part.
     pub restored: Option<Restored>,
 }
 
@@ -45,7 +45,11 @@ impl Repository {
         let catalog = self.catalog()?;
         let mut problems = catalog.problems();
         let restored = catalog.plan(target).and_then(|plan| self.rehearse(plan, scratch, finish, progress));
-        let restored = restored.map_err(|error| problems.push(chain(&error))).ok();
+        let mut restored = restored.map_err(|error| problems.push(chain(&error))).ok();
+        if let Some(incomplete) = restored.take_if(|restored| !restored.finished.problems.is_empty()) {
+            problems.extend(incomplete.finished.problems);
+        }
+
         if extent == Extent::All {
             self.read_all(&catalog, &mut problems, progress)?;
         }
@@ -73,9 +77,10 @@ impl Repository {
             done.update(|done| done + len);
             progress(done.get(), total);
         };
-        let segments = catalog.generations.iter().flat_map(|(name, generation)| {
-            generation.segments.iter().map(move |segment| segment.stored(name))
-        });
+        let segments = catalog
+            .series
+            .iter()
+            .flat_map(|(name, series)| series.segments.iter().map(move |segment| segment.stored(name)));
         let objects: Vec<_> = catalog.snapshots.iter().map(Manifest::stored).chain(segments).collect();
         let mut locked = Vec::new();
         self.read_each(&objects, &on_read, &mut |object, records| {

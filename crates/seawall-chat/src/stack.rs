@@ -109,6 +109,10 @@ impl Exchange for UpgradeHandler {
         requirement(path)
     }
 
+    fn is_login(&self, path: &str) -> bool {
+        matches!(path, "/login" | "/logout")
+    }
+
     fn denied(&self, path: &str, _: &HeaderMap, denial: Denial) -> Response {
         if admin::is_path(path) { admin::denied(denial) } else { denial.problem.into_response() }
     }

@@ -72,6 +72,10 @@ impl Exchange for PortHandler {
         requirement(path)
     }
 
+    fn is_login(&self, path: &str) -> bool {
+        matches!(path, "/login" | "/logout" | "/api/v1/login")
+    }
+
     fn denied(&self, path: &str, headers: &HeaderMap, denial: Denial) -> Response {
         page::error_response(page::is_page_request(headers, path), denial.problem)
     }

@@ -119,7 +119,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         ops: Some(Ops::new(NAME, state.clone(), &host).with_check(cut_off)),
     };
     let (relay, tasks) = (Relay::new(service.storage.shards(), &host).with_client_keys(), host.tasks.clone());
-    if !config.redirect_only {
+    if !config.redirect_only && !host.node().is_isolated {
         host.tasks.critical("links-abuse", abuse::sweep::run(service.clone(), host.tasks.clone()));
     }
     let served = service.clone();

@@ -67,6 +67,12 @@ pub trait Exchange: Send + Sync + 'static {
         false
     }
 
+    /// Whether a POST to `path` only logs in or out. An [isolated](crate::node::Node::is_isolated) process refuses all
+    /// other writes.
+    fn is_login(&self, _path: &str) -> bool {
+        false
+    }
+
     /// Builds the response for a request that admission control rejected. JSON by default.
     fn refused(&self, _head: &Head<'_>, problem: Problem) -> Response {
         problem.into_response()

@@ -8,6 +8,23 @@ use serde::Serialize;
 /// As for the alert `SeawallBackupBehind`.
 const LAG_SECONDS_MAX: u64 = 300;
 
+/// The gauges, after `seawall_backup_`, that are above 0 while the backups cannot be relied on: name, further labels and
+/// meaning. The first that applies is shown.
+const PROBLEMS: [(&str, &str, &str); 7] = [
+    (
+        "blocked",
+        ",reason=\"held\"",
+        "waiting for the installation that holds the backup location; stop it, or run `seawall installation take-over`",
+    ),
+    ("blocked", ",reason=\"superseded\"", "a restored copy has taken the backup location over, see the log"),
+    ("blocked", ",reason=\"stale\"", "this data directory is older than its backups, see the log"),
+    ("blocked", ",reason=\"foreign\"", "the backup location belongs to another installation, see the log"),
+    ("uncovered_parts", "", "a part of the installation is in no backup; run `seawall backup verify`"),
+    ("uploads_missing", "", "uploaded files are in no backup; run `seawall backup verify`"),
+    ("verify_problems", "", "the last test restore failed; run `seawall backup verify`"),
+];
+const BEHIND: &str = "changes are not being backed up, see the log";
+
 /// The backups of one source. An age is in seconds, and absent if that has never happened.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Backups {
@@ -16,6 +33,8 @@ pub struct Backups {
     pub archived_age: Option<u64>,
     pub verified_age: Option<u64>,
     pub is_behind: bool,
+    /// Why a restore would not give everything back.
+    pub problem: Option<&'static str>,
 }
 
 impl Backups {
@@ -38,7 +57,12 @@ impl Backups {
             // Without a failure, the first snapshot is still on its way.
             let is_behind = archived_age.map_or(failures > Some(0), |age| age > LAG_SECONDS_MAX);
             let verified_age = timestamp("verified").and_then(age);
-            Some(Backups { host: host.to_owned(), source, archived_age, verified_age, is_behind })
+
+            let raised = PROBLEMS.iter().find(|(name, labels, _)| {
+                value(&format!("seawall_backup_{name}{{source=\"{source}\"{labels}}}")) > Some(0)
+            });
+            let problem = raised.map(|(.., meaning)| *meaning).or(is_behind.then_some(BEHIND));
+            Some(Backups { host: host.to_owned(), source, archived_age, verified_age, is_behind, problem })
         };
         ["data", "postgres"].into_iter().filter_map(of_source).collect()
     }
@@ -47,7 +71,7 @@ impl Backups {
         let ago = |seconds| format!("{} ago", duration::format(Duration::from_secs(seconds)));
         let [archived, verified] =
             [self.archived_age, self.verified_age].map(|age| age.map_or("never".into(), ago));
-        let advice = if self.is_behind { "; changes are not being backed up, see the log" } else { "" };
+        let advice = self.problem.map(|problem| format!("; {problem}")).unwrap_or_default();
         format!(
             "backups ({}) on {}: archived {archived}, verified {verified}{advice}",
             self.source, self.host

@@ -6,6 +6,7 @@
 mod directory;
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::Path;
 
@@ -24,8 +25,21 @@ pub const STAGING_DIR: &str = "restore.tmp";
 /// How often a restore plans again because the archiver has merged the segments that it was about to read.
 const REPLANS_MAX: usize = 8;
 
-/// Checks a rebuilt directory and prepares it for `seawall up`. Returns a description of its contents.
-pub type Finish<'a> = &'a (dyn Fn(&Path) -> Result<serde_json::Value, String> + Sync);
+/// Checks a rebuilt directory and prepares it for `seawall up`. Also gets a label of the restored position.
+pub type Finish<'a> = &'a dyn Fn(&Path, &str) -> Result<Finished, String>;
+/// A [`Finish`] for another thread.
+pub type FinishFn = dyn Fn(&Path, &str) -> Result<Finished, String> + Send + Sync;
+
+/// What [`Finish`] found in a directory that can be used, at least in part.
+#[derive(Debug, Default, Serialize)]
+pub struct Finished {
+    /// A description for the user.
+    pub contents: serde_json::Value,
+    /// The parts that are damaged or missing.
+    pub problems: Vec<String>,
+    /// See [`crate::finish::Report::in_postgres`].
+    pub in_postgres: BTreeMap<&'static str, usize>,
+}
 
 /// The result of a restore.
 #[derive(Debug, Serialize)]
@@ -35,8 +49,8 @@ pub struct Restored {
     #[serde(with = "rfc3339")]
     pub restored_to: Wall,
     pub downloaded_bytes: u64,
-    /// What [`Finish`] returned.
-    pub contents: serde_json::Value,
+    #[serde(flatten)]
+    pub finished: Finished,
 }
 
 impl Repository {
@@ -115,7 +129,7 @@ impl Repository {
         let target = Target { until: Some(time), snapshot: Some(snapshot.id.clone()) };
         for replans_left in (0..=REPLANS_MAX).rev() {
             let due = segments.iter().filter(|segment| segment.last >= replay.next);
-            let due: Vec<Stored<'_>> = due.map(|segment| segment.stored(&snapshot.generation)).collect();
+            let due: Vec<Stored<'_>> = due.map(|segment| segment.stored(&snapshot.series)).collect();
             match apply(&mut replay, &due) {
                 Ok(()) => break,
                 Err(error) if error.is_not_found() && replans_left > 0 => {
@@ -131,14 +145,15 @@ impl Repository {
             }
         }
         directory.close_files();
-        let contents = finish(directory.path()).map_err(|reason| {
+        let position = format!("{}@{time}", snapshot.series);
+        let finished = finish(directory.path(), &position).map_err(|reason| {
             Error::Refused(format!(
                 "the data of {time}, from snapshot {}, cannot be used: {reason}",
                 snapshot.id
             ))
         })?;
         let restored =
-            Restored { snapshot: snapshot.id, restored_to: time, downloaded_bytes: done.get(), contents };
+            Restored { snapshot: snapshot.id, restored_to: time, downloaded_bytes: done.get(), finished };
         Ok((restored, directory))
     }
 }
@@ -164,7 +179,7 @@ impl Replay {
             let (path, result) = match record {
                 Record::Checkpoint(checkpoint) => {
                     let expected = current.map_or(object.first, |number| number + 1);
-                    if checkpoint.generation != object.generation || checkpoint.number != expected {
+                    if checkpoint.series != object.series || checkpoint.number != expected {
                         return Err(misplaced());
                     }
                     current = Some(checkpoint.number);

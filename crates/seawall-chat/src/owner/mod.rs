@@ -85,6 +85,8 @@ struct Shared {
     limits: Limits,
     metrics: Metrics,
     panic_failpoint: bool,
+    /// False in a copy of a backup, where retention would delete what the user came to see.
+    runs_cleanup: bool,
     id_generator: Mutex<IdGenerator>,
     actor_count: AtomicUsize,
     publisher: Publisher,
@@ -134,6 +136,7 @@ pub(crate) async fn join(
             limits,
             metrics: Metrics::new(&host.metrics),
             panic_failpoint: host.plants.has("panic"),
+            runs_cleanup: !host.node().is_isolated,
             id_generator: Mutex::new(IdGenerator::new(0)),
             actor_count: AtomicUsize::new(0),
             publisher: Publisher::new(),

@@ -43,7 +43,7 @@ impl Hooks for Terms {
             let worker = u64::from(term.member_number()).wrapping_add(shared.storage.topology().history());
             shared.id_generator().set_worker(worker);
             let state = Arc::new(OwnershipTerm::new(self.client.clone(), term.clone()));
-            if term.range() == Range::FIRST {
+            if term.range() == Range::FIRST && shared.runs_cleanup {
                 cleanup::start(&state);
             }
             active.insert(term.range(), state);

@@ -1,15 +1,18 @@
 //! Connects the backup crate to the systems, which it cannot import.
 
+mod coverage;
+pub(crate) mod finish;
+pub(crate) mod layout;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_backup::pgbackrest::Scheduler;
+use seawall_backup::verify::Extent;
 use seawall_backup::{Archiver, Metrics};
-use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
 use seawall_policy::Clock;
-use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::cmd::store::SETS;
@@ -32,9 +35,19 @@ pub(super) fn start(
     if let Some(problem) = config.backup.check_files().into_iter().next() {
         return Err(problem);
     }
-    let (section, files) = (config.backup.clone(), Box::new(move || live_config.borrow().files()));
-    let finish = Box::new(move |dir: &Path| finish(dir, &config));
-    let archiver = Archiver::start(section, data.to_owned(), files, finish, clock.clone(), metrics.clone());
+    coverage::watch(data, config.clone(), metrics.clone())?;
+
+    let section = config.backup.clone();
+    let uploads = super::uploads::of(&config, data)?;
+    let files = Box::new(move || live_config.borrow().files());
+    let finish = Box::new(move |dir: &Path, position: &str| {
+        let mut finished =
+            finish::finish(dir, position, &config, finish::Purpose::Verify(Extent::Target), &[])?;
+        finished.problems.extend(coverage::moved_away(finished.in_postgres.keys().copied(), &config));
+        Ok(finished)
+    });
+    let archiver =
+        Archiver::start(section, data.to_owned(), files, finish, clock.clone(), metrics.clone(), uploads);
     archiver.map(Some).map_err(|error| chain(&error))
 }
 
@@ -54,14 +67,4 @@ pub(super) fn schedule_postgres(
         );
     }
     Ok(None)
-}
-
-/// Checks a rebuilt data directory and prepares it for `seawall up`. Returns a description of its contents.
-pub(crate) fn finish(dir: &Path, config: &Config) -> Result<Value, String> {
-    let (clock, seed) = (Arc::new(SystemClock::new()), super::random_seed()?);
-    let report = seawall_backup::finish::finish(dir, &SETS, clock, seed).map_err(|error| chain(&error))?;
-    let registry = config.registry.clone().on_host(&config.up.advertise);
-    let registry =
-        seawall_registry::recovery::finish_restore(dir, &registry).map_err(|error| chain(&error))?;
-    Ok(json!({ "shards": report.shards, "registry": registry }))
 }

@@ -32,6 +32,7 @@ pub(super) fn listeners(
 ) -> Result<Listeners, String> {
     let mut node = Node::default();
     node.tracer = tracer;
+    node.is_isolated = config.origin.is_isolated;
     let tls = config.tls.files().map(|files| NodeTls::load(files, clock.clone()));
     node.tls = tls.transpose().map_err(|error| format!("tls: {error}"))?;
     let is_behind_tls = systems.contains(&System::Balancer)

@@ -6,7 +6,7 @@ use clap::Args;
 use seawall_balancer::config::Backend;
 use toml::Value;
 
-#[derive(Args)]
+#[derive(Args, Default)]
 pub(super) struct Shortcut {
     /// Route every request to this backend: PORT, HOST:PORT, http://HOST:PORT or unix:PATH (repeatable)
     #[arg(long, value_name = "BACKEND", value_parser = backend)]

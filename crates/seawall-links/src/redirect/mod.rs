@@ -223,6 +223,11 @@ impl Exchange for Redirects {
         stack::requirement(method, path)
     }
 
+    /// A POST to a link gives its password.
+    fn is_login(&self, path: &str) -> bool {
+        matches!(path, "/admin/login" | "/admin/logout") || code_in(path).is_some()
+    }
+
     fn route_template(&self, path: &str) -> Option<String> {
         code_in(path).map(|_| "/{code}".to_owned())
     }

@@ -11,6 +11,7 @@ use crate::host::Host;
 use crate::listeners::{Listeners, WriteAccess};
 
 const NO_AUTH: &str = "NOAUTH Authentication required.";
+const READ_ONLY: &str = "READONLY You can't write against a read only replica. (a copy of a backup)";
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
 /// Who may do what on one port.
@@ -57,9 +58,13 @@ impl PortAccess {
         if self.listeners.anonymous_reads() { Level::Read } else { Level::Admin }
     }
 
+    fn level_max(&self) -> Level {
+        if self.listeners.node().is_isolated { Level::Read } else { Level::Admin }
+    }
+
     pub(super) fn anonymous(&self) -> Identity {
         let level = if self.is_open() {
-            Some(Level::Admin)
+            Some(self.level_max())
         } else {
             self.listeners.anonymous_reads().then_some(Level::Read)
         };
@@ -86,6 +91,7 @@ impl PortAccess {
     fn identify(&self, token: Arc<Token>) -> Identity {
         let levels = [Level::Admin, Level::Write, Level::Read];
         let level = levels.into_iter().find(|level| token.allows(self.system, *level, Resource::Whole));
+        let level = level.min(Some(self.level_max()));
         Identity { token: Some(token), level: level.max(self.anonymous().level), refusal: None }
     }
 
@@ -104,6 +110,7 @@ impl PortAccess {
     #[cold]
     pub(super) fn deny(&self, identity: &Identity, command: &str, needed: Level, reply: &mut Reply<'_>) {
         match (&identity.refusal, &identity.token) {
+            _ if needed > self.level_max() => reply.error(READ_ONLY),
             (Some(error @ TokenError::Suspended(_)), _) => reply.error(format!("LOADING {error}")),
             (Some(error), _) => reply.error(format!("{NO_AUTH} ({error})")),
             (None, None) => reply.error(NO_AUTH),

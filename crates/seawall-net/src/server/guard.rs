@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
-use http::{Request, StatusCode, Version};
+use http::{Method, Request, StatusCode, Version};
 
 use crate::access::{Denial, Grant, Level, Requirement, Resource, Token, TokenError, Tokens};
 use crate::auth::{self, Caller};
@@ -31,6 +31,7 @@ pub(super) struct Guard {
     is_exposed: bool,
     /// If not, the port serves a system's own users or proxies traffic.
     is_api: bool,
+    is_read_only: bool,
 }
 
 /// How to serve an authorised request.
@@ -72,6 +73,7 @@ impl Guard {
             tokens,
             is_exposed: has_list || !bound.addr.ip().is_loopback(),
             is_api: has_list || listeners.is_api(bound.addr),
+            is_read_only: listeners.node().is_isolated,
         }
     }
 
@@ -88,6 +90,9 @@ impl Guard {
         peer: SocketAddr,
         exchange: &impl Exchange,
     ) -> Result<Verdict, Box<Denial>> {
+        if self.is_read_only {
+            refuse_write(requirement, request, exchange)?;
+        }
         if matches!(requirement, Requirement::Public | Requirement::UserToken) {
             return Ok(Verdict::Allowed);
         }
@@ -99,6 +104,21 @@ impl Guard {
         let anonymous_reads = self.listeners.anonymous_reads();
         Check { guard: self, exchange, request, peer, anonymous_reads }.run(requirement)
     }
+}
+
+#[cold]
+fn refuse_write(
+    requirement: Requirement,
+    request: &Request<Body>,
+    exchange: &impl Exchange,
+) -> Result<(), Box<Denial>> {
+    let is_read = request.method().is_safe() || matches!(requirement, Requirement::Level(Level::Read));
+    if is_read || (request.method() == Method::POST && exchange.is_login(request.uri().path())) {
+        return Ok(());
+    }
+
+    let problem = Problem::new(StatusCode::FORBIDDEN, "read_only", "this is a read-only copy of a backup");
+    Err(Box::new(Denial { problem, token_error: None, anonymous_reads: false }))
 }
 
 impl<E: Exchange> Check<'_, E> {

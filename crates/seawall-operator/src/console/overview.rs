@@ -121,9 +121,15 @@ fn problems(page: &Page, hosts: &[HostCard<'_>]) -> Vec<Finding> {
             }
         }
     }
-    for backups in storage::backups(page).iter().filter(|backups| backups.is_behind) {
+    for backups in storage::backups(page) {
+        let Some(problem) = backups.problem else { continue };
         let subject = format!("Backups of {} on {}", backups.source, backups.host);
-        add(Tone::Bad.badge("behind"), subject, "changes are not being backed up", "storage");
+        add(
+            Tone::Bad.badge(if backups.is_behind { "behind" } else { "failing" }),
+            subject,
+            problem,
+            "storage",
+        );
     }
     found.extend(alerts::findings(page));
     found.sort_by_key(|finding| Reverse(finding.badge.tone));

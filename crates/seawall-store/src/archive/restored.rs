@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, ErrorCode};
 
 use crate::error::OpenError;
 use crate::files::{Migration, retry_while_locked};
@@ -32,6 +32,20 @@ pub fn inspect(path: &Path, migrations: &[Migration]) -> Result<Option<Summary>,
         let is_new =
             connection.query_row("SELECT seq = 0 FROM sw_shard", [], |row| row.get(0)).unwrap_or(false);
         Ok(Some(Summary { moved_to: meta.0.get(forward::URL).cloned(), is_new }))
+    })
+}
+
+/// Describes the first damage that SQLite finds in the file's pages, if any. The file may be in use.
+pub fn find_corruption(path: &Path) -> Result<Option<String>, OpenError> {
+    with_connection(path, |connection| {
+        match connection.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0)) {
+            // The first line only names the database.
+            Ok(text) => Ok(text.lines().last().filter(|line| *line != "ok").map(str::to_owned)),
+            Err(error) => match error.sqlite_error_code() {
+                Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => Ok(Some(error.to_string())),
+                _ => Err(error.into()),
+            },
+        }
     })
 }
 

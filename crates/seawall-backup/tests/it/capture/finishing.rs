@@ -17,7 +17,8 @@ fn rebuilt(change: impl FnOnce(&Store)) -> TempDir {
 }
 
 fn run(dir: &TempDir, seed: u64) -> Result<Report, String> {
-    finish(dir.path(), SETS, clock(), seed).map_err(|error| chain(&error))
+    let report = finish(dir.path(), SETS, clock(), seed).map_err(|error| chain(&error))?;
+    report.damaged.get("posts").cloned().map_or(Ok(report), Err)
 }
 
 fn overwrite(dir: &TempDir, offset: u64, bytes: &[u8]) {
@@ -63,7 +64,7 @@ fn damaged_and_newer_directories_are_refused() {
     refused("has format 99", &|dir| overwrite(dir, 60, &99_u32.to_be_bytes()));
     refused("posts-1 is missing", &|dir| fs::remove_file(dir.path().join("posts-1.db")).unwrap());
     refused("posts-0.db", &|dir| overwrite(dir, 0, b"something else"));
-    refused("corrupt: posts-0", &|dir| {
+    refused("posts-0.db is corrupt", &|dir| {
         overwrite(dir, dir.path().join("posts-0.db").metadata().unwrap().len() - 4096, &[0xff; 4096]);
     });
 

@@ -146,7 +146,7 @@ impl Mirror {
     fn restore(&self) -> TempDir {
         let dir = tempdir().unwrap();
         self.files().iter().for_each(|(name, bytes)| _ = write(dir.path(), name, bytes));
-        finish(dir.path(), SETS, clock(), 1).unwrap();
+        assert_eq!(finish(dir.path(), SETS, clock(), 1).unwrap().damaged, [].into());
         dir
     }
 }

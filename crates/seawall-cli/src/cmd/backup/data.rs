@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use indicatif::HumanBytes;
+use seawall_backup::Repository;
 use seawall_backup::catalog::{Catalog, Hold, Target};
-use seawall_backup::snapshot::{CONFIG_DIR, Source};
+use seawall_backup::snapshot::Source;
 use seawall_backup::verify::Extent;
-use seawall_backup::{Error, Repository};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
 use seawall_policy::Wall;
@@ -17,17 +17,21 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
+use super::parts::Coverage;
 use super::progress::with_bar;
+use crate::cmd::store::SETS;
 use crate::cmd::terminal::{escape, print};
 use crate::config::Config;
 use crate::exit::Failure;
-use crate::up::backup::finish;
+use crate::up::backup::finish::{Purpose, finish};
+use crate::up::backup::layout;
+use crate::up::{System, uploads};
 
-fn failed(error: Error) -> Failure {
+pub(super) fn failed(error: impl std::error::Error + 'static) -> Failure {
     Failure::Failed(escape(&chain(&error)))
 }
 
-fn open(config: &Config) -> Result<Repository, Failure> {
+pub(super) fn open(config: &Config) -> Result<Repository, Failure> {
     Repository::open(&config.backup, Arc::new(SystemClock::new())).map_err(failed)
 }
 
@@ -39,7 +43,7 @@ fn open_without_key(config: &Config) -> Result<Repository, Failure> {
 }
 
 /// Runs `work`, and deletes `scratch` if a signal ends the command first: it holds data in clear.
-fn delete_on_signal<T: Send + 'static>(
+pub(super) fn delete_on_signal<T: Send + 'static>(
     scratch: &Path,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {
@@ -61,11 +65,21 @@ fn delete_on_signal<T: Send + 'static>(
     })
 }
 
-pub(super) fn back_up(config: &Config, data: &Path, json: bool) -> Result<(), Failure> {
+/// Takes the snapshot even if a part is damaged, for the sake of the others, and then fails.
+pub(super) fn back_up(
+    config: &Config,
+    data: &Path,
+    coverage: &mut Coverage,
+    json: bool,
+) -> Result<(), Failure> {
     crate::up::check_data_directory(data).map_err(Failure::Failed)?;
     seawall_backup::check_user(data).map_err(failed)?;
     let repository = Repository::claim(&config.backup, data, Arc::new(SystemClock::new())).map_err(failed)?;
     let source = Source { data: data.to_owned(), config_files: config.files() };
+
+    // Before the snapshot for files that are about to be deleted, and after it for new ones. The second pass reports.
+    let uploads = uploads::of(config, data).map_err(Failure::Failed)?;
+    drop(uploads.back_up(&repository));
     let snapshot =
         with_bar("backing up", |progress| repository.back_up(&source, progress)).map_err(failed)?;
     print(json, &snapshot, || {
@@ -76,7 +90,21 @@ pub(super) fn back_up(config: &Config, data: &Path, json: bool) -> Result<(), Fa
             snapshot.id,
             repository.location()
         )
-    })
+    })?;
+
+    let survey = seawall_backup::finish::survey(data, &SETS).map_err(failed)?;
+    coverage.in_postgres = survey.in_postgres;
+    let mut problems: Vec<_> = survey.damaged.iter().map(|(set, cause)| format!("{set}: {cause}")).collect();
+    problems.extend(layout::describe_left_out(data));
+    problems.extend(problems_of(uploads.back_up(&repository)));
+    if !problems.is_empty() {
+        return Err(Failure::Failed(escape(&format!("the backup is incomplete: {}", problems.join("; ")))));
+    }
+    Ok(())
+}
+
+fn problems_of(result: Result<seawall_backup::uploads::Report, seawall_backup::Error>) -> Vec<String> {
+    result.map_or_else(|error| vec![format!("uploaded files: {}", chain(&error))], |report| report.problems)
 }
 
 pub(super) fn list(config: &Config, json: bool) -> Result<(), Failure> {
@@ -120,6 +148,7 @@ pub(super) fn verify(
     target: &Target,
     quick: bool,
     scratch: Option<&Path>,
+    coverage: &mut Coverage,
     json: bool,
 ) -> Result<ExitCode, Failure> {
     let repository = open(config)?;
@@ -127,28 +156,57 @@ pub(super) fn verify(
     let scratch =
         parent.join(format!("seawall-verify-{:016x}", crate::up::random_seed().map_err(Failure::Failed)?));
     let extent = if quick { Extent::Target } else { Extent::All };
-    let (config, target, path) = (config.clone(), target.clone(), scratch.clone());
-    let verify = move |progress: &dyn Fn(u64, u64)| {
-        repository.verify(&target, extent, &path, &|dir| finish(dir, &config), progress)
+    let verify = {
+        let config = config.clone();
+        let target = target.clone();
+        let scratch = scratch.clone();
+        move |progress: &dyn Fn(u64, u64)| {
+            let finish =
+                |dir: &Path, position: &str| finish(dir, position, &config, Purpose::Verify(extent), &[]);
+            repository.verify(&target, extent, &scratch, &finish, progress)
+        }
     };
-    let result = delete_on_signal(&scratch, || with_bar("verifying", verify))?.map_err(failed)?;
+    let mut result = delete_on_signal(&scratch, || with_bar("verifying", verify))?.map_err(failed)?;
+
+    if let Some(restored) = &result.restored {
+        coverage.in_postgres.clone_from(&restored.finished.in_postgres);
+    }
+    if !config.store.url.is_empty() {
+        // Only the database knows which files are in use.
+        let uploads = uploads::of(config, &scratch).map_err(Failure::Failed)?;
+        for system in System::ALL {
+            result.problems.extend(problems_of(uploads.verify(system.name(), !quick)));
+        }
+    }
+
+    let is_whole = coverage.in_postgres.is_empty() && config.store.url.is_empty();
+    let verdict = if is_whole { "all backups are intact" } else { "the data directory's backups are intact" };
     print(json, &result, || {
         let restored = result.restored.iter().map(|restored| {
             format!("test restore of {} succeeded, from snapshot {}", restored.restored_to, restored.snapshot)
         });
         let problems = result.problems.iter().map(|problem| format!("problem: {}", escape(problem)));
-        let all_intact = (result.problems.is_empty() && !quick).then(|| "all backups are intact".to_owned());
+        let all_intact = (result.problems.is_empty() && !quick).then(|| verdict.to_owned());
         restored.chain(problems).chain(all_intact).collect::<Vec<_>>().join("\n")
     })?;
     Ok(if result.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 pub(super) fn prune(config: &Config, dry_run: bool, json: bool) -> Result<(), Failure> {
-    let pruned = open_without_key(config)?.prune(dry_run).map_err(failed)?;
-    print(json, &pruned, || {
+    let repository = open_without_key(config)?;
+    let pruned = repository.prune(dry_run).map_err(failed)?;
+    let uploads = seawall_backup::uploads::prune(&repository, dry_run).map_err(failed)?;
+
+    let mut all = json!(pruned);
+    all["uploads"] = json!({ "files": uploads.files, "stored_bytes": uploads.stored_bytes });
+    print(json, &all, || {
         let verb = if dry_run { "would delete" } else { "deleted" };
         let (snapshots, bytes) = (pruned.snapshots.len(), HumanBytes(pruned.stored_bytes));
-        let total = format!("{verb} {snapshots} snapshots and {} segments, {bytes}", pruned.segments);
+        let mut total = format!("{verb} {snapshots} snapshots and {} segments, {bytes}", pruned.segments);
+        if uploads.files > 0 {
+            total +=
+                &format!("\n{verb} {} uploaded files, {}", uploads.files, HumanBytes(uploads.stored_bytes));
+        }
         pruned.snapshots.iter().map(|id| format!("{verb} {id}\n")).chain([total]).collect()
     })
 }
@@ -161,32 +219,4 @@ pub(super) fn hold(config: &Config, name: &str, hold: &Hold, json: bool) -> Resu
 pub(super) fn release(config: &Config, name: &str, json: bool) -> Result<(), Failure> {
     open_without_key(config)?.release(name).map_err(failed)?;
     print(json, &json!({ "released": name }), || format!("released {name}"))
-}
-
-pub(super) fn restore(config: &Config, target: &Target, data: &Path, json: bool) -> Result<(), Failure> {
-    let repository = open(config)?;
-    let restore =
-        |progress: &dyn Fn(u64, u64)| repository.restore(target, data, &|dir| finish(dir, config), progress);
-    let restored = with_bar("restoring", restore).map_err(failed)?;
-    print(json, &restored, || {
-        let mut text = format!(
-            "restored {} to {}, from snapshot {}",
-            data.display(),
-            restored.restored_to,
-            restored.snapshot
-        );
-        if let Some(until) = target.until.filter(|until| *until > restored.restored_to) {
-            text += &format!("\nThe archive does not cover {until}. This is the closest backup before it.");
-        }
-        if data.join(CONFIG_DIR).exists() {
-            text += &format!(
-                "\nThe configuration file and the files that it names are in {}.",
-                data.join(CONFIG_DIR).display()
-            );
-        }
-        text + &format!(
-            "\nStop the old installation if it still runs, then: seawall up --data {}",
-            data.display()
-        )
-    })
 }

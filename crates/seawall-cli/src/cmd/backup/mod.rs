@@ -1,12 +1,16 @@
 //! `seawall backup` and `seawall restore`. They work on files and the repository, with or without a running process.
 
 mod data;
+mod open;
 mod parts;
 mod postgres;
 mod progress;
+mod replace;
+pub(crate) mod restore;
 
 use std::fs::File;
 use std::io::Write;
+use std::num::NonZeroU32;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -22,6 +26,8 @@ use super::terminal::print;
 use crate::cli::ConfigSource;
 use crate::config::Config;
 use crate::exit::Failure;
+use crate::up::System;
+use crate::up::backup::layout;
 
 #[derive(Args)]
 pub(crate) struct BackupArgs {
@@ -64,9 +70,20 @@ enum Verb {
     },
     /// Show the snapshots, the periods that can be restored to the second, and the holds
     List,
+    /// Serve a read-only copy of a backup on free loopback ports, until Ctrl-C
+    ///
+    /// The copy connects to nothing else, so it is safe beside the running installation.
+    #[command(after_help = "  seawall backup open --until \"10m ago\"")]
+    Open {
+        #[command(flatten)]
+        target: TargetArgs,
+        /// Directory with room for the copy (default: the system's temporary directory)
+        #[arg(long, value_name = "DIR")]
+        scratch: Option<PathBuf>,
+    },
     /// Restore into a scratch directory and check the result, then read all other backups
     ///
-    /// Exits 1 if anything is damaged or missing.
+    /// Exits 1 if anything is damaged or missing, or a part of the installation is in no backup.
     Verify {
         #[command(flatten)]
         target: TargetArgs,
@@ -107,7 +124,11 @@ enum Verb {
     /// Make this host's PostgreSQL archive its WAL with pgBackRest, and test that
     ///
     /// Exits 1 while a step is left to you, such as restarting the server.
-    Setup,
+    Setup {
+        /// Make this server the one that is backed up, even if another still archives
+        #[arg(long)]
+        take_over: bool,
+    },
     /// Back up, prune and verify this host's PostgreSQL on schedule, where `seawall up` does not
     Schedule {
         /// Keep the metrics in this file, for the textfile collector of node_exporter
@@ -133,12 +154,21 @@ struct TargetArgs {
 
 #[derive(Args)]
 pub(crate) struct RestoreArgs {
-    /// Data directory to create; it must be empty or absent
+    /// Data directory to create; it must be empty or absent, except with --only
     #[arg(long, value_name = "DIR", default_value = "./seawall-data")]
     data: PathBuf,
     /// Restore PostgreSQL instead, into this empty or absent directory
     #[arg(long, value_name = "DIR", conflicts_with = "data")]
     pgdata: Option<PathBuf>,
+    /// Follow this PostgreSQL timeline, if two servers have archived
+    #[arg(long, value_name = "N", requires = "pgdata", conflicts_with = "snapshot")]
+    timeline: Option<NonZeroU32>,
+    /// Restore these systems alone; in a stopped data directory, they replace the present ones
+    #[arg(long, value_name = "SYSTEM", value_delimiter = ',', conflicts_with = "pgdata")]
+    only: Vec<System>,
+    /// Take the backup location, file store and database over at once, even if the original still runs
+    #[arg(long, conflicts_with = "pgdata")]
+    take_over: bool,
     #[command(flatten)]
     target: TargetArgs,
     #[command(flatten)]
@@ -185,10 +215,13 @@ pub(crate) fn run(BackupArgs { verb, only, common }: BackupArgs) -> Result<ExitC
     let parts = Parts::new(config, only, json);
     let usage = |problem: &str| Err(Failure::Usage(problem.to_owned()));
     match verb {
-        Verb::Run { data, full } => parts.protect(&|| done(data::back_up(config, &data, json)), &|| {
-            done(postgres::back_up(config, full, json))
-        }),
+        Verb::Run { data, full } => parts
+            .protect(&|coverage| done(data::back_up(config, &data, coverage, json)), &|_| {
+                done(postgres::back_up(config, full, json))
+            }),
         Verb::List => parts.run(&|| done(data::list(config, json)), &|| done(postgres::list(config, json))),
+        Verb::Open { .. } if !parts.data => usage("this command is only for the data directory"),
+        Verb::Open { target, scratch } => open::run(config, target.into(), scratch.as_deref(), json),
         Verb::Verify { target, .. } if target.snapshot.is_some() && parts.data && parts.postgres => {
             usage("--snapshot needs --only data or --only postgres")
         }
@@ -197,48 +230,44 @@ pub(crate) fn run(BackupArgs { verb, only, common }: BackupArgs) -> Result<ExitC
         }
         Verb::Verify { target, quick, scratch } => {
             let target = &target.into();
-            parts.protect(&|| data::verify(config, target, quick, scratch.as_deref(), json), &|| {
-                postgres::verify(config, target, quick, json)
-            })
+            parts.protect(
+                &|coverage| data::verify(config, target, quick, scratch.as_deref(), coverage, json),
+                &|coverage| postgres::verify(config, target, quick, coverage, json),
+            )
         }
         Verb::Prune { dry_run } => parts.run(&|| done(data::prune(config, dry_run, json)), &|| {
             done(postgres::prune(config, dry_run, json))
         }),
         Verb::Hold { name, since, until } => {
             let hold = &Hold { from: since, until };
-            parts.protect(&|| done(data::hold(config, &name, hold, json)), &|| {
+            parts.protect(&|_| done(data::hold(config, &name, hold, json)), &|_| {
                 done(postgres::hold(config, &name, hold, json))
             })
         }
         Verb::Release { name } => parts.run(&|| done(data::release(config, &name, json)), &|| {
             done(postgres::release(config, &name, json))
         }),
-        Verb::Setup | Verb::Schedule { .. } if only == Some(Part::Data) => {
+        Verb::Setup { .. } | Verb::Schedule { .. } if only == Some(Part::Data) => {
             usage("this command is only for PostgreSQL")
         }
-        Verb::Setup => postgres::setup(config, json),
+        Verb::Setup { take_over } => postgres::setup(config, take_over, json),
         Verb::Schedule { metrics_file } => done(postgres::schedule(config, metrics_file.as_deref())),
         Verb::Keygen { .. } => unreachable!("it needs no configuration, and has run above"),
     }
 }
 
-pub(crate) fn restore(
-    RestoreArgs { data, pgdata, target, common }: RestoreArgs,
-) -> Result<ExitCode, Failure> {
+pub(crate) fn restore(args: RestoreArgs) -> Result<ExitCode, Failure> {
     crate::private::new_files();
-    let (config, target) = (common.config()?, target.into());
-    match pgdata {
-        Some(pgdata) => postgres::restore(&config, &target, &pgdata, common.json)?,
-        None => {
-            data::restore(&config, &target, &data, common.json)?;
-            if !config.store.url.is_empty() && !common.json {
-                super::terminal::print_line(
-                    "This does not include PostgreSQL. Restore it with --pgdata, or at its provider.",
-                )?;
-            }
-        }
+    let config = args.common.config()?;
+    let target = args.target.into();
+    if let Some(pgdata) = args.pgdata {
+        postgres::restore(&config, &target, &pgdata, args.timeline.map(NonZeroU32::get), args.common.json)?;
+        return Ok(ExitCode::SUCCESS);
     }
-    Ok(ExitCode::SUCCESS)
+
+    let only = args.only.into_iter().map(layout::owner_of_files).collect();
+    let request = restore::Request { target, only, takes_over: args.take_over };
+    restore::run(&config, &request, &args.data, args.common.json)
 }
 
 fn generate_key(file: &Path, json: bool) -> Result<(), Failure> {

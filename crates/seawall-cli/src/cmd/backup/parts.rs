@@ -1,5 +1,7 @@
-//! Decides whether a backup command acts on the data directory, on PostgreSQL or on both.
+//! Decides whether a backup command acts on the data directory, on PostgreSQL or on both, and whether that covers the
+//! installation.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use clap::ValueEnum;
@@ -19,39 +21,93 @@ pub(super) enum Part {
 pub(super) struct Parts {
     pub(super) data: bool,
     pub(super) postgres: bool,
-    /// The systems use a database that the command does not reach, and `--only` has not acknowledged that.
-    is_database_left_out: bool,
+    /// Without `--only`, which acknowledges that the other part is left out.
+    is_for_all: bool,
+    names_database: bool,
     json: bool,
 }
 
+/// What the two parts of a command have learnt about the shards in PostgreSQL.
+#[derive(Default)]
+pub(super) struct Coverage {
+    /// The least number of shards that each set has there, according to the data directory.
+    pub(super) in_postgres: BTreeMap<&'static str, usize>,
+    /// The shards that a test restore of PostgreSQL has read, such as `links-0`.
+    pub(super) restored: Option<BTreeSet<String>>,
+}
+
 type Outcome = Result<ExitCode, Failure>;
+type Step<'a> = &'a dyn Fn(&mut Coverage) -> Outcome;
 
 impl Parts {
     pub(super) fn new(config: &Config, only: Option<Part>, json: bool) -> Parts {
-        let postgres = only.map_or(config.backup.postgres.is_enabled(), |part| part == Part::Postgres);
-        let is_database_left_out = only.is_none() && !postgres && !config.store.url.is_empty();
-        Parts { data: only != Some(Part::Postgres), postgres, is_database_left_out, json }
+        Parts {
+            data: only != Some(Part::Postgres),
+            postgres: only.map_or(config.backup.postgres.is_enabled(), |part| part == Part::Postgres),
+            is_for_all: only.is_none(),
+            names_database: !config.store.url.is_empty() || !config.links.analytics.database.is_empty(),
+            json,
+        }
     }
 
     /// Runs a command whose success would be taken to mean that all data is safe.
-    pub(super) fn protect(&self, data: &dyn Fn() -> Outcome, postgres: &dyn Fn() -> Outcome) -> Outcome {
-        let code = self.run(data, postgres)?;
-        Ok(if self.is_database_left_out { ExitCode::FAILURE } else { code })
+    pub(super) fn protect(&self, data: Step<'_>, postgres: Step<'_>) -> Outcome {
+        let mut coverage = Coverage::default();
+        let code = self.run_both(data, postgres, &mut coverage)?;
+
+        let missing = coverage.missing_sets().join(", ");
+        if !missing.is_empty() {
+            return Err(Failure::Failed(format!(
+                "this server's backup lacks shards of {missing}. If another server has them, verify each with --only \
+                 postgres, and the rest with --only data"
+            )));
+        }
+        Ok(if self.is_database_left_out(&coverage) { ExitCode::FAILURE } else { code })
     }
 
-    /// Runs both parts, even if the first fails.
     pub(super) fn run(&self, data: &dyn Fn() -> Outcome, postgres: &dyn Fn() -> Outcome) -> Outcome {
-        let run = |is_wanted: bool, part: &dyn Fn() -> Outcome| {
-            if is_wanted { part() } else { Ok(ExitCode::SUCCESS) }
-        };
-        let outcomes = (run(self.data, data), run(self.postgres, postgres));
-        if self.is_database_left_out {
-            postgres::not_included(self.json)?;
+        self.run_both(&|_| data(), &|_| postgres(), &mut Coverage::default())
+    }
+
+    /// Runs the second part even if the first fails.
+    fn run_both(&self, data: Step<'_>, postgres: Step<'_>, coverage: &mut Coverage) -> Outcome {
+        let first = if self.data { data(coverage) } else { Ok(ExitCode::SUCCESS) };
+        let second = if self.postgres { postgres(coverage) } else { Ok(ExitCode::SUCCESS) };
+        if self.is_database_left_out(coverage) {
+            postgres::not_included(coverage, self.json)?;
         }
-        match outcomes {
+
+        match (first, second) {
             (Err(first), Err(second)) => Err(Failure::Failed(format!("{first}\n{second}"))),
             (Err(error), _) | (_, Err(error)) => Err(error),
             (Ok(first), Ok(second)) => Ok(if first == ExitCode::SUCCESS { second } else { first }),
         }
+    }
+
+    fn is_database_left_out(&self, coverage: &Coverage) -> bool {
+        self.is_for_all && !self.postgres && (self.names_database || !coverage.in_postgres.is_empty())
+    }
+}
+
+impl Coverage {
+    /// The sets of which the test restore of PostgreSQL had too few shards.
+    fn missing_sets(&self) -> Vec<&'static str> {
+        let Some(restored) = &self.restored else { return Vec::new() };
+        let count = |set: &str| restored.iter().filter(|shard| shard.split('-').next() == Some(set)).count();
+        self.in_postgres.iter().filter(|(set, shards)| count(set) < **shards).map(|(set, _)| *set).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_on_another_server_are_not_covered() {
+        let coverage = Coverage {
+            in_postgres: [("analytics", 1), ("chat", 1), ("links", 2)].into(),
+            restored: Some(["chat-0", "links-1"].map(str::to_owned).into()),
+        };
+        assert_eq!(coverage.missing_sets(), ["analytics", "links"]);
     }
 }

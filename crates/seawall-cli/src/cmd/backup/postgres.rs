@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::data::describe_hold;
+use super::parts::Coverage;
 use crate::cmd::store::SETS;
 use crate::cmd::terminal::{escape, print};
 use crate::config::Config;
@@ -70,6 +71,7 @@ fn with_spinner<T>(
     spinner.enable_steady_tick(Duration::from_millis(100));
     let result = work(&|stage| {
         spinner.set_message(match stage {
+            Stage::Watching => "watching whether another server still archives; --take-over skips this",
             Stage::Checksums => "reading all PostgreSQL backups",
             Stage::Copying => "copying the backup",
             Stage::Replaying => "replaying the WAL",
@@ -81,15 +83,19 @@ fn with_spinner<T>(
 }
 
 /// Says that a command left the database out.
-pub(super) fn not_included(json: bool) -> Result<(), Failure> {
-    let text = "PostgreSQL is not included, and links, chat, graph and feed keep their data there (store.url).\n\
-                See docs/storage/backup-postgresql.md. If another host or the provider backs it up, pass --only data.";
+pub(super) fn not_included(coverage: &Coverage, json: bool) -> Result<(), Failure> {
+    let sets = Vec::from_iter(coverage.in_postgres.keys().copied()).join(", ");
+    let text = format!(
+        "PostgreSQL is not included, and it has the data of {}.\n\
+         See docs/storage/backup-postgresql.md. If another host or the provider backs it up, pass --only data.",
+        if sets.is_empty() { "this installation" } else { &sets }
+    );
     show(json, Value::Null, text.lines().map(str::to_owned))
 }
 
-pub(super) fn setup(config: &Config, json: bool) -> Result<ExitCode, Failure> {
+pub(super) fn setup(config: &Config, take_over: bool, json: bool) -> Result<ExitCode, Failure> {
     let backups = open(config)?;
-    let outcome = with_spinner("testing the archive", |_| backups.setup())?;
+    let outcome = with_spinner("testing the archive", |report| backups.setup(take_over, report))?;
     let (state, text) = match outcome {
         Setup::Archiving => {
             ("archiving", "PostgreSQL archives its WAL. `seawall backup run --only postgres` takes a backup.")
@@ -182,12 +188,15 @@ pub(super) fn verify(
     config: &Config,
     wanted: &catalog::Target,
     quick: bool,
+    coverage: &mut Coverage,
     json: bool,
 ) -> Result<ExitCode, Failure> {
     let (target, backups) = (target(wanted)?, open(config)?);
     let extent = if quick { Extent::Target } else { Extent::All };
     let result =
         with_spinner("verifying PostgreSQL", |report| backups.verify(&target, extent, &SETS, report))?;
+    coverage.restored = result.problems.is_empty().then(|| result.shards.clone());
+
     let restored = result
         .restored
         .iter()
@@ -230,9 +239,11 @@ pub(super) fn restore(
     config: &Config,
     wanted: &catalog::Target,
     pgdata: &Path,
+    timeline: Option<u32>,
     json: bool,
 ) -> Result<(), Failure> {
-    let (target, backups) = (target(wanted)?, open(config)?);
+    let target = target(wanted)?;
+    let backups = open(config)?.along(timeline);
     let restored =
         with_spinner("reading the repository", |report| backups.restore(pgdata, &target, &SETS, report))?;
     let (label, last_commit) = (&restored.backup.label, &restored.last_commit);
@@ -240,7 +251,9 @@ pub(super) fn restore(
         last_commit.as_ref().map_or(String::new(), |time| format!("; the last commit is from {time}"));
     let lines = [
         format!("restored {} from backup {label}{reach}", pgdata.display()),
-        "Stop the old server if it still runs, start PostgreSQL on this directory, then: seawall backup setup".to_owned(),
+        "To replace the old server, stop it, start PostgreSQL on this directory, then: seawall backup setup"
+            .to_owned(),
+        "For a rehearsal, only start PostgreSQL.".to_owned(),
     ];
     show(json, json!({ "snapshot": label, "last_commit": last_commit }), lines)
 }

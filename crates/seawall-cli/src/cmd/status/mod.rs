@@ -102,9 +102,19 @@ async fn query(client: &PeerClient, config: &Config, args: &StatusArgs) -> Repor
     rows.retain(|row| is_missed(&row.target) || is_running(row));
 
     let is_cluster = catalog.as_ref().is_some_and(|catalog| catalog.members.len() > 1);
-    let advice =
+    let mut advice =
         if is_cluster { node_names::advice(client, &rows, token.as_ref()).await } else { Vec::new() };
+    advice.extend(backup_advice(config, &rows));
     Report { rows, catalog, advice }
+}
+
+/// No failure, because a provider or `seawall backup schedule` may back the database up, which no metric here shows.
+fn backup_advice(config: &Config, rows: &[Row]) -> Option<String> {
+    let has = |source| rows.iter().flat_map(|row| &row.backups).any(|backups| backups.source == source);
+    let uses_postgres = !config.store.url.is_empty() || !config.links.analytics.database.is_empty();
+    let text =
+        "backups (postgres): unknown, none of these hosts takes any; see docs/storage/backup-postgresql.md";
+    (uses_postgres && has("data") && !has("postgres")).then(|| text.to_owned())
 }
 
 /// `None` if no registry responds and the configuration does not describe a cluster: a single system runs without one.

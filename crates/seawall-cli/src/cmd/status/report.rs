@@ -75,7 +75,7 @@ impl Report {
     pub(super) fn is_healthy(&self) -> bool {
         self.rows.iter().all(Row::is_healthy)
             && self.problems().is_empty()
-            && !self.backups().iter().any(|backups| backups.is_behind)
+            && !self.backups().iter().any(|backups| backups.problem.is_some())
     }
 
     /// One for each host and source, although every system of a process reports it.

@@ -64,7 +64,7 @@ impl<'a> Machine<'a> {
         let mut machine = Machine { ctx, addresses, registry, seawall: None, postgres, is_archiving };
         if machine.postgres.is_some() {
             // It exits 1 to ask for the restart. `start` runs it again, and reports any other failure.
-            drop(machine.run("setup", &["backup", "setup"], &[]).await);
+            drop(machine.run("setup", &["backup", "setup", "--take-over"], &[]).await);
             machine.stop().await?;
         }
         machine.start().await?;

@@ -75,6 +75,7 @@ pub(super) async fn restore_database(ctx: &RunContext, setup: &Setup, host: &Hos
 /// Restores the registry and the balancer's state on `host`.
 pub(super) async fn restore_data(ctx: &RunContext, setup: &Setup, host: &Host) -> Result<(), DrillError> {
     let (config, data) = (setup.dir.join(host.name()).join("seawall.toml"), host.dir().join("data"));
-    let args = ["restore", "--config", &config.to_string_lossy(), "--data", &data.to_string_lossy()];
+    let args =
+        ["restore", "--take-over", "--config", &config.to_string_lossy(), "--data", &data.to_string_lossy()];
     succeed(host.start("restore", &ctx.options.binary, &args)?, host, "restore").await
 }

@@ -1,0 +1,113 @@
+//! `seawall restore` of a data directory, or of some of its systems.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use seawall_backup::catalog::Target;
+use seawall_backup::restore::Restored;
+use seawall_backup::snapshot::CONFIG_DIR;
+
+use super::data::{failed, open};
+use super::progress::with_bar;
+use super::replace;
+use crate::cmd::terminal::{escape, print};
+use crate::config::Config;
+use crate::exit::Failure;
+use crate::up::System;
+use crate::up::backup::finish::{Purpose, finish};
+use crate::up::backup::layout::{FORGOTTEN_DIR, is_left_out};
+
+/// What to restore.
+#[derive(Clone, Default)]
+pub(crate) struct Request {
+    pub(crate) target: Target,
+    /// Empty for all systems.
+    pub(crate) only: Vec<System>,
+    pub(crate) takes_over: bool,
+}
+
+pub(super) fn run(config: &Config, request: &Request, data: &Path, json: bool) -> Result<ExitCode, Failure> {
+    let is_in_place = !request.only.is_empty() && crate::up::check_data_directory(data).is_ok();
+    let restored =
+        if is_in_place { replace::run(config, request, data)? } else { into_empty(config, request, data)? };
+
+    print(json, &restored, || {
+        let mut lines = describe(&restored, &request.target, data);
+        lines.extend(next_steps(config, request, &restored, data, is_in_place));
+        lines.iter().map(|line| escape(line)).collect::<Vec<_>>().join("\n")
+    })?;
+
+    if request.takes_over {
+        crate::cmd::installation::take_over(data).map_err(|error| {
+            Failure::Failed(format!(
+                "the data is restored, but `seawall installation take-over` is left to do: {error}"
+            ))
+        })?;
+    }
+    Ok(if restored.finished.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Restores into an empty or absent directory, as a new generation.
+pub(crate) fn into_empty(config: &Config, request: &Request, data: &Path) -> Result<Restored, Failure> {
+    let repository = open(config)?;
+    let purpose = Purpose::Restore { takes_over: request.takes_over };
+    let finish = |dir: &Path, position: &str| finish(dir, position, config, purpose, &request.only);
+    with_bar("restoring", |progress| repository.restore(&request.target, data, &finish, progress))
+        .map_err(failed)
+}
+
+/// The moment that was reached, and what is missing from it.
+pub(super) fn describe(restored: &Restored, target: &Target, data: &Path) -> Vec<String> {
+    let Restored { restored_to, snapshot, finished, .. } = restored;
+    let mut lines = vec![format!("restored {} to {restored_to}, from snapshot {snapshot}", data.display())];
+    if let Some(until) = target.until.filter(|until| until > restored_to) {
+        lines.push(format!("Nothing was archived between {restored_to} and {until}."));
+    }
+    lines.extend(finished.problems.iter().map(|problem| format!("problem: {problem}")));
+    lines
+}
+
+fn next_steps(
+    config: &Config,
+    request: &Request,
+    restored: &Restored,
+    data: &Path,
+    is_in_place: bool,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    if is_in_place {
+        let aside = data.join(FORGOTTEN_DIR);
+        lines
+            .push(format!("The other systems are unchanged. Any replaced files are in {}.", aside.display()));
+    } else if data.join(CONFIG_DIR).exists() {
+        let saved = data.join(CONFIG_DIR);
+        lines.push(format!("The configuration file and the files that it names are in {}.", saved.display()));
+    }
+
+    if !restored.finished.in_postgres.is_empty() || !config.store.url.is_empty() {
+        lines.push("This does not include PostgreSQL. Restore it with --pgdata, or at its provider.".into());
+    }
+    if request.only.contains(&System::Feed) != request.only.contains(&System::Graph) {
+        lines.push(
+            "The feed keeps its posts and follows in the graph; --only feed,graph restores both.".into(),
+        );
+    }
+
+    let names = |left_out: bool| {
+        let systems = System::ALL.into_iter().filter(|system| is_left_out(data, *system) == left_out);
+        systems.map(System::name).collect::<Vec<_>>()
+    };
+    let mut start = format!("seawall up --data {}", data.display());
+    let left_out = names(true).join(",");
+    if !left_out.is_empty() {
+        lines.push(format!(
+            "To add the rest: seawall restore --data {} --only {left_out} [--until TIME]",
+            data.display()
+        ));
+        start = format!("{start} {}", names(false).join(" "));
+    }
+
+    let first = if is_in_place { "Next" } else { "Stop the old installation if it still runs, then" };
+    lines.push(format!("{first}: {start}"));
+    lines
+}

@@ -1,0 +1,64 @@
+//! Notices when a part of a running installation leaves its backups, without waiting for the next test restore.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use seawall_backup::Metrics;
+use seawall_net::host::chain;
+use seawall_store::installation::{Engine, Record};
+
+use super::layout;
+use crate::config::Config;
+
+/// Each check reads one small file.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Keeps the number of uncovered parts in `metrics` current until the process ends.
+pub(super) fn watch(data: &Path, config: Arc<Config>, metrics: Metrics) -> Result<(), String> {
+    let data = data.to_owned();
+    let run = move || {
+        let mut logged = Vec::new();
+        loop {
+            let problems = problems(&data, &config);
+            metrics.set_uncovered(problems.len());
+            for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
+                tracing::error!(problem, "the backups are incomplete");
+            }
+            logged = problems;
+            thread::sleep(INTERVAL);
+        }
+    };
+
+    let thread = thread::Builder::new().name("backup-coverage".to_owned()).spawn(run);
+    thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+}
+
+fn problems(data: &Path, config: &Config) -> Vec<String> {
+    let sets = match Record::read(data) {
+        Ok(record) => record.map(|record| record.sets).unwrap_or_default(),
+        Err(error) => return vec![chain(&error)],
+    };
+    let in_postgres = sets.iter().filter(|(_, set)| set.engine == Engine::Postgres);
+
+    let mut problems = moved_away(in_postgres.map(|(name, _)| name.as_str()), config);
+    problems.extend(layout::describe_left_out(data));
+    problems
+}
+
+/// Describes those of the sets `in_postgres` that `config` expects in the data directory. A database that it names may
+/// be backed up by another host or by its provider, which a running process cannot tell.
+pub(super) fn moved_away<'a>(in_postgres: impl Iterator<Item = &'a str>, config: &Config) -> Vec<String> {
+    if config.backup.postgres.is_enabled() || !config.store.url.is_empty() {
+        return Vec::new();
+    }
+
+    let is_named =
+        |set: &str| set == seawall_links::analytics::SET && !config.links.analytics.database.is_empty();
+    let advice = "set store.url, and see docs/storage/backup-postgresql.md";
+    in_postgres
+        .filter(|set| !is_named(set))
+        .map(|set| format!("{set} has moved to PostgreSQL; {advice}"))
+        .collect()
+}
