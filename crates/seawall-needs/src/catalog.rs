@@ -72,6 +72,7 @@ catalog! {
     DNSPERF = debian(&["dnsperf"], &["dnsperf"]);
     DPKG = debian(&["dpkg-deb"], &["dpkg"]);
     EXT4 = debian(&["mkfs.ext4"], &["e2fsprogs"]);
+    FAKETIME = debian(&["faketime"], &["faketime"]);
     IPROUTE = debian(&["ip", "ss"], &["iproute2"]);
     NEXTEST = conda(&["cargo-nextest"], &["cargo-nextest=0.9.132"]);
     NFTABLES = debian(&["nft"], &["nftables"]);

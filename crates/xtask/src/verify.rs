@@ -38,6 +38,7 @@ const CHECKS: &[Check] = &[
     check!("consul", consul),
     check!("deploy", deploy::verify),
     check!("scenarios", scenarios),
+    check!("restores", restores),
     check!("bench", || bench::run(&["--smoke".to_owned()])),
     check!("drills", drills),
     check!("install", install::verify),
@@ -90,6 +91,13 @@ fn consul() -> Result<(), Failure> {
 /// The tests that wait for real failovers. A check that could not run has not passed, so a skip fails as in CI.
 fn scenarios() -> Result<(), Failure> {
     run::checked(run::cargo(["xtask", "test", "--scenarios"]).env("CI", "true"))
+}
+
+/// 200 random sequences of backups, restores and faults, each compared with a model.
+fn restores() -> Result<(), Failure> {
+    setup::require(&[catalog::POSTGRES, catalog::FAKETIME])?;
+    let test = ["test", "-p", "seawall", "--test", "it", "--", "--ignored", "--nocapture", "restores::"];
+    run::checked(run::cargo(test).env("CI", "true").env("PATH", setup::search_path()))
 }
 
 /// Runs every drill and negative control. They depend on timing, so they use the release build.

@@ -93,6 +93,7 @@ mod registry_services;
 mod remote_cli;
 mod reopened_store;
 mod reopening;
+mod restores;
 mod scopes;
 mod standbys;
 mod store_move;

@@ -53,7 +53,7 @@ impl Sample {
     }
 
     /// Replays `expected.json`.
-    pub(super) fn differences(&self) -> Vec<String> {
+    pub(crate) fn differences(&self) -> Vec<String> {
         let recorded = read_json(&self.path("expected.json"));
         let recorded = recorded.as_array().unwrap();
         assert!(recorded.len() > 30, "{recorded:?}");
@@ -123,7 +123,7 @@ fn stop(mut up: UpProcess) {
 }
 
 /// Submits the login form, and returns the name of the user who is then logged in.
-fn log_in(addr: SocketAddr, name: &str, password: &str) -> Option<String> {
+pub(crate) fn log_in(addr: SocketAddr, name: &str, password: &str) -> Option<String> {
     let (headers, csrf) = open_form(addr, "/login");
     let form = form_urlencoded::Serializer::new(csrf)
         .extend_pairs([("name", name), ("password", password)])

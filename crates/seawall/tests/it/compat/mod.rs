@@ -16,6 +16,7 @@ use seawall_testkit::http::blocking::request;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+pub(crate) use self::data::log_in;
 use crate::harness::{Site, UpProcess};
 
 /// A release, named after its commit.
@@ -41,7 +42,7 @@ fn read_json(path: &Path) -> Value {
 }
 
 /// Keeps a busy machine from changing the responses.
-const NO_SHEDDING: [&str; 7] = [
+pub(crate) const NO_SHEDDING: [&str; 7] = [
     "balancer.shed.steps=[{}]",
     "links.shed.steps=[{}]",
     "chat.shed.steps=[{}]",
@@ -52,13 +53,18 @@ const NO_SHEDDING: [&str; 7] = [
 ];
 
 /// A release's data directory and configuration, unpacked.
-struct Sample {
+pub(crate) struct Sample {
     release: Release,
-    site: Site,
+    pub(crate) site: Site,
     dir: TempDir,
 }
 
 impl Sample {
+    /// Version 0.2.0, the first with most kinds of state.
+    pub(crate) fn second_release() -> Sample {
+        Sample::unpack(RELEASES[1])
+    }
+
     fn unpack(release: Release) -> Sample {
         let dir = tempfile::tempdir().unwrap();
         let mut tar = Command::new("tar");

@@ -21,10 +21,10 @@ pub(crate) const PHOTO_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/
 /// The start of a PNG of 30000 x 30000 pixels.
 const BOMB: &[u8] = b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR\0\0\x75\x30\0\0\x75\x30\x08\x02\0\0\0";
 pub(crate) const SVG: &[u8] = b"<svg xmlns='http://www.w3.org/2000/svg'><script>alert(1)</script></svg>";
-const MULTIPART: &str = "Content-Type: multipart/form-data; boundary=b0undary";
+pub(crate) const MULTIPART: &str = "Content-Type: multipart/form-data; boundary=b0undary";
 
 /// A form with text fields, and files by their names.
-fn form(fields: &[(&str, &str)], files: &[(&str, &[u8])]) -> Vec<u8> {
+pub(crate) fn form(fields: &[(&str, &str)], files: &[(&str, &[u8])]) -> Vec<u8> {
     let texts = fields.iter().map(|(name, text)| (format!("name=\"{name}\""), text.as_bytes()));
     let files = (0..)
         .zip(files)
@@ -50,7 +50,7 @@ fn path_of(url: &Value) -> String {
     url::Url::parse("http://relative").unwrap().join(&string(url)).unwrap().path().to_owned()
 }
 
-fn download(addr: SocketAddr, url: &Value) -> Response {
+pub(crate) fn download(addr: SocketAddr, url: &Value) -> Response {
     let query = string(url).split_once('?').map(|(_, query)| format!("?{query}"));
     http_get(addr, &(path_of(url) + &query.unwrap_or_default()))
 }
