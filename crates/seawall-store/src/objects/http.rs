@@ -24,6 +24,8 @@ use seawall_policy::{Clock, Outcome};
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
 
+use super::upload::PARTS_IN_FLIGHT_MAX;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest wait for a response to begin, or for its next piece.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -98,7 +100,10 @@ impl HttpService for Transport {
         let addresses = addresses.map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
 
         let body = body.collect().await?.to_bytes();
-        let time_max = SILENCE_MAX + Duration::from_secs(body.len() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
+        // The parts of an upload share the link.
+        let is_part = uri.query().is_some_and(|query| query.contains("partNumber="));
+        let bytes = body.len() * if is_part { PARTS_IN_FLIGHT_MAX } else { 1 };
+        let time_max = SILENCE_MAX + Duration::from_secs(bytes as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
         let mut payload = Payload::Kept(body);
         let mut last = invalid(ErrorKind::AddrNotAvailable.into());
         for address in addresses.take(ADDRESSES_MAX) {

@@ -13,6 +13,7 @@ use object_store::{BackoffConfig, CredentialProvider, ObjectStore, RetryConfig};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
 
+use super::checksum::WithChecksum;
 use super::http::Transport;
 use super::{ObjectError, Objects};
 use crate::files::create_dir_durably;
@@ -46,11 +47,11 @@ pub enum Location {
 /// How to reach an S3 service. What is not set comes from the usual `AWS_*` variables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct S3Settings {
-    /// The URL of a service other than Amazon's.
+    /// The URL of a service other than Amazon's. With [`S3Settings::BUCKET_IN_HOST`], requests are virtual-hosted.
     pub endpoint: Option<String>,
     /// The bucket's region.
     pub region: Option<String>,
-    /// A file with `ACCESS_KEY_ID:SECRET_ACCESS_KEY`, read for each request.
+    /// A file with `ACCESS_KEY_ID:SECRET_ACCESS_KEY`, and any session token on a second line. Read for each request.
     pub credentials_file: Option<PathBuf>,
     /// The CAs to trust instead of the system's.
     pub ca_file: Option<PathBuf>,
@@ -106,26 +107,32 @@ impl Location {
     /// The settings are invalid, or the directory [does not exist](ObjectError::is_not_found).
     pub fn open(&self, s3: &S3Settings, clock: Arc<dyn Clock>, tasks: Tasks) -> Result<Objects, ObjectError> {
         let failed = |cause| self.error("open", cause);
-        let store: Arc<dyn ObjectStore> = match self {
+        match self {
             Location::Directory(path) => {
                 if let Err(error) = path.read_dir() {
                     let is_not_found = error.kind() == std::io::ErrorKind::NotFound;
                     return Err(ObjectError { is_not_found, ..failed(error.to_string()) });
                 }
                 let directory = LocalFileSystem::new_with_prefix(path).map_err(|e| failed(e.to_string()))?;
-                Arc::new(directory.with_fsync(true))
+                Ok(Objects::new(self.clone(), Arc::new(directory.with_fsync(true)), None, tasks))
             }
             Location::S3 { bucket, prefix } => {
-                let transport = Transport::new(s3.ca_file.clone(), clock, tasks);
-                let builder = s3.builder().map_err(failed)?.with_http_connector(transport);
-                let bucket = builder.with_bucket_name(bucket).build().map_err(|e| failed(e.to_string()))?;
-                Arc::new(PrefixStore::new(bucket, Key::parse(prefix).map_err(|e| failed(e.to_string()))?))
+                let prefix = Key::parse(prefix).map_err(|e| failed(e.to_string()))?;
+                let transport = Transport::new(s3.ca_file.clone(), clock, tasks.clone());
+                let builder = s3.builder(bucket).map_err(failed)?;
+                let builder = with_transport(builder, transport).map_err(|e| failed(e.to_string()))?;
+
+                let build = |builder: AmazonS3Builder| -> Result<Arc<dyn ObjectStore>, ObjectError> {
+                    let bucket = builder.build().map_err(|e| failed(e.to_string()))?;
+                    Ok(Arc::new(PrefixStore::new(bucket, prefix.clone())))
+                };
+                let store = build(builder.clone().with_disable_bulk_delete(true))?;
+                Ok(Objects::new(self.clone(), store, Some(build(builder)?), tasks))
             }
-        };
-        Ok(Objects { store, location: self.clone() })
+        }
     }
 
-    fn error(&self, operation: &'static str, cause: String) -> ObjectError {
+    pub(super) fn error(&self, operation: &'static str, cause: String) -> ObjectError {
         ObjectError { operation, place: self.to_string(), cause, is_not_found: false }
     }
 }
@@ -141,6 +148,9 @@ impl fmt::Display for Location {
 }
 
 impl S3Settings {
+    /// Stands for the bucket's name at the start of an endpoint's host: `https://{bucket}.s3.example.com`.
+    pub const BUCKET_IN_HOST: &str = "://{bucket}.";
+
     /// The endpoint, if the service is not Amazon's.
     #[must_use]
     pub fn effective_endpoint(&self) -> Option<String> {
@@ -151,19 +161,26 @@ impl S3Settings {
 
     /// The access key id and the secret key in `credentials_file`, if it is set.
     pub fn credentials(&self) -> Result<Option<(String, String)>, String> {
-        let Some(file) = &self.credentials_file else { return Ok(None) };
-        let text =
-            std::fs::read_to_string(file).map_err(|e| format!("cannot read {}: {e}", file.display()))?;
-        match text.trim_start_matches('\u{feff}').trim().split_once(':') {
-            Some((id, secret)) if [id, secret].iter().all(|part| is_key(part)) => {
-                Ok(Some((id.to_owned(), secret.to_owned())))
-            }
-            _ => Err(format!("{} must hold one line, ACCESS_KEY_ID:SECRET_ACCESS_KEY", file.display())),
-        }
+        Ok(self.read_credentials()?.map(|found| (found.key_id, found.secret_key)))
     }
 
-    fn builder(&self) -> Result<AmazonS3Builder, String> {
-        let mut builder = AmazonS3Builder::from_env().with_retry(RETRY);
+    /// Whether `credentials_file` holds temporary credentials.
+    #[must_use]
+    pub fn has_session_token(&self) -> bool {
+        matches!(self.read_credentials(), Ok(Some(AwsCredential { token: Some(_), .. })))
+    }
+
+    fn read_credentials(&self) -> Result<Option<AwsCredential>, String> {
+        let Some(file) = &self.credentials_file else { return Ok(None) };
+        let name = file.display();
+        let text = std::fs::read_to_string(file).map_err(|e| format!("cannot read {name}: {e}"))?;
+        parse_credentials(&text).map(Some).ok_or_else(|| {
+            format!("{name} must hold one line, ACCESS_KEY_ID:SECRET_ACCESS_KEY, and any session token on a second")
+        })
+    }
+
+    fn builder(&self, bucket: &str) -> Result<AmazonS3Builder, String> {
+        let mut builder = AmazonS3Builder::from_env().with_retry(RETRY).with_bucket_name(bucket);
         if let Some(region) = &self.region {
             builder = builder.with_region(region);
         }
@@ -171,7 +188,11 @@ impl S3Settings {
         if has_file {
             builder = builder.with_credentials(Arc::new(CredentialsFile(self.clone())));
         }
-        let Some(endpoint) = self.effective_endpoint() else { return Ok(builder) };
+        let Some(mut endpoint) = self.effective_endpoint() else { return Ok(builder) };
+        if endpoint.contains(Self::BUCKET_IN_HOST) {
+            endpoint = endpoint.trim_end_matches('/').replace(Self::BUCKET_IN_HOST, &format!("://{bucket}."));
+            builder = builder.with_virtual_hosted_style_request(true);
+        }
         let is_url = endpoint.parse::<http::Uri>().is_ok_and(|uri| {
             matches!(uri.scheme_str(), Some("http" | "https")) && !endpoint.contains(['@', '?'])
         });
@@ -191,6 +212,30 @@ impl S3Settings {
     }
 }
 
+/// Only a built client reveals which source of credentials applies. Building one makes no request.
+fn with_transport(builder: AmazonS3Builder, transport: Transport) -> object_store::Result<AmazonS3Builder> {
+    let credentials = builder.clone().with_http_connector(transport.clone()).build()?.credentials().clone();
+    let region =
+        builder.get_config_value(&AmazonS3ConfigKey::Region).unwrap_or_else(|| "us-east-1".to_owned());
+    let connector = WithChecksum { transport, credentials: credentials.clone(), region };
+    Ok(builder.with_credentials(credentials).with_http_connector(connector))
+}
+
+fn parse_credentials(text: &str) -> Option<AwsCredential> {
+    let mut lines = text.trim_start_matches('\u{feff}').trim().lines();
+    let (id, secret) = lines.next()?.split_once(':')?;
+    let token = lines.next();
+
+    // A second key pair must not be sent as a token.
+    let is_token = |token: &str| is_key(token) && !token.contains(':');
+    let is_valid = is_key(id) && is_key(secret) && token.is_none_or(is_token) && lines.next().is_none();
+    is_valid.then(|| AwsCredential {
+        key_id: id.to_owned(),
+        secret_key: secret.to_owned(),
+        token: token.map(str::to_owned),
+    })
+}
+
 fn is_key(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_graphic())
 }
@@ -204,14 +249,24 @@ impl CredentialProvider for CredentialsFile {
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let failed = |message: String| object_store::Error::Generic { store: "S3", source: message.into() };
-        let (key_id, secret_key) = self.0.credentials().map_err(failed)?.unwrap_or_default();
-        Ok(Arc::new(AwsCredential { key_id, secret_key, token: None }))
+        let found = self.0.read_credentials().map_err(failed)?;
+        found.map(Arc::new).ok_or_else(|| failed("no credentials file".to_owned()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn credentials_may_have_a_session_token() {
+        let token = |text| parse_credentials(text).map(|found| found.token);
+        assert_eq!(token("id:se:cret\n"), Some(None));
+        assert_eq!(token("id:secret\r\nto/ken=\r\n"), Some(Some("to/ken=".to_owned())));
+        for text in ["", "id", "id:", "id:secret\nid:other", "id:secret\na b", "id:secret\na\nb"] {
+            assert_eq!(token(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn urls_are_parsed_or_refused() {

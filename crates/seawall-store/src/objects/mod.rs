@@ -2,35 +2,58 @@
 //!
 //! An object appears whole or not at all, and is durable once its write returns. Keys are separated by `/`.
 
+mod checksum;
+mod conditional;
 mod http;
 mod location;
+mod upload;
 
-use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 use std::time::{Duration, UNIX_EPOCH};
+use std::{fmt, fs};
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use object_store::path::Path as Key;
-use object_store::{Attribute, Attributes, MultipartUpload, ObjectStore, ObjectStoreExt};
+use object_store::{ObjectStore, ObjectStoreExt};
 use seawall_net::host::chain;
+use seawall_net::tasks::Tasks;
 use seawall_policy::Wall;
+use tokio::sync::OnceCell;
 
+pub use conditional::{PutOutcome, Version, Versioned};
 pub use location::{Location, S3Settings};
+pub use upload::Upload;
 
-/// The smallest part of a multipart upload, and so the memory that an upload needs. S3's minimum is 5 MiB.
-const PART_BYTES_MIN: usize = 8 << 20;
-/// S3 allows 10,000 parts. The margin is for an object that turns out larger than expected.
-const PARTS_PLANNED_MAX: u64 = 5_000;
 /// A partial file that nothing has written to for this long belongs to a process that was killed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// A directory or a prefix in a bucket. Cheap to clone.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Objects {
     store: Arc<dyn ObjectStore>,
     location: Location,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    /// The same bucket, deleting with DeleteObjects.
+    bulk: Option<Arc<dyn ObjectStore>>,
+    /// Set once single deletes have worked where DeleteObjects failed.
+    lacks_bulk_delete: AtomicBool,
+    /// Whether the service applies `If-Match` to writes.
+    has_conditions: OnceCell<bool>,
+    /// That it does not is logged once.
+    warning: Once,
+    tasks: Tasks,
+}
+
+impl fmt::Debug for Objects {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Objects").field("location", &self.location).finish_non_exhaustive()
+    }
 }
 
 /// An entry of a listing.
@@ -41,6 +64,8 @@ pub struct Object {
     pub key: String,
     /// The length in bytes.
     pub size: u64,
+    /// Changes with the contents.
+    pub etag: Option<String>,
 }
 
 /// A failed operation on object storage. Transient failures have already been retried for a few seconds.
@@ -62,6 +87,22 @@ impl ObjectError {
 }
 
 impl Objects {
+    fn new(
+        location: Location,
+        store: Arc<dyn ObjectStore>,
+        bulk: Option<Arc<dyn ObjectStore>>,
+        tasks: Tasks,
+    ) -> Objects {
+        let shared = Shared {
+            bulk,
+            lacks_bulk_delete: AtomicBool::new(false),
+            has_conditions: OnceCell::new(),
+            warning: Once::new(),
+            tasks,
+        };
+        Objects { store, location, shared: Arc::new(shared) }
+    }
+
     /// Where the objects are.
     #[must_use]
     pub fn location(&self) -> &Location {
@@ -71,20 +112,6 @@ impl Objects {
     /// Creates or replaces a small object.
     pub async fn put(&self, key: &str, contents: Bytes) -> Result<(), ObjectError> {
         self.store.put(&Key::from(key), contents.into()).await.map(drop).map_err(self.error("write", key))
-    }
-
-    /// Starts to write an object of about `expected_bytes`. A directory ignores `storage_class`.
-    #[must_use]
-    pub fn upload(&self, key: &str, expected_bytes: u64, storage_class: Option<&str>) -> Upload {
-        let class = storage_class.filter(|_| matches!(self.location, Location::S3 { .. }));
-        Upload {
-            objects: self.clone(),
-            key: key.to_owned(),
-            attributes: class.map(|class| (Attribute::StorageClass, class.to_owned())).into_iter().collect(),
-            part_bytes: PART_BYTES_MIN.max((expected_bytes / PARTS_PLANNED_MAX) as usize),
-            buffer: Vec::new(),
-            multipart: None,
-        }
     }
 
     /// Reads an object piece by piece.
@@ -99,7 +126,8 @@ impl Objects {
     /// The objects below the directory `prefix`, sorted by key. An empty prefix lists all.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Object>, ObjectError> {
         let listing = self.store.list(Some(&Key::from(prefix)));
-        let listing = listing.map_ok(|meta| Object { key: meta.location.into(), size: meta.size });
+        let listing =
+            listing.map_ok(|meta| Object { key: meta.location.into(), size: meta.size, etag: meta.e_tag });
         let mut objects: Vec<Object> = listing.try_collect().await.map_err(self.error("list", prefix))?;
         objects.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(objects)
@@ -113,14 +141,17 @@ impl Objects {
 
     /// Deletes objects. One that does not exist is no error.
     pub async fn delete(&self, keys: &[String]) -> Result<(), ObjectError> {
-        let keys: Vec<_> = keys.iter().map(|key| Ok(Key::from(key.as_str()))).collect();
-        let mut results = self.store.delete_stream(stream::iter(keys).boxed());
-        while let Some(result) = results.next().await {
-            match result {
-                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => return Err(self.error("delete from", "")(error)),
-            }
+        let Shared { bulk, lacks_bulk_delete, .. } = &*self.shared;
+        let bulk = bulk.as_deref().filter(|_| keys.len() > 1 && !lacks_bulk_delete.load(Ordering::Relaxed));
+        // Services without DeleteObjects fail in many ways, including 404.
+        if let Some(bulk) = bulk
+            && delete_from(bulk, keys, |_| false).await.is_ok()
+        {
+            return Ok(());
         }
+
+        delete_from(&*self.store, keys, is_not_found).await.map_err(self.error("delete from", ""))?;
+        lacks_bulk_delete.fetch_or(bulk.is_some(), Ordering::Relaxed);
         Ok(())
     }
 
@@ -153,16 +184,15 @@ impl Objects {
             operation,
             place: place.clone(),
             cause: describe(&error),
-            is_not_found: matches!(error, object_store::Error::NotFound { .. })
-                && !error.to_string().contains("NoSuchBucket"),
+            is_not_found: is_not_found(&error),
         }
     }
 }
 
-/// `object_store` writes `NAME#NUMBER` and then renames it.
+/// `object_store` writes `NAME#NUMBER` and then renames it. Number 0 belongs to conditional writes.
 fn is_partial(path: &Path) -> bool {
     let suffix = path.file_name().and_then(|name| name.to_str()?.rsplit_once('#'));
-    suffix.is_some_and(|(_, number)| number.parse::<u32>().is_ok())
+    suffix.is_some_and(|(_, number)| number.parse::<u32>().is_ok_and(|number| number > 0))
 }
 
 /// The service's own error code and message, or else the innermost cause. The layers between repeat the URL.
@@ -176,65 +206,30 @@ fn describe(error: &object_store::Error) -> String {
     causes.last().map(ToString::to_string).unwrap_or_default()
 }
 
-/// An object that is being written. It appears at [`Upload::finish`].
-#[derive(Debug)]
-pub struct Upload {
-    objects: Objects,
-    key: String,
-    attributes: Attributes,
-    part_bytes: usize,
-    buffer: Vec<u8>,
-    multipart: Option<Box<dyn MultipartUpload>>,
+/// Whether the service responded as they do to a request or header that they lack. `object_store` has the status only
+/// in its message.
+fn is_unsupported(error: &object_store::Error) -> bool {
+    let text = chain(error);
+    [400, 405, 501].iter().any(|status| text.contains(&format!("status code: {status}")))
 }
 
-impl Upload {
-    /// Appends to the object.
-    pub async fn write(&mut self, mut data: &[u8]) -> Result<(), ObjectError> {
-        // Some services require all parts but the last to have the same size.
-        while let Some((head, rest)) = data.split_at_checked(self.part_bytes - self.buffer.len()) {
-            self.buffer.extend_from_slice(head);
-            self.send_part().await.map_err(self.objects.error("write", &self.key))?;
-            data = rest;
-        }
-        self.buffer.extend_from_slice(data);
-        Ok(())
-    }
-
-    /// Completes the object. After an error, call [`Upload::abort`].
-    pub async fn finish(&mut self) -> Result<(), ObjectError> {
-        self.complete().await.map_err(self.objects.error("write", &self.key))
-    }
-
-    /// Discards the parts that were sent, if the service can be reached.
-    pub async fn abort(&mut self) {
-        if let Some(mut multipart) = self.multipart.take() {
-            drop(multipart.abort().await);
+/// Stops at the first error that `is_harmless` does not accept.
+async fn delete_from(
+    store: &dyn ObjectStore,
+    keys: &[String],
+    is_harmless: fn(&object_store::Error) -> bool,
+) -> object_store::Result<()> {
+    let keys: Vec<_> = keys.iter().map(|key| Ok(Key::from(key.as_str()))).collect();
+    let mut results = store.delete_stream(stream::iter(keys).boxed());
+    while let Some(result) = results.next().await {
+        match result {
+            Err(error) if !is_harmless(&error) => return Err(error),
+            _ => {}
         }
     }
+    Ok(())
+}
 
-    async fn send_part(&mut self) -> object_store::Result<()> {
-        let multipart = match &mut self.multipart {
-            Some(multipart) => multipart,
-            none => {
-                let (key, options) = (Key::from(self.key.as_str()), self.attributes.clone().into());
-                none.insert(self.objects.store.put_multipart_opts(&key, options).await?)
-            }
-        };
-        multipart.put_part(std::mem::take(&mut self.buffer).into()).await
-    }
-
-    async fn complete(&mut self) -> object_store::Result<()> {
-        if self.multipart.is_some() && !self.buffer.is_empty() {
-            self.send_part().await?;
-        }
-        match &mut self.multipart {
-            Some(multipart) => multipart.complete().await?,
-            None => {
-                let (key, contents) = (Key::from(self.key.as_str()), std::mem::take(&mut self.buffer));
-                self.objects.store.put_opts(&key, contents.into(), self.attributes.clone().into()).await?
-            }
-        };
-        self.multipart = None;
-        Ok(())
-    }
+fn is_not_found(error: &object_store::Error) -> bool {
+    matches!(error, object_store::Error::NotFound { .. }) && !error.to_string().contains("NoSuchBucket")
 }
