@@ -57,13 +57,16 @@ impl Destinations {
         self.by_name.iter().filter(move |(_, (_, role))| is_wanted(role)).map(|(name, _)| name.as_str())
     }
 
-    async fn deliver(&self, message: &Message) -> Result<(), Failure> {
-        match self.by_name.get(&message.destination) {
+    async fn deliver(&self, destination: &str, messages: &[Message]) -> Result<(), Failure> {
+        match self.by_name.get(destination) {
             None => Err(Failure::new(Outcome::Failed, "not configured")),
             Some((receiver, Role::Webhook(_))) => {
-                receiver.post(message, message.body.clone()).await.map(drop)
+                for message in messages {
+                    receiver.post(message, message.body.clone()).await?;
+                }
+                Ok(())
             }
-            Some((destination, Role::Cache(cache))) => cache.purge(destination, message).await,
+            Some((destination, Role::Cache(cache))) => cache.purge(destination, messages).await,
         }
     }
 }
@@ -74,6 +77,17 @@ impl Sender for Destinations {
     }
 
     fn send<'a>(&'a self, message: &'a Message) -> Attempt<'a> {
-        Box::pin(self.deliver(message))
+        self.send_batch(&message.destination, std::slice::from_ref(message))
+    }
+
+    fn batch_max(&self, destination: &str) -> usize {
+        match self.by_name.get(destination) {
+            Some((destination, Role::Cache(cache))) => destination.batch_max(cache.urls_per_code()),
+            _ => 1,
+        }
+    }
+
+    fn send_batch<'a>(&'a self, destination: &'a str, messages: &'a [Message]) -> Attempt<'a> {
+        Box::pin(self.deliver(destination, messages))
     }
 }

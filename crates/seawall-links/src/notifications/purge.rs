@@ -29,11 +29,21 @@ impl Cache {
         Cache { served, domains }
     }
 
-    pub(super) async fn purge(&self, cache: &Destination, message: &Message) -> Result<(), Failure> {
-        let code = str::from_utf8(&message.body).ok().and_then(Name::parse);
-        let code = code.ok_or_else(|| Failure::permanent("the message is not a code"))?;
-        let ids = self.served.iter().map(|domain| LinkId { code: code.clone(), domain: domain.clone() });
-        let urls: Vec<String> = ids.map(|id| self.domains.short_url(&id)).collect();
-        cache.purge(message, &urls, json!({ "code": code.as_str() })).await
+    pub(super) fn urls_per_code(&self) -> usize {
+        self.served.len()
+    }
+
+    /// `messages` are at most [`Destination::batch_max`].
+    pub(super) async fn purge(&self, cache: &Destination, messages: &[Message]) -> Result<(), Failure> {
+        let parse = |message: &Message| str::from_utf8(&message.body).ok().and_then(Name::parse);
+        let codes: Vec<Name> = messages.iter().filter_map(parse).collect();
+        let first = codes.first().ok_or_else(|| Failure::permanent("the message is not a code"))?;
+
+        let mut urls = Vec::new();
+        for code in &codes {
+            let ids = self.served.iter().map(|domain| LinkId { code: code.clone(), domain: domain.clone() });
+            urls.extend(ids.map(|id| self.domains.short_url(&id)));
+        }
+        cache.purge(&messages[0], &urls, json!({ "code": first.as_str() })).await
     }
 }

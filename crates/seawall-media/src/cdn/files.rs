@@ -14,6 +14,8 @@ use crate::{Config, File};
 
 /// A download that began before the deletion may put the file back into the cache after the first purge.
 const SECOND_PURGE_DELAY: Duration = Duration::from_secs(60);
+/// The content and the thumbnail.
+const URLS_PER_FILE: usize = 2;
 
 /// Delivers the purges.
 pub struct Purges {
@@ -51,12 +53,25 @@ impl Sender for Purges {
     }
 
     fn send<'a>(&'a self, message: &'a Message) -> Attempt<'a> {
+        self.send_batch(&message.destination, std::slice::from_ref(message))
+    }
+
+    fn batch_max(&self, destination: &str) -> usize {
+        self.caches.get(destination).map_or(1, |cache| cache.batch_max(URLS_PER_FILE))
+    }
+
+    fn send_batch<'a>(&'a self, destination: &'a str, messages: &'a [Message]) -> Attempt<'a> {
         Box::pin(async move {
-            let cache = self.caches.get(&message.destination);
+            let cache = self.caches.get(destination);
             let cache = cache.ok_or_else(|| Failure::new(Outcome::Failed, "not configured"))?;
-            let paths = String::from_utf8_lossy(&message.body);
-            let urls: Vec<String> = paths.lines().map(|path| format!("{}{path}", self.public_url)).collect();
-            cache.purge(message, &urls, json!({})).await
+            let Some(first) = messages.first() else { return Ok(()) };
+
+            let mut urls = Vec::new();
+            for message in messages {
+                let paths = String::from_utf8_lossy(&message.body);
+                urls.extend(paths.lines().map(|path| format!("{}{path}", self.public_url)));
+            }
+            cache.purge(first, &urls, json!({})).await
         })
     }
 }

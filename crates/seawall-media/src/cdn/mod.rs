@@ -88,6 +88,16 @@ impl Destination {
         })
     }
 
+    /// How many messages of up to `urls_each` URLs fit in one request. Only Cloudflare takes a list of URLs, and a
+    /// webhook's event has the id of one message.
+    #[must_use]
+    pub fn batch_max(&self, urls_each: usize) -> usize {
+        match self.kind {
+            PurgeKind::Cloudflare => (CLOUDFLARE_URLS_MAX / urls_each.max(1)).max(1),
+            PurgeKind::Http | PurgeKind::Fastly | PurgeKind::Webhook => 1,
+        }
+    }
+
     /// Makes one attempt to purge `urls`. A webhook receives `data` and the URLs in a `cache.purge` event.
     pub async fn purge(&self, message: &Message, urls: &[String], mut data: Value) -> Result<(), Failure> {
         let per_request = match self.kind {

@@ -14,6 +14,7 @@ use super::{Failure, is_private_address};
 pub struct Endpoint {
     server: endpoint::Endpoint,
     is_public_only: bool,
+    is_isolated: bool,
 }
 
 impl Endpoint {
@@ -24,7 +25,7 @@ impl Endpoint {
     pub fn new(url: &str, ca_file: Option<PathBuf>, host: &Host) -> Result<Endpoint, Fault> {
         let options = ClientOptions { ca_file, ..Default::default() };
         let server = endpoint::Endpoint::new(url, options, host.clock.clone(), host.tasks.clone())?;
-        Ok(Endpoint { server, is_public_only: false })
+        Ok(Endpoint { server, is_public_only: false, is_isolated: host.node().is_isolated })
     }
 
     /// Makes a request fail for good if the host has a [private address](is_private_address). The check is on the
@@ -39,6 +40,10 @@ impl Endpoint {
     ///
     /// A body that is longer than 64 KiB, broken or slow is returned as empty: the status has acknowledged the request.
     pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Failure> {
+        if self.is_isolated {
+            return Err(Failure::permanent("a copy of a backup sends nothing"));
+        }
+
         let failure = |error: SendError| Failure::new(error.outcome, &error.reason);
         let addresses = self.server.addresses().await.map_err(failure)?;
         if self.is_public_only && addresses.iter().any(|address| is_private_address(address.ip())) {

@@ -22,6 +22,22 @@ pub trait Sender: Send + Sync + 'static {
 
     /// Makes one attempt.
     fn send<'a>(&'a self, message: &'a Message) -> Attempt<'a>;
+
+    /// How many messages one attempt may carry to the destination. If more than one, each shard collects them for up
+    /// to a second after an attempt.
+    fn batch_max(&self, _destination: &str) -> usize {
+        1
+    }
+
+    /// Makes one attempt for several messages of one destination. They succeed or fail together.
+    fn send_batch<'a>(&'a self, _destination: &'a str, messages: &'a [Message]) -> Attempt<'a> {
+        Box::pin(async move {
+            for message in messages {
+                self.send(message).await?;
+            }
+            Ok(())
+        })
+    }
 }
 
 /// A stored message.

@@ -66,6 +66,7 @@ struct Shared {
     metrics: Metrics,
     clock: Arc<dyn Clock>,
     tasks: Tasks,
+    is_isolated: bool,
 }
 
 /// One shard's messages.
@@ -92,6 +93,7 @@ impl Outbox {
             metrics: Metrics::new(&host.metrics),
             clock: host.clock.clone(),
             tasks: host.tasks.clone(),
+            is_isolated: host.node().is_isolated,
         });
         host.tasks.critical("outbox-cleanup", cleanup::run(shared.clone()));
         Ok(Outbox(shared))
@@ -99,7 +101,12 @@ impl Outbox {
 
     /// Delivers the messages of a shard set, and enforces the limits on them, until the set is
     /// [outdated](crate::Outdated). Call it again with the newly opened set, which replaces the old one.
+    ///
+    /// An [isolated](seawall_net::node::Node::is_isolated) process delivers nothing.
     pub fn deliver_from(&self, set: &ShardSet) {
+        if self.0.is_isolated {
+            return self.clean_up(set);
+        }
         for queue in self.add(set) {
             self.0.tasks.critical("outbox", worker::run(self.0.clone(), queue));
         }

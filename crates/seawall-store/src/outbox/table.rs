@@ -127,6 +127,7 @@ impl From<Mismatch> for OutboxError {
 }
 
 /// A message that no other attempt takes before `until`.
+#[derive(Clone)]
 pub(super) struct Leased {
     pub(super) message: Message,
     hk: i64,

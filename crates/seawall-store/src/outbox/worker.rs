@@ -1,16 +1,18 @@
-//! Leases one shard's due messages, and starts an attempt for each.
+//! Leases one shard's due messages, and starts an attempt for each, or for each batch.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seawall_policy::Outcome;
+use futures_util::future::join_all;
 use seawall_policy::rng::Rng;
+use seawall_policy::{Mono, Outcome};
 use tokio::time::{sleep, timeout};
 
 use super::table::Leased;
 use super::throttle::Permit;
-use super::{Failure, OutboxError, Queue, Shared};
+use super::{Failure, Message, OutboxError, Queue, Shared};
 
 /// What a lease lasts beyond the attempt's timeout: 5 s each for two writes and for clocks that differ.
 const LEASE_MARGIN: Duration = Duration::from_secs(15);
@@ -19,6 +21,13 @@ const SCAN_PAUSE: Duration = Duration::from_millis(5);
 const STORE_ERROR_PAUSE: Duration = Duration::from_secs(1);
 /// The longest wait for a pending message, in case the wall clock jumps.
 const WAIT_MAX: Duration = Duration::from_secs(10);
+/// The pause after a batch, in which the next one collects.
+const BATCH_PAUSE: Duration = Duration::from_secs(1);
+/// The same after a full batch. Cloudflare's API allows 1,200 requests in 5 minutes.
+const FULL_BATCH_PAUSE: Duration = Duration::from_millis(250);
+
+/// When the next batch may start, for each destination that takes batches.
+type NextBatches = HashMap<String, Mono>;
 
 /// What a scan found.
 #[derive(Default)]
@@ -41,10 +50,11 @@ pub(super) async fn run(shared: Arc<Shared>, queue: Arc<Queue>) {
 
 async fn work(shared: &Arc<Shared>, queue: &Arc<Queue>) {
     let (mut commits, mut released) = (queue.table.shard.changed(), shared.throttles.released.subscribe());
+    let mut next_batches = NextBatches::new();
     loop {
         commits.mark_unchanged();
         released.mark_unchanged();
-        match scan(shared, queue).await {
+        match scan(shared, queue, &mut next_batches).await {
             Ok(Scan { has_started: true, .. }) => {}
             Ok(Scan { is_throttled, wait, .. }) => {
                 let woken = async {
@@ -66,21 +76,22 @@ async fn work(shared: &Arc<Shared>, queue: &Arc<Queue>) {
     }
 }
 
-async fn scan(shared: &Arc<Shared>, queue: &Arc<Queue>) -> Result<Scan, OutboxError> {
+async fn scan(
+    shared: &Arc<Shared>,
+    queue: &Arc<Queue>,
+    next_batches: &mut NextBatches,
+) -> Result<Scan, OutboxError> {
     let mut scan = Scan::default();
     for (destination, due_in) in queue.table.next_due().await? {
         queue.may_have_rows.store(true, Ordering::Relaxed);
         let Some(mut wait) = due_in.filter(|_| shared.sender.knows(&destination)) else { continue };
+        if let Some(next) = next_batches.get(&destination) {
+            wait = wait.max(next.since(shared.clock.now()));
+        }
         if wait.is_zero() {
             match shared.throttles.acquire(&destination) {
                 Ok(permits) => {
-                    let lease = shared.options.timeout.saturating_add(LEASE_MARGIN);
-                    let leased = queue.table.lease(&destination, permits.len(), lease).await?;
-                    for (leased, permit) in leased.into_iter().zip(permits) {
-                        let attempt = attempt(shared.clone(), queue.clone(), leased, permit);
-                        shared.tasks.connection("outbox-attempt", attempt);
-                        scan.has_started = true;
-                    }
+                    scan.has_started |= start(shared, queue, &destination, permits, next_batches).await?;
                 }
                 Err(pause) => (wait, scan.is_throttled) = (pause, true),
             }
@@ -90,16 +101,57 @@ async fn scan(shared: &Arc<Shared>, queue: &Arc<Queue>) -> Result<Scan, OutboxEr
     Ok(scan)
 }
 
-async fn attempt(shared: Arc<Shared>, queue: Arc<Queue>, leased: Leased, mut permit: Permit) {
-    let (Shared { options, metrics, .. }, message) = (&*shared, &leased.message);
-    let result = timeout(options.timeout, shared.sender.send(message)).await.unwrap_or_else(|_| {
-        Err(Failure::new(Outcome::Timeout, &format!("no response within {:?}", options.timeout)))
-    });
+/// Starts an attempt for each permit, or one for a batch. False if another process took the messages first.
+async fn start(
+    shared: &Arc<Shared>,
+    queue: &Arc<Queue>,
+    destination: &str,
+    mut permits: Vec<Permit>,
+    next_batches: &mut NextBatches,
+) -> Result<bool, OutboxError> {
+    let batch_max = shared.sender.batch_max(destination).max(1);
+    if batch_max > 1 {
+        permits.truncate(1);
+    }
+
+    let lease = shared.options.timeout.saturating_add(LEASE_MARGIN);
+    let leased = queue.table.lease(destination, permits.len() * batch_max, lease).await?;
+    for (batch, permit) in leased.chunks(batch_max).zip(permits) {
+        let attempt = attempt(shared.clone(), queue.clone(), batch.to_vec(), permit);
+        shared.tasks.connection("outbox-attempt", attempt);
+    }
+
+    if batch_max > 1 {
+        let pause = if leased.len() == batch_max { FULL_BATCH_PAUSE } else { BATCH_PAUSE };
+        next_batches.insert(destination.to_owned(), shared.clock.now() + pause);
+    }
+    Ok(!leased.is_empty())
+}
+
+async fn attempt(shared: Arc<Shared>, queue: Arc<Queue>, batch: Vec<Leased>, mut permit: Permit) {
+    let messages: Vec<Message> = batch.iter().map(|leased| leased.message.clone()).collect();
+    let sending = match &messages[..] {
+        [] => return,
+        [message] => shared.sender.send(message),
+        [first, ..] => shared.sender.send_batch(&first.destination, &messages),
+    };
+    let time_max = shared.options.timeout;
+    let result = timeout(time_max, sending)
+        .await
+        .unwrap_or_else(|_| Err(Failure::new(Outcome::Timeout, &format!("no response within {time_max:?}"))));
+
     permit.report(result.as_ref().err());
+    join_all(batch.iter().map(|leased| record(&shared, &queue, leased, &result))).await;
+}
+
+/// Each message gets its own jitter, so a batch that one message spoils comes apart in its retries.
+async fn record(shared: &Shared, queue: &Queue, leased: &Leased, result: &Result<(), Failure>) {
+    let Shared { options, metrics, .. } = shared;
+    let message = &leased.message;
     let recorded = match result {
         Ok(()) => {
             metrics.delivered.inc();
-            queue.table.delete(&leased).await
+            queue.table.delete(leased).await
         }
         Err(failure) => {
             metrics.errors.inc();
@@ -108,7 +160,7 @@ async fn attempt(shared: Arc<Shared>, queue: Arc<Queue>, leased: Leased, mut per
             let mut rng =
                 Rng::new(crate::hk(message.id.as_bytes()).cast_unsigned() ^ u64::from(message.attempts));
             let delay = options.delay(message.attempts, &mut rng).max(failure.retry_after);
-            let recorded = queue.table.reschedule(&leased, (!is_last).then_some(delay), &failure).await;
+            let recorded = queue.table.reschedule(leased, (!is_last).then_some(delay), failure).await;
             queue.rescheduled.notify_one();
             recorded
         }

@@ -116,6 +116,8 @@ async fn each_kind_gets_its_request_twice_for_a_change_that_visitors_see() {
     let code = create_code(addr, URL).await;
     api(addr, "PATCH", &format!("links/{code}"), &json!({"title": "unseen"})).await;
     api(addr, "PATCH", &format!("links/{code}"), &json!({"disabled": true})).await;
+    // Otherwise both purges could share a request.
+    cloudflare.wait_for(1).await;
     clock.advance_wall(Duration::from_secs(11));
     create_code(addr, URL).await;
     for name in ["purge:cdn", "purge:c", "purge:f", "purge:w"] {
@@ -140,4 +142,36 @@ async fn each_kind_gets_its_request_twice_for_a_change_that_visitors_see() {
     cloudflare.respond("200 OK", r#"{"success":false,"errors":[{"message":"no such\u0000 zone"}]}"#);
     api(addr, "DELETE", &format!("links/{code}"), &Value::Null).await;
     wait_for_status(addr, "purge:c", json!({"pending": 2, "last_error": "no such zone"})).await;
+}
+
+#[tokio::test]
+async fn cloudflare_gets_waiting_purges_in_batches_of_up_to_100_urls() {
+    let data = tempdir().unwrap();
+    let secret_file = data.path().join("token");
+    std::fs::write(&secret_file, "t0ken").unwrap();
+    let cloudflare = Receiver::start();
+    let entry =
+        PurgeConfig { kind: PurgeKind::Cloudflare, secret_file, ..cache(cloudflare.url("/purge_cache")) };
+    let clock = TestClock::new();
+    let addr = start_at(&clock, Config { shards: 1, ..with_caches(vec![entry]) }, data.path()).await.addr;
+
+    cloudflare.respond("429 Too Many Requests\r\nretry-after: 600", "");
+    let create = |n| json!({"create": {"url": URL, "alias": format!("alias{n}")}});
+    api(addr, "POST", "bulk", &json!({"operations": (0..100).map(create).collect::<Vec<_>>()})).await;
+    wait_for_status(addr, "purge:cdn", json!({"pending": 200, "last_error": "status 429"})).await;
+    // This write follows the one that records the refusal.
+    create_code(addr, URL).await;
+    let refused = cloudflare.requests().len();
+
+    cloudflare.respond("200 OK", r#"{"success":true}"#);
+    clock.advance_wall(Duration::from_secs(601));
+    clock.advance_monotonic(Duration::from_secs(601));
+    create_code(addr, URL).await;
+    wait_for_status(addr, "purge:cdn", json!({"pending": 0, "failed": 0})).await;
+
+    let requests = cloudflare.requests().split_off(refused);
+    let batches: Vec<_> = requests.iter().map(|it| it.json()["files"].as_array().unwrap().clone()).collect();
+    assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), [100; 4]);
+    let distinct: std::collections::HashSet<&Value> = batches.iter().flatten().collect();
+    assert_eq!(distinct.len(), 200, "each alias on both domains");
 }

@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::Request;
+use seawall_net::host::Host;
+use seawall_net::listeners::{Exposure, Listeners};
+use seawall_net::node::Node;
 use seawall_net::tls::{self, Certificate, Certificates, ServerOptions, TicketKeys};
 use seawall_policy::Wall;
 use seawall_store::outbox::{Endpoint, Failure};
@@ -72,5 +75,17 @@ async fn public_only_refuses_a_name_that_resolves_to_loopback() {
     // The first lookup of a name may time out on a stalled machine.
     let is_refused = async || post(&endpoint).await == Err("the host has a private address".to_owned());
     seawall_testkit::wait::eventually("it is refused", is_refused).await;
+    assert_eq!(receiver.requests(), []);
+}
+
+#[tokio::test]
+async fn isolated_process_sends_nothing() {
+    let mut node = Node::default();
+    node.is_isolated = true;
+    let host = Host { listeners: Listeners::for_node(Exposure::default(), node), ..host("test") };
+
+    let receiver = Receiver::start();
+    let endpoint = Endpoint::new(&receiver.url(""), None, &host).unwrap();
+    assert_eq!(post(&endpoint).await.unwrap_err(), "a copy of a backup sends nothing");
     assert_eq!(receiver.requests(), []);
 }
