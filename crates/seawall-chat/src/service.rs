@@ -72,8 +72,9 @@ impl Service {
             shed_context: shedding,
         };
         let hub = Hub::start(parts, host)?;
+        let push_config = config.push.with_contact(&config.gateway_url);
         let push =
-            Push::start(&config.push, &storage, owner.ownership(), &hub, &degradation, &media, host).await?;
+            Push::start(&push_config, &storage, owner.ownership(), &hub, &degradation, &media, host).await?;
         Ok(Service { media, push, storage, owner, replica: hub.replica.clone(), search, degradation, hub })
     }
 }

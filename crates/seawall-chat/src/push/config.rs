@@ -12,6 +12,10 @@ use url::Url;
 
 /// Each adds a row to every notification.
 const WEBHOOKS_MAX: usize = 8;
+/// The contact of a server that knows no public name of its own. The domain is reserved, so it names no third party.
+const NO_CONTACT: &str = "mailto:nobody@example.com";
+const PRIVATE_TLDS: [&str; 8] =
+    ["arpa", "example", "internal", "invalid", "lan", "local", "localhost", "test"];
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -19,7 +23,7 @@ pub struct PushConfig {
     /// The least time between two notifications to one user about one channel.
     #[serde(with = "duration")]
     pub interval: Duration,
-    /// How push services reach the operator: a `mailto:` or `https:` URL, or empty.
+    /// How push services reach the operator: a `mailto:` or `https:` URL. Empty for the host of `gateway_url`.
     pub contact: String,
     /// Push services that may use plain HTTP or a private address, as `scheme://host[:port]`.
     pub trusted_origins: Vec<String>,
@@ -83,6 +87,15 @@ impl PushConfig {
         })
     }
 
+    /// Fills in an empty contact. Apple refuses a token that has none, or one with a private host name.
+    pub(crate) fn with_contact(&self, gateway_url: &str) -> PushConfig {
+        let mut config = self.clone();
+        if config.contact.is_empty() {
+            config.contact = public_site(gateway_url).unwrap_or_else(|| NO_CONTACT.to_owned());
+        }
+        config
+    }
+
     pub(super) fn trusts(&self, origin: &str) -> bool {
         self.trusted_origins.iter().any(|trusted| trusted == origin)
     }
@@ -95,6 +108,13 @@ impl fmt::Debug for WebhookConfig {
     }
 }
 
+fn public_site(url: &str) -> Option<String> {
+    let url = Url::parse(url).ok()?;
+    let host = url.domain()?.trim_end_matches('.');
+    let (_, tld) = host.rsplit_once('.')?;
+    (!PRIVATE_TLDS.contains(&tld)).then(|| format!("https://{host}"))
+}
+
 pub(super) fn origin(url: &Url) -> String {
     url.origin().ascii_serialization()
 }
@@ -104,6 +124,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn default_contact_has_a_public_host() {
+        let contact = |url| PushConfig::default().with_contact(url).contact;
+        assert_eq!(contact("wss://chat.example.org:8443/gateway"), "https://chat.example.org");
+        for url in ["", "ws://localhost:7020", "wss://10.0.0.5", "wss://chat.local"] {
+            assert_eq!(contact(url), NO_CONTACT, "{url}");
+        }
+    }
 
     #[test]
     fn each_mistake_gets_one_error_that_names_its_key_and_no_url() {

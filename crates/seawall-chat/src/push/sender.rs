@@ -81,7 +81,7 @@ impl Destinations {
     }
 
     pub(super) async fn vapid(&self) -> Result<&Vapid, StorageError> {
-        self.vapid.get_or_try_init(|| Vapid::load(&self.storage)).await
+        self.vapid.get_or_try_init(|| Vapid::load(&self.storage, &self.config.contact)).await
     }
 
     /// Succeeds without a request if the notification has become obsolete.
@@ -121,8 +121,7 @@ impl Destinations {
         let (Subscription { origin, p256dh, auth, .. }, now) = (subscription, self.host.clock.wall());
         let body = encryption::encrypt(p256dh, auth, json.as_bytes());
         let body = body.map_err(|_| Failure::permanent("cannot encrypt the notification"))?;
-        let token =
-            self.vapid().await.map_err(store_failure)?.authorization(origin, &self.config.contact, now);
+        let token = self.vapid().await.map_err(store_failure)?.authorization(origin, now);
         let token = token.map_err(|_| Failure::new(Outcome::Abandoned, "cannot sign the VAPID token"))?;
         let age_seconds = u64::try_from((now.0 - message.created_at.0) / 1000).unwrap_or(0);
         // The service keeps only the newest message of a topic. The secret hides the channel from it.
@@ -142,6 +141,11 @@ impl Destinations {
             404 | 410 => {
                 self.storage.unsubscribe(notification.user_id, &subscription.id).await.map_err(store_failure)
             }
+            // Apple's response to a contact that it does not accept. It is retried, since that can be corrected.
+            403 if String::from_utf8_lossy(response.body()).contains("BadJwtToken") => Err(Failure::new(
+                Outcome::Failed,
+                "status 403, BadJwtToken; set chat.push.contact to a public address, and check the clock",
+            )),
             // The same request would get the same response.
             status @ (400 | 403 | 413) => Err(Failure::permanent(&format!("status {status}"))),
             _ => Failure::check_status(&response, self.host.clock.wall()),
@@ -181,6 +185,14 @@ impl Sender for Destinations {
         } else {
             Box::pin(self.deliver(message))
         }
+    }
+
+    fn batch_max(&self, destination: &str) -> usize {
+        self.purges.batch_max(destination)
+    }
+
+    fn send_batch<'a>(&'a self, destination: &'a str, messages: &'a [Message]) -> Attempt<'a> {
+        self.purges.send_batch(destination, messages)
     }
 }
 

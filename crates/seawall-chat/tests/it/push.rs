@@ -173,6 +173,32 @@ async fn a_connected_user_is_notified_only_if_the_connection_dies_or_at_level_4(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pushes_share_one_token_that_has_a_contact_by_default() {
+    let service = Receiver::start();
+    service.respond("403 Forbidden", r#"{"reason":"BadJwtToken"}"#);
+    let mut config = trusting(&[&service]);
+    config.push.contact.clear();
+    let data = tempfile::tempdir().unwrap();
+    let chat = Process::start_with(data.path(), config, &[]).await;
+
+    let (ann, ben, _) = chat.seed().await;
+    for path in ["/phone", "/laptop"] {
+        subscribe(&chat, &ben, &service.url(path)).await;
+    }
+    send(&chat, &direct(&chat, &ann, &ben).await, &ann, 0, "hello").await;
+
+    // The third request is a retry.
+    let requests = service.wait_for(3).await;
+    let token = requests[0].header("authorization");
+    assert!(requests.iter().all(|request| request.header("authorization") == token));
+    let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap()).unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&claims).unwrap()["sub"], "mailto:nobody@example.com");
+
+    let status = chat.call_ok("GET", "admin/push", "", Value::Null).await;
+    assert!(status.to_string().contains("set chat.push.contact"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn web_push_is_encrypted_and_signed_and_services_fail_apart() {
     needs!(HTTP_ECE);
     let (good, busy, gone, broken) =
