@@ -45,6 +45,8 @@ pub struct ReputationConfig {
     pub timeout: Duration,
     /// Whose links are looked up.
     pub creators: Creators,
+    /// How many held links, and how many working ones, a process may look up again in an hour.
+    pub rechecks_per_hour: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,6 +100,7 @@ impl Default for ReputationConfig {
             ca_file: PathBuf::new(),
             timeout: Duration::from_millis(300),
             creators: Creators::All,
+            rechecks_per_hour: 60,
         }
     }
 }

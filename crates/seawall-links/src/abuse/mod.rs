@@ -4,7 +4,7 @@
 //! |---|---|
 //! | a link is created, or its targets change | [`Abuse::screen`]: the `blocklist` and the `score`; then the `reputation` service |
 //! | a visit | the limit on `scanning`, and the blocklist again |
-//! | in the background | the [`sweep`]: reputation checks that are still due, and surges of clicks |
+//! | in the background | the [`sweep`]: reputation checks that are still due or due again (`recheck`), and surges of clicks |
 //! | an administrator decides | `review` |
 //!
 //! A hold or a takedown is an edit of the link, so it reaches the caches as any other does. The blocklist changes no
@@ -13,6 +13,7 @@
 mod blocklist;
 mod config;
 mod protocol;
+mod recheck;
 mod reputation;
 mod review;
 mod scanning;
@@ -31,6 +32,7 @@ use seawall_policy::rate::{Keyed, Per, Policy, Rate};
 use seawall_policy::{Clock, Wall};
 
 use self::blocklist::Blocklist;
+use self::recheck::Allowance;
 use self::reputation::{Finding, Reputation};
 use self::score::Signal;
 use crate::caller::Caller;
@@ -55,6 +57,8 @@ pub struct FollowUp {
     pub due_at: Wall,
     /// The reputation service has yet to judge its targets.
     pub needs_lookup: bool,
+    /// The service has judged them, and is asked again. A hold of such a link is the service's, and ends with its match.
+    pub needs_recheck: bool,
     /// Its signals, if a surge of clicks would bring it to the threshold.
     pub watched: Option<Signals>,
 }
@@ -62,7 +66,7 @@ pub struct FollowUp {
 impl FollowUp {
     /// `None` if nothing is left.
     fn if_needed(self) -> Option<FollowUp> {
-        (self.needs_lookup || self.watched.is_some()).then_some(self)
+        (self.needs_lookup || self.needs_recheck || self.watched.is_some()).then_some(self)
     }
 }
 
@@ -70,6 +74,7 @@ pub struct Abuse {
     pub scanning: ScanLimit,
     blocklist: Blocklist,
     reputation: Option<Reputation>,
+    rechecks: Option<Allowance>,
     /// This process's recent links, by creator and by host.
     bursts: Keyed,
     config: Config,
@@ -86,6 +91,7 @@ impl Abuse {
         Ok(Abuse {
             scanning: ScanLimit::new(config.unknown_codes_max, host),
             reputation: Reputation::open(&config.reputation, host)?,
+            rechecks: Allowance::new(config.reputation.rechecks_per_hour),
             blocklist: Blocklist::open(&config.blocklist_files, host).await?,
             bursts: Keyed::new(&Policy { rate, burst: BURST_LINKS, keys_max: BURST_KEYS_MAX }, host.seed),
             config: config.clone(),
@@ -129,6 +135,7 @@ impl Abuse {
         let follow_up = FollowUp {
             due_at: self.clock.wall(),
             needs_lookup: self.reputation.is_some() && self.config.reputation.creators.include(caller),
+            needs_recheck: false,
             watched: is_watched.then_some(signals),
         };
         link.follow_up = follow_up.if_needed().filter(|_| link.review.is_none());
@@ -140,12 +147,34 @@ impl Abuse {
 
     /// Asks the reputation service about a screened link, if it responds at once. Otherwise the sweep does.
     pub async fn look_up(&self, link: &mut StoredLink, deadline: Deadline) {
-        let follow_up = link.follow_up.filter(|follow_up| follow_up.needs_lookup);
-        let (Some(reputation), Some(follow_up)) = (&self.reputation, follow_up) else { return };
-        match Box::pin(reputation.check_for_request(link, deadline)).await {
-            Finding::Clean => link.follow_up = FollowUp { needs_lookup: false, ..follow_up }.if_needed(),
-            Finding::Harmful(reason) => hold(link, reason),
+        let needs_lookup = link.follow_up.is_some_and(|follow_up| follow_up.needs_lookup);
+        if let Some(reputation) = self.reputation.as_ref().filter(|_| needs_lookup) {
+            let finding = Box::pin(reputation.check_for_request(link, deadline)).await;
+            self.apply(link, finding);
+        }
+    }
+
+    /// Holds or releases a link that has a follow-up, and plans the next lookup.
+    fn apply(&self, link: &mut StoredLink, finding: Finding) {
+        let Some(before) = link.follow_up else { return };
+        let mut next = FollowUp { needs_lookup: false, needs_recheck: self.rechecks.is_some(), ..before };
+        let now = self.clock.wall();
+
+        match finding {
             Finding::Unknown => {}
+            Finding::Clean => {
+                link.review = None;
+                if next.watched.is_none() {
+                    next.due_at = recheck::next_turn(link, now);
+                }
+                link.follow_up = next.if_needed();
+            }
+            Finding::Harmful(threat) => {
+                hold(link, threat.reason);
+                let expires_at = threat.expires_at.filter(|_| next.needs_recheck);
+                link.follow_up =
+                    expires_at.map(|at| FollowUp { due_at: recheck::at_expiry(at, now), ..next });
+            }
         }
     }
 

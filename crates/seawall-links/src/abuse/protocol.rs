@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName};
 use http::{Method, Request, request};
+use seawall_policy::Wall;
 use serde::Deserialize;
 use url::form_urlencoded;
 
@@ -11,6 +12,22 @@ use super::config::Protocol;
 /// Characters kept of a service's own words.
 const REASON_LEN_MAX: usize = 200;
 const THREAT_TYPES: [&str; 3] = ["MALWARE", "SOCIAL_ENGINEERING", "UNWANTED_SOFTWARE"];
+
+/// A service's report that a URL is harmful.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Threat {
+    /// One line.
+    pub(super) reason: String,
+    /// When the service must be asked again, if it says so.
+    pub(super) expires_at: Option<Wall>,
+}
+
+impl Threat {
+    fn new(text: &str, expires_at: Option<Wall>) -> Threat {
+        let line: String = text.replace(char::is_control, " ").chars().take(REASON_LEN_MAX).collect();
+        Threat { reason: format!("reputation service: {line}"), expires_at }
+    }
+}
 
 /// `harmful` is required, so that the response of some other service is not taken for a clean result.
 #[derive(Deserialize)]
@@ -30,6 +47,7 @@ struct WebRiskResponse {
 #[serde(default, rename_all = "camelCase")]
 struct WebRiskThreat {
     threat_types: Vec<String>,
+    expire_time: String,
 }
 
 impl Protocol {
@@ -60,19 +78,21 @@ impl Protocol {
         }
     }
 
-    /// Why the URL is harmful, if it is: one line.
-    pub(super) fn parse(self, body: &[u8]) -> serde_json::Result<Option<String>> {
-        let reason = match self {
+    /// `None` if the URL is clean.
+    pub(super) fn parse(self, body: &[u8]) -> serde_json::Result<Option<Threat>> {
+        match self {
             Protocol::Json => {
                 let JsonResponse { harmful, reason } = serde_json::from_slice(body)?;
-                harmful
-                    .then(|| reason.filter(|text| !text.is_empty()).unwrap_or_else(|| "harmful".to_owned()))
+                let reason = reason.as_deref().filter(|text| !text.is_empty()).unwrap_or("harmful");
+                Ok(harmful.then(|| Threat::new(reason, None)))
             }
             Protocol::WebRisk => {
-                let types = serde_json::from_slice::<WebRiskResponse>(body)?.threat.threat_types;
-                (!types.is_empty()).then(|| types.join(", "))
+                let WebRiskThreat { threat_types, expire_time } =
+                    serde_json::from_slice::<WebRiskResponse>(body)?.threat;
+                let expires_at =
+                    expire_time.parse::<jiff::Timestamp>().ok().map(|time| Wall(time.as_millisecond()));
+                Ok((!threat_types.is_empty()).then(|| Threat::new(&threat_types.join(", "), expires_at)))
             }
-        };
-        Ok(reason.map(|text| text.replace(char::is_control, " ").chars().take(REASON_LEN_MAX).collect()))
+        }
     }
 }

@@ -23,6 +23,7 @@ use tokio::sync::Semaphore;
 use url::{Position, Url};
 
 use super::config::{Protocol, ReputationConfig};
+use super::protocol::Threat;
 use crate::link::StoredLink;
 
 /// Links that requests may be waiting for at once. Further ones are left to the sweep.
@@ -35,8 +36,7 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Finding {
     Clean,
-    /// With the reason.
-    Harmful(String),
+    Harmful(Threat),
     /// The service was not asked, or gave no usable response.
     Unknown,
 }
@@ -69,9 +69,9 @@ impl Reputation {
             .collect()
     }
 
-    /// `None` if no service is configured. Reads the key and the CAs.
+    /// `None` if no service is configured, or the process is isolated. Reads the key and the CAs.
     pub(super) fn open(config: &ReputationConfig, host: &Host) -> Result<Option<Reputation>, Fault> {
-        let Some(endpoint) = config.endpoint() else { return Ok(None) };
+        let Some(endpoint) = config.endpoint().filter(|_| !host.node().is_isolated) else { return Ok(None) };
         let fault =
             |key: &'static str| move |error| Fault::new(format!("links.abuse.reputation.{key}: {error}"));
         let connector = connector(&endpoint, config).map_err(fault("ca_file"))?;
@@ -116,19 +116,19 @@ impl Reputation {
         if let Some(failure) = failure.filter(|_| self.warnings.check(self.clock.now()).is_ok()) {
             tracing::warn!(url = %self.endpoint, error = failure.message, "reputation check failed");
         }
-        match results.iter().flatten().flatten().next() {
-            Some(reason) => Finding::Harmful(format!("reputation service: {reason}")),
+        match results.iter().flatten().flatten().max_by_key(|threat| threat.expires_at) {
+            Some(threat) => Finding::Harmful(threat.clone()),
             None if failure.is_some() => Finding::Unknown,
             None => Finding::Clean,
         }
     }
 
-    async fn ask(&self, target: &str, timeout: Duration) -> Result<Option<String>, Failure> {
+    async fn ask(&self, target: &str, timeout: Duration) -> Result<Option<Threat>, Failure> {
         let result = tokio::time::timeout(timeout, Box::pin(self.exchange(target, timeout))).await;
         result.unwrap_or_else(|_| Err(format!("no response within {timeout:?}").into()))
     }
 
-    async fn exchange(&self, target: &str, timeout: Duration) -> Result<Option<String>, Failure> {
+    async fn exchange(&self, target: &str, timeout: Duration) -> Result<Option<Threat>, Failure> {
         let url = &self.endpoint;
         let (host, port) =
             (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());

@@ -13,7 +13,7 @@ use seawall_policy::deadline::Deadline;
 
 use super::reputation::Finding;
 use super::score::Signal;
-use super::{FollowUp, hold};
+use super::{Abuse, Creators, FollowUp, hold, is_held, recheck};
 use crate::caller::Caller;
 use crate::link::StoredLink;
 use crate::service::{LinkError, Service};
@@ -63,7 +63,8 @@ async fn sweep_batch(service: &Service, shard: u32) -> Result<usize, LinkError> 
     let postponed = due.into_iter().filter_map(|link| {
         let pause = ((now.0 - link.created_at.0) / 10).clamp(PAUSE_MS.0, PAUSE_MS.1);
         let follow_up = FollowUp { due_at: Wall(now.0 + pause), ..link.follow_up? };
-        let is_open = link.review.is_none() && link.deleted_at.is_none();
+        let can_be_released = is_held(&link) && follow_up.needs_recheck;
+        let is_open = (link.review.is_none() || can_be_released) && link.deleted_at.is_none();
         Some((link, is_open.then_some(follow_up)))
     });
     let claimed = storage.replace_follow_ups(shard, postponed.collect(), deadline(service)).await?;
@@ -76,41 +77,68 @@ async fn sweep_batch(service: &Service, shard: u32) -> Result<usize, LinkError> 
     Ok(count)
 }
 
-/// Holds the link if there is a reason. Returns it with what is left to check.
+/// Holds or releases the link if there is a reason. Returns it with what is left to check.
 async fn check(service: &Service, link: StoredLink) -> Result<(StoredLink, Option<FollowUp>), LinkError> {
-    let Some(mut left) = link.follow_up else { return Ok((link, None)) };
-    let (abuse, mut reason) = (&service.abuse, None);
-    // A process without a reputation service leaves the lookup to one that has it.
-    if let Some(reputation) = abuse.reputation.as_ref().filter(|_| left.needs_lookup) {
-        match reputation.check_for_sweep(&link).await {
-            Finding::Clean => left.needs_lookup = false,
-            Finding::Harmful(found) => reason = Some(found),
-            Finding::Unknown => drop(abuse.failed_rechecks.inc()),
-        }
+    let mut checked = link.clone();
+    if let Some(left) = &mut checked.follow_up {
+        left.watched.take_if(|_| service.clock.wall().0.abs_diff(link.created_at.0) > SURGE_PERIOD_MS);
     }
-    left.watched.take_if(|_| service.clock.wall().0.abs_diff(link.created_at.0) > SURGE_PERIOD_MS);
-    if let Some(signals) = left.watched {
-        let clicks = service.analytics.totals(std::slice::from_ref(&link.id), &Caller::default()).await;
-        let signals =
-            signals.with(Signal::ClickSurge, clicks.into_iter().flatten().any(|n| n >= SURGE_CLICKS));
-        let is_held = abuse.config.score_creators != super::Creators::None
-            && signals.score() >= abuse.config.hold_score;
-        reason = reason.or_else(|| is_held.then(|| signals.explain()));
+    look_up(&service.abuse, &mut checked).await;
+    look_for_surge(service, &mut checked).await;
+
+    let left = checked.follow_up.and_then(FollowUp::if_needed);
+    if checked.review == link.review {
+        return Ok((link, left));
     }
-    let Some(reason) = reason else { return Ok((link, left.if_needed())) };
+
     let change = |current: &mut StoredLink| {
-        // New targets have a follow-up of their own.
-        if current.targets().eq(link.targets()) {
-            hold(current, reason.clone());
+        // New targets have a follow-up of their own, and an administrator's review leaves none.
+        if current.targets().eq(link.targets()) && current.follow_up.is_some() {
+            current.review.clone_from(&checked.review);
+            current.follow_up = left;
         }
         Ok(())
     };
     match service.modify(&link.id, &Caller::default(), deadline(service), &change).await {
-        Ok(after) => abuse.record(&after, Some(&link), &Caller::default()),
+        Ok(after) => service.abuse.record(&after, Some(&link), &Caller::default()),
         Err(LinkError::Deleted | LinkError::NotFound) => {}
         Err(error) => return Err(error),
     }
-    Ok((link, None))
+    Ok((link, left))
+}
+
+async fn look_up(abuse: &Abuse, link: &mut StoredLink) {
+    let Some(left) = link.follow_up else { return };
+    if !left.needs_lookup {
+        // A working link that is watched comes due for its clicks.
+        if !left.needs_recheck || (left.watched.is_some() && !is_held(link)) {
+            return;
+        }
+        let allowance = abuse.rechecks.as_ref().filter(|_| abuse.reputation.is_some());
+        if !allowance.is_some_and(|allowance| allowance.take(link, abuse.clock.now())) {
+            link.follow_up = Some(FollowUp { due_at: recheck::next_turn(link, abuse.clock.wall()), ..left });
+            return;
+        }
+    }
+
+    // A process without a reputation service leaves the lookup to one that has it.
+    let Some(reputation) = &abuse.reputation else { return };
+    let finding = reputation.check_for_sweep(link).await;
+    if finding == Finding::Unknown {
+        abuse.failed_rechecks.inc();
+    }
+    abuse.apply(link, finding);
+}
+
+async fn look_for_surge(service: &Service, link: &mut StoredLink) {
+    let Some(signals) = link.follow_up.and_then(|left| left.watched) else { return };
+    let clicks = service.analytics.totals(std::slice::from_ref(&link.id), &Caller::default()).await;
+    let signals = signals.with(Signal::ClickSurge, clicks.into_iter().flatten().any(|n| n >= SURGE_CLICKS));
+
+    let config = &service.abuse.config;
+    if config.score_creators != Creators::None && signals.score() >= config.hold_score {
+        hold(link, signals.explain());
+    }
 }
 
 fn deadline(service: &Service) -> Deadline {

@@ -24,14 +24,25 @@ const REPLACE: Sql = Sql {
            WHERE hk = $1 AND code = $2 AND version = $3 AND follow_up_at = $4 RETURNING code",
 };
 
-/// The lowest bit of `follow_up` is [`FollowUp::needs_lookup`], and the others are the watched signals.
+/// Bits of `follow_up`. Those between them are the watched signals.
+const LOOKUP: i64 = 1;
+/// To 0.2.0 it is a signal without weight.
+const RECHECK: i64 = 1 << 62;
+
 pub(super) fn encode(follow_up: FollowUp) -> i64 {
-    follow_up.watched.map_or(0, |signals| signals.0) << 1 | i64::from(follow_up.needs_lookup)
+    let lookup = if follow_up.needs_lookup { LOOKUP } else { 0 };
+    let recheck = if follow_up.needs_recheck { RECHECK } else { 0 };
+    follow_up.watched.map_or(0, |signals| signals.0) << 1 | lookup | recheck
 }
 
 pub(super) fn decode((due_at, bits): (i64, i64)) -> FollowUp {
-    let watched = (bits >> 1 != 0).then_some(Signals(bits >> 1));
-    FollowUp { due_at: Wall(due_at), needs_lookup: bits & 1 == 1, watched }
+    let signals = (bits & !RECHECK) >> 1;
+    FollowUp {
+        due_at: Wall(due_at),
+        needs_lookup: bits & LOOKUP != 0,
+        needs_recheck: bits & RECHECK != 0,
+        watched: (signals != 0).then_some(Signals(signals)),
+    }
 }
 
 impl Storage {

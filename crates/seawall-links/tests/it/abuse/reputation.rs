@@ -12,6 +12,7 @@ use seawall_links::caller::Caller;
 use seawall_links::link::LinkState;
 use seawall_links::service::{Service, ShortenRequest};
 use seawall_net::host::Host;
+use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Files, Options, Server};
 use seawall_testkit::clock::TestClock;
@@ -19,7 +20,7 @@ use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::{HANG, eventually};
 use serde_json::{Value, json};
-use tempfile::tempdir;
+use tempfile::{TempDir, tempdir};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -211,7 +212,7 @@ async fn rechecks_are_durable(database: Option<&Cluster>) {
         assert_eq!((link.stored_state(), link.follow_up), (LinkState::Held, None));
     }
     let clean = second.get(&id("clean"), &operator).await.unwrap();
-    assert_eq!((clean.review, clean.follow_up, clean.version), (None, None, 0));
+    assert_eq!((clean.review, clean.follow_up.unwrap().needs_lookup, clean.version), (None, false, 0));
     clock.advance_wall(Duration::from_secs(600));
     sweep::once(&second).await;
     assert_eq!(checker.count(), 6, "each link was looked up once, by one process");
@@ -226,4 +227,93 @@ async fn rechecks_are_durable_on_sqlite() {
 async fn rechecks_are_durable_on_postgres() {
     needs!(POSTGRES);
     rechecks_are_durable(Some(&Cluster::start_new(&[]).await.unwrap())).await;
+}
+
+const DAY_MINUTES: u64 = 24 * 60;
+
+/// Links with Web Risk, on a clock that the test moves.
+struct WebRisk {
+    checker: Checker,
+    service: Arc<Service>,
+    clock: Arc<TestClock>,
+    _data: TempDir,
+}
+
+impl WebRisk {
+    async fn start(rechecks_per_hour: u32) -> WebRisk {
+        let checker = Checker::start(Mode::Working).await;
+        let config =
+            patient(ReputationConfig { protocol: Protocol::WebRisk, rechecks_per_hour, ..checker.config() });
+        let data = tempdir().unwrap();
+        let clock = TestClock::new();
+        let host = Host { clock: clock.clone(), ..host() };
+        let service = seawall_links::open(&config, &host, files(data.path(), &host.clock, 1)).await.unwrap();
+        WebRisk { checker, service, clock, _data: data }
+    }
+
+    /// Reports every URL, with a match that expires this long from now.
+    fn list_all(&self, minutes: i64) {
+        let expiry = Wall(self.service.clock.wall().0 + minutes * 60_000);
+        let body = json!({"threat": {"threatTypes": ["MALWARE"], "expireTime": expiry.to_string()}});
+        self.checker.mode.send_replace(Mode::Responding(StatusCode::OK, body.to_string().leak()));
+    }
+
+    /// Sweeps. Returns the state of the link `page`, and the lookups so far.
+    async fn after(&self, minutes: u64) -> (LinkState, usize) {
+        self.clock.advance_wall(Duration::from_secs(minutes * 60));
+        sweep::once(&self.service).await;
+
+        let id = self.service.domains.id("page", None).unwrap();
+        (self.service.get(&id, &Caller::default()).await.unwrap().stored_state(), self.checker.count())
+    }
+}
+
+#[tokio::test]
+async fn hold_ends_with_its_match_and_clean_links_are_checked_again() {
+    let site = WebRisk::start(60).await;
+    site.list_all(30);
+    shorten(&site.service, "page").await;
+    assert_eq!(site.after(20).await, (LinkState::Held, 1));
+
+    site.list_all(60);
+    assert_eq!(site.after(11).await, (LinkState::Held, 2));
+    assert_eq!(site.after(30).await, (LinkState::Held, 2));
+
+    site.checker.mode.send_replace(Mode::Responding(StatusCode::SERVICE_UNAVAILABLE, ""));
+    assert_eq!(site.after(20).await, (LinkState::Held, 3));
+    site.checker.mode.send_replace(Mode::Working);
+    assert_eq!(site.after(11).await, (LinkState::Active, 4));
+
+    assert_eq!(site.after(DAY_MINUTES / 2).await, (LinkState::Active, 4));
+    assert_eq!(site.after(DAY_MINUTES).await, (LinkState::Active, 5));
+    site.list_all(5);
+    assert_eq!(site.after(DAY_MINUTES).await, (LinkState::Active, 5));
+    assert_eq!(site.after(DAY_MINUTES).await, (LinkState::Held, 6));
+}
+
+#[tokio::test]
+async fn hold_that_an_administrator_confirmed_stays() {
+    let site = WebRisk::start(60).await;
+    site.list_all(5);
+    shorten(&site.service, "page").await;
+
+    let id = site.service.domains.id("page", None).unwrap();
+    let review =
+        serde_json::from_value(json!({"verdict": "held", "reason": "reputation service: MALWARE"})).unwrap();
+    let deadline = Deadline::after(site.service.clock.now(), HANG);
+    site.service.review(&id, &review, &Caller::default(), deadline).await.unwrap();
+
+    site.checker.mode.send_replace(Mode::Working);
+    assert_eq!(site.after(DAY_MINUTES).await, (LinkState::Held, 1));
+}
+
+#[tokio::test]
+async fn repeated_lookups_stay_within_their_allowance() {
+    for (allowance, repeats) in [(0, 0), (1, 2)] {
+        let site = WebRisk::start(allowance).await;
+        for alias in ["page", "page2", "malware", "malware2"] {
+            shorten(&site.service, alias).await;
+        }
+        assert_eq!(site.after(2 * DAY_MINUTES).await, (LinkState::Active, 4 + repeats));
+    }
 }
