@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use seawall_policy::duration;
-use seawall_store::objects::Location;
+use seawall_store::objects::{Location, S3Settings};
 use serde::{Deserialize, Serialize};
 
 use super::Error;
@@ -186,16 +186,24 @@ impl Options {
         let endpoint = setting(&s3.endpoint, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]);
         // Amazon's certificate does not cover a bucket with a dot as part of the host name.
         let is_amazon = endpoint.as_ref().is_none_or(|url| url.contains(".amazonaws.com"));
-        if endpoint.is_some() || bucket.contains('.') {
+        let is_path_style =
+            endpoint.as_ref().map_or(bucket.contains('.'), |url| !url.contains(S3Settings::BUCKET_IN_HOST));
+        if is_path_style {
             self.add("repo1-s3-uri-style", "path");
         }
         let endpoint = endpoint.unwrap_or(format!("https://s3.{region}.amazonaws.com"));
+        let endpoint = endpoint.replace(S3Settings::BUCKET_IN_HOST, "://");
         let authority =
             endpoint.trim_end_matches('/').strip_prefix("https://").filter(|rest| !rest.contains(['/', '@']));
         self.add("repo1-s3-endpoint", authority.ok_or_else(|| Error::Config(HTTPS_ONLY.to_owned()))?);
         if is_set(&s3.ca_file) {
             let file = std::path::absolute(&s3.ca_file).map_err(Error::io("find", &s3.ca_file))?;
             self.add("repo1-storage-ca-file", file.display());
+        }
+        if s3.settings().has_session_token() {
+            let problem = "the server cannot archive with temporary credentials; use a backup.s3.credentials_file \
+                           without a session token";
+            return Err(Error::Config(problem.to_owned()));
         }
         let from_file = s3
             .settings()
@@ -268,6 +276,10 @@ mod tests {
             assert!(text.lines().any(|found| found == line), "{line} in {text}");
         }
         assert!(!text.contains("uri-style"), "{text}");
+
+        let text =
+            render(|config| config.s3.endpoint = "https://{bucket}.s3.test".to_owned(), &KEYS).unwrap();
+        assert!(text.contains("repo1-s3-endpoint=s3.test\n") && !text.contains("uri-style"), "{text}");
     }
 
     #[test]

@@ -33,6 +33,30 @@ pub enum Error {
     Standby,
     #[error("the server does not archive its WAL as [backup] says; run `seawall backup setup`")]
     NotSetUp,
+    #[error(
+        "{0}. A rehearsal needs no `backup setup`. If this server replaces that one, stop that one or pass --take-over"
+    )]
+    OriginalRuns(String),
+    #[error(
+        "this server is on timeline {own}, and timeline {tip} has taken the backups over; stop this server, or take \
+         them back with `seawall backup setup --take-over`"
+    )]
+    Superseded { own: u32, tip: u32 },
+    #[error(
+        "two servers have archived side by side: timeline {rival} got backup {backup} after timeline {tip} had begun; \
+         run `seawall backup setup --take-over` on the one to keep, or pass --timeline {rival} or --timeline {tip} to \
+         `seawall restore`"
+    )]
+    Contested { tip: u32, rival: u32, backup: String },
+    #[error("no PostgreSQL backup leads to timeline {0}")]
+    UnknownTimeline(u32),
+    #[error(
+        "an earlier backup is dated after this host's clock, and pgBackRest takes none until then; correct the clock, \
+         or choose a new backup.postgres.stanza and run `seawall backup setup`"
+    )]
+    ClockBehind,
+    #[error("the database's user cannot write to {directory}; as root, run: {remedy}")]
+    NoAccess { directory: PathBuf, remedy: String },
     #[error("{0}")]
     Setup(String),
     #[error("cannot read the PostgreSQL backups: {0}")]

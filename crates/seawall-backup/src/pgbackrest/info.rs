@@ -6,9 +6,12 @@ use std::collections::BTreeMap;
 
 use seawall_policy::Wall;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::Error;
 use super::process::summary;
+use super::stamp::Stamp;
+use super::tip::{TakeOver, Tip};
 use super::wal::{Segment, parse_lsn};
 use crate::catalog::Hold;
 
@@ -18,6 +21,12 @@ pub(super) const HOLD: &str = "seawall-hold-";
 pub(super) const VERIFIED: &str = "seawall-verified";
 /// The WAL between the backups before this one has expired.
 pub(super) const WAL_START: &str = "seawall-wal-start";
+/// Its [`Stamp`], in JSON.
+pub(super) const STAMP: &str = "seawall-stamp";
+/// The [`Tip`] when it began, in JSON.
+pub(super) const FOUND: &str = "seawall-tip";
+/// The last [`TakeOver`] while it was the newest backup, in JSON.
+pub(super) const TAKE_OVER: &str = "seawall-take-over";
 
 /// What a backup copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -65,13 +74,22 @@ pub struct Backup {
     /// The WAL that makes it consistent.
     pub(super) wal: (Segment, Segment),
     pub(super) lsn: (u64, u64),
+    pub(super) stamp: Stamp,
+    pub(super) found: Tip,
+    pub(super) take_over: TakeOver,
 }
 
-/// All backups, oldest first.
+impl Backup {
+    pub(super) fn timeline(&self) -> u32 {
+        self.wal.1.timeline
+    }
+}
+
+/// All backups, oldest first. pgBackRest refuses a label that does not sort last, so no clock can change the order.
 #[derive(Debug, Clone, Default)]
 pub struct Info {
     pub backups: Vec<Backup>,
-    /// The timeline of the newest archived segment.
+    /// The highest timeline that has an archived segment.
     pub(super) timeline: u32,
 }
 
@@ -85,7 +103,7 @@ impl Info {
     /// When a verification last passed.
     #[must_use]
     pub fn verified(&self) -> Option<Wall> {
-        self.backups.iter().filter_map(|backup| backup.verified).max()
+        self.backups.iter().rev().find_map(|backup| backup.verified)
     }
 
     /// The legal holds, by name.
@@ -171,15 +189,23 @@ struct Range<T> {
 }
 
 impl RawBackup {
+    /// `None` if the annotation is invalid.
+    fn annotation_or<T: DeserializeOwned>(&self, key: &str, absent: T) -> Option<T> {
+        self.annotation.get(key).map_or(Some(absent), |json| serde_json::from_str(json).ok())
+    }
+
     fn convert(&self, databases: &[RawDatabase]) -> Option<Backup> {
         let database = databases.iter().find(|database| database.id == self.database.id)?;
         let holds = self.annotation.iter().filter_map(|(key, json)| Some((key.strip_prefix(HOLD)?, json)));
+        let started = Wall(self.timestamp.start.checked_mul(1000)?);
+        let stamp = self.annotation_or(STAMP, Stamp::trusting(started))?;
+
         Some(Backup {
             label: self.label.clone(),
             kind: self.kind,
-            started: Wall(self.timestamp.start.checked_mul(1000)?),
+            started,
             // pgBackRest rounds down to the second.
-            time: Wall(self.timestamp.stop.checked_add(1)?.checked_mul(1000)?),
+            time: stamp.floor(Wall(self.timestamp.stop.checked_add(1)?.checked_mul(1000)?)),
             database_bytes: self.info["size"].as_u64()?,
             stored_bytes: self.info["repository"]["delta"].as_u64()?,
             holds: holds
@@ -192,6 +218,9 @@ impl RawBackup {
             archive: format!("{}-{}", database.version, database.id),
             wal: (Segment::parse(&self.archive.start)?, Segment::parse(&self.archive.stop)?),
             lsn: (parse_lsn(&self.lsn.start)?, parse_lsn(&self.lsn.stop)?),
+            stamp,
+            found: self.annotation_or(FOUND, Tip::default())?,
+            take_over: self.annotation_or(TAKE_OVER, TakeOver::default())?,
         })
     }
 }

@@ -2,12 +2,14 @@
 //!
 //! The server archives its write-ahead log (WAL) by itself, once [`PgBackRest::setup`] has told it where. Seawall
 //! decides when to take which kind of backup and what expires (`retention`, `schedule`), finds gaps in the WAL (`wal`),
-//! and recovers a restored directory in a private server (`restore`, `verify`).
+//! keeps a restored copy from displacing the original (`handover`, `tip`), and recovers a restored directory in a
+//! private server (`restore`, `verify`).
 //!
 //! Every method blocks, and runs its programs as the database's user (`process`).
 
 mod config;
 mod error;
+mod handover;
 mod info;
 mod process;
 mod restore;
@@ -16,6 +18,8 @@ mod schedule;
 mod server;
 mod setup;
 mod shards;
+mod stamp;
+mod tip;
 mod verify;
 mod wal;
 
@@ -26,6 +30,7 @@ use std::sync::atomic::AtomicBool;
 
 use seawall_policy::{Clock, Wall};
 use serde::Deserialize;
+use serde_json::json;
 
 use self::config::Options;
 pub use self::config::{Postgres, validate};
@@ -38,6 +43,7 @@ use self::server::Server;
 pub use self::setup::Setup;
 use self::setup::State;
 pub use self::shards::Sets;
+use self::stamp::Stamp;
 pub use self::verify::Verification;
 use self::wal::Archive;
 use crate::catalog::Hold;
@@ -51,6 +57,8 @@ pub struct PgBackRest {
     program: PathBuf,
     runner: Runner,
     clock: Arc<dyn Clock>,
+    /// The timeline that the user wants restored.
+    along: Option<u32>,
 }
 
 impl PgBackRest {
@@ -62,7 +70,14 @@ impl PgBackRest {
             runner: Runner::new(&[&config.postgres.data_dir, &config.postgres.work_dir], stop)?,
             config: config.clone(),
             clock,
+            along: None,
         })
+    }
+
+    /// Makes restores follow `timeline`, if one is given.
+    #[must_use]
+    pub fn along(self, timeline: Option<u32>) -> PgBackRest {
+        PgBackRest { along: timeline, ..self }
     }
 
     /// Lists the backups.
@@ -78,19 +93,36 @@ impl PgBackRest {
             return Err(Error::Standby);
         }
         self.require_setup(&state)?;
-        let kind =
-            if is_full { Kind::Full } else { retention::next_kind(&self.info()?.backups, self.clock.wall()) };
-        self.run_on(
-            &server,
-            "backup",
-            &[format!("--type={}", kind.as_str()), "--compress-type=zst".to_owned()],
-        )?;
-        self.info()?.backups.pop().ok_or(Error::NoBackup)
+
+        let info = self.info()?;
+        let tip = info.tip();
+        tip.admit(state.timeline)?;
+
+        let now = self.clock.wall();
+        let kind = if is_full { Kind::Full } else { retention::next_kind(&info.backups, now) };
+        let stamp = match info.backups.last() {
+            Some(last) => last.stamp.next(now, self.config.snapshot_every),
+            None => Stamp::trusting(now),
+        };
+        let args = [
+            format!("--type={}", kind.as_str()),
+            "--compress-type=zst".to_owned(),
+            format!("--annotation={}={}", info::STAMP, json!(stamp)),
+            format!("--annotation={}={}", info::FOUND, json!(tip)),
+        ];
+        match self.run_on(&server, "backup", &args) {
+            Err(Error::Failed { message, .. }) if message.contains("not later than latest backup") => {
+                Err(Error::ClockBehind)
+            }
+            Err(error) => Err(error),
+            Ok(_) => self.info()?.backups.pop().ok_or(Error::NoBackup),
+        }
     }
 
     /// Deletes the backups and the WAL that have expired, and returns those backups.
     pub fn prune(&self, is_dry_run: bool) -> Result<Vec<Backup>, Error> {
         let info = self.info()?;
+        info.require_uncontested()?;
         let plan = retention::plan(&info, &self.config.keep, self.clock.wall());
         if is_dry_run || info.backups.is_empty() {
             return Ok(plan.expired.into_iter().cloned().collect());
@@ -118,8 +150,7 @@ impl PgBackRest {
         if !info.find(label)?.is_wal_start {
             self.annotate(label, info::WAL_START, "true")?;
         }
-        // pgBackRest counts back from the newest backup. One more covers a backup that ends in the meantime.
-        let count = info.backups.iter().skip_while(|backup| backup.label != label).count() + 1;
+        let Some(count) = retention::wal_retention(&info.backups, label) else { return Ok(()) };
         let args =
             ["--repo1-retention-archive-type=incr".to_owned(), format!("--repo1-retention-archive={count}")];
         self.run("expire", &args).map(drop)
@@ -139,11 +170,7 @@ impl PgBackRest {
             Some(_) => "a hold of that name exists with another period; choose another name",
             None => {
                 let label = &info.backups.last().ok_or(Error::NoBackup)?.label;
-                return self.annotate(
-                    label,
-                    &format!("{}{name}", info::HOLD),
-                    &serde_json::json!(hold).to_string(),
-                );
+                return self.annotate(label, &format!("{}{name}", info::HOLD), &json!(hold).to_string());
             }
         };
         Err(Error::Config(problem.to_owned()))

@@ -44,11 +44,25 @@ impl Runner {
         Ok(Runner { ids: Some(ids.ok_or_else(missing)?), stop })
     }
 
+    fn uid(&self) -> u32 {
+        self.ids.map_or(geteuid().as_raw(), |(uid, _)| uid)
+    }
+
+    /// The error for a directory that the user cannot create or reach, with the commands that let it.
+    pub(super) fn no_access(&self, dir: &Path) -> Error {
+        let quoted = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', "'\\''"));
+        let is_open = |meta: fs::Metadata| meta.uid() == self.uid() || meta.mode() & 0o001 != 0;
+        let closed = dir.ancestors().skip(1).filter(|path| !fs::metadata(path).is_ok_and(is_open));
+
+        let mut commands = vec![format!("install -d -m 700 -o {} {}", self.uid(), quoted(dir))];
+        commands.extend(closed.map(|path| format!("chmod o+x {}", quoted(path))));
+        Error::NoAccess { directory: dir.to_owned(), remedy: commands.join(" && ") }
+    }
+
     /// Fails unless `dir` belongs to the user.
     pub(super) fn require_owner(&self, dir: &Path) -> Result<(), Error> {
-        let uid = self.ids.map_or(geteuid().as_raw(), |(uid, _)| uid);
         match fs::metadata(dir) {
-            Ok(meta) if meta.uid() == uid => Ok(()),
+            Ok(meta) if meta.uid() == self.uid() => Ok(()),
             Err(error) if error.kind() != std::io::ErrorKind::PermissionDenied => {
                 Err(Error::io("read", dir)(error))
             }
@@ -79,13 +93,13 @@ impl Runner {
     }
 
     /// Atomically replaces `path` with a private file of the user's.
-    pub(super) fn write(&self, path: &Path, text: &str) -> Result<(), Error> {
+    pub(super) fn write(&self, path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Error> {
         let write = || {
             let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
             if let Some((uid, gid)) = self.ids {
                 fchown(file.as_file(), Some(uid), Some(gid))?;
             }
-            file.write_all(text.as_bytes())?;
+            file.write_all(contents.as_ref())?;
             file.persist(path)?.sync_all()
         };
         write().map_err(Error::io("write", path))

@@ -4,6 +4,7 @@
 //! a day is differential, and needs only its full one. The others are incremental.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use seawall_policy::Wall;
 
@@ -13,7 +14,20 @@ use crate::config::Keep;
 use crate::retention::kept_by_tiers;
 use crate::time::{before, utc_date};
 
+/// What the clocks of two hosts may differ by without one being wrong.
+const SKEW_MAX: Duration = Duration::from_secs(5);
+
 pub(super) fn next_kind(backups: &[Backup], now: Wall) -> Kind {
+    // A label must sort last. It is the date of the full backup and then its own, so after a backup with a wrong date
+    // only one kind can succeed.
+    let is_ahead = |backup: &Backup| before(backup.started, SKEW_MAX) > now;
+    if backups.iter().rfind(|backup| backup.kind == Kind::Full).is_some_and(is_ahead) {
+        return Kind::Diff;
+    }
+    if backups.last().is_some_and(is_ahead) {
+        return Kind::Full;
+    }
+
     let today = utc_date(now);
     let week =
         |date: jiff::civil::Date| (date.iso_week_date().year(), date.iso_week_date().week(), date.month());
@@ -35,25 +49,28 @@ pub(super) struct Plan<'a> {
     pub(super) wal_start: Option<&'a Backup>,
 }
 
-/// Ages count from the newest backup, so nothing more expires once new ones stop arriving.
+/// Ages count from the newest backup's [trusted time](super::stamp), so nothing more expires once new ones stop
+/// arriving. Nothing expires either until the tip has a backup of its own, since it may need any of the others.
 pub(super) fn plan<'a>(info: &'a Info, keep: &Keep, now: Wall) -> Plan<'a> {
-    let Some(newest) = info.backups.last() else { return Plan { expired: Vec::new(), wal_start: None } };
-    let now = now.min(newest.time);
+    let Some(newest) = info.backups.last().filter(|backup| backup.timeline() == info.tip().timeline) else {
+        return Plan { expired: Vec::new(), wal_start: None };
+    };
+    let now = now.min(newest.stamp.discount(newest.time));
     let holds: Vec<&Hold> = info.holds().map(|(_, hold)| hold).collect();
     // Each period in which any moment must be restorable needs the last backup before it.
     let starts =
         holds.iter().map(|hold| hold.from.unwrap_or(Wall(i64::MIN))).chain([before(now, keep.archive)]);
     let continuous = info.continuous();
-    let bases: Vec<&Backup> =
-        starts.map(|from| continuous.iter().rfind(|b| b.time <= from).unwrap_or(&continuous[0])).collect();
+    let base = |from| continuous.iter().rfind(|b| b.time <= from && !info.is_discarded(b.timeline()));
+    let bases: Vec<&Backup> = starts.map(|from| base(from).unwrap_or(&continuous[0])).collect();
 
-    let times: Vec<Wall> = info.backups.iter().map(|backup| backup.started).collect();
+    let times: Vec<Wall> = info.backups.iter().map(|backup| backup.stamp.floor(backup.started)).collect();
     let by_tiers = info.backups.iter().zip(kept_by_tiers(&times, keep, &holds, now));
     let wanted =
         by_tiers.filter(|(backup, is_kept)| *is_kept || !backup.holds.is_empty()).map(|(backup, _)| backup);
-    let verified =
-        info.backups.iter().filter(|backup| backup.verified.is_some()).max_by_key(|backup| backup.verified);
-    let wanted = wanted.chain(bases.iter().copied()).chain(verified).chain([newest]);
+    let verified = info.backups.iter().rfind(|backup| backup.verified.is_some());
+    let take_over = info.backups.iter().rfind(|backup| backup.take_over > newest.found.take_over);
+    let wanted = wanted.chain(bases.iter().copied()).chain(verified).chain(take_over).chain([newest]);
     let mut kept: BTreeSet<&str> = wanted.map(|backup| backup.label.as_str()).collect();
     for backup in info.backups.iter().rev() {
         if kept.contains(backup.label.as_str()) {
@@ -61,15 +78,30 @@ pub(super) fn plan<'a>(info: &'a Info, keep: &Keep, now: Wall) -> Plan<'a> {
         }
     }
     // pgBackRest keeps one unbroken range of WAL, so a hold keeps all of it since its start.
-    let wal_start = bases.into_iter().min_by_key(|backup| backup.time);
+    let wal_start = bases.into_iter().min_by_key(|backup| &backup.label);
     Plan {
         expired: info.backups.iter().filter(|backup| !kept.contains(backup.label.as_str())).collect(),
         wal_start: wal_start.filter(|backup| backup.label != info.backups[0].label),
     }
 }
 
+/// The number of backups, counted back from the newest, whose WAL pgBackRest must keep so that all from `label` on stays.
+///
+/// It deletes every segment whose name sorts before the start of the backup that it counts to. That must not be one from
+/// a higher timeline than a later backup. Nor must the next, which it reaches if a backup ends in the meantime.
+pub(super) fn wal_retention(backups: &[Backup], label: &str) -> Option<usize> {
+    let precedes_later_ones = |index: usize| {
+        let own = &backups[index];
+        backups[index..].iter().all(|later| later.archive != own.archive || later.wal.0 >= own.wal.0)
+    };
+    let start = backups.iter().position(|backup| backup.label == label)?;
+    let first = (0..start).rfind(|&index| precedes_later_ones(index) && precedes_later_ones(index + 1))?;
+    Some(backups.len() - first)
+}
+
 #[cfg(test)]
 mod tests {
+    use super::super::stamp::Stamp;
     use super::super::wal::tests::backup;
     use super::*;
 
@@ -135,6 +167,49 @@ mod tests {
         let info = simulate(60, Some(Hold { from: Some(from), until: Some(until) }));
         let hours: Vec<i64> = info.continuous().iter().take(5).map(|b| (b.time.0 - START) / HOUR).collect();
         assert_eq!(hours, [78, 84, 90, 96, 168]);
+    }
+
+    #[test]
+    fn backup_with_a_wrong_date_expires_no_recent_one_and_the_next_gets_a_valid_label() {
+        let now = Wall(START + 20 * DAY);
+        let wrong = Wall(now.0 + 400 * DAY);
+        for (kind, next) in [(Kind::Full, Kind::Diff), (Kind::Diff, Kind::Full)] {
+            let mut info = simulate(20, None);
+            let stamp = Stamp::trusting(now).next(wrong, Duration::from_secs(3600));
+            info.backups.push(Backup {
+                label: wrong.to_string(),
+                kind,
+                started: wrong,
+                time: wrong,
+                stamp,
+                ..backup(1, 1)
+            });
+
+            let plan = plan(&info, &Keep::default(), wrong);
+            assert!(plan.wal_start.unwrap().time.0 <= now.0 - 7 * DAY);
+            assert!(
+                plan.expired.iter().all(|backup| backup.kind == Kind::Incr && backup.time.0 <= now.0 - DAY)
+            );
+            assert_eq!(next_kind(&info.backups, now), next);
+        }
+    }
+
+    #[test]
+    fn nothing_expires_until_a_new_timeline_has_a_backup() {
+        let keep = Keep { daily: Duration::ZERO, ..Keep::default() };
+        let is_kept_whole = |timeline| {
+            plan(&Info { timeline, ..simulate(20, None) }, &keep, Wall(START + 20 * DAY)).expired.is_empty()
+        };
+        assert_eq!([1, 2].map(is_kept_whole), [false, true]);
+    }
+
+    #[test]
+    fn wal_never_expires_up_to_the_backup_of_a_rehearsal() {
+        let labelled =
+            |(timeline, number): (u32, u64)| Backup { label: number.to_string(), ..backup(timeline, number) };
+        let backups: Vec<Backup> = [1, 1, 2, 1, 1].into_iter().zip(0..).map(labelled).collect();
+        let counts = ["0", "1", "3", "4"].map(|label| wal_retention(&backups, label));
+        assert_eq!(counts, [None, Some(5), Some(5), Some(2)]);
     }
 
     #[test]

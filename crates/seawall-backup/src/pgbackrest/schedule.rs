@@ -117,6 +117,9 @@ impl Context {
         info.backups.last().inspect(|backup| metrics.snapshot.set(backup.time));
         info.verified().inspect(|time| metrics.verified.set(*time));
         backups.require_setup(&state)?;
+        // What this server archives counts only if a restore would follow it.
+        info.tip().admit(state.timeline)?;
+        info.require_uncontested()?;
         let sql =
             "SELECT (extract(epoch FROM coalesce(min(modification), now())) * 1000)::bigint AS since_ms,
             count(*) * pg_size_bytes(current_setting('wal_segment_size')) AS bytes
@@ -160,7 +163,7 @@ impl Context {
         let every = self.config.verify_every;
         let is_due = |info: super::Info| {
             !info.backups.is_empty()
-                && info.verified().is_none_or(|time| time <= before(self.clock.wall(), every))
+                && info.verified().is_none_or(|time| !is_within(time, self.clock.wall(), every))
         };
         if every.is_zero() || self.clock.now() < *verify_after || !backups.info().is_ok_and(is_due) {
             return;
@@ -179,10 +182,13 @@ impl Context {
     }
 
     fn back_up_if_due(&self, backups: &PgBackRest) -> Result<bool, Error> {
-        let (info, now) = (backups.info()?, self.clock.wall());
+        let info = backups.info()?;
+        let tip = info.tip();
+        let now = self.clock.wall();
         // A failover may have lost WAL that the old primary had not archived, and only a new backup gets past that.
         let is_current = |last: &super::Backup| {
-            last.started > before(now, self.config.snapshot_every) && last.wal.1.timeline >= info.timeline
+            is_within(last.started, now, self.config.snapshot_every)
+                && (last.timeline() == tip.timeline || last.found == tip)
         };
         if info.backups.last().is_some_and(is_current) {
             return Ok(false);
@@ -191,6 +197,11 @@ impl Context {
         tracing::info!(label = backup.label, stored_bytes = backup.stored_bytes, "PostgreSQL backed up");
         Ok(true)
     }
+}
+
+/// In either direction, so that a time from a wrong clock does not suspend the schedule.
+fn is_within(time: Wall, now: Wall, period: Duration) -> bool {
+    Duration::from_millis(time.0.abs_diff(now.0)) < period
 }
 
 fn report(error: &Error, failures: &Counter, effect: &str) {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
@@ -11,7 +11,7 @@ use super::Error;
 use super::process::{Runner, Running, find, summary};
 
 /// Where `ALTER SYSTEM` stores settings. A server reads it whatever its configuration file.
-const AUTO_CONF: &str = "postgresql.auto.conf";
+pub(super) const AUTO_CONF: &str = "postgresql.auto.conf";
 const AUTO_CONF_ASIDE: &str = "postgresql.auto.conf.restoring";
 
 /// A running server, reached through its Unix socket.
@@ -82,6 +82,13 @@ impl Server {
 pub(super) fn pid_file(data_dir: &Path) -> Vec<String> {
     let text = fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
     text.lines().map(|line| line.trim().to_owned()).collect()
+}
+
+/// The server process of a data directory. Its id may have been reused, but no other process has that working directory.
+pub(super) fn postmaster(data_dir: &Path) -> Option<Pid> {
+    let pid = Pid::from_raw(pid_file(data_dir).first()?.parse::<u32>().ok()?.try_into().ok()?)?;
+    let cwd = fs::read_link(format!("/proc/{}/cwd", pid.as_raw_nonzero())).ok()?;
+    (fs::canonicalize(data_dir).ok()? == cwd).then_some(pid)
 }
 
 /// Finds a program of the directory's major version where Debian and Red Hat put it, or else in `PATH`.

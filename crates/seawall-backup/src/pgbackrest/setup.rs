@@ -1,12 +1,13 @@
 //! Makes a running server archive its WAL to the repository.
 
 use std::fs;
+use std::io::ErrorKind;
 
 use serde::Deserialize;
 
 use super::process::POLL_INTERVAL;
 use super::server::Server;
-use super::{Error, PgBackRest};
+use super::{Error, PgBackRest, Stage};
 
 /// Polls for a reloaded configuration to take effect: at least 10 s.
 const RELOAD_POLLS_MAX: usize = 500;
@@ -27,6 +28,8 @@ pub enum Setup {
 #[derive(Deserialize)]
 pub(super) struct State {
     pub(super) is_standby: bool,
+    /// 0 on a standby.
+    pub(super) timeline: u32,
     mode: String,
     command: String,
     library: String,
@@ -39,6 +42,8 @@ impl State {
         let sql = "SELECT pg_is_in_recovery() AS is_standby, current_setting('archive_mode') AS mode,
             current_setting('archive_command') AS command, current_setting('wal_level') AS wal_level,
             coalesce(current_setting('archive_library', true), '') AS library,
+            CASE WHEN pg_is_in_recovery() THEN 0
+                ELSE ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint END AS timeline,
             (SELECT setting FROM pg_settings WHERE name = 'archive_timeout') AS timeout";
         let row = server.query("postgres", sql)?.pop();
         row.ok_or(Error::Output { command: "psql", reason: "no row".to_owned() })
@@ -51,23 +56,28 @@ impl State {
 
 impl PgBackRest {
     /// Writes pgBackRest's configuration, creates the stanza, turns archiving on and tests it. It can be repeated.
-    pub fn setup(&self) -> Result<Setup, Error> {
-        let (server, postgres) = (self.server()?, &self.config.postgres);
-        let (state, settings) = (State::read(&server)?, postgres.server_settings());
+    ///
+    /// It refuses a restored server while the original archives. With `takes_over`, this server supersedes any other.
+    pub fn setup(&self, takes_over: bool, report: &dyn Fn(Stage)) -> Result<Setup, Error> {
+        let postgres = &self.config.postgres;
+        let server = self.server()?;
+        let state = State::read(&server)?;
+        let settings = postgres.server_settings();
         let is_patroni = postgres.data_dir.join("patroni.dynamic.json").exists();
         if !is_patroni {
             refuse_conflicts(&state, &postgres.config_file().display().to_string())?;
         }
+
         self.runner.create_dir(&postgres.work_dir)?;
-        if let Some(directory) = &self.options.directory {
-            self.runner.create_dir(directory)?;
-        }
         // First, so that wrong credentials or a wrong passphrase never replace a configuration that works.
-        match state.is_standby {
-            true => drop(self.info()?),
-            false => self.create_stanza(&server)?,
+        self.open_repository(&server, &state).map_err(|error| self.explain_denial(error))?;
+        if !takes_over {
+            self.require_own_config()?;
+            if !state.is_standby {
+                self.require_sole_primary(state.timeline, report)?;
+            }
         }
-        self.runner.write(&postgres.config_file(), &self.options.render(postgres))?;
+        self.runner.write(&postgres.config_file(), self.options.render(postgres))?;
 
         if !state.has(&settings) {
             if is_patroni {
@@ -84,7 +94,34 @@ impl PgBackRest {
         if state.is_standby {
             return Ok(Setup::Standby);
         }
-        self.run_on(&server, "check", &[]).map(|_| Setup::Archiving)
+
+        self.run_on(&server, "check", &[])?;
+        if takes_over {
+            self.record_take_over(state.timeline)?;
+        }
+        Ok(Setup::Archiving)
+    }
+
+    fn open_repository(&self, server: &Server, state: &State) -> Result<(), Error> {
+        if let Some(directory) = &self.options.directory {
+            self.runner.create_dir(directory)?;
+        }
+        if state.is_standby { self.info().map(drop) } else { self.create_stanza(server) }
+    }
+
+    /// A shared directory is usually private to the user of `seawall up`, which created it.
+    fn explain_denial(&self, error: Error) -> Error {
+        let Some(directory) = &self.options.directory else { return error };
+        let is_denied = match &error {
+            Error::Io { source, path, .. } => {
+                source.kind() == ErrorKind::PermissionDenied && path == directory
+            }
+            Error::Failed { message, .. } | Error::Repository(message) => {
+                message.contains("Permission denied") && message.contains(&*directory.to_string_lossy())
+            }
+            _ => false,
+        };
+        if is_denied { self.runner.no_access(directory) } else { error }
     }
 
     fn create_stanza(&self, server: &Server) -> Result<(), Error> {

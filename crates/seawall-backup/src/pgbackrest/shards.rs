@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use seawall_net::host::chain;
 use seawall_policy::{Clock, Wall};
+use seawall_store::installation::{self, GenerationId};
 use seawall_store::{Migration, SHARD_FORMAT, moving};
 use serde::Deserialize;
 
-use super::Error;
 use super::server::Server;
+use super::{Error, Verification};
 
 /// The shard sets of this build, with their migrations.
 pub type Sets = &'static [(&'static str, &'static [Migration])];
@@ -20,6 +21,7 @@ struct Shard {
     schema: String,
     set: String,
     epoch: i64,
+    identity: Option<String>,
 }
 
 /// Finds the shards in all databases, and refuses those of a newer build.
@@ -54,27 +56,37 @@ fn find(server: &Server, sets: Sets) -> Result<Vec<Shard>, Error> {
                 {
                     return Err(Error::TooNew(format!("the shard {schema} in the database {database}")));
                 }
-                shards.push(Shard { database: database.clone(), schema: schema.clone(), set, epoch });
+                let identity = meta.get(installation::META_KEY).cloned();
+                shards.push(Shard {
+                    database: database.clone(),
+                    schema: schema.clone(),
+                    set,
+                    epoch,
+                    identity,
+                });
             }
         }
     }
     Ok(shards)
 }
 
-/// Gives every shard a new history, which invalidates what was derived from its lost commits.
+/// Gives every shard a new generation that branches at `position`, and a new history, which invalidates what was
+/// derived from its lost commits.
 ///
 /// Also raises the epochs, because the shard map rejects a shard below the highest epoch that it has seen. The time in
 /// milliseconds exceeds any epoch reached by counting or by an earlier restore. A set's shards keep their order.
-pub(super) fn start_new_history(server: &Server, sets: Sets, now: Wall) -> Result<(), Error> {
+pub(super) fn start_new_history(server: &Server, sets: Sets, position: &str, now: Wall) -> Result<(), Error> {
     let shards = find(server, sets)?;
-    for Shard { database, schema, set, epoch } in &shards {
+    let generation = GenerationId::random().map_err(|error| Error::Setup(error.to_string()))?;
+    for Shard { database, schema, set, epoch, identity } in &shards {
         let peers = shards.iter().filter(|other| other.database == *database && other.set == *set);
         let lowest = peers.map(|other| other.epoch).fold(*epoch, i64::min);
         let epoch = epoch.saturating_add(now.0.saturating_sub(lowest).max(1));
         let random = seawall_net::random::bytes().map_err(|fault| Error::Setup(fault.to_string()))?;
         let history = (u64::from_ne_bytes(random) >> 1).max(1);
+        let branch = installation::restored_shard_sql(identity.as_deref(), generation, position);
         let sql = format!(
-            "SET LOCAL search_path = {schema}; UPDATE sw_shard SET epoch = {epoch};
+            "SET LOCAL search_path = {schema}; {branch} UPDATE sw_shard SET epoch = {epoch};
              INSERT INTO sw_meta (name, value) VALUES ('history', '{history}')
              ON CONFLICT (name) DO UPDATE SET value = excluded.value"
         );
@@ -83,14 +95,15 @@ pub(super) fn start_new_history(server: &Server, sets: Sets, now: Wall) -> Resul
     Ok(())
 }
 
-/// Reads every row of every shard. Returns their number and the problems found.
+/// Reads every row of every shard, and adds what it finds to `result`.
 pub(super) fn verify(
     server: &Server,
     sets: Sets,
     clock: &Arc<dyn Clock>,
-) -> Result<(u64, Vec<String>), Error> {
+    result: &mut Verification,
+) -> Result<(), Error> {
     let databases: BTreeSet<String> = find(server, sets)?.into_iter().map(|shard| shard.database).collect();
-    let (mut rows, mut problems) = (0, Vec::new());
+    let Verification { rows, shards, problems, .. } = result;
     if databases.is_empty() {
         problems.push(
             "the backup holds no Seawall data; is backup.postgres.data_dir the server of store.url?"
@@ -114,7 +127,8 @@ pub(super) fn verify(
             .map(|(key, value)| format!("{key}='{}'", value.replace('\\', "\\\\").replace('\'', "\\'")));
         match moving::verify(&url.join(" "), None, sets, clock) {
             Ok(report) => {
-                rows += report.tables.iter().map(|table| table.rows).sum::<u64>();
+                shards.extend(report.tables.iter().map(|table| table.shard.clone()));
+                *rows += report.tables.iter().map(|table| table.rows).sum::<u64>();
                 problems.extend(report.wrong);
             }
             Err(error) => {
@@ -122,5 +136,5 @@ pub(super) fn verify(
             }
         }
     }
-    Ok((rows, problems))
+    Ok(())
 }

@@ -1,14 +1,15 @@
 //! Verifies the backups by their checksums, and by restoring one and reading every row.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 use seawall_net::host::chain;
 
 use super::info::VERIFIED;
 use super::restore::{Stage, Target};
-use super::server::{Server, pid_file};
+use super::server::{Server, postmaster};
 use super::shards::{self, Sets};
 use super::{Error, Info, PgBackRest};
 use crate::verify::Extent;
@@ -20,6 +21,8 @@ pub struct Verification {
     pub restored: Option<String>,
     /// The rows read from it.
     pub rows: u64,
+    /// The shards that it holds, such as `links-0`.
+    pub shards: BTreeSet<String>,
     /// Empty if all is well.
     pub problems: Vec<String>,
 }
@@ -67,7 +70,9 @@ impl PgBackRest {
         let mut problems = Vec::new();
         for backups in info.backups.chunk_by(|a, b| a.archive == b.archive) {
             let archive = self.archive(info, &backups[0].archive)?;
-            let timeline = archive.timeline_at(None, &backups[backups.len() - 1]);
+            let last = &backups[backups.len() - 1];
+            let timeline =
+                if Some(last) == info.backups.last() { info.tip().timeline } else { last.timeline() };
             let mut continuous = info.continuous().iter();
             let first = continuous.find(|b| b.archive == backups[0].archive && archive.leads_to(b, timeline));
             if let Some(Err(missing)) = first.map(|first| archive.end(first, timeline)) {
@@ -102,9 +107,8 @@ impl PgBackRest {
         self.runner.create_dir(&data_dir)?;
         let _private = self.recover(&plan, &data_dir, Some(&scratch.join("tablespaces")), report)?;
         report(Stage::Checking);
-        let (rows, problems) = shards::verify(&Server::find(&self.runner, &data_dir)?, sets, &self.clock)?;
-        (result.restored, result.rows) = (Some(plan.backup.label), rows);
-        result.problems.extend(problems);
+        shards::verify(&Server::find(&self.runner, &data_dir)?, sets, &self.clock, result)?;
+        result.restored = Some(plan.backup.label);
         Ok(())
     }
 }
@@ -140,14 +144,7 @@ impl Scratch {
         let lock = fs::File::open(work_dir).map_err(Error::io("read", work_dir))?;
         lock.try_lock().map_err(|_| Error::Busy(work_dir.clone()))?;
         let scratch = Scratch { dir: work_dir.join("verify"), _lock: lock };
-        let data_dir = scratch.dir.join(DATA);
-        // The id may have been reused, but no other process has that working directory.
-        if let Some(pid) = pid_file(&data_dir)
-            .first()
-            .and_then(|pid| Pid::from_raw(pid.parse::<u32>().ok()?.try_into().ok()?))
-            && let Ok(cwd) = fs::read_link(format!("/proc/{}/cwd", pid.as_raw_nonzero()))
-            && fs::canonicalize(&data_dir).is_ok_and(|dir| dir == cwd)
-        {
+        if let Some(pid) = postmaster(&scratch.dir.join(DATA)) {
             let _ = kill_process(pid, Signal::QUIT);
         }
         if scratch.dir.exists() {

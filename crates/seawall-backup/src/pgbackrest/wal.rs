@@ -39,6 +39,14 @@ pub(super) fn parse_lsn(text: &str) -> Option<u64> {
     Some(u64::from(u32::from_str_radix(high, 16).ok()?) << 32 | u64::from(u32::from_str_radix(low, 16).ok()?))
 }
 
+fn parse_history(text: &str) -> Vec<(u32, u64)> {
+    let entry = |line: &str| {
+        let mut fields = line.split_whitespace();
+        Some((fields.next()?.parse().ok()?, parse_lsn(fields.next()?)?))
+    };
+    text.lines().filter_map(entry).collect()
+}
+
 /// A timeline that a promotion or a restore began.
 struct Timeline {
     /// When its history file was archived.
@@ -70,17 +78,26 @@ impl Archive {
     }
 
     pub(super) fn add_timeline(&mut self, id: u32, began: Wall, history: &str) {
-        let entry = |line: &str| {
-            let mut fields = line.split_whitespace();
-            Some((fields.next()?.parse().ok()?, parse_lsn(fields.next()?)?))
-        };
-        self.timelines.insert(id, Timeline { began, ancestors: history.lines().filter_map(entry).collect() });
+        self.timelines.insert(id, Timeline { began, ancestors: parse_history(history) });
     }
 
-    /// The timeline that the server was on at `time`, or is on now. `backup` is the last one before then.
-    pub(super) fn timeline_at(&self, time: Option<Wall>, backup: &Backup) -> u32 {
-        let begun =
-            self.timelines.iter().filter(|(_, timeline)| time.is_none_or(|time| timeline.began <= time));
+    /// Whether `history` is that of another timeline with the same number. A copy that has not archived yet can have
+    /// the number that a failover of the original has taken since.
+    pub(super) fn contradicts(&self, timeline: u32, history: &str) -> bool {
+        self.ancestors(timeline) != parse_history(history)
+    }
+
+    pub(super) fn last_of(&self, timeline: u32) -> Option<Segment> {
+        self.segments.iter().rfind(|segment| segment.timeline == timeline).copied()
+    }
+
+    pub(super) fn forget_timelines(&mut self, is_forgotten: impl Fn(u32) -> bool) {
+        self.timelines.retain(|id, _| !is_forgotten(*id));
+    }
+
+    /// The timeline that the server was on at `time`. `backup` is the last one before then.
+    pub(super) fn timeline_at(&self, time: Wall, backup: &Backup) -> u32 {
+        let begun = self.timelines.iter().filter(|(_, timeline)| timeline.began <= time);
         let mut current = begun.map(|(id, _)| *id).fold(backup.wal.0.timeline, u32::max);
         // After a failover, the last segment of the old timeline is archived only as the first of the new one.
         for (id, timeline) in &self.timelines {
@@ -142,6 +159,7 @@ impl Archive {
 #[cfg(test)]
 pub(super) mod tests {
     use super::super::Kind;
+    use super::super::stamp::Stamp;
     use super::*;
 
     /// A full backup within one segment of 16 MiB.
@@ -162,6 +180,9 @@ pub(super) mod tests {
             archive: String::new(),
             wal: (segment, segment),
             lsn: ((number << 24) + 40, (number << 24) + 80),
+            stamp: Stamp::trusting(Wall(0)),
+            found: Default::default(),
+            take_over: Default::default(),
         }
     }
 
@@ -194,7 +215,7 @@ pub(super) mod tests {
         let mut archive = archive(&[(1, 1), (1, 2), (2, 3), (2, 4)]);
         archive.add_file("dir/000000010000000000000003.partial-0a1b.gz");
         archive.add_timeline(2, Wall(100), "1\t0/3000100\tno recovery target specified\n");
-        assert_eq!(archive.timeline_at(Some(Wall(99)), &backup(1, 1)), 2);
+        assert_eq!(archive.timeline_at(Wall(99), &backup(1, 1)), 2);
         assert_eq!(archive.end(&backup(1, 1), 2), Ok(archive.segment(2, 4)));
     }
 
@@ -203,7 +224,7 @@ pub(super) mod tests {
         let mut archive = archive(&[(1, 1), (1, 2), (1, 3), (1, 4), (2, 2)]);
         archive.add_timeline(2, Wall(100), "1\t0/2000100\tbefore 2026-01-01 00:00:00+00\n");
         let (early, abandoned) = (backup(1, 1), backup(1, 3));
-        assert_eq!([None, Some(Wall(99))].map(|time| archive.timeline_at(time, &abandoned)), [2, 1]);
+        assert_eq!([Wall(100), Wall(99)].map(|time| archive.timeline_at(time, &abandoned)), [2, 1]);
         assert!(archive.leads_to(&early, 2) && !archive.leads_to(&abandoned, 2));
         assert_eq!(archive.end(&early, 2), Ok(archive.segment(2, 2)));
     }

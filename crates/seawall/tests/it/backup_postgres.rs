@@ -134,6 +134,14 @@ impl Fixture {
         assert_eq!(self.sql("SELECT pg_is_in_recovery()"), "f");
     }
 
+    /// Restores onto a server with its own directories, as on another host, and starts it.
+    fn copy(&self, args: &[&str]) -> Fixture {
+        let mut copy = Fixture::new();
+        copy.settings.push(format!("backup.url={}/backups", self.postgres.dir().display()));
+        copy.replace(args);
+        copy
+    }
+
     /// The repository's file whose path contains `part`.
     fn stored(&self, part: &str) -> Option<PathBuf> {
         let found = Command::new("find")
@@ -172,6 +180,8 @@ fn restores_reach_their_time_across_timelines_and_are_accepted() {
     let mut histories = vec![history(&fixture)];
     fixture.replace(&["--until", &before_mistake]);
     histories.push(history(&fixture));
+    stdout_of(&fixture.run(&["backup", "setup"]));
+    assert_eq!(fixture.sql("SHOW restore_command"), "");
     let up = fixture.up();
     assert_eq!(fixture.existing(&ALL), ["first", "second"]);
     fixture.shorten("after-restore");
@@ -186,6 +196,61 @@ fn restores_reach_their_time_across_timelines_and_are_accepted() {
     assert_exit(&fixture.restore(&fixture.postgres.data(), &[]), 1, &["not empty"]);
     assert_exit(&fixture.restore(&other, &["--until", "2020-01-01T00:00:00Z"]), 1, &["the earliest time"]);
     assert_exit(&fixture.restore(&other, &["--snapshot", "nonsense"]), 1, &["no PostgreSQL backup nonsense"]);
+}
+
+#[test]
+fn setup_refuses_a_copy_while_the_original_archives() {
+    needs!(PGBACKREST);
+    let mut original = Fixture::new();
+    original.set_up();
+    original.json(&["run"]);
+    let mut copy = original.copy(&[]);
+
+    // On the same host.
+    copy.settings.push(format!("backup.postgres.work_dir={}/work", original.postgres.dir().display()));
+    assert_exit(&copy.run(&["backup", "setup"]), 1, &["archives with", "--take-over"]);
+    copy.settings.pop();
+
+    copy.settings.push("backup.postgres.archive_timeout=15s".to_owned());
+    let output = std::thread::scope(|scope| {
+        let setup = scope.spawn(|| copy.run(&["backup", "setup"]));
+        while !setup.is_finished() {
+            original.archive();
+        }
+        setup.join().unwrap()
+    });
+    assert_exit(&output, 1, &["still archives timeline 1", "--take-over"]);
+    assert_eq!(original.stored("00000002.history"), None);
+}
+
+#[test]
+fn rehearsal_that_has_archived_is_not_restored_in_place_of_the_original() {
+    needs!(PGBACKREST);
+    let mut original = Fixture::new();
+    original.set_up();
+    original.sql("CREATE TABLE writer AS SELECT 'nobody' AS name");
+    original.json(&["run"]);
+    let restored = |args: &[&str]| original.copy(args).sql("SELECT name FROM writer");
+
+    // The original is idle, so it looks lost.
+    let mut rehearsal = original.copy(&[]);
+    rehearsal.sql("UPDATE writer SET name = 'rehearsal'");
+    rehearsal.settings.push("backup.postgres.archive_timeout=1s".to_owned());
+    stdout_of(&rehearsal.run(&["backup", "setup"]));
+    original.sql("UPDATE writer SET name = 'original'");
+    original.json(&["run"]);
+
+    let contested = ["two servers", "--timeline 1"];
+    assert_exit(&original.restore(&original.postgres.dir().join("other"), &[]), 1, &contested);
+    assert_exit(&original.backup(&["prune"]), 1, &contested);
+    assert_contains(&String::from_utf8_lossy(&original.backup(&["verify", "--quick"]).stdout), &contested);
+    assert_eq!(restored(&["--timeline", "2"]), "rehearsal");
+
+    stdout_of(&original.run(&["backup", "setup", "--take-over"]));
+    assert_exit(&rehearsal.backup(&["run"]), 1, &["timeline 1 has taken the backups over"]);
+    let now = original.mark();
+    original.archive();
+    assert_eq!([restored(&[]), restored(&["--until", &now])], ["original"; 2]);
 }
 
 #[test]
@@ -377,6 +442,18 @@ fn what_would_leave_the_database_unprotected_is_refused() {
                 .unwrap()
         };
         assert_exit(&set_up_as(owner.uid() + 1), 1, &["belongs to another user"]);
+
+        // The service's user has created the location.
+        let location = fixture.postgres.dir().join("backups");
+        fs::remove_dir_all(location.join("postgres")).unwrap();
+        std::os::unix::fs::chown(&location, Some(owner.uid() + 1), None).unwrap();
+        fs::set_permissions(&location, fs::Permissions::from_mode(0o700)).unwrap();
+        let path = location.display();
+        let remedy = format!("install -d -m 700 -o {} '{path}/postgres' && chmod o+x '{path}'", owner.uid());
+        for uid in [owner.uid(), 0] {
+            assert_exit(&set_up_as(uid), 1, &[&remedy]);
+        }
+        assert!(Command::new("sh").args(["-c", &remedy]).status().unwrap().success());
         assert_contains(&stdout_of(&set_up_as(owner.uid())), &["archives its WAL"]);
     }
 }
