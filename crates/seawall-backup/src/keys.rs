@@ -1,5 +1,6 @@
 //! The age keys that backups are encrypted to and decrypted with.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
@@ -46,6 +47,19 @@ impl Keys {
     #[must_use]
     pub fn can_read_own(&self) -> bool {
         !self.encrypts() || !self.identities.is_empty()
+    }
+
+    /// Text that is equal for equal sets of recipients. It can hold secret keys.
+    #[expect(deprecated, reason = "most age keys are X25519 keys")]
+    pub(crate) fn recipient_list(&self) -> String {
+        let public = |line: &str| match line.parse::<age::x25519::Identity>() {
+            Ok(identity) => identity.to_public().to_string(),
+            Err(_) => line.trim().to_owned(),
+        };
+        let identities = self.identity_file.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let all: BTreeSet<String> =
+            identities.chain(self.recipients.iter().map(String::as_str)).map(public).collect();
+        Vec::from_iter(all).join("\n")
     }
 
     fn encryptor(&self) -> Result<Option<Encryptor>, String> {

@@ -4,20 +4,19 @@
 //! both, so a claim is provisional: the clean-up later asks the graph whether the post exists, and keeps or deletes its
 //! pictures accordingly. A crash between the two writes therefore loses no picture and leaves none behind.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
 use http::Method;
-use seawall_cluster::ownership::Ownership;
+use seawall_cluster::ownership::{Ownership, Range};
 use seawall_media::table::{Claim, Subject};
 use seawall_media::{Error, Expected, File, Key, Media, Owner, Purpose, Setup, is_multipart};
 use seawall_net::host::{Fault, Host};
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
-use seawall_store::Op;
 use seawall_store::outbox::{Options, Outbox};
+use seawall_store::{Files, Op};
 
 use crate::config::Config;
 use crate::error::FeedError;
@@ -41,15 +40,18 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn open(
     config: &Config,
-    data_dir: &Path,
+    files: &Files,
     storage: &Storage,
     ownership: &Ownership,
     host: &Host,
 ) -> Result<Arc<Media>, Fault> {
+    let ranges = ownership.clone();
+    let is_leader = Box::new(move || ranges.view().term(Range::FIRST).is_some());
     let ownership = ownership.clone();
     let members =
         Box::new(move || ownership.view().members().iter().filter_map(|member| member.addr(0)).collect());
-    Media::new(&config.files, Setup { system: crate::NAME, data_dir, shards: &storage.shards, members }, host)
+    let setup = Setup { system: crate::NAME, files, shards: &storage.shards, members, is_leader };
+    Media::new(&config.files, setup, host)
 }
 
 pub(crate) fn start_cleanup(service: &Arc<Service>, host: &Host) -> Result<(), Fault> {

@@ -8,8 +8,10 @@ use futures_util::future::{BoxFuture, join_all, select_all};
 use seawall_store::outbox::Outbox;
 use seawall_store::{Expect, Op, Row, Sql};
 
+use crate::access::Permission;
+use crate::location::FileStore;
 use crate::table::{any, parse_file, read};
-use crate::{Error, Key, Media, location};
+use crate::{Error, File, Key, Media, location};
 
 /// Says whether a subject exists, given its owner's id and its own; `None` if that is unknown.
 pub type SubjectExists = Box<dyn Fn(i64, i64) -> BoxFuture<'static, Option<bool>> + Send + Sync>;
@@ -23,6 +25,12 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a directory is searched for the partial files of killed processes.
 const PARTIAL_FILES_INTERVAL: Duration = Duration::from_secs(3600);
 const LEASE_MS: i64 = 60_000;
+/// How long a deletion waits for its backup. It is repeated when the lease ends.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How recently a deletion must have confirmed the claim. One renewal serves a batch.
+const CLAIM_AGE_MAX: Duration = Duration::from_millis(500);
+/// The pause after a failed renewal of the claim.
+const CLAIM_RETRY_PAUSE: Duration = Duration::from_secs(15);
 
 const DUE: Sql = Sql {
     name: "files that are due",
@@ -47,11 +55,15 @@ struct Cleanup {
 impl Media {
     /// Starts the clean-up. `outbox` must deliver through [`Media::purges`].
     pub fn start_cleanup(self: &Arc<Media>, outbox: Outbox, subject_exists: Option<SubjectExists>) {
-        let (cleanup, tasks) =
-            (Cleanup { media: self.clone(), outbox, subject_exists }, self.host.tasks.clone());
+        if self.host.node().is_isolated {
+            return;
+        }
+        let cleanup = Cleanup { media: self.clone(), outbox, subject_exists };
+        let tasks = self.host.tasks.clone();
         self.host.tasks.critical("files-cleanup", async move {
             tokio::select! {
                 () = cleanup.run() => {}
+                () = cleanup.keep_claim() => {}
                 _ = tasks.stopping() => {}
             }
         });
@@ -60,11 +72,12 @@ impl Media {
 
 impl Cleanup {
     async fn run(&self) {
-        self.wait_for_first_upload().await;
+        let store = self.wait_for_first_upload().await;
         let (shards, clock) = (&self.media.table.shards, &self.media.host.clock);
         let mut commits: Vec<_> = shards.iter().map(|shard| shard.changed()).collect();
         let (mut full_pass_at, mut partial_files_at) = (clock.now(), clock.now());
         loop {
+            self.wait_for_claim(store).await;
             let is_full = full_pass_at <= clock.now();
             if is_full {
                 full_pass_at = clock.now() + IDLE_INTERVAL;
@@ -72,12 +85,12 @@ impl Cleanup {
             for (index, commits) in (0..).zip(&mut commits) {
                 if is_full || commits.has_changed().unwrap_or(false) {
                     commits.mark_unchanged();
-                    if let Err(error) = self.clean_shard(index).await {
+                    if let Err(error) = self.clean_shard(store, index).await {
                         self.media.report("delete", &error);
                     }
                 }
             }
-            if partial_files_at <= clock.now() && self.delete_partial_files().await {
+            if partial_files_at <= clock.now() && self.delete_partial_files(store).await {
                 partial_files_at = clock.now() + PARTIAL_FILES_INTERVAL;
             }
             let mut watched = commits.clone();
@@ -87,15 +100,40 @@ impl Cleanup {
         }
     }
 
+    async fn keep_claim(&self) {
+        loop {
+            if let Err(error) = self.media.location.keep_claim().await {
+                self.media.report("claim", &error);
+                tokio::time::sleep(CLAIM_RETRY_PAUSE).await;
+            }
+            tokio::time::sleep(BUSY_INTERVAL).await;
+        }
+    }
+
+    /// A copy without the claim also leaves its rows alone, so that it purges nothing from the original's CDN.
+    async fn wait_for_claim(&self, store: &FileStore) {
+        let Some(access) = &store.access else { return };
+        if access.last().is_none() {
+            // At once, so that no copy finds the store free. `keep_claim` reports a failure.
+            drop(access.check(BUSY_INTERVAL).await);
+        }
+        while access.last() != Some(Permission::Full) {
+            tokio::time::sleep(BUSY_INTERVAL).await;
+        }
+    }
+
     /// An installation without files pays one read a minute. A process with the wrong storage stays here, and says so.
-    async fn wait_for_first_upload(&self) {
+    async fn wait_for_first_upload(&self) -> &FileStore {
         let Media { location, table, host, .. } = &*self.media;
         let mut check_at = host.clock.now();
-        while !location.is_open() {
+        loop {
+            if let Some(store) = location.opened() {
+                return store;
+            }
             if check_at <= host.clock.now() {
                 check_at = host.clock.now() + IDLE_INTERVAL;
                 if let Ok(Some(_)) = location::marker(table).await
-                    && let Err(error) = location.objects(table).await
+                    && let Err(error) = location.store(table).await
                 {
                     self.media.report("open", &error);
                 }
@@ -105,20 +143,21 @@ impl Cleanup {
         }
     }
 
-    async fn clean_shard(&self, index: u32) -> Result<(), Error> {
+    async fn clean_shard(&self, store: &FileStore, index: u32) -> Result<(), Error> {
         loop {
             let args = vec![self.media.host.clock.wall().0.into(), (BATCH as i64).into()];
             let rows = read(self.media.table.shards.get(index), &DUE, args).await?;
             // Each failure has moved its row's due time, or the store is down; either way this pass ends.
-            join_all(rows.iter().map(|row| self.clean(row))).await.into_iter().collect::<Result<(), _>>()?;
+            let cleaned = join_all(rows.iter().map(|row| self.clean(store, row))).await;
+            cleaned.into_iter().collect::<Result<(), _>>()?;
             if rows.len() < BATCH {
                 return Ok(());
             }
         }
     }
 
-    async fn clean(&self, row: &Row) -> Result<(), Error> {
-        let Media { table, location, purges, metrics, host, .. } = &*self.media;
+    async fn clean(&self, store: &FileStore, row: &Row) -> Result<(), Error> {
+        let Media { table, purges, metrics, host, .. } = &*self.media;
         let (key, due_at, state) =
             (Key { hk: row.int(1)?, id: row.text(2)?.to_owned() }, row.int(3)?, row.int(4)?);
         let update = |state: i64, next: Option<i64>| Op {
@@ -134,21 +173,40 @@ impl Cleanup {
                 Some(false) => {}
             }
         }
+
+        let file = parse_file(row)?;
         let mut ops = vec![update(BEING_DELETED, lease_end)];
         if state != BEING_DELETED {
-            ops.extend(purges.enqueue(&self.outbox, key.hk, &parse_file(row)?));
+            ops.extend(purges.enqueue(&self.outbox, key.hk, &file));
         }
         if table.write(key.hk, ops).await? {
-            location.objects(table).await?.delete(&[key.object(false), key.object(true)]).await?;
+            self.delete_objects(store, &key, &file).await?;
             table.write(key.hk, vec![any(&DELETE, vec![key.hk.into(), key.id.as_str().into()])]).await?;
             metrics.deleted.inc();
         }
         Ok(())
     }
 
-    async fn delete_partial_files(&self) -> bool {
-        let Media { location, table, host, .. } = &*self.media;
-        let Ok(objects) = location.objects(table).await.cloned() else { return false };
+    async fn delete_objects(&self, store: &FileStore, key: &Key, file: &File) -> Result<(), Error> {
+        // A backup may refer to a file that was deleted before it was copied.
+        if let Some(backup) = &self.media.backup {
+            let is_copied = backup.before_deletion(self.media.stored_file(store, key, file));
+            if tokio::time::timeout(BACKUP_TIMEOUT, is_copied).await != Ok(true) {
+                return Err(Error::Storage("a deleted file stays until it can be backed up".to_owned()));
+            }
+        }
+
+        if let Some(access) = &store.access
+            && access.check(CLAIM_AGE_MAX).await? != Permission::Full
+        {
+            return Err(Error::NotClaimed);
+        }
+        Ok(store.objects.delete(&key.objects(file)).await?)
+    }
+
+    async fn delete_partial_files(&self, store: &FileStore) -> bool {
+        let host = &self.media.host;
+        let objects = store.objects.clone();
         let now = host.clock.wall();
         host.tasks.blocking(move || objects.delete_abandoned_uploads("", now)).await.is_ok()
     }

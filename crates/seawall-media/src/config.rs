@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use seawall_policy::size;
 use seawall_store::objects::{Location, S3Settings};
@@ -71,6 +71,15 @@ impl Config {
         usize::try_from(self.size_max).unwrap_or(usize::MAX)
     }
 
+    /// The system's file store.
+    pub fn location(&self, system: &str, data_dir: &Path) -> Result<Location, String> {
+        let root = match self.url.as_str() {
+            "" => Location::Directory(data_dir.join(seawall_store::uploads::DIRECTORY)),
+            url => Location::parse(url).map_err(|error| format!("{system}.files.url: {error}"))?,
+        };
+        Ok(root.join(system))
+    }
+
     /// Returns every invalid setting with its fix, without reading files.
     #[must_use]
     pub fn check(&self, system: &str) -> Vec<String> {
@@ -126,7 +135,8 @@ impl Config {
 }
 
 impl S3 {
-    pub(crate) fn settings(&self) -> S3Settings {
+    #[must_use]
+    pub fn settings(&self) -> S3Settings {
         let text = |text: &String| (!text.is_empty()).then(|| text.clone());
         let path = |path: &PathBuf| (!path.as_os_str().is_empty()).then(|| path.clone());
         let S3 { endpoint, region, credentials_file, ca_file } = self;

@@ -26,6 +26,12 @@ pub enum Error {
     Storage(String),
     #[error("this server has no storage for files that all its hosts share; its operator must set files.url")]
     Misconfigured(String),
+    #[error(
+        "this server cannot find its files; its operator must correct files.url or run `seawall files restore`"
+    )]
+    NoMarker(String),
+    #[error("another copy of this server holds the storage of files; try again later")]
+    NotClaimed,
 }
 
 impl From<ObjectError> for Error {
@@ -57,7 +63,9 @@ impl From<Error> for Problem {
             Error::TooManyFiles(_) => (StatusCode::BAD_REQUEST, "invalid"),
             Error::TooManyPixels(_) | Error::NotAPicture => (StatusCode::UNPROCESSABLE_ENTITY, "bad_picture"),
             Error::Busy => (StatusCode::SERVICE_UNAVAILABLE, "overloaded"),
-            Error::Storage(_) | Error::Misconfigured(_) => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+            Error::Storage(_) | Error::Misconfigured(_) | Error::NoMarker(_) | Error::NotClaimed => {
+                (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
+            }
         };
         let problem = Problem::new(status, code, error.to_string());
         if status.is_server_error() { problem.retry_in(Duration::from_secs(1)) } else { problem }

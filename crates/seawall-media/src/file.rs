@@ -64,10 +64,15 @@ impl Key {
         Some(Key { hk: u64::from_str_radix(hk, 16).ok()?.cast_signed(), id: id.to_owned() })
     }
 
-    /// Its key in the object storage. The first digits spread the files over 256 directories.
+    /// Its key in the object storage.
     pub(crate) fn object(&self, is_thumbnail: bool) -> String {
-        let directory = self.id.get(..2).unwrap_or_default();
-        format!("{directory}/{}{}", self.id, if is_thumbnail { ".thumbnail" } else { "" })
+        seawall_store::uploads::object_key(&self.id, is_thumbnail)
+    }
+
+    /// The keys of all objects of `file`.
+    pub(crate) fn objects(&self, file: &File) -> Vec<String> {
+        let thumbnail = file.thumbnail.as_ref().map(|_| self.object(true));
+        std::iter::once(self.object(false)).chain(thumbnail).collect()
     }
 }
 

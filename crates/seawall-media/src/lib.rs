@@ -1,10 +1,10 @@
 //! Files that users upload, on object storage, for chat and the feed.
 //!
 //! ```text
-//! upload:    receive ─► picture (check, thumbnail) ─► pending row ─► objects
+//! upload:    receive ─► picture (check, thumbnail) ─► pending row ─► objects ─► backup
 //! use:       the system commits `Subject::claim` with its message or post, and `release` with its deletion
 //! download:  serve: row ─► object
-//! clean-up:  released or unclaimed row ─► CDN purge (outbox) ─► delete objects ─► delete row
+//! clean-up:  released or unclaimed row ─► CDN purge (outbox) ─► backup ─► delete objects ─► delete row
 //! ```
 //!
 //! A file's row is written before its objects and deleted after them, so a crash leaves no object that the clean-up
@@ -14,6 +14,7 @@
 //! `<img>` and a client library fetch it without a token. An attachment's URL also needs a signature that expires, which
 //! the system issues and verifies.
 
+mod access;
 pub mod cdn;
 mod cleanup;
 mod config;
@@ -28,16 +29,16 @@ mod store;
 pub mod table;
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 
 use seawall_net::host::{Fault, Host};
 use seawall_net::telemetry::Counter;
-use seawall_store::ShardSet;
+use seawall_store::uploads::{StoredFile, UploadBackup};
+use seawall_store::{Files, ShardSet};
 use tokio::sync::Semaphore;
 
 use self::cdn::Purges;
-use self::location::SharedLocation;
+use self::location::{FileStore, SharedLocation};
 use self::table::Table;
 
 pub use cleanup::SubjectExists;
@@ -57,6 +58,7 @@ pub struct Media {
     table: Table,
     location: SharedLocation,
     purges: Arc<Purges>,
+    backup: Option<Arc<dyn UploadBackup>>,
     /// Bytes of request bodies in memory.
     buffered: Arc<Semaphore>,
     metrics: Metrics,
@@ -67,10 +69,12 @@ pub struct Media {
 pub struct Setup<'a> {
     /// Its section in the configuration, and its directory in the object storage.
     pub system: &'static str,
-    pub data_dir: &'a Path,
+    pub files: &'a Files,
     /// Their schema includes [`table::SCHEMA`].
     pub shards: &'a ShardSet,
     pub members: Members,
+    /// Whether this process does the work that must run once.
+    pub is_leader: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// Lists the addresses of the processes that use the same shards.
@@ -98,6 +102,7 @@ impl Media {
             config: config.clone(),
             table: Table::new(setup.shards.clone(), host.clock.clone()),
             purges: Arc::new(Purges::new(config, setup.system, host)?),
+            backup: setup.files.upload_backup().get().cloned(),
             location: SharedLocation::new(config, setup, host)?,
             buffered: Arc::new(Semaphore::new(buffered)),
             metrics: Metrics {
@@ -126,9 +131,23 @@ impl Media {
         self.purges.clone()
     }
 
+    /// Gives up the claim on the file store, so that a restored copy need not wait. Call it when the system stops.
+    pub async fn release(&self) {
+        self.location.release().await;
+    }
+
+    fn stored_file(&self, store: &FileStore, key: &Key, file: &File) -> StoredFile {
+        StoredFile {
+            system: self.location.system,
+            marker: store.marker.clone(),
+            history: self.table.shards.of(key.hk).history(),
+            keys: key.objects(file),
+        }
+    }
+
     /// Counts and logs an error that the operator must know of.
     fn report(&self, operation: &'static str, error: &Error) {
-        if let Error::Storage(cause) | Error::Misconfigured(cause) = error {
+        if let Error::Storage(cause) | Error::Misconfigured(cause) | Error::NoMarker(cause) = error {
             self.metrics.errors.inc();
             tracing::warn!(operation, cause, "cannot use the storage of files");
         }

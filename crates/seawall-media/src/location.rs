@@ -5,16 +5,27 @@
 //! delete rows whose objects it cannot reach, so it does neither.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use seawall_net::host::{Fault, Host};
 use seawall_net::random;
+use seawall_net::telemetry::Gauge;
 use seawall_store::Sql;
+use seawall_store::claim::{Claim, RENEW_INTERVAL};
 use seawall_store::objects::{Location, Objects, S3Settings};
+use seawall_store::uploads::{MARKER_CONTENTS, MARKER_PREFIX, claim_location};
 use tokio::sync::OnceCell;
 
+use crate::access::{Access, Permission};
 use crate::table::{Table, any, read};
 use crate::{Config, Error, Members, Setup};
+
+/// How long a release may delay the stop. Without it the claim expires.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const MARKER: Sql = Sql { name: "the files' marker", text: "SELECT marker FROM media_location WHERE hk = 0" };
 const SET_MARKER: Sql = Sql {
@@ -23,31 +34,44 @@ const SET_MARKER: Sql = Sql {
 };
 
 pub(crate) struct SharedLocation {
-    system: &'static str,
+    pub(crate) system: &'static str,
     location: Location,
     s3: S3Settings,
+    data_dir: PathBuf,
     is_in_data_dir: bool,
     members: Members,
-    verified: OnceCell<Objects>,
+    is_leader: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Outlasts a refused first upload, because it times the other holders.
+    access: OnceCell<Arc<Access>>,
+    verified: OnceCell<FileStore>,
+    blocked: Gauge,
     host: Host,
+}
+
+/// A location that has the marker.
+pub(crate) struct FileStore {
+    pub(crate) objects: Objects,
+    pub(crate) marker: String,
+    /// `None` in the data directory, which no other copy uses.
+    pub(crate) access: Option<Arc<Access>>,
 }
 
 impl SharedLocation {
     pub(crate) fn new(config: &Config, setup: Setup<'_>, host: &Host) -> Result<SharedLocation, Fault> {
-        let Setup { system, data_dir, members, .. } = setup;
-        let root = match config.url.as_str() {
-            "" => Location::Directory(data_dir.join("files")),
-            url => {
-                Location::parse(url).map_err(|error| Fault::new(format!("{system}.files.url: {error}")))?
-            }
-        };
+        let Setup { system, files, members, is_leader, .. } = setup;
         Ok(SharedLocation {
             system,
-            location: root.join(system),
+            location: config.location(system, files.data_dir()).map_err(Fault::new)?,
             s3: config.s3.settings(),
+            data_dir: files.data_dir().to_owned(),
             is_in_data_dir: config.url.is_empty(),
             members,
+            is_leader,
+            access: OnceCell::new(),
             verified: OnceCell::new(),
+            blocked: host
+                .metrics
+                .gauge("files_blocked", "1 while the file store lacks its marker or is not claimed"),
             host: host.clone(),
         })
     }
@@ -65,33 +89,80 @@ impl SharedLocation {
         )))
     }
 
-    pub(crate) fn is_open(&self) -> bool {
-        self.verified.initialized()
+    pub(crate) fn opened(&self) -> Option<&FileStore> {
+        self.verified.get()
     }
 
-    pub(crate) async fn objects(&self, table: &Table) -> Result<&Objects, Error> {
+    pub(crate) async fn store(&self, table: &Table) -> Result<&FileStore, Error> {
         self.verified.get_or_try_init(|| Box::pin(self.open(table))).await
     }
 
-    async fn open(&self, table: &Table) -> Result<Objects, Error> {
-        let (location, s3, host) = (self.location.clone(), self.s3.clone(), self.host.clone());
-        let open = move || location.create().and_then(|()| location.open(&s3, host.clock, host.tasks));
-        let objects = self.host.tasks.blocking(open).await.map_err(|e| Error::Storage(e.to_string()))??;
+    /// Acquires or renews the claim when that is due. One process renews it for an idle system.
+    pub(crate) async fn keep_claim(&self) -> Result<(), Error> {
+        if let Some(access) = self.access.get()
+            && (access.last() != Some(Permission::Full) || (self.is_leader)())
+        {
+            access.check(RENEW_INTERVAL).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn release(&self) {
+        if let Some(access) = self.access.get() {
+            drop(tokio::time::timeout(RELEASE_TIMEOUT, access.release()).await);
+        }
+    }
+
+    async fn open(&self, table: &Table) -> Result<FileStore, Error> {
+        let objects = self.connect(self.location.clone()).await?;
         if marker(table).await?.is_none() {
-            let name = format!("marker-{}", random::hex_id().map_err(|e| Error::Storage(e.to_string()))?);
-            objects.put(&name, Bytes::from_static(b"Seawall recognises its files by this object.\n")).await?;
+            if let Some(access) = self.access(table, false).await? {
+                access.check_upload().await?;
+            }
+            let name =
+                format!("{MARKER_PREFIX}{}", random::hex_id().map_err(|e| Error::Storage(e.to_string()))?);
+            objects.put(&name, Bytes::from_static(MARKER_CONTENTS)).await?;
             table.write(0, vec![any(&SET_MARKER, vec![name.into()])]).await?;
         }
-        let name = marker(table).await?.ok_or(Error::Busy)?;
-        match objects.download(&name).await {
-            Ok(_) => Ok(objects),
-            Err(error) if error.is_not_found() => Err(Error::Misconfigured(format!(
-                "the files are stored elsewhere, since {} has no {name}; set {}.files.url to their location, or copy \
-                 them here",
-                self.location, self.system
-            ))),
-            Err(error) => Err(error.into()),
-        }
+
+        let marker = marker(table).await?.ok_or(Error::Busy)?;
+        let contents: Vec<Bytes> = match objects.download(&marker).await {
+            Err(error) if error.is_not_found() => {
+                self.blocked.set(1);
+                return Err(Error::NoMarker(format!(
+                    "the files are stored elsewhere, since {} has no {marker}; set {}.files.url to their location, \
+                     copy them here, or run `seawall files restore`",
+                    self.location, self.system
+                )));
+            }
+            pieces => pieces?.try_collect().await?,
+        };
+        self.blocked.set(0);
+
+        let access = self.access(table, contents.concat() != MARKER_CONTENTS).await?;
+        Ok(FileStore { objects, marker, access })
+    }
+
+    async fn access(&self, table: &Table, predates_claims: bool) -> Result<Option<Arc<Access>>, Error> {
+        let Some(identity) = table.shards.identity().filter(|_| !self.is_in_data_dir) else {
+            return Ok(None);
+        };
+        let create = || async {
+            let objects = self.connect(claim_location(&self.location, identity)).await?;
+            let clock = self.host.clock.clone();
+            let claim = Claim::new(objects, identity.clone(), &self.data_dir, clock.clone());
+            let claim = claim.map_err(|error| Error::Storage(error.to_string()))?;
+            let distrusts_absence = predates_claims && identity.is_restored();
+            Ok(Arc::new(Access::new(claim, distrusts_absence, self.blocked.clone(), clock)))
+        };
+        self.access.get_or_try_init(create).await.cloned().map(Some)
+    }
+
+    async fn connect(&self, location: Location) -> Result<Objects, Error> {
+        let s3 = self.s3.clone();
+        let host = self.host.clone();
+        let open = move || location.create().and_then(|()| location.open(&s3, host.clock, host.tasks));
+        Ok(self.host.tasks.blocking(open).await.map_err(|e| Error::Storage(e.to_string()))??)
     }
 }
 

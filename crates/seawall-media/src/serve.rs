@@ -100,9 +100,9 @@ impl Media {
         };
         let response =
             describe(response, &file.name, &object).header(CONTENT_LENGTH, range.end - range.start);
-        let chunks = match self.location.objects(&self.table).await?.download(&key.object(is_thumbnail)).await
-        {
-            // A restore has brought back the row of a deleted file.
+        let store = self.location.store(&self.table).await?;
+        let chunks = match store.objects.download(&key.object(is_thumbnail)).await {
+            // It was deleted just now, or a restore has yet to put it back.
             Err(error) if error.is_not_found() => return Ok(None),
             chunks => chunks?,
         };

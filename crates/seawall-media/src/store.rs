@@ -44,12 +44,20 @@ impl Media {
         };
         let key = Key { hk: owner.hk, id: random::hex_id().map_err(|e| Error::Storage(e.to_string()))? };
         let file = describe(owner, purpose, &key, name, bytes.len(), picture.as_ref());
-        let objects = self.location.objects(&self.table).await?;
+
+        let store = self.location.store(&self.table).await?;
+        if let Some(access) = &store.access {
+            access.check_upload().await?;
+        }
         self.table.insert(owner, &key, &file).await?;
         let (content, thumbnail) = picture.map_or((bytes, None), |it| (it.content.1, it.thumbnail));
-        objects.put(&key.object(false), content).await?;
+        store.objects.put(&key.object(false), content).await?;
         if let Some((_, thumbnail)) = thumbnail {
-            objects.put(&key.object(true), thumbnail).await?;
+            store.objects.put(&key.object(true), thumbnail).await?;
+        }
+
+        if let Some(backup) = &self.backup {
+            backup.stored(self.stored_file(store, &key, &file));
         }
         self.metrics.stored.inc();
         self.metrics.stored_bytes.inc_by(file.content.size + file.thumbnail.as_ref().map_or(0, |it| it.size));

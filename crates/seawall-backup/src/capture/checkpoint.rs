@@ -15,7 +15,7 @@ use seawall_store::archive::{Follower, Position, ReadError, descriptors, is_in_w
 
 use super::CaptureError;
 use super::background::{Background, Databases};
-use super::listing::{self, Listing, Stamp};
+use super::listing::{self, Lister, Listing, Stamp};
 use super::outgoing::Outgoing;
 use super::plain::{self, Plain};
 use crate::sink::Sink;
@@ -63,6 +63,7 @@ impl Update {
 /// Takes checkpoints, and remembers the last one.
 pub(super) struct Checkpoints {
     data: PathBuf,
+    lister: Lister,
     listing: Listing,
     /// The append-only files. Holding them open keeps their inode numbers from being reused.
     logs: BTreeMap<String, Plain>,
@@ -70,7 +71,12 @@ pub(super) struct Checkpoints {
 
 impl Checkpoints {
     pub(super) fn new(data: &Path) -> Checkpoints {
-        Checkpoints { data: data.to_owned(), listing: Listing::new(), logs: BTreeMap::new() }
+        Checkpoints {
+            data: data.to_owned(),
+            lister: Lister::default(),
+            listing: Listing::new(),
+            logs: BTreeMap::new(),
+        }
     }
 
     pub(super) fn take(
@@ -112,7 +118,7 @@ impl Checkpoints {
         for name in databases.followers.keys().cloned().collect::<Vec<_>>() {
             databases.maintain(&name);
         }
-        let listing = listing::list(&self.data, &self.listing)?;
+        let listing = self.lister.list(&self.data)?;
         self.follow(&listing, &mut databases)?;
         let followers = &mut databases.followers;
         let plains = self.open_plain_files(&listing, followers, wants_all)?;
@@ -224,11 +230,11 @@ impl Checkpoints {
 
     /// Fails if a file was created, replaced or removed since `listing`, or one of `plains` became a live database.
     fn check_unchanged(
-        &self,
+        &mut self,
         listing: &Listing,
         plains: &BTreeMap<String, Plain>,
     ) -> Result<(), CaptureError> {
-        let now = listing::list(&self.data, listing)?;
+        let now = self.lister.list(&self.data)?;
         let mut changed = listing::first_difference(listing, &now);
         for name in plains.keys() {
             changed = changed.or(self.is_live_database(name)?.then_some(name));

@@ -1,18 +1,21 @@
 //! Finds the files of a data directory that belong in a backup: all except those listed here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use seawall_store::archive::descriptors::{self, FileId};
+use seawall_store::uploads;
 
 use super::CaptureError;
 
 /// Symbolic links are followed, because a part of the directory may be on another disk. This ends a loop of them.
 const DEPTH_MAX: usize = 16;
+/// Warnings per capture.
+const REPORTED_MAX: usize = 100;
 
 /// Files by their path, relative and separated by `/`.
 pub(super) type Listing = BTreeMap<String, Stamp>;
@@ -54,9 +57,10 @@ pub(super) fn is_append_only(path: &str) -> bool {
     name.ends_with(".log") || (name.starts_with("audit.") && name.ends_with(".jsonl"))
 }
 
-/// Whether a file is one that a user uploaded. It never changes, and there can be very many.
-pub(super) fn is_upload(path: &str) -> bool {
-    path.starts_with("files/")
+/// Whether a file marks its directory as a file store, which `files.url` can put anywhere.
+fn is_marker(name: &str) -> bool {
+    let is_id = |id: &str| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    name.strip_prefix(uploads::MARKER_PREFIX).is_some_and(is_id)
 }
 
 /// Whether a file or directory is left out.
@@ -71,7 +75,9 @@ fn is_excluded(path: &str) -> bool {
         "" => {
             let is_temporary_format =
                 name.strip_prefix("format.").is_some_and(|pid| pid.parse::<u32>().is_ok());
-            name.starts_with("seawall.pid") || is_temporary_format || name == "lost+found"
+            // Uploaded files have a backup of their own.
+            let directories = [uploads::DIRECTORY, "forgotten", "lost+found"];
+            name.starts_with("seawall.pid") || is_temporary_format || directories.contains(&name)
         }
         "registry" => name.ends_with(".new"),
         // The search index is rebuilt from the shards. A journal serves the sessions of one process.
@@ -80,49 +86,83 @@ fn is_excluded(path: &str) -> bool {
         // maps next to them are kept: a process that starts before the registry needs them.
         "discovery" => name.starts_with("discovery-") || name == "shared.tokens",
         "backup" => name != "installation",
-        // An upload in progress.
-        _ => is_upload(path) && name.contains('#'),
+        _ => false,
     }
 }
 
-/// Takes the stamps of uploads from `known`, which saves a system call for each.
-pub(super) fn list(data: &Path, known: &Listing) -> Result<Listing, CaptureError> {
-    let mut listing = Listing::new();
-    let mut pending = vec![String::new()];
-    while let Some(prefix) = pending.pop() {
-        let dir = data.join(&prefix);
-        let entries = match fs::read_dir(&dir) {
-            Err(error) if error.kind() == ErrorKind::NotFound && !prefix.is_empty() => continue,
-            entries => entries.map_err(CaptureError::read(&dir))?,
-        };
-        for entry in entries {
-            let entry = entry.map_err(CaptureError::read(&dir))?;
-            let refuse = |reason: &str| CaptureError::read(&entry.path())(io::Error::other(reason));
-            let name =
-                entry.file_name().into_string().map_err(|_| refuse("its name is not UTF-8; rename it"))?;
-            let path = format!("{prefix}{name}");
-            if is_excluded(&path) {
+/// Lists a data directory again and again.
+#[derive(Default)]
+pub(super) struct Lister {
+    /// Their prefixes. Each is read only once.
+    file_stores: HashSet<String>,
+    /// The paths that were left out with a warning.
+    reported: HashSet<PathBuf>,
+}
+
+impl Lister {
+    pub(super) fn list(&mut self, data: &Path) -> Result<Listing, CaptureError> {
+        let mut listing = Listing::new();
+        let mut pending = vec![String::new()];
+        while let Some(prefix) = pending.pop() {
+            if self.file_stores.contains(&prefix) {
                 continue;
             }
-            if let Some(stamp) = known.get(&path).filter(|_| is_upload(&path)) {
-                listing.insert(path, *stamp);
-                continue;
-            }
-            let metadata = match fs::metadata(entry.path()) {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                metadata => metadata.map_err(CaptureError::read(&entry.path()))?,
+            let dir = data.join(&prefix);
+            let names = match self.names(&dir) {
+                Err(error) if error.kind() == ErrorKind::NotFound && !prefix.is_empty() => continue,
+                names => names.map_err(CaptureError::read(&dir))?,
             };
-            if metadata.is_file() {
-                listing.insert(path, Stamp::new(&metadata));
-            } else if metadata.is_dir() {
-                if path.split('/').count() > DEPTH_MAX {
-                    return Err(refuse("it is nested too deeply; look for a loop of symbolic links"));
+            if !prefix.is_empty() && names.iter().any(|name| is_marker(name)) {
+                self.file_stores.insert(prefix);
+                continue;
+            }
+
+            for path in names.iter().map(|name| format!("{prefix}{name}")).filter(|path| !is_excluded(path)) {
+                let Some(metadata) = self.metadata(&data.join(&path))? else { continue };
+                if metadata.is_file() {
+                    listing.insert(path, Stamp::new(&metadata));
+                } else if metadata.is_dir() {
+                    if path.split('/').count() > DEPTH_MAX {
+                        let error =
+                            io::Error::other("it is nested too deeply; look for a loop of symbolic links");
+                        return Err(CaptureError::read(&data.join(path))(error));
+                    }
+                    pending.push(path + "/");
                 }
-                pending.push(path + "/");
             }
         }
+        Ok(listing)
     }
-    Ok(listing)
+
+    fn names(&mut self, dir: &Path) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(dir)? {
+            match entry?.file_name().into_string() {
+                Ok(name) => names.push(name),
+                Err(name) => self.report(&dir.join(name), "its name is not UTF-8"),
+            }
+        }
+        Ok(names)
+    }
+
+    /// `None` if there is nothing to read.
+    fn metadata(&mut self, path: &Path) -> Result<Option<Metadata>, CaptureError> {
+        match fs::metadata(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                if path.is_symlink() {
+                    self.report(path, "it links to something that does not exist; is a disk not mounted?");
+                }
+                Ok(None)
+            }
+            metadata => metadata.map(Some).map_err(CaptureError::read(path)),
+        }
+    }
+
+    fn report(&mut self, path: &Path, reason: &str) {
+        if self.reported.len() < REPORTED_MAX && self.reported.insert(path.to_owned()) {
+            tracing::warn!(?path, reason, "file left out of the backup");
+        }
+    }
 }
 
 /// A path that was created, removed or replaced between two listings.

@@ -30,16 +30,11 @@ pub(super) struct Plain {
 enum Content {
     Read(Arc<[u8]>),
     Open(Arc<File>),
-    /// An upload, which is opened when it is sent: there can be more of them than a process may have open.
-    Later,
 }
 
 impl Plain {
     pub(super) fn open(data: &Path, name: &str, stamp: &Stamp, budget: &mut u64) -> io::Result<Plain> {
         let path = data.join(name);
-        if listing::is_upload(name) {
-            return Ok(Plain { path, content: Content::Later, len: stamp.len });
-        }
         let file = match descriptors::find(stamp.id) {
             Some(file) => file,
             None if listing::is_database(name) => descriptors::keep(&path)?,
@@ -58,7 +53,7 @@ impl Plain {
     /// The file's length now.
     pub(super) fn current_len(&self) -> Result<u64, CaptureError> {
         match &self.content {
-            Content::Read(_) | Content::Later => Ok(self.len),
+            Content::Read(_) => Ok(self.len),
             Content::Open(file) => (&**file).seek(SeekFrom::End(0)).map_err(CaptureError::read(&self.path)),
         }
     }
@@ -71,15 +66,6 @@ impl Plain {
         sink: &mut dyn Sink,
         buffer: &mut Vec<u8>,
     ) -> Result<(), CaptureError> {
-        if let Content::Later = self.content {
-            return match File::open(&self.path) {
-                Ok(file) => Plain { content: Content::Open(Arc::new(file)), ..self.clone() }
-                    .send(name, from, sink, buffer),
-                // Its user has deleted it since the checkpoint.
-                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-                Err(error) => Err(CaptureError::read(&self.path)(error)),
-            };
-        }
         while from < self.len {
             self.read(from, buffer).map_err(CaptureError::read(&self.path))?;
             // Another program has truncated its file. The next checkpoint has it again.
@@ -97,7 +83,6 @@ impl Plain {
         buffer.resize((self.len - from).min(WRITE_MAX as u64) as usize, 0);
         let (wanted, mut filled) = (buffer.len(), 0);
         match &self.content {
-            Content::Later => return Err(ErrorKind::InvalidInput.into()),
             Content::Read(bytes) => buffer.copy_from_slice(&bytes[from as usize..][..wanted]),
             Content::Open(file) => {
                 while filled < buffer.len() {

@@ -74,7 +74,7 @@ pub(super) fn api_error(field: &str, error: Error) -> ApiError {
         Error::Malformed => return body::malformed(),
         Error::TooManyPixels(_) | Error::NotAPicture => "IMAGE_INVALID",
         // Not a 5xx, whose message libraries hide behind their retries.
-        Error::Misconfigured(_) => "FILES_NOT_SUPPORTED",
+        Error::Misconfigured(_) | Error::NoMarker(_) | Error::NotClaimed => "FILES_NOT_SUPPORTED",
     };
     ApiError::field(field, code, error.to_string())
 }

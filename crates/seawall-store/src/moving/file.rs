@@ -21,7 +21,7 @@ use crate::writer::lock_backoff;
 pub(super) const MOVING_TO: &str = "moving_to";
 pub(super) const MOVING_SCHEMA: &str = "moving_schema";
 
-pub(super) struct SqliteSource {
+pub(crate) struct SqliteSource {
     pub(super) connection: Connection,
     pub(super) path: PathBuf,
     rng: Rng,
@@ -31,7 +31,7 @@ pub(super) struct SqliteSource {
 }
 
 impl SqliteSource {
-    pub(super) fn open(path: &Path, seed: u64) -> Result<SqliteSource, OpenError> {
+    pub(crate) fn open(path: &Path, seed: u64) -> Result<SqliteSource, OpenError> {
         retry_while_locked(path, seed, || {
             let connection = sqlite::connect(path, false)?;
             if inspect(&connection, path)? != FileKind::Shard {

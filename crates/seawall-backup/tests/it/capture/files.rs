@@ -1,7 +1,9 @@
 //! Which files are captured, and how their changes are sent.
 
+use std::ffi::OsStr;
 use std::io::Write;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 
 use seawall_backup::capture::CaptureError;
 
@@ -16,7 +18,7 @@ fn only_state_that_cannot_be_rebuilt_is_captured() {
         registry/received registry/snapshot registry/vote";
     let left_out = "backup/spool/1 backup/state balancer/127.0.0.1_8081/lock balancer/127.0.0.1_8081/next.tmp
         chat/gateway-fe00d53f/00000001.journal chat/search/index/meta.json discovery/discovery-chat.json
-        discovery/shared.tokens format.12
+        discovery/shared.tokens forgotten/chat-1/chat-0.db format.12
         links-0.move-lock registry/lock registry/log.new registry/snapshot.new seawall.pid seawall.pid.12";
     let data = tempdir().unwrap();
     for name in kept.split_whitespace().chain(left_out.split_whitespace()) {
@@ -25,6 +27,23 @@ fn only_state_that_cannot_be_rebuilt_is_captured() {
     let expected: Vec<_> =
         kept.split_whitespace().map(|name| (name.to_owned(), name.as_bytes().to_vec())).collect();
     assert_eq!(Mirror::start(data.path()).1.files(), expected);
+}
+
+#[test]
+fn file_stores_are_not_listed_and_a_name_in_another_encoding_is_skipped() {
+    let data = tempdir().unwrap();
+    write(data.path(), &format!("elsewhere/chat/marker-{:032x}", 1), "");
+    fs::write(data.path().join(OsStr::from_bytes(b"caf\xE9")), "x").unwrap();
+    let (mut capture, mut mirror) = Mirror::start(data.path());
+
+    for store in ["files", "elsewhere/chat"] {
+        write(data.path(), &format!("{store}/ab/abcd"), "an upload");
+        // A capture that came here would fail.
+        symlink(".", data.path().join(store).join("loop")).unwrap();
+    }
+    write(data.path(), "state", "x");
+    assert_eq!(mirror.advance(&mut capture), 1);
+    assert_eq!(mirror.files(), [("state".to_owned(), b"x".to_vec())]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use super::{BOMB, MULTIPART, PHOTO, SVG, download, form, is_photo, let_an_hour_p
 use crate::chat_server::{ChatServer, string};
 use crate::harness::{CHAT_NO_SHEDDING, Site, eventually, http_get, request, seawall, stdout_of};
 
-const UNLIMITED: [&str; 6] = [
+pub(super) const UNLIMITED: [&str; 6] = [
     "--set",
     "chat.rates.messages.burst=1000",
     "--set",
@@ -25,13 +25,13 @@ const UNLIMITED: [&str; 6] = [
     "chat.rates.global.burst=1000",
 ];
 
-struct Member<'a> {
+pub(super) struct Member<'a> {
     chat: &'a ChatServer,
     authorization: String,
 }
 
 impl Member<'_> {
-    fn new<'a>(chat: &'a ChatServer, token: &str) -> Member<'a> {
+    pub(super) fn new<'a>(chat: &'a ChatServer, token: &str) -> Member<'a> {
         Member { chat, authorization: format!("Authorization: {token}") }
     }
 
@@ -47,14 +47,14 @@ impl Member<'_> {
     }
 
     #[track_caller]
-    fn call(&self, method: &str, path: &str, body: &Value) -> Value {
+    pub(super) fn call(&self, method: &str, path: &str, body: &Value) -> Value {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let response = self.request(method, path, "Content-Type: application/json", body.as_bytes());
         assert!((200..300).contains(&response.status), "{method} {path}: {response:?}");
         serde_json::from_slice(&response.body).unwrap_or_default()
     }
 
-    fn send(&self, channel: &str, payload: &Value, files: &[(&str, &[u8])]) -> Response {
+    pub(super) fn send(&self, channel: &str, payload: &Value, files: &[(&str, &[u8])]) -> Response {
         let body = form(&[("payload_json", &payload.to_string())], files);
         self.request("POST", &format!("/channels/{channel}/messages"), MULTIPART, &body)
     }

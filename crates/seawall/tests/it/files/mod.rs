@@ -1,5 +1,6 @@
 //! Tests uploaded files: chat's attachments and avatars, and the feed's pictures.
 
+mod backups;
 mod chat;
 mod feed;
 mod hosts;

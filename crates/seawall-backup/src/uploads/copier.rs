@@ -1,0 +1,182 @@
+//! Copies the files that this process stores or is about to delete. What it misses is left to the next round.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::thread;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use seawall_net::host::chain;
+use seawall_policy::Mono;
+use seawall_store::installation::Installation;
+use seawall_store::uploads::{StoredFile, UploadBackup};
+use tokio::sync::watch;
+
+use super::Uploads;
+use super::pool::Pool;
+use super::session::{Directory, Session, for_each, optional};
+use crate::Error;
+
+/// Eight minutes of 20 uploads a second.
+const QUEUE_MAX: usize = 10_000;
+const BATCH_MAX: usize = 64;
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// Per batch, so that one unreadable file does not hold up the others for long.
+const ATTEMPTS_MAX: usize = 30;
+/// How long a look at the backup location's claim is trusted. A former holder only adds copies.
+const CLAIM_TRUSTED_FOR: Duration = Duration::from_secs(60);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a verification gives the copy of a new file.
+pub(super) const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// The handle of the copying thread, which ends when this is dropped.
+pub struct Copier {
+    queue: SyncSender<Job>,
+    status: Arc<Status>,
+}
+
+#[derive(Default)]
+struct Status {
+    pending: AtomicUsize,
+    is_failing: AtomicBool,
+}
+
+struct Job {
+    file: StoredFile,
+    /// The clean-up repeats a deletion by itself, and must not be kept waiting.
+    is_retried: bool,
+    is_done: watch::Sender<bool>,
+    status: Arc<Status>,
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.status.pending.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Copier {
+    /// Makes no request until a file arrives.
+    pub fn start(uploads: Uploads) -> Result<Copier, Error> {
+        let session = Session::new(&uploads.config, &uploads.clock)?;
+        let (queue, queued) = mpsc::sync_channel(QUEUE_MAX);
+        let status = Arc::<Status>::default();
+
+        let shared = status.clone();
+        let run = move || {
+            Worker { uploads: &uploads, session: &session, open: HashMap::new(), claimed_at: None }
+                .run(&queued, &shared);
+        };
+        let thread = thread::Builder::new().name("backup-copier".to_owned()).spawn(run);
+        thread.map_err(|error| Error::Refused(format!("cannot start a thread: {error}")))?;
+        Ok(Copier { queue, status })
+    }
+
+    /// Waits about `timeout` at most for the queued files, unless copying is failing.
+    pub fn flush(&self, timeout: Duration) {
+        for _ in 0..timeout.as_millis() / FLUSH_POLL_INTERVAL.as_millis() {
+            if self.status.pending.load(Ordering::Relaxed) == 0
+                || self.status.is_failing.load(Ordering::Relaxed)
+            {
+                return;
+            }
+            thread::sleep(FLUSH_POLL_INTERVAL);
+        }
+    }
+
+    fn submit(&self, file: StoredFile, is_retried: bool) -> watch::Receiver<bool> {
+        let (is_done, outcome) = watch::channel(false);
+        if is_retried || !self.status.is_failing.load(Ordering::Relaxed) {
+            self.status.pending.fetch_add(1, Ordering::Relaxed);
+            drop(self.queue.try_send(Job { file, is_retried, is_done, status: self.status.clone() }));
+        }
+        outcome
+    }
+}
+
+impl UploadBackup for Copier {
+    fn stored(&self, file: StoredFile) {
+        self.submit(file, true);
+    }
+
+    fn before_deletion(&self, file: StoredFile) -> BoxFuture<'static, bool> {
+        let mut outcome = self.submit(file, false);
+        Box::pin(async move { outcome.wait_for(|is_done| *is_done).await.is_ok() })
+    }
+}
+
+struct Worker<'a> {
+    uploads: &'a Uploads,
+    session: &'a Session,
+    /// The file store and the pool, by marker. Kept for their connections.
+    open: HashMap<String, (Directory<'a>, Pool<'a>)>,
+    claimed_at: Option<Mono>,
+}
+
+impl Worker<'_> {
+    fn run(&mut self, queue: &Receiver<Job>, status: &Status) {
+        while let Ok(first) = queue.recv() {
+            let mut batch: Vec<Job> =
+                std::iter::once(first).chain(queue.try_iter()).take(BATCH_MAX).collect();
+            for attempt in 0..ATTEMPTS_MAX {
+                let Err(error) = self.copy_all(&batch) else { break };
+                if attempt == 0 {
+                    tracing::error!(
+                        error = chain(&error),
+                        "cannot back up uploaded files; their deletion waits"
+                    );
+                }
+                status.is_failing.store(true, Ordering::Relaxed);
+                batch.retain(|job| job.is_retried && !*job.is_done.borrow());
+                thread::sleep(RETRY_PAUSE);
+            }
+            status.is_failing.store(false, Ordering::Relaxed);
+        }
+    }
+
+    fn copy_all(&mut self, batch: &[Job]) -> Result<(), Error> {
+        // Without the claim this directory has no backups that could refer to the files. A round follows the claim.
+        if batch.is_empty() || !self.may_write()? {
+            batch.iter().for_each(|job| _ = job.is_done.send_replace(true));
+            return Ok(());
+        }
+
+        for Job { file, .. } in batch {
+            if !self.open.contains_key(&file.marker) {
+                let unknown = || Error::Refused(format!("{} has no file store", file.system));
+                let source = self.session.file_store(self.uploads.store(file.system).ok_or_else(unknown)?)?;
+                self.open.insert(
+                    file.marker.clone(),
+                    (source, Pool::open(self.session, file.system, &file.marker)?),
+                );
+            }
+        }
+        let failures = for_each(batch, |job| self.copy(job))?;
+        failures.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
+    }
+
+    fn copy(&self, job: &Job) -> Result<(), Error> {
+        let (source, pool) = &self.open[&job.file.marker];
+        for key in &job.file.keys {
+            // An object is absent if its upload failed, or its deletion has already copied it.
+            if let Some(contents) = optional(source.read(key))? {
+                pool.add(key, job.file.history, &contents)?;
+            }
+        }
+        job.is_done.send_replace(true);
+        Ok(())
+    }
+
+    fn may_write(&mut self) -> Result<bool, Error> {
+        let now = self.uploads.clock.now();
+        if self.claimed_at.is_none_or(|at| now.since(at) >= CLAIM_TRUSTED_FOR) {
+            let own = Installation::open(&self.uploads.data)?.identity()?;
+            let is_others =
+                self.session.is_claimed_by_other(self.session.own_backups()?, &own, &self.uploads.data)?;
+            self.claimed_at = (!is_others).then_some(now);
+        }
+        Ok(self.claimed_at.is_some())
+    }
+}

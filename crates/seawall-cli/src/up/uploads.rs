@@ -1,0 +1,66 @@
+//! Tells the backup crate where the systems keep their uploaded files.
+
+use std::path::{Path, absolute};
+use std::sync::Arc;
+
+use seawall_backup::restore::STAGING_DIR;
+use seawall_backup::uploads::{Copier, FileStore, Uploads};
+use seawall_net::clock::SystemClock;
+use seawall_net::host::chain;
+use seawall_store::objects::Location;
+use seawall_store::uploads::Shards;
+
+use super::System;
+use super::data::Storage;
+use crate::config::{self, Config};
+
+/// The files of the shards in `data`, or in `store.url` if that is set.
+pub(crate) fn of(config: &Config, data: &Path) -> Result<Uploads, String> {
+    let databases = config::databases(&config.store)?;
+    let shards = (!databases.is_empty()).then_some(Shards::Databases(databases));
+    Ok(Uploads::new(&config.backup, data, stores(config, data), shards, Arc::new(SystemClock::new())))
+}
+
+/// The files of the SQLite shards in a directory that is being restored.
+pub(crate) fn in_directory(config: &Config, dir: &Path) -> Uploads {
+    let mut stores = stores(config, dir);
+    for store in &mut stores {
+        // `files.url` may lead into the data directory, which stays empty until the restore is complete.
+        if let Location::Directory(path) = &mut store.location
+            && store.is_shared
+            && dir.ends_with(STAGING_DIR)
+            && let Some(Ok(data)) = dir.parent().map(absolute)
+            && let Ok(within) = absolute(&path).unwrap_or_default().strip_prefix(data)
+        {
+            *path = dir.join(within);
+        }
+    }
+    let shards = Some(Shards::Restored(dir.to_owned()));
+    Uploads::new(&config.backup, dir, stores, shards, Arc::new(SystemClock::new()))
+}
+
+/// Has the files of this process backed up as they arrive, if `backup.url` is set.
+pub(super) fn start_copier(
+    config: &Config,
+    data: &Path,
+    storage: &Storage,
+) -> Result<Option<Arc<Copier>>, String> {
+    if !config.backup.is_enabled() {
+        return Ok(None);
+    }
+    let copier = Arc::new(Copier::start(of(config, data)?).map_err(|error| chain(&error))?);
+    for system in System::ALL {
+        storage.for_system(system).upload_backup().get_or_init(|| copier.clone());
+    }
+    Ok(Some(copier))
+}
+
+fn stores(config: &Config, data: &Path) -> Vec<FileStore> {
+    let sections = [(seawall_chat::NAME, &config.chat.files), (seawall_feed::NAME, &config.feed.files)];
+    let stores = sections.into_iter().filter_map(|(system, files)| {
+        // Loading the configuration has checked the URL.
+        let location = files.location(system, data).ok()?;
+        Some(FileStore { system, location, s3: files.s3.settings(), is_shared: !files.url.is_empty() })
+    });
+    stores.collect()
+}
