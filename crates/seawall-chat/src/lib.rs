@@ -109,7 +109,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let (relay, tasks) = (Relay::new(&service.storage.shards, &host), host.tasks.clone());
     host.tasks.critical("chat-http", async move {
         let drained = relay.serve(server, bound).await;
-        service.owner.release().await;
+        tokio::join!(service.owner.release(), service.media.release());
         tasks.finish(End::Stopped(drained));
     });
 

@@ -39,7 +39,7 @@ impl Service {
         shedding: ShedContext,
     ) -> Result<Service, Fault> {
         let data_dir = files.data_dir().to_owned();
-        let storage = Storage::start(files, config, host).await?;
+        let storage = Storage::start(files.clone(), config, host).await?;
         storage.set_files_origin(config.files_origin(listen_addr, host.node()));
         // Loaded now, so that history does not depend on the key's shard later. After an error, its first use loads it.
         drop(storage.existing_signer().await);
@@ -48,7 +48,9 @@ impl Service {
         let ownership = owner.ownership().clone();
         let members =
             Box::new(move || ownership.view().members().iter().filter_map(|member| member.addr(0)).collect());
-        let setup = Setup { system: crate::NAME, data_dir: &data_dir, shards: &storage.shards, members };
+        let client = owner.clone();
+        let is_leader = Box::new(move || client.is_owner());
+        let setup = Setup { system: crate::NAME, files: &files, shards: &storage.shards, members, is_leader };
         let media = Media::new(&config.files, setup, host)?;
         let mut positions: Vec<Position> = Vec::new();
         for shard in 0..storage.shards() {

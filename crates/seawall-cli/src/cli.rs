@@ -89,6 +89,9 @@ enum Noun {
         after_help = "  seawall restore --url /srv/backups --data ./restored --until 2026-11-20T14:03:07Z"
     )]
     Restore(cmd::backup::RestoreArgs),
+    /// Repair the storage of uploaded files
+    #[command(subcommand)]
+    Files(cmd::files::Verb),
     /// Inject faults into a test fleet and measure recovery against targets
     #[command(subcommand)]
     Drill(cmd::drill::Verb),
@@ -191,6 +194,7 @@ impl Cli {
             Noun::Installation(args) => cmd::installation::run(&args),
             Noun::Backup(args) => cmd::backup::run(args),
             Noun::Restore(args) => cmd::backup::restore(args),
+            Noun::Files(verb) => cmd::files::run(verb),
             Noun::Drill(verb) => cmd::drill::run(verb),
             Noun::Load(args) => cmd::load::run(args),
             Noun::Completions { shell } => cmd::generate::completions(Cli::command(), shell),

@@ -108,9 +108,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let ranker_bound = (config.role != Role::Api).then(bind_ranker).transpose()?;
     let addr = host.node().advertised(bound.addr);
     let ranker_addr = ranker_bound.as_ref().map(|bound| host.node().advertised(bound.addr));
-    let data_dir = deps.files.data_dir().to_owned();
     let installation = deps.files.installation().cloned();
-    let storage = Storage::open(deps.files, config.shards, &host).await?;
+    let storage = Storage::open(deps.files.clone(), config.shards, &host).await?;
     let discovery = Discovery::start(deps.discovery, &host).within(installation.as_ref());
     let metrics = Metrics::new(&host.metrics);
     let relay = Relay::new(&storage.shards, &host);
@@ -152,7 +151,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let ranker = RankerClient::new(ranker_addr, breaker, config.rank_timeout, &discovery, &host);
     let ranker = Arc::new(ranker.with_heavy(models, degradation.clone()));
     let ownership = Ownership::new(&host)?;
-    let media = pictures::open(&config, &data_dir, &storage, &ownership, &host)?;
+    let media = pictures::open(&config, &deps.files, &storage, &ownership, &host)?;
     let home_feeds = HomeFeeds::new(
         home::HomeDeps {
             media: media.clone(),
@@ -180,7 +179,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     );
     let service = Service::new(
         service::ServiceDeps {
-            media,
+            media: media.clone(),
             storage: storage.clone(),
             graph: graph.clone(),
             ownership: ownership.clone(),
@@ -261,7 +260,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     host.tasks.critical("feed-serve", async move {
         let (api_drain, ranker_drain) = tokio::join!(api_relay.serve(server, bound), serving_ranker);
         // Without another member to hand over to, the ranges were kept until now.
-        ownership.resign().await;
+        tokio::join!(ownership.resign(), media.release());
         tasks.finish(End::Stopped(Drained { left: api_drain.left + ranker_drain.left }));
     });
 

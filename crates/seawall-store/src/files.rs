@@ -37,6 +37,7 @@ use crate::sql::schema::{self, FileKind, Identity, PrepareError};
 use crate::sql::{fence, sqlite};
 use crate::tail::Tail;
 use crate::types::{Epoch, Position};
+use crate::uploads::UploadBackup;
 use crate::writer::{self, Writer, lock_backoff};
 
 /// The store's settings and dependencies.
@@ -88,6 +89,7 @@ struct Inner {
     is_read_only: bool,
     /// The result of [`Files::read_only`], kept so that its shards too belong to the process.
     read_only: OnceLock<Files>,
+    upload_backup: OnceLock<Arc<dyn UploadBackup>>,
 }
 
 struct OpenSet {
@@ -137,7 +139,16 @@ impl Files {
         let (sets, read_only) = Default::default();
         Files {
             installation: None,
-            inner: Arc::new(Inner { options, servers, databases, metrics, sets, is_read_only, read_only }),
+            inner: Arc::new(Inner {
+                options,
+                servers,
+                databases,
+                metrics,
+                sets,
+                is_read_only,
+                read_only,
+                upload_backup: OnceLock::new(),
+            }),
         }
     }
 
@@ -198,6 +209,13 @@ impl Files {
     #[must_use]
     pub fn data_dir(&self) -> &Path {
         &self.inner.options.data
+    }
+
+    /// Set by a process that backs up uploaded files, before its systems start.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn upload_backup(&self) -> &OnceLock<Arc<dyn UploadBackup>> {
+        &self.inner.upload_backup
     }
 
     /// The store's metrics.

@@ -11,6 +11,7 @@ pub(crate) mod config;
 mod confirm;
 pub(crate) mod drill;
 pub(crate) mod feed;
+pub(crate) mod files;
 pub(crate) mod generate;
 pub(crate) mod graph;
 mod http;

@@ -23,6 +23,7 @@ mod supervise;
 mod system;
 mod table;
 mod upgrade;
+pub(crate) mod uploads;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -164,7 +165,12 @@ impl Up {
         let archiver =
             backup::start(&self.data, live_config.subscribe(), &shared.clock, &shared.backup_metrics);
         let archiver = archiver.map_err(Failure::Failed)?;
+        let copier = uploads::start_copier(&live_config.borrow(), &self.data, &shared.storage);
+        let copier = copier.map_err(Failure::Failed)?;
         let outcome = runtime.block_on(self.supervise_all(systems, live_config, shared, predecessor));
+        if let Some(copier) = copier {
+            copier.flush(backup::STOP_TIMEOUT);
+        }
         if let Some(archiver) = archiver {
             archiver.stop(backup::STOP_TIMEOUT);
         }

@@ -28,7 +28,7 @@
 //! [`Reshard`] uses the same transfer to split shards and to move them between databases.
 
 mod error;
-mod file;
+pub(crate) mod file;
 pub(crate) mod forward;
 mod reshard;
 mod rollback;
