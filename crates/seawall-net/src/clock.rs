@@ -64,6 +64,12 @@ impl Clock for SystemClock {
     }
 }
 
+/// The time since the machine booted, including suspension. Unlike a [`Mono`], processes can compare it.
+#[must_use]
+pub fn uptime() -> Duration {
+    Duration::from_nanos(nanos(clock_gettime(ClockId::Boottime)))
+}
+
 /// The wall clock for spans, most of which are shorter than the millisecond of a [`Wall`].
 pub(crate) fn unix_nanos() -> u64 {
     u64::try_from(since_epoch().as_nanos()).unwrap_or(u64::MAX)

@@ -43,6 +43,14 @@ const LOCK_PAUSE: Duration = Duration::from_micros(50);
 const BACKFILL_TRIES_MAX: u32 = 5;
 const BACKFILL_PAUSE: Duration = Duration::from_millis(1);
 
+/// The root pages of the tables that change while nobody writes: leases, and the positions that their renewals advance.
+/// A restored directory needs none of these changes. Each table normally fits its root page; any other page counts as data.
+const BOOKKEEPING_PAGES: &str = "
+    SELECT rootpage FROM sqlite_schema WHERE type = 'table' AND (
+        name IN ('sw_shard', 'sw_cursor', 'cluster_leases')
+        OR sql LIKE '%holder %renewed_at BIGINT%layout TEXT%' -- made by seawall_cluster::ownership_migration
+    )";
+
 /// Follows one SQLite file in WAL mode, whichever processes write to it.
 pub struct Follower {
     pool: Arc<Pool>,
@@ -196,15 +204,20 @@ impl Follower {
         Ok(None)
     }
 
-    /// Records the pages of the frames up to `now`.
-    fn record(&mut self, now: &Position) -> Result<(), ReadError> {
-        let (before, header) = (self.recorded, now.header);
-        let after = if header.salts == before.header.salts {
+    /// How many frames of the WAL with `header` are recorded. `None` if some may have been missed.
+    fn recorded_frames(&self, header: &Header) -> Option<u32> {
+        let before = self.recorded;
+        if header.salts == before.header.salts {
             Some(before.header.frames).filter(|frames| *frames <= header.frames)
         } else {
             (self.pin.is_some() && before.is_backfilled && header.follows(&before.header)).then_some(0)
-        };
-        match (after, &mut self.changed) {
+        }
+    }
+
+    /// Records the pages of the frames up to `now`.
+    fn record(&mut self, now: &Position) -> Result<(), ReadError> {
+        let header = now.header;
+        match (self.recorded_frames(&header), &mut self.changed) {
             (Some(after), Some(changed)) => {
                 let mut last = header.frames;
                 while last > after {
@@ -221,10 +234,33 @@ impl Follower {
         Ok(())
     }
 
-    /// Whether there may have been a commit since the last [`Follower::take_changes`].
+    /// Whether data may have changed since the last [`Follower::take_changes`]. Lease renewals do not count, and are
+    /// taken together with the next change that does.
     pub fn has_changes(&self) -> Result<bool, ReadError> {
-        Ok(self.changed.as_ref().is_none_or(|changed| changed.first(0).is_some())
-            || !self.is_at(&self.recorded)?)
+        let header = self.position()?.header;
+        let Some(changed) = &self.changed else { return Ok(true) };
+        let Some(after) = self.recorded_frames(&header) else { return Ok(true) };
+        if changed.first(0).is_none() && after == header.frames {
+            return Ok(false);
+        }
+
+        // A file whose schema cannot be read is still backed up.
+        let bookkeeping = self.bookkeeping_pages().unwrap_or_default();
+        let mut has_changes = !changed.is_within(&bookkeeping);
+        let mut last = header.frames;
+        while last > after && !has_changes {
+            last = self
+                .database
+                .index
+                .visit_block(after, last, |_, page| has_changes |= !bookkeeping.contains(&page))?;
+        }
+        Ok(has_changes || self.position()?.header.salts != header.salts)
+    }
+
+    fn bookkeeping_pages(&self) -> Result<Vec<u32>, ReadError> {
+        let connection = self.pool.get()?;
+        let mut statement = connection.prepare_cached(BOOKKEEPING_PAGES)?;
+        Ok(statement.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?)
     }
 
     /// Takes a pin for reading a [`Follower::position`] that is read afterwards.

@@ -43,6 +43,13 @@ impl PageSet {
         words.find(|(_, word)| **word != 0).map(|(at, word)| at * 64 + word.trailing_zeros())
     }
 
+    /// Whether the set has no page other than `pages`, which must be distinct.
+    pub(super) fn is_within(&self, pages: &[u32]) -> bool {
+        let contains =
+            |page: u32| self.0.get(page as usize / 64).is_some_and(|word| word & (1 << (page % 64)) != 0);
+        pages.iter().filter(|page| contains(**page)).count() as u64 == self.count()
+    }
+
     pub(super) fn count(&self) -> u64 {
         self.0.iter().map(|word| u64::from(word.count_ones())).sum()
     }

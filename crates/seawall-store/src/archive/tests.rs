@@ -190,3 +190,29 @@ fn corrupt_frame_is_an_error() {
         assert!(matches!(fixture.apply(pages), Err(ReadError::Frame(frame)) if frame == last));
     }
 }
+
+#[test]
+fn lease_renewals_wait_for_a_change_of_data_also_across_a_reset() {
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE TABLE cluster_leases (renewals); INSERT INTO cluster_leases VALUES (0)");
+    fixture.follower.maintain().unwrap();
+    fixture.sync();
+
+    let salts = fixture.salts();
+    for _ in 0..9_000 {
+        fixture.follower.maintain().unwrap();
+        fixture.run("UPDATE cluster_leases SET renewals = renewals + 1");
+        assert!(!fixture.follower.has_changes().unwrap());
+        fixture.follower.maintain().unwrap();
+    }
+    assert_ne!(fixture.salts(), salts);
+
+    fixture.put(1, 10);
+    for _ in 0..3 {
+        assert!(fixture.follower.has_changes().unwrap());
+        fixture.follower.maintain().unwrap();
+    }
+    fixture.sync();
+    let copy = sqlite::connect(&fixture.path("check"), false).unwrap();
+    assert_eq!(copy.query_row("SELECT renewals FROM cluster_leases", [], |row| row.get(0)), Ok(9_000));
+}

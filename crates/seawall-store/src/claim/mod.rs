@@ -1,0 +1,293 @@
+//! Decides who may write to an object location: a backup location, or a file store. Not a stable API.
+//!
+//! The claim is one object that names a generation and its processes, the *holders*. It changes only by conditional
+//! put, so a holder that has been replaced finds out at its next renewal. A restored generation takes the location once
+//! every holder has released it, is provably dead, or was watched not to renew. No wall clock is involved.
+
+mod document;
+mod process;
+mod take_over;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall_policy::{Clock, Mono};
+use serde_json::Value;
+
+use crate::installation::{Identity, Refusal, Relation};
+use crate::objects::{Location, ObjectError, Objects, PutOutcome, Version};
+use document::{Document, Holder};
+
+pub use process::{Process, boot_id};
+pub use take_over::request_take_over;
+
+/// The claim's key in its location.
+pub const KEY: &str = "claim.json";
+/// Twelve requests an hour, which is most of what an idle installation costs.
+pub const RENEW_INTERVAL: Duration = Duration::from_secs(300);
+/// A holder may miss one renewal.
+const EXPIRY: Duration = RENEW_INTERVAL.saturating_mul(2);
+/// Conditional puts in one call. Each conflict means that another process has made progress.
+const ATTEMPTS_MAX: usize = 16;
+
+/// On what grounds a process asks for a location.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// Beside the other processes of its generation.
+    Shared,
+    /// As the only holder.
+    Exclusive,
+    /// As the only holder, whatever its identity: the caller knows that it stands in for a lost host.
+    Replace,
+    /// As the only holder, at once: the caller knows that the last holder has ended.
+    Resume,
+}
+
+/// Why a process does not hold a claim.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe them")]
+pub enum ClaimError {
+    #[error(
+        "{location} is in use by {holder}; {data} gets it at most 10 minutes after that has stopped; \
+         to take it now, run `seawall installation take-over --data {data}`"
+    )]
+    Held { location: String, holder: String, data: String },
+    #[error(transparent)]
+    Superseded(Refusal),
+    #[error(transparent)]
+    Foreign(Refusal),
+    #[error("cannot read {location}/{KEY}: {reason}")]
+    Damaged { location: String, reason: String },
+    #[error("other processes keep changing {location}/{KEY}")]
+    Contended { location: String },
+    #[error(transparent)]
+    Storage(#[from] ObjectError),
+    #[error("{0}")]
+    Random(String),
+}
+
+impl ClaimError {
+    /// Whether the location is known to be another's. After any other error that is unknown.
+    #[must_use]
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, ClaimError::Held { .. } | ClaimError::Superseded(_) | ClaimError::Foreign(_))
+    }
+}
+
+/// One process's view of the claim on one location. Keep it between attempts: it times the other holders.
+#[derive(Clone)]
+pub struct Claim {
+    objects: Objects,
+    identity: Identity,
+    data: PathBuf,
+    clock: Arc<dyn Clock>,
+    me: Holder,
+    /// As last read or written.
+    current: Option<(Document, Version)>,
+    /// When each holder's latest renewal was first seen.
+    first_seen: BTreeMap<(String, u64), Mono>,
+    /// When the first and the latest version of the claim were first read.
+    watched: Option<(Mono, Mono)>,
+}
+
+impl Claim {
+    /// For a process of `identity` that runs on the data directory `data`. Makes no request.
+    pub fn new(
+        objects: Objects,
+        identity: Identity,
+        data: &Path,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Claim, ClaimError> {
+        let me = Holder::new()?;
+        Ok(Claim {
+            objects,
+            identity,
+            data: data.to_owned(),
+            clock,
+            me,
+            current: None,
+            first_seen: BTreeMap::new(),
+            watched: None,
+        })
+    }
+
+    /// The pause before another attempt. Requests to a bucket cost money.
+    #[must_use]
+    pub fn poll_interval(&self) -> Duration {
+        let is_directory = matches!(self.objects.location(), Location::Directory(_));
+        Duration::from_secs(if is_directory { 1 } else { 30 })
+    }
+
+    /// Acquires or renews the claim with [`Access::Shared`].
+    pub async fn renew(&mut self) -> Result<(), ClaimError> {
+        for attempt in 0..ATTEMPTS_MAX {
+            let is_alone = self.is_held() && self.document().is_some_and(|found| found.holders.len() == 1);
+            if attempt > 0 || !is_alone {
+                self.read().await?;
+            }
+            if self.acquire(Access::Shared, Value::Null).await? {
+                return Ok(());
+            }
+        }
+        Err(self.contended())
+    }
+
+    /// Gives the claim up, if this process holds it.
+    pub async fn release(&mut self) -> Result<(), ClaimError> {
+        let id = self.me.id.clone();
+        self.change_if_held(|document| document.holders.retain(|holder| holder.id != id)).await.map(drop)
+    }
+
+    /// Renews the claim and replaces its note. Returns false, and never acquires it again, if it was taken or deleted.
+    pub async fn update(&mut self, note: Value) -> Result<bool, ClaimError> {
+        self.change_if_held(|document| document.note = note.clone()).await
+    }
+
+    /// Reads the claim. The methods below go by what was last read or written.
+    pub async fn read(&mut self) -> Result<(), ClaimError> {
+        let found = Document::read(&self.objects).await?;
+        let now = self.clock.now();
+        if found.as_ref().map(|(_, version)| version) != self.version() {
+            self.watched = Some((self.watched.map_or(now, |(first, _)| first), now));
+        }
+        self.current = found;
+
+        let renewals = self.document().into_iter().flat_map(|found| &found.holders).map(Holder::renewal);
+        let since = |renewal: &(String, u64)| self.first_seen.get(renewal).copied().unwrap_or(now);
+        self.first_seen = renewals.map(|renewal| (renewal.clone(), since(&renewal))).collect();
+        Ok(())
+    }
+
+    /// The identity that the location belongs to.
+    #[must_use]
+    pub fn identity(&self) -> Option<&Identity> {
+        self.document().map(|found| &found.identity)
+    }
+
+    /// What the last holder has stored with the claim.
+    #[must_use]
+    pub fn note(&self) -> Option<&Value> {
+        self.document().map(|found| &found.note)
+    }
+
+    /// Whether this process is a holder.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.document().is_some_and(|found| found.holders.iter().any(|holder| holder.id == self.me.id))
+    }
+
+    /// Whether the user has [asked](request_take_over) for a take-over that this location has not honoured yet.
+    #[must_use]
+    pub fn is_take_over_requested(&self) -> bool {
+        take_over::requested(&self.data)
+            .is_some_and(|request| self.document().is_none_or(|found| !found.take_overs.contains(&request)))
+    }
+
+    /// Refuses unless [`Claim::acquire`] may go ahead.
+    pub fn check(&self, access: Access) -> Result<(), ClaimError> {
+        let Some(found) = self.document() else { return Ok(()) };
+        let location = self.objects.location();
+        let data = self.data.display();
+        let refusal = |remedy: &str| Refusal::new(&data, &self.identity, location, &found.identity, remedy);
+
+        let relation = self.identity.relation_to(&found.identity);
+        let checks_identity = access != Access::Replace;
+        if checks_identity && relation == Relation::Foreign {
+            let remedy = "bring that one back with `seawall restore`, or give this one its own location";
+            return Err(ClaimError::Foreign(refusal(remedy)));
+        }
+        if self.is_take_over_requested() {
+            return Ok(());
+        }
+        let is_superseded =
+            relation == Relation::Ancestor || found.superseded.contains(&self.identity.generation().id);
+        if checks_identity && is_superseded {
+            return Err(ClaimError::Superseded(refusal(&format!(
+                "that copy has taken it over; to continue with this one, stop the other and run \
+                 `seawall installation take-over --data {data}`"
+            ))));
+        }
+
+        let holder = match self.other_live_holders().next() {
+            _ if relation == Relation::Same && matches!(access, Access::Shared | Access::Resume) => {
+                return Ok(());
+            }
+            Some(holder) => format!("{} of {}", holder.name, found.identity),
+            None if self.may_be_restarting() => found.identity.to_string(),
+            None => return Ok(()),
+        };
+        Err(ClaimError::Held { location: location.to_string(), holder, data: data.to_string() })
+    }
+
+    /// Becomes a holder. Returns false if the claim has changed since it was read.
+    pub async fn acquire(&mut self, access: Access, note: Value) -> Result<bool, ClaimError> {
+        self.check(access)?;
+
+        let mut next = self.document().cloned().unwrap_or_else(|| Document::new(self.identity.clone()));
+        next.holders = self.other_live_holders().filter(|_| access == Access::Shared).cloned().collect();
+        next.admit(&self.identity, self.me.clone());
+        next.note = note;
+        self.write(next).await
+    }
+
+    async fn change_if_held(&mut self, change: impl Fn(&mut Document)) -> Result<bool, ClaimError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let Some(mut next) = self.document().filter(|_| self.is_held()).cloned() else {
+                return Ok(false);
+            };
+            change(&mut next);
+            if self.write(next).await? {
+                return Ok(true);
+            }
+            self.read().await?;
+        }
+        Err(self.contended())
+    }
+
+    async fn write(&mut self, mut next: Document) -> Result<bool, ClaimError> {
+        next.revise(&self.me.id, take_over::requested(&self.data));
+        let PutOutcome::Written(version) = self.objects.put_if(KEY, next.encode(), self.version()).await?
+        else {
+            return Ok(false);
+        };
+        self.current = Some((next, version));
+        Ok(true)
+    }
+
+    fn document(&self) -> Option<&Document> {
+        self.current.as_ref().map(|(document, _)| document)
+    }
+
+    fn version(&self) -> Option<&Version> {
+        self.current.as_ref().map(|(_, version)| version)
+    }
+
+    /// A copy that has run beside the holder for a whole period is probably a rehearsal. It must not get the location
+    /// just because the original restarts.
+    fn may_be_restarting(&self) -> bool {
+        self.watched.is_some_and(|(first, latest)| {
+            latest.since(first) >= RENEW_INTERVAL && self.clock.now().since(latest) < EXPIRY
+        })
+    }
+
+    fn other_live_holders(&self) -> impl Iterator<Item = &Holder> {
+        self.document().into_iter().flat_map(|found| &found.holders).filter(|holder| {
+            let since = self.first_seen.get(&holder.renewal());
+            let is_expired = since.is_some_and(|since| self.clock.now().since(*since) >= EXPIRY);
+            holder.id != self.me.id && !is_expired && !holder.process.as_ref().is_some_and(Process::is_dead)
+        })
+    }
+
+    fn contended(&self) -> ClaimError {
+        ClaimError::Contended { location: self.objects.location().to_string() }
+    }
+}
+
+/// Reads the note of the claim on `objects`, for a process that wants no claim itself.
+pub async fn read_note(objects: &Objects) -> Result<Option<Value>, ClaimError> {
+    Ok(Document::read(objects).await?.map(|(document, _)| document.note))
+}
