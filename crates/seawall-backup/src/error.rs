@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use seawall_store::installation::InstallationError;
 use seawall_store::objects::ObjectError;
 
 use crate::capture::CaptureError;
@@ -12,6 +13,8 @@ use crate::capture::CaptureError;
 pub enum Error {
     #[error(transparent)]
     Storage(#[from] ObjectError),
+    #[error(transparent)]
+    Installation(#[from] InstallationError),
     #[error("cannot read the data directory")]
     Capture(#[source] CaptureError),
     #[error("cannot {operation} {}", path.display())]
@@ -27,6 +30,13 @@ pub enum Error {
     NoIdentity { key: String },
     #[error("{key} was not encrypted to any key in backup.identity_file, or its header is damaged")]
     WrongIdentity { key: String },
+    #[error("cannot use {system}'s table of uploaded files")]
+    FileTable { system: &'static str, source: Box<seawall_store::moving::MoveError> },
+    #[error("there is no copy of {key}")]
+    NoCopy { key: String },
+    /// The data directory may not write to the repository.
+    #[error("{message}")]
+    Blocked { reason: crate::Blocked, message: String },
     /// The request cannot be met. The text says what to do instead.
     #[error("{0}")]
     Refused(String),

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! data directory ──capture──► snapshot ────────────────────────────► snapshots/
-//!                         └─► checkpoint every 500 ms ──► spool ──► archive/GENERATION/
+//!                         └─► checkpoint every 500 ms ──► spool ──► archive/SERIES/
 //!
-//! restore = one snapshot + the following checkpoints of its generation, up to a time
+//! restore = one snapshot + the following checkpoints of its series, up to a time
 //! ```
 //!
-//! A *checkpoint* is a state of the whole data directory that is consistent across its files. A *generation* is an
-//! unbroken series of checkpoints, numbered from 0, which begins with a snapshot. Anything that could leave a hole,
-//! such as a restart, begins a new generation. A *segment* is an object that holds consecutive checkpoints.
+//! A *checkpoint* is a state of the whole data directory that is consistent across its files. A *series* is an
+//! unbroken run of checkpoints, numbered from 0, which begins with a snapshot. Anything that could leave a hole,
+//! such as a restart, begins a new series. A *segment* is an object that holds consecutive checkpoints.
 //!
 //! `capture` reads the directory, `format` encodes what it reads, and `repository` stores it. `catalog` is what a
 //! repository holds; the choice of a restore point and `retention` are pure functions of it. `archiver` runs in
@@ -33,13 +33,14 @@ pub mod retention;
 pub mod sink;
 pub mod snapshot;
 pub mod time;
+pub mod uploads;
 pub mod verify;
 
 pub use archiver::Archiver;
 pub use config::Config;
 pub use error::Error;
 pub use metrics::Metrics;
-pub use ownership::check_user;
+pub use ownership::{Blocked, check_user};
 pub use prune::PruneReport;
 pub use repository::Repository;
 
@@ -48,3 +49,7 @@ pub const STATE_DIR: &str = "backup";
 
 /// Receives the bytes done and the expected total.
 pub type Progress<'a> = &'a dyn Fn(u64, u64);
+
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

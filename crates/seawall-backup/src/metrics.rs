@@ -4,6 +4,8 @@ use prometheus_client::encoding::EncodeLabelSet;
 use seawall_net::telemetry::{Counter, Family, Gauge, Registry};
 use seawall_policy::Wall;
 
+use crate::Blocked;
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Source {
     source: &'static str,
@@ -15,6 +17,12 @@ struct Operation {
     operation: &'static str,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Reason {
+    source: &'static str,
+    reason: &'static str,
+}
+
 /// Shared by the threads that back up. A series appears only in the process that does the work.
 #[derive(Debug, Clone, Default)]
 pub struct Metrics {
@@ -22,6 +30,10 @@ pub struct Metrics {
     snapshot: Family<Source, Gauge>,
     verified: Family<Source, Gauge>,
     spooled_bytes: Family<Source, Gauge>,
+    verify_problems: Family<Source, Gauge>,
+    uncovered_parts: Family<Source, Gauge>,
+    uploads_missing: Family<Source, Gauge>,
+    blocked: Family<Reason, Gauge>,
     failures: Family<Operation, Counter>,
 }
 
@@ -39,16 +51,53 @@ impl Metrics {
                 &self.verified,
             ),
             ("spooled_bytes", "Changes that wait for their upload", &self.spooled_bytes),
+            ("verify_problems", "Problems that the last test restore found", &self.verify_problems),
+            ("uncovered_parts", "Parts of the installation that no backup covers", &self.uncovered_parts),
+            ("uploads_missing", "Uploaded files that are in use and in no backup", &self.uploads_missing),
         ] {
             registry.register(name, help, gauges.clone());
         }
+        registry.register(
+            "blocked",
+            "1 while the data directory may not write to its backup location",
+            self.blocked.clone(),
+        );
         registry.register("failures", "Failed backup operations", self.failures.clone());
         registry
     }
 
+    /// Sets the number of parts of the installation that no backup covers.
+    pub fn set_uncovered(&self, parts: usize) {
+        self.uncovered_parts.get_or_create(&Source { source: "data" }).set(parts as i64);
+    }
+
+    pub(crate) fn set_blocked(&self, blocked: Option<Blocked>) {
+        let reasons = [
+            (Blocked::Held, "held"),
+            (Blocked::Superseded, "superseded"),
+            (Blocked::Stale, "stale"),
+            (Blocked::Foreign, "foreign"),
+        ];
+        for (variant, reason) in reasons {
+            let labels = Reason { source: "data", reason };
+            if blocked == Some(variant) {
+                self.blocked.get_or_create(&labels).set(1);
+            } else {
+                self.blocked.remove(&labels);
+            }
+        }
+    }
+
     /// Removes the gauges of `source`, once another host does its work.
     pub(crate) fn remove(&self, source: &'static str) {
-        for gauges in [&self.archived, &self.snapshot, &self.verified, &self.spooled_bytes] {
+        for gauges in [
+            &self.archived,
+            &self.snapshot,
+            &self.verified,
+            &self.spooled_bytes,
+            &self.verify_problems,
+            &self.uploads_missing,
+        ] {
             gauges.remove(&Source { source });
         }
     }
@@ -62,6 +111,9 @@ impl Metrics {
             snapshot: Timestamp(gauge(&self.snapshot)),
             verified: Timestamp(gauge(&self.verified)),
             spooled_bytes: gauge(&self.spooled_bytes),
+            verify_problems: gauge(&self.verify_problems),
+            uploads_missing: gauge(&self.uploads_missing),
+            uploads_failures: counter("uploads"),
             archive_failures: counter("archive"),
             snapshot_failures: counter("snapshot"),
             verify_failures: counter("verify"),
@@ -76,6 +128,9 @@ pub(crate) struct SourceMetrics {
     pub(crate) snapshot: Timestamp,
     pub(crate) verified: Timestamp,
     pub(crate) spooled_bytes: Gauge,
+    pub(crate) verify_problems: Gauge,
+    pub(crate) uploads_missing: Gauge,
+    pub(crate) uploads_failures: Counter,
     pub(crate) archive_failures: Counter,
     pub(crate) snapshot_failures: Counter,
     pub(crate) verify_failures: Counter,
@@ -91,7 +146,7 @@ impl Timestamp {
         self.0.set(time.0 / 1000);
     }
 
-    pub(crate) fn is_set(&self) -> bool {
-        self.0.get() != 0
+    pub(crate) fn clear(&self) {
+        self.0.set(0);
     }
 }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::catalog::{Catalog, Generation, Hold};
+use crate::catalog::{Catalog, Hold, Series};
 use crate::retention::{Expired, expired};
-use crate::time::{self, DAY};
+use crate::snapshot::elapsed_of_key;
+use crate::time::DAY;
 use crate::{Error, Repository};
 
 const HOLD_NAME_MAX: usize = 64;
@@ -23,14 +24,17 @@ pub struct PruneReport {
 impl Repository {
     /// Deletes expired backups. Needs no key. An interrupted run leaves a valid repository.
     pub fn prune(&self, dry_run: bool) -> Result<PruneReport, Error> {
-        let catalog = self.catalog()?;
+        self.prune_from(&self.catalog()?, dry_run)
+    }
+
+    pub(crate) fn prune_from(&self, catalog: &Catalog, dry_run: bool) -> Result<PruneReport, Error> {
         // An unreadable object may be a hold, and a snapshot without its data must not displace an intact one.
         if let Some(problem) = catalog.unreadable.values().chain(&catalog.snapshot_problems()).next() {
             return Err(Error::Refused(format!(
                 "nothing was pruned, because {problem}; replace or delete it"
             )));
         }
-        let expired = expired(&catalog, &self.config.keep, self.clock.wall());
+        let expired = expired(catalog, &self.config.keep, self.clock.wall());
         let sizes = expired.snapshots.iter().map(|snapshot| snapshot.stored_bytes);
         let report = PruneReport {
             snapshots: expired.snapshots.iter().map(|snapshot| snapshot.id.clone()).collect(),
@@ -39,8 +43,8 @@ impl Repository {
         };
         if !dry_run {
             self.check_user()?;
-            self.delete_expired(&catalog, &expired)?;
-            self.delete_unfinished(&catalog)?;
+            self.delete_expired(catalog, &expired)?;
+            self.delete_unfinished(catalog)?;
         }
         Ok(report)
     }
@@ -51,36 +55,37 @@ impl Repository {
         for (name, segment) in &expired.segments {
             runs.entry(name).or_default().push((segment.first, segment.last));
         }
-        let is_emptied = |(name, generation): &(&String, &Generation)| {
-            let mut snapshots = catalog.snapshots.iter().filter(|snapshot| snapshot.generation == **name);
-            generation.segments.len() == runs.get(name.as_str()).map_or(0, Vec::len)
+        let is_emptied = |(name, series): &(&String, &Series)| {
+            let mut snapshots = catalog.snapshots.iter().filter(|snapshot| snapshot.series == **name);
+            // The listing may have missed the first snapshot of a series that has just begun.
+            let is_latest = catalog.note.as_ref().is_some_and(|note| note.sequence <= Series::sequence(name));
+            !is_latest
+                && series.segments.len() == runs.get(name.as_str()).map_or(0, Vec::len)
                 && snapshots.all(|snapshot| expired.snapshots.contains(&snapshot))
         };
-        let emptied: Vec<&String> =
-            catalog.generations.iter().filter(is_emptied).map(|(name, _)| name).collect();
+        let emptied: Vec<&String> = catalog.series.iter().filter(is_emptied).map(|(name, _)| name).collect();
         for (name, runs) in &runs {
-            let pruned = merge_runs([&catalog.generations[*name].pruned[..], runs].concat());
-            self.put(&Generation::pruned_key(name), &pruned)?;
+            let pruned = merge_runs([&catalog.series[*name].pruned[..], runs].concat());
+            self.put(&Series::pruned_key(name), &pruned)?;
         }
         let stages: [Vec<String>; 5] = [
             expired.segments.iter().map(|(_, segment)| segment.key.clone()).collect(),
-            emptied.iter().map(|name| Generation::head_key(name)).collect(),
+            emptied.iter().map(|name| Series::head_key(name)).collect(),
             expired.snapshots.iter().map(|snapshot| snapshot.own_key()).collect(),
             expired.snapshots.iter().map(|snapshot| snapshot.key.clone()).collect(),
-            emptied.iter().map(|name| Generation::pruned_key(name)).collect(),
+            emptied.iter().map(|name| Series::pruned_key(name)).collect(),
         ];
         stages.iter().try_for_each(|keys| self.delete(keys))
     }
 
     /// Deletes snapshots that never got a manifest, once no upload can still be running.
     fn delete_unfinished(&self, catalog: &Catalog) -> Result<(), Error> {
-        let Some(newest) = catalog.snapshots.last().filter(|_| catalog.holds.is_empty()) else {
+        if !catalog.holds.is_empty() {
             return Ok(());
-        };
+        }
+        let cutoff = catalog.elapsed_ms() - (2 * DAY).as_millis() as i64;
         let is_unfinished = |key: &&String| {
-            let time = key.strip_prefix("snapshots/").and_then(time::of_id);
-            time.is_some_and(|time| time < time::before(newest.time, 2 * DAY))
-                && catalog.snapshots.iter().all(|snapshot| snapshot.key != **key)
+            elapsed_of_key(key) < cutoff && catalog.snapshots.iter().all(|snapshot| snapshot.key != **key)
         };
         self.delete_abandoned_uploads();
         self.delete(&catalog.snapshot_objects.keys().filter(is_unfinished).cloned().collect::<Vec<_>>())
@@ -92,7 +97,7 @@ impl Repository {
         if hold.from.zip(hold.until).is_some_and(|(from, until)| from > until) {
             return Err(Error::Refused("the hold would end before it starts".to_owned()));
         }
-        let oldest = self.catalog()?.snapshots.first().map(|snapshot| snapshot.time);
+        let oldest = self.catalog()?.snapshots.iter().map(|snapshot| snapshot.time).min();
         if let Some(oldest) = oldest.filter(|oldest| hold.until.is_some_and(|until| until < *oldest)) {
             return Err(Error::Refused(format!(
                 "the hold would keep nothing: the oldest backup is from {oldest}"

@@ -1,17 +1,18 @@
 //! Blocking access to the objects of one data directory's backups.
 //!
 //! ```text
-//! installation.json                           which data directory writes here
-//! snapshots/ID.zst[.age], snapshots/ID.json   a snapshot, and its manifest, which is written last
-//! archive/GENERATION/FIRST-LAST-TIME.zst[.age]  checkpoints FIRST to LAST; TIME is the last one's
-//! archive/GENERATION/head.json                how far the generation is known to reach
-//! archive/GENERATION/pruned.json              which checkpoints were deleted on purpose
+//! claim.json, installation.json               which data directory writes here
+//! snapshots/ID-ELAPSED.zst[.age]              a snapshot; ELAPSED is the location's clock
+//! snapshots/ID.json                           its manifest, which is written last
+//! archive/SERIES/FIRST-LAST-TIME.zst[.age]    checkpoints FIRST to LAST; TIME is the last one's
+//! archive/SERIES/head.json                    how far the series is known to reach
+//! archive/SERIES/pruned.json                  which checkpoints were deleted on purpose
 //! holds/NAME.json, verified.json
 //! ```
 
 use std::io::{self, Read, Write};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, Bytes};
 use futures_util::future::join_all;
@@ -23,9 +24,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Runtime;
 
-use crate::catalog::Stored;
+use crate::catalog::{DocumentCache, Stored};
 use crate::format::{RecordReader, Sealer, decode_document, encode_document, unseal};
 use crate::keys::Keys;
+use crate::ownership::Writer;
 use crate::{Config, Error};
 
 const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
@@ -35,7 +37,8 @@ const PREFETCH_BYTES_MAX: u64 = 1 << 20;
 
 /// The backups of one data directory. Must not be used or dropped in async code.
 pub struct Repository {
-    objects: Objects,
+    pub(crate) objects: Objects,
+    pub(crate) documents: Mutex<DocumentCache>,
     pub(crate) keys: Keys,
     pub(crate) config: Config,
     pub(crate) clock: Arc<dyn Clock>,
@@ -68,11 +71,16 @@ impl Repository {
     /// Refuses one that another directory writes to.
     pub fn claim(config: &Config, data: &Path, clock: Arc<dyn Clock>) -> Result<Repository, Error> {
         config.check_outside(data).map_err(Error::Refused)?;
+        let repository = Repository::create(config, clock)?;
+        Writer::new(&repository, data)?.check(&repository)?;
+        Ok(repository)
+    }
+
+    pub(crate) fn create(config: &Config, clock: Arc<dyn Clock>) -> Result<Repository, Error> {
         let location = config.data_location().map_err(Error::Refused)?;
         location.create()?;
         let repository = Repository::connect(config, &location, clock)?;
         repository.check_user()?;
-        repository.take_ownership(data)?;
         Ok(repository)
     }
 
@@ -83,7 +91,7 @@ impl Repository {
         let runtime = runtime.map_err(|error| Error::Refused(format!("cannot start a runtime: {error}")))?;
         let objects =
             location.open(&config.s3.settings(), clock.clone(), Tasks::new(runtime.handle().clone()))?;
-        Ok(Repository { objects, keys, config: config.clone(), clock, runtime })
+        Ok(Repository { objects, documents: Mutex::default(), keys, config: config.clone(), clock, runtime })
     }
 
     fn has_objects(&self) -> Result<bool, Error> {
@@ -94,6 +102,10 @@ impl Repository {
     #[must_use]
     pub fn location(&self) -> &Location {
         self.objects.location()
+    }
+
+    pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(future)
     }
 
     pub(crate) fn list(&self, prefix: &str) -> Result<Vec<Object>, Error> {

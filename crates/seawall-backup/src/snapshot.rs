@@ -3,15 +3,28 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
 
 use crate::capture::{Capture, Snapshot};
-use crate::catalog::Manifest;
+use crate::catalog::{Manifest, Series};
 use crate::format::{Checkpoint, RecordWriter};
+use crate::ownership::{Slot, Writer};
 use crate::sink::{Sink, WRITE_MAX};
 use crate::{Error, Progress, Repository, retention, time};
 
 /// Where a restored directory has the files from outside it, each under its absolute path.
 pub const CONFIG_DIR: &str = "backup/config";
+
+/// For at least 20 s, a snapshot waits for another process that is taking the claim.
+const RESERVE_ATTEMPTS_MAX: usize = 100;
+const RESERVE_PAUSE: Duration = Duration::from_millis(200);
+
+/// The fields of the same names in a [`Manifest`].
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Placement {
+    pub(crate) elapsed_ms: i64,
+    pub(crate) follows: Option<u64>,
+}
 
 /// What a backup covers.
 #[derive(Debug, Clone)]
@@ -25,28 +38,48 @@ impl Repository {
     /// Takes a snapshot that belongs to no archive, whether or not the systems run.
     pub fn back_up(&self, source: &Source, progress: Progress<'_>) -> Result<Manifest, Error> {
         let objects = self.list("snapshots")?;
-        let newest = objects.iter().rfind(|object| object.key.contains(".zst"));
+        let newest = objects.iter().filter(|object| object.key.contains(".zst"));
+        let newest = newest.max_by_key(|object| elapsed_of_key(&object.key));
         if !self.keys.encrypts() && newest.is_some_and(|object| object.key.ends_with(".age")) {
             let location = self.location();
             return Err(Error::Refused(format!(
                 "the backups in {location} are encrypted, and this one would not be; pass --identity-file"
             )));
         }
+
+        let slot = self.reserve(&source.data)?;
         let (_, snapshot) = Capture::start(&source.data, self.clock.clone())?;
+        // Its place is fixed, so an archiver that starts now need not wait for the upload.
+        if let Some(term) = slot.term {
+            term.release(self)?;
+        }
+
         let time = snapshot.time();
-        let checkpoint = Checkpoint { generation: time::new_id(time)?, number: 0, time };
-        self.store_snapshot(snapshot, checkpoint, &source.config_files, progress)
+        let checkpoint = Checkpoint { series: Series::new_name(time, slot.sequence)?, number: 0, time };
+        self.store_snapshot(snapshot, checkpoint, slot.placement, &source.config_files, progress)
+    }
+
+    fn reserve(&self, data: &Path) -> Result<Slot, Error> {
+        let mut writer = Writer::new(self, data)?;
+        for _ in 0..RESERVE_ATTEMPTS_MAX {
+            match writer.reserve(self)? {
+                Some(slot) => return Ok(slot),
+                None => std::thread::sleep(RESERVE_PAUSE),
+            }
+        }
+        Err(Error::Refused(format!("another process is claiming {}; try again", self.location())))
     }
 
     pub(crate) fn store_snapshot(
         &self,
         snapshot: Snapshot,
         checkpoint: Checkpoint,
+        placement: Placement,
         config_files: &[PathBuf],
         progress: Progress<'_>,
     ) -> Result<Manifest, Error> {
         let (id, total) = (time::new_id(checkpoint.time)?, snapshot.size());
-        let key = format!("snapshots/{id}.{}", self.extension());
+        let key = format!("snapshots/{id}-{}.{}", placement.elapsed_ms, self.extension());
         let mut storage_class = self.config.cold_storage_class();
         if storage_class.is_some() {
             let objects = self.list("snapshots")?;
@@ -63,13 +96,15 @@ impl Repository {
             config_files.iter().try_for_each(|file| add_config_file(&mut records, file)).map_err(failed)?;
             records.finish().map(drop).map_err(failed)
         })?;
-        let Checkpoint { generation, number, time } = checkpoint;
+        let Checkpoint { series, number, time } = checkpoint;
         let (encrypted, version) = (self.keys.encrypts(), env!("CARGO_PKG_VERSION").to_owned());
         let manifest = Manifest {
             id,
             time,
-            generation,
+            series,
             checkpoint: number,
+            follows: placement.follows,
+            elapsed_ms: placement.elapsed_ms,
             key,
             bytes,
             stored_bytes,
@@ -80,6 +115,11 @@ impl Repository {
         self.put(&manifest.own_key(), &manifest)?;
         Ok(manifest)
     }
+}
+
+/// The location's clock in the key of a snapshot's data; 0 in format 1.
+pub(crate) fn elapsed_of_key(key: &str) -> i64 {
+    key.split(['-', '.']).nth(2).and_then(|ms| ms.parse().ok()).unwrap_or(0)
 }
 
 /// Leaves out a file that cannot be read, with a warning: the data matters more.

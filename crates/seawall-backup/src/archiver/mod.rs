@@ -1,22 +1,29 @@
 //! Continuous archiving, scheduled snapshots, pruning and test restores, on threads of `seawall up`.
 //!
 //! ```text
-//! capture thread ──► spool (local files) ──► upload thread      one of each per generation
+//! capture thread ──► spool (local files) ──► upload thread      one of each per series
 //!        └─► snapshot thread, when one is due
+//! claim thread: renews the claim; files thread: backs up uploaded files
 //! maintenance thread: prunes and verifies
 //! ```
 //!
 //! No system ever waits for these threads. While the repository is unreachable, changes collect in the spool. If that
-//! fills, the generation ends, and a new one starts when the repository is back.
+//! fills, the series ends, and a new one starts when the repository is back.
 
-mod generation;
+mod keeper;
 mod maintenance;
+mod schedule;
+mod series;
 mod spool;
+mod steps;
+#[cfg(test)]
+mod tests;
 mod upload;
 
 use std::fs::{self, File};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -27,16 +34,20 @@ use seawall_net::tasks::panic_text;
 use seawall_policy::Clock;
 
 use crate::metrics::SourceMetrics;
+use crate::ownership::{Term, Writer};
+use crate::restore::FinishFn;
+use crate::uploads::Uploads;
 use crate::{Config, Error, Metrics, Repository, STATE_DIR};
+use series::End;
 
-/// The pause before the first new generation after a failure. It doubles, since each costs a full snapshot.
+/// The pause before the first new series after a failure. It doubles, since each costs a full snapshot.
 const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// How often a process tries the lock, or a repository that it could not open.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const LOCK_FILE: &str = "lock";
 
 type ConfigFiles = dyn Fn() -> Vec<PathBuf> + Send + Sync;
-type Finish = dyn Fn(&Path) -> Result<serde_json::Value, String> + Send + Sync;
 
 /// The handle of the archiving threads.
 pub struct Archiver {
@@ -50,9 +61,14 @@ struct Context {
     config: Config,
     data: PathBuf,
     config_files: Box<ConfigFiles>,
-    finish: Box<Finish>,
+    finish: Box<FinishFn>,
     clock: Arc<dyn Clock>,
     stop: Arc<Stop>,
+    uploads: Uploads,
+    /// The series that is being written, once it has a snapshot.
+    series: Mutex<Option<String>>,
+    /// Set when the newest moment turns out not to be restorable.
+    needs_snapshot: AtomicBool,
 }
 
 impl Archiver {
@@ -63,16 +79,27 @@ impl Archiver {
         config: Config,
         data: PathBuf,
         config_files: Box<ConfigFiles>,
-        finish: Box<Finish>,
+        finish: Box<FinishFn>,
         clock: Arc<dyn Clock>,
         metrics: Metrics,
+        uploads: Uploads,
     ) -> Result<Archiver, Error> {
         config.check_outside(&data).map_err(Error::Refused)?;
-        let path = data.join(STATE_DIR).join("lock");
+        let path = data.join(STATE_DIR).join(LOCK_FILE);
         let lock = fs::create_dir_all(data.join(STATE_DIR)).and_then(|()| File::create(&path));
         let lock = lock.map_err(Error::file("create", &path))?;
         let (stop, (running, done)) = (Arc::<Stop>::default(), mpsc::channel());
-        let context = Arc::new(Context { config, data, config_files, finish, clock, stop: stop.clone() });
+        let context = Arc::new(Context {
+            config,
+            data,
+            config_files,
+            finish,
+            clock,
+            stop: stop.clone(),
+            uploads,
+            series: Mutex::default(),
+            needs_snapshot: AtomicBool::default(),
+        });
         spawn("backup", move || {
             let _running = running;
             while lock.try_lock().is_err() {
@@ -80,7 +107,7 @@ impl Archiver {
                     return;
                 }
             }
-            run(&context, &metrics.of("data"));
+            run(&context, &metrics);
         })?;
         Ok(Archiver { stop, done })
     }
@@ -95,32 +122,72 @@ impl Archiver {
     }
 }
 
-/// Runs one generation after another until a stop is requested.
-fn run(context: &Arc<Context>, metrics: &SourceMetrics) {
+/// Whether a process of any release has an archiver for `data`.
+pub(crate) fn is_running(data: &Path) -> bool {
+    File::open(data.join(STATE_DIR).join(LOCK_FILE)).is_ok_and(|lock| lock.try_lock_shared().is_err())
+}
+
+/// Runs one series after another until a stop is requested.
+fn run(context: &Arc<Context>, all_metrics: &Metrics) {
+    let metrics = all_metrics.of("data");
     let mut failures = FailureLog::new("cannot archive; no changes are being backed up");
-    let (mut pause, mut maintenance) = (RESTART_PAUSE_MIN, None);
-    loop {
-        let started = context.clock.now();
-        let claim = || Repository::claim(&context.config, &context.data, context.clock.clone());
-        let result = match catch_panic(claim) {
-            Ok(repository) => {
-                let (repository, shared, metrics) = (Arc::new(repository), context.clone(), metrics.clone());
-                maintenance.get_or_insert_with(|| maintenance::start(context, &repository, &metrics));
-                let result = spawn("backup-capture", move || generation::run(&shared, &repository, &metrics))
-                    .and_then(join);
-                let is_stable = context.clock.now().since(started) > RESTART_PAUSE_MAX;
-                pause = if is_stable { RESTART_PAUSE_MIN } else { (pause * 2).min(RESTART_PAUSE_MAX) };
-                result.map_err(|error| (error, pause))
-            }
-            Err(error) => Err((error, POLL_INTERVAL)),
-        };
-        let Err((error, pause)) = result else { return };
+    let mut pause_after = |error: Error, pause| {
         metrics.archive_failures.inc();
         failures.record(&error, &*context.clock);
-        if !context.stop.sleep(pause) {
+        context.stop.sleep(pause)
+    };
+
+    let (repository, mut writer) = loop {
+        let error = match catch_panic(|| open(context, &metrics)) {
+            Ok(opened) => break opened,
+            Err(error) => error,
+        };
+        if !pause_after(error, POLL_INTERVAL) {
+            return;
+        }
+    };
+
+    let mut pause = RESTART_PAUSE_MIN;
+    loop {
+        let started = context.clock.now();
+        let continues = match catch_panic(|| begin(&repository, &mut writer)) {
+            Ok(Some(term)) => {
+                all_metrics.set_blocked(None);
+                match catch_panic(|| series::run(context, &repository, &metrics, term)) {
+                    Ok(end) => end != End::Stopped,
+                    Err(error) => {
+                        let is_stable = context.clock.now().since(started) > RESTART_PAUSE_MAX;
+                        pause =
+                            if is_stable { RESTART_PAUSE_MIN } else { (pause * 2).min(RESTART_PAUSE_MAX) };
+                        pause_after(error, pause)
+                    }
+                }
+            }
+            Ok(None) => context.stop.sleep(POLL_INTERVAL),
+            Err(error @ Error::Blocked { reason, .. }) => {
+                all_metrics.set_blocked(Some(reason));
+                metrics.archived.clear();
+                pause_after(error, writer.poll_interval())
+            }
+            Err(error) => pause_after(error, POLL_INTERVAL),
+        };
+        if !continues {
             return;
         }
     }
+}
+
+fn open(context: &Arc<Context>, metrics: &SourceMetrics) -> Result<(Arc<Repository>, Writer), Error> {
+    let repository = Arc::new(Repository::create(&context.config, context.clock.clone())?);
+    let writer = Writer::new(&repository, &context.data)?;
+    maintenance::start(context, &repository, metrics);
+    Ok((repository, writer))
+}
+
+fn begin(repository: &Repository, writer: &mut Writer) -> Result<Option<Term>, Error> {
+    repository.location().create()?;
+    let permit = writer.check(repository)?;
+    writer.begin(repository, &permit)
 }
 
 fn spawn<T: Send + 'static>(
@@ -156,6 +223,10 @@ impl Stop {
     fn request(&self) {
         *self.is_requested.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.changed.notify_all();
+    }
+
+    fn is_requested(&self) -> bool {
+        *crate::lock(&self.is_requested)
     }
 
     /// Returns false, without waiting further, once a stop is requested.

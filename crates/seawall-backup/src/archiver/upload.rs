@@ -1,25 +1,23 @@
-//! Uploads a generation's checkpoints as segments, in order, so that a crash leaves no hole.
+//! Uploads a series's checkpoints as segments, in order, so that a crash leaves no hole.
 
 use std::path::Path;
 use std::sync::mpsc::Receiver;
-use std::thread;
 use std::time::Duration;
 
-use super::FailureLog;
 use super::spool::Entry;
-use crate::catalog::{Generation, Head, Segment};
+use super::{FailureLog, Stop};
+use crate::catalog::Segment;
 use crate::format::{Checkpoint, RecordWriter};
 use crate::metrics::SourceMetrics;
-use crate::{Error, Repository, time};
+use crate::ownership::Term;
+use crate::{Error, Repository};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A segment takes no further checkpoint once it has this size.
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// This many small segments are replaced by one. Lease renewals alone would otherwise leave half a million objects
+/// This many small segments are replaced by one. Steady writes would otherwise leave a million objects
 /// a week, and a restore would spend its time on requests.
 const MERGE_AFTER: usize = 120;
-/// How often the head is written.
-const HEAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A tick of the capture: the current checkpoint, and its changes if it is new.
 pub(super) type Tick = (Checkpoint, Option<Entry>);
@@ -27,10 +25,8 @@ pub(super) type Tick = (Checkpoint, Option<Entry>);
 pub(super) struct Uploader<'a> {
     repository: &'a Repository,
     metrics: &'a SourceMetrics,
-    /// The last tick that is uploaded, or is about to be.
-    current: Checkpoint,
-    /// The last head that was written.
-    head: Option<Head>,
+    term: &'a Term,
+    ended: &'a Stop,
     /// The segments since the last merge, and their contents.
     small: Vec<String>,
     small_entries: Vec<(Checkpoint, Entry)>,
@@ -41,73 +37,61 @@ impl<'a> Uploader<'a> {
     pub(super) fn new(
         repository: &'a Repository,
         metrics: &'a SourceMetrics,
-        first: Checkpoint,
+        term: &'a Term,
+        ended: &'a Stop,
     ) -> Uploader<'a> {
-        metrics.archived.set(first.time);
         let failures = FailureLog::new("cannot upload; changes wait on the local disk");
-        let (small, small_entries) = Default::default();
-        Uploader { repository, metrics, current: first, head: None, small, small_entries, failures }
+        Uploader { repository, metrics, term, ended, small: Vec::new(), small_entries: Vec::new(), failures }
     }
 
-    /// Returns when the queue is closed and everything is uploaded.
-    pub(super) fn run(mut self, queue: &Receiver<Tick>) {
+    /// Returns when the queue is closed and everything is uploaded, or when the series has ended.
+    pub(super) fn run(mut self, queue: &Receiver<Tick>, on_uploaded: &dyn Fn(&Checkpoint)) {
         while let Ok(first) = queue.recv() {
-            let (mut entries, mut bytes) = (Vec::new(), 0);
+            let mut last = first.0.clone();
+            let mut entries = Vec::new();
+            let mut bytes = 0;
             for (checkpoint, entry) in std::iter::once(first).chain(queue.try_iter()) {
-                self.current = checkpoint.clone();
+                last = checkpoint.clone();
                 bytes += entry.as_ref().map_or(0, |entry| entry.len);
                 entries.extend(entry.map(|entry| (checkpoint, entry)));
                 if bytes >= SEGMENT_BYTES {
                     break;
                 }
             }
+
             if !entries.is_empty() {
-                let key = self.retry(|this| this.put_segment(&entries));
+                let Some(key) = self.put_with_retries(&entries) else { return };
                 self.metrics.spooled_bytes.dec_by(bytes as i64);
                 self.small.push(key);
                 self.small_entries.append(&mut entries);
                 self.merge();
             }
-            if self.head.is_none_or(|head| head.time <= time::before(self.current.time, HEAD_INTERVAL)) {
-                self.put_head();
-            }
-            self.metrics.archived.set(self.current.time);
+            on_uploaded(&last);
         }
-        self.put_head();
     }
 
-    /// Repeats `upload` until it succeeds. The spool's limit bounds what collects meanwhile.
-    fn retry<T>(&mut self, upload: impl Fn(&Self) -> Result<T, Error>) -> T {
-        loop {
-            match upload(self) {
-                Ok(result) => {
+    /// Tries until it succeeds or the series has ended. The spool's limit bounds what collects meanwhile.
+    fn put_with_retries(&mut self, entries: &[(Checkpoint, Entry)]) -> Option<String> {
+        while !self.ended.is_requested() {
+            match self.term.sync().and_then(|()| self.put_segment(entries)) {
+                Ok(key) => {
                     if self.failures.clear() {
                         tracing::info!("backup uploads recovered");
                     }
-                    return result;
+                    return Some(key);
                 }
                 Err(error) => self.failures.record(&error, &*self.repository.clock),
             }
             self.metrics.archive_failures.inc();
-            thread::sleep(RETRY_PAUSE);
+            self.ended.sleep(RETRY_PAUSE);
         }
-    }
-
-    fn put_head(&mut self) {
-        let head = Head { checkpoint: self.current.number, time: self.current.time };
-        self.retry(|this| this.repository.put(&Generation::head_key(&this.current.generation), &head));
-        self.head = Some(head);
+        None
     }
 
     fn put_segment(&self, entries: &[(Checkpoint, Entry)]) -> Result<String, Error> {
         let (first, last) = (&entries[0].0, &entries[entries.len() - 1].0);
-        let key = Segment::key(
-            &first.generation,
-            first.number,
-            last.number,
-            last.time,
-            self.repository.extension(),
-        );
+        let key =
+            Segment::key(&first.series, first.number, last.number, last.time, self.repository.extension());
         let bytes = entries.iter().map(|(_, entry)| entry.len).sum();
         self.repository.write_frames(&key, bytes, None, |output| {
             let write = |(checkpoint, entry): &(Checkpoint, Entry)| {
@@ -144,6 +128,7 @@ impl<'a> Uploader<'a> {
 #[cfg(test)]
 mod tests {
     use std::sync::{Arc, mpsc};
+    use std::thread;
 
     use seawall_net::clock::SystemClock;
     use seawall_policy::Wall;
@@ -153,6 +138,8 @@ mod tests {
     use super::*;
     use crate::capture::CaptureError;
     use crate::catalog::Target;
+    use crate::ownership::Writer;
+    use crate::restore::Finished;
     use crate::snapshot::Source;
     use crate::{Config, Metrics};
 
@@ -166,14 +153,17 @@ mod tests {
         let base =
             repository.back_up(&Source { data: data.clone(), config_files: Vec::new() }, &|_, _| ()).unwrap();
         let at = |number| Checkpoint {
-            generation: base.generation.clone(),
+            series: base.series.clone(),
             number,
             time: Wall(base.time.0 + number as i64),
         };
+        let mut writer = Writer::new(&repository, &data).unwrap();
+        let term = writer.reserve(&repository).unwrap().unwrap().term.unwrap();
+        let ended = Stop::default();
         let (mut spool, (queue, queued)) = (Spool::new(data, metrics.spooled_bytes.clone()), mpsc::channel());
-        let uploader = Uploader::new(&repository, &metrics, at(0));
+        let uploader = Uploader::new(&repository, &metrics, &term, &ended);
         let plan = thread::scope(|scope| {
-            scope.spawn(move || uploader.run(&queued));
+            scope.spawn(move || uploader.run(&queued, &|_| ()));
             let (queue, mut plan) = (queue, None);
             for number in 1..=MERGE_AFTER as u64 {
                 if number == 11 {
@@ -186,12 +176,15 @@ mod tests {
             }
             plan.unwrap()
         });
-        assert_eq!(repository.catalog().unwrap().generations[&base.generation].segments.len(), 1);
-        let length = |dir: &Path| Ok(std::fs::read(dir.join("log")).unwrap().len().into());
+        assert_eq!(repository.catalog().unwrap().series[&base.series].segments.len(), 1);
+        let length = |dir: &Path, _: &str| {
+            Ok(Finished {
+                contents: std::fs::read(dir.join("log")).unwrap().len().into(),
+                ..Finished::default()
+            })
+        };
         assert_eq!(plan.segments.len(), 10);
-        assert_eq!(
-            repository.rehearse(plan, &dir.path().join("scratch"), &length, &|_, _| ()).unwrap().contents,
-            10
-        );
+        let restored = repository.rehearse(plan, &dir.path().join("scratch"), &length, &|_, _| ()).unwrap();
+        assert_eq!(restored.finished.contents, 10);
     }
 }

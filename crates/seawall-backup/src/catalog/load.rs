@@ -1,15 +1,23 @@
 //! Reads the catalog from a repository.
 
-use seawall_policy::Wall;
-use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 
-use super::{Catalog, Generation, Hold, Manifest, Segment, VERIFIED};
-use crate::ownership::{INSTALLATION, Installation};
-use crate::{Error, Repository};
+use seawall_policy::Wall;
+use seawall_store::claim;
+use seawall_store::objects::Object;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Catalog, Hold, Manifest, Segment, Series, VERIFIED};
+use crate::ownership::Note;
+use crate::{Error, Repository, lock};
+
+/// The JSON objects of the last listing, by key and ETag. Reading them all again would take hundreds of requests.
+pub(crate) type DocumentCache = BTreeMap<(String, String), Value>;
 
 impl Segment {
-    pub(crate) fn key(generation: &str, first: u64, last: u64, time: Wall, extension: &str) -> String {
-        format!("archive/{generation}/{first:012}-{last:012}-{}.{extension}", time.0)
+    pub(crate) fn key(series: &str, first: u64, last: u64, time: Wall, extension: &str) -> String {
+        format!("archive/{series}/{first:012}-{last:012}-{}.{extension}", time.0)
     }
 
     fn parse(key: &str, name: &str, size: u64) -> Option<Segment> {
@@ -28,30 +36,45 @@ impl Repository {
         if first.problems().is_empty() { Ok(first) } else { self.load_catalog() }
     }
 
+    /// The highest checkpoint in a segment of `series`, or 0.
+    pub(crate) fn last_checkpoint(&self, series: &str) -> Result<u64, Error> {
+        let last =
+            |object: &Object| Some(Segment::parse(&object.key, object.key.rsplit('/').next()?, 0)?.last);
+        Ok(self.list(&format!("archive/{series}"))?.iter().filter_map(last).max().unwrap_or(0))
+    }
+
     fn load_catalog(&self) -> Result<Catalog, Error> {
         let mut catalog = Catalog::default();
-        self.read::<Installation>(INSTALLATION, &mut catalog)?;
-        catalog.verified = self.read(VERIFIED, &mut catalog)?;
+        let note = self.block_on(claim::read_note(&self.objects)).map_err(Error::from);
+        let note = note.and_then(|json| json.as_ref().map(Note::parse).transpose());
+        catalog.note = catalog.unless_unreadable(claim::KEY, note)?;
+
         // Each object is read before the listing of what it refers to, which was written before it.
-        for object in self.list("")? {
+        let objects = self.list("")?;
+        lock(&self.documents).retain(|(key, etag), _| {
+            let found = objects.binary_search_by(|object| object.key.cmp(key));
+            found.is_ok_and(|index| objects[index].etag.as_ref() == Some(etag))
+        });
+        for object in &objects {
             let key = &object.key;
             match key.strip_suffix(".json").unwrap_or_default().split('/').collect::<Vec<_>>()[..] {
                 ["snapshots", _] => {
-                    let manifest = self.read::<Manifest>(key, &mut catalog)?;
+                    let manifest = self.read::<Manifest>(object, &mut catalog)?;
                     catalog.snapshots.extend(manifest);
                 }
                 ["holds", name] => {
-                    let hold = self.read::<Hold>(key, &mut catalog)?;
+                    let hold = self.read::<Hold>(object, &mut catalog)?;
                     catalog.holds.extend(hold.map(|hold| (name.to_owned(), hold)));
                 }
                 ["archive", name, "head"] => {
-                    let head = self.read(key, &mut catalog)?;
-                    catalog.generation(name).head = head;
+                    let head = self.read(object, &mut catalog)?;
+                    catalog.series(name).head = head;
                 }
                 ["archive", name, "pruned"] => {
-                    let pruned = self.read(key, &mut catalog)?;
-                    catalog.generation(name).pruned = pruned.unwrap_or_default();
+                    let pruned = self.read(object, &mut catalog)?;
+                    catalog.series(name).pruned = pruned.unwrap_or_default();
                 }
+                _ if key == VERIFIED => catalog.verified = self.read(object, &mut catalog)?,
                 _ => {}
             }
         }
@@ -60,33 +83,58 @@ impl Repository {
                 ["snapshots", name] if name.contains(".zst") => {
                     catalog.snapshot_objects.insert(object.key.clone(), object.size);
                 }
-                ["archive", generation, name] => {
+                ["archive", series, name] => {
                     if let Some(segment) = Segment::parse(&object.key, name, object.size) {
-                        catalog.generation(generation).segments.push(segment);
+                        catalog.series(series).segments.push(segment);
                     }
                 }
                 _ => {}
             }
         }
-        catalog.snapshots.sort_by_key(|snapshot| (snapshot.time, snapshot.checkpoint));
+
+        if let Some(Note { series, head: Some(head), .. }) = catalog.note.clone() {
+            let series = catalog.series(&series);
+            series.head = series.head.max(Some(head));
+        }
+        catalog.snapshots.sort_by_key(Manifest::order);
         Ok(catalog)
     }
 
-    /// Reads a JSON object, and records it as unreadable if it is.
-    fn read<T: DeserializeOwned>(&self, key: &str, catalog: &mut Catalog) -> Result<Option<T>, Error> {
-        match self.get(key) {
-            Err(error @ Error::TooNew { .. }) if key == INSTALLATION => Err(error),
+    fn read<T: DeserializeOwned>(&self, object: &Object, catalog: &mut Catalog) -> Result<Option<T>, Error> {
+        let parse = |json| serde_json::from_value(json).map_err(|error| Error::damaged(&object.key, error));
+        let document = self.get_cached(object).and_then(|json| json.map(parse).transpose());
+        catalog.unless_unreadable(&object.key, document)
+    }
+
+    fn get_cached(&self, object: &Object) -> Result<Option<Value>, Error> {
+        let Some(etag) = object.etag.clone() else { return self.get(&object.key) };
+        let version = (object.key.clone(), etag);
+        if let Some(json) = lock(&self.documents).get(&version) {
+            return Ok(Some(json.clone()));
+        }
+        let json = self.get::<Value>(&object.key)?;
+        lock(&self.documents).extend(json.clone().map(|json| (version, json)));
+        Ok(json)
+    }
+}
+
+impl Catalog {
+    /// Records a JSON object that is damaged or too new.
+    fn unless_unreadable<T>(
+        &mut self,
+        key: &str,
+        read: Result<Option<T>, Error>,
+    ) -> Result<Option<T>, Error> {
+        match read {
             Err(error @ (Error::Damaged { .. } | Error::TooNew { .. })) => {
-                catalog.unreadable.insert(key.to_owned(), error.to_string());
+                self.unreadable.insert(key.to_owned(), error.to_string());
                 Ok(None)
             }
             result => result,
         }
     }
-}
 
-impl Catalog {
-    fn generation(&mut self, name: &str) -> &mut Generation {
-        self.generations.entry(name.to_owned()).or_default()
+    fn series(&mut self, name: &str) -> &mut Series {
+        self.series.entry(name.to_owned()).or_default()
     }
 }

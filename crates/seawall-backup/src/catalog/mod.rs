@@ -1,6 +1,7 @@
 //! What a repository holds, and which moments it can restore.
 
 mod load;
+mod order;
 mod plan;
 
 use std::collections::BTreeMap;
@@ -8,8 +9,10 @@ use std::collections::BTreeMap;
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 
+use crate::ownership::Note;
 use crate::time::rfc3339;
 
+pub(crate) use load::DocumentCache;
 pub use plan::{Plan, Target};
 
 pub(crate) const VERIFIED: &str = "verified.json";
@@ -17,9 +20,11 @@ pub(crate) const VERIFIED: &str = "verified.json";
 /// The contents of a repository.
 #[derive(Debug, Clone, Default)]
 pub struct Catalog {
-    /// Oldest first.
+    /// In the order in which they were taken, whatever their times.
     pub snapshots: Vec<Manifest>,
-    pub(crate) generations: BTreeMap<String, Generation>,
+    pub(crate) series: BTreeMap<String, Series>,
+    /// Of the claim.
+    pub(crate) note: Option<Note>,
     /// By name.
     pub holds: BTreeMap<String, Hold>,
     pub verified: Option<Verified>,
@@ -35,9 +40,16 @@ pub struct Manifest {
     pub id: String,
     #[serde(with = "rfc3339")]
     pub time: Wall,
-    /// A snapshot from `seawall backup run` has a generation of its own, without segments.
-    pub generation: String,
+    /// A snapshot from `seawall backup run` has a series of its own, without segments.
+    #[serde(rename = "generation")]
+    pub series: String,
     pub checkpoint: u64,
+    /// If it was taken beside an archiver, whose sequence number it then shares: that one's latest checkpoint.
+    #[serde(default)]
+    pub follows: Option<u64>,
+    /// The location's clock, which counts only time that is proven to have passed. 0 in format 1.
+    #[serde(default)]
+    pub elapsed_ms: i64,
     /// The key of its data.
     pub key: String,
     /// The size of the files, before compression.
@@ -53,15 +65,15 @@ pub struct Manifest {
 pub(crate) struct Stored<'a> {
     pub(crate) key: &'a str,
     pub(crate) size: u64,
-    pub(crate) generation: &'a str,
+    pub(crate) series: &'a str,
     pub(crate) first: u64,
     pub(crate) last: u64,
 }
 
 impl Manifest {
     pub(crate) fn stored(&self) -> Stored<'_> {
-        let Manifest { key, generation, checkpoint, .. } = self;
-        Stored { key, size: self.stored_bytes, generation, first: *checkpoint, last: *checkpoint }
+        let Manifest { key, series, checkpoint, .. } = self;
+        Stored { key, size: self.stored_bytes, series, first: *checkpoint, last: *checkpoint }
     }
 
     pub(crate) fn own_key(&self) -> String {
@@ -70,7 +82,7 @@ impl Manifest {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Generation {
+pub(crate) struct Series {
     /// Sorted by their first checkpoint. They may overlap, after a repeated upload or while they are merged.
     pub(crate) segments: Vec<Segment>,
     pub(crate) head: Option<Head>,
@@ -89,21 +101,21 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    pub(crate) fn stored<'a>(&'a self, generation: &'a str) -> Stored<'a> {
-        Stored { key: &self.key, size: self.size, generation, first: self.first, last: self.last }
+    pub(crate) fn stored<'a>(&'a self, series: &'a str) -> Stored<'a> {
+        Stored { key: &self.key, size: self.size, series, first: self.first, last: self.last }
     }
 }
 
-/// States that `checkpoint` was uploaded, and was still current at `time`. Without it, the loss of a generation's
+/// States that `checkpoint` was uploaded, and was still current at `time`. Without it, the loss of a series's
 /// last segments would look like an idle system.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) checkpoint: u64,
     #[serde(with = "rfc3339")]
     pub(crate) time: Wall,
 }
 
-impl Generation {
+impl Series {
     pub(crate) fn head_key(name: &str) -> String {
         format!("archive/{name}/head.json")
     }
@@ -116,7 +128,7 @@ impl Generation {
     fn end(&self) -> Option<Head> {
         let segments =
             self.segments.iter().map(|segment| Head { checkpoint: segment.last, time: segment.time });
-        segments.chain(self.head).max_by_key(|end| (end.checkpoint, end.time))
+        segments.chain(self.head).max()
     }
 
     fn is_pruned(&self, checkpoint: u64) -> bool {
@@ -177,17 +189,17 @@ pub struct Span<'a> {
     pub(crate) segments: Vec<&'a Segment>,
     /// The number of its last checkpoint.
     #[serde(skip)]
-    last: u64,
+    pub(crate) last: u64,
 }
 
 impl<'a> Span<'a> {
-    fn starting_at(snapshot: &'a Manifest, generation: Option<&'a Generation>) -> Span<'a> {
-        let segments = generation.map(|found| found.chain(snapshot.checkpoint)).unwrap_or_default();
+    fn starting_at(snapshot: &'a Manifest, series: Option<&'a Series>) -> Span<'a> {
+        let segments = series.map(|found| found.chain(snapshot.checkpoint)).unwrap_or_default();
         let (last, mut until) =
             segments.last().map_or((snapshot.checkpoint, snapshot.time), |end| (end.last, end.time));
         let mut is_broken = false;
-        if let Some((generation, end)) = generation.and_then(|found| Some((found, found.end()?))) {
-            is_broken = end.checkpoint > last && !generation.is_pruned(last + 1);
+        if let Some((series, end)) = series.and_then(|found| Some((found, found.end()?))) {
+            is_broken = end.checkpoint > last && !series.is_pruned(last + 1);
             if end.checkpoint == last {
                 until = until.max(end.time);
             }
@@ -210,29 +222,35 @@ impl<'a> Span<'a> {
 }
 
 impl Catalog {
-    /// The restorable periods, by their start.
+    /// The restorable periods, in the order in which they began.
     #[must_use]
     pub fn spans(&self) -> Vec<Span<'_>> {
         let mut spans: Vec<Span<'_>> = Vec::new();
         for snapshot in &self.snapshots {
             let reaches_it = |span: &&mut Span<'_>| {
-                span.snapshots[0].generation == snapshot.generation && snapshot.checkpoint <= span.last
+                span.snapshots[0].series == snapshot.series && snapshot.checkpoint <= span.last
             };
             match spans.iter_mut().find(reaches_it) {
                 Some(span) => {
                     span.until = span.until.max(snapshot.time);
                     span.snapshots.push(snapshot);
                 }
-                None => spans.push(Span::starting_at(snapshot, self.generations.get(&snapshot.generation))),
+                None => spans.push(Span::starting_at(snapshot, self.series.get(&snapshot.series))),
             }
         }
         spans
     }
 
+    /// The location's clock at the newest snapshot.
+    #[must_use]
+    pub fn elapsed_ms(&self) -> i64 {
+        self.snapshots.last().map_or(0, |snapshot| snapshot.elapsed_ms)
+    }
+
     /// The size of all snapshots and segments.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
-        let segments = self.generations.values().flat_map(|generation| &generation.segments);
+        let segments = self.series.values().flat_map(|series| &series.segments);
         self.snapshot_objects.values().sum::<u64>() + segments.map(|segment| segment.size).sum::<u64>()
     }
 
@@ -263,21 +281,18 @@ impl Catalog {
         self.snapshots.iter().filter_map(problem).collect()
     }
 
-    /// The generations that have no snapshot, each with its last time.
+    /// The series that have no snapshot, each with its last time.
     fn orphans(&self) -> impl Iterator<Item = (&str, Wall)> {
-        self.generations.iter().filter_map(|(name, generation)| {
-            let has_snapshot = self.snapshots.iter().any(|snapshot| snapshot.generation == *name);
-            Some((name.as_str(), generation.end().filter(|_| !has_snapshot)?.time))
+        self.series.iter().filter_map(|(name, series)| {
+            let has_snapshot = self.snapshots.iter().any(|snapshot| snapshot.series == *name);
+            Some((name.as_str(), series.end().filter(|_| !has_snapshot)?.time))
         })
     }
 }
 
 impl Span<'_> {
     fn describe_gap(&self) -> String {
-        let (generation, missing) = (&self.snapshots[0].generation, self.last + 1);
-        format!(
-            "the segment with checkpoint {missing} of archive/{generation} is missing, after {}",
-            self.until
-        )
+        let (series, missing) = (&self.snapshots[0].series, self.last + 1);
+        format!("the segment with checkpoint {missing} of archive/{series} is missing, after {}", self.until)
     }
 }

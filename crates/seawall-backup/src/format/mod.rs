@@ -10,9 +10,10 @@ mod document;
 mod envelope;
 mod records;
 
-pub(crate) use document::{decode_document, encode_document};
+pub(crate) use document::{decode_document, encode_document, encode_document_as};
 pub(crate) use envelope::{Sealer, unseal};
 pub(crate) use records::{Checkpoint, Record, RecordReader, RecordWriter};
 
-/// Raised when an older build could misread a repository.
-pub(crate) const VERSION: u32 = 1;
+/// Raised when an older build could misread a repository. Format 1 has no sequence numbers, and uploaded files in its
+/// snapshots.
+pub(crate) const VERSION: u32 = 2;

@@ -4,7 +4,7 @@
 //! record = kind (1 byte), number (8), length of name (2), length of data (4), name, data     little-endian
 //!
 //! kind          name         number        data
-//! 1 checkpoint  generation   its number    format (4), milliseconds since 1970 (8)
+//! 1 checkpoint  series       its number    format (4), milliseconds since 1970 (8)
 //! 2 write       path         offset        the bytes
 //! 3 set length  path         length
 //! 4 remove      path
@@ -28,7 +28,7 @@ const ZSTD_LEVEL: i32 = 1;
 /// Identifies a state of the data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
-    pub(crate) generation: String,
+    pub(crate) series: String,
     pub(crate) number: u64,
     pub(crate) time: Wall,
 }
@@ -43,7 +43,7 @@ impl<W: Write> RecordWriter<W> {
 
     pub(crate) fn checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
         let data = [&VERSION.to_le_bytes()[..], &checkpoint.time.0.to_le_bytes()].concat();
-        self.record(CHECKPOINT, &checkpoint.generation, checkpoint.number, &data)
+        self.record(CHECKPOINT, &checkpoint.series, checkpoint.number, &data)
     }
 
     pub(crate) fn finish(self) -> io::Result<W> {
@@ -124,7 +124,7 @@ impl<'a> RecordReader<'a> {
                     return Err(Error::TooNew { key: key.clone(), found });
                 }
                 let time = Wall(i64::from_le_bytes(read_array(&mut data).map_err(damaged)?));
-                Record::Checkpoint(Checkpoint { generation: name.to_owned(), number, time })
+                Record::Checkpoint(Checkpoint { series: name.to_owned(), number, time })
             }
             WRITE => Record::Write { path: name, offset: number, data },
             SET_LEN => Record::SetLen { path: name, len: number },

@@ -40,7 +40,11 @@ fn schedule_takes_snapshots_verifies_and_prunes() {
     let archiver = site.start();
     site.archive("first");
     site.archive("second");
-    eventually_blocking("the segment is pruned", || site.objects("-000000000001-").is_empty());
+    eventually_blocking("the segment is pruned", || {
+        // An idle directory gets no new snapshot.
+        site.write("second");
+        site.objects("-000000000001-").is_empty()
+    });
     eventually_blocking("a backup is verified", || {
         site.metric("verified_timestamp_seconds{source=\"data\"}") > 1e9
     });
@@ -58,6 +62,8 @@ fn hold_keeps_a_snapshot_until_it_is_released() {
         site.write(state);
         times.push(site.back_up().unwrap().time);
         clock.advance_wall(Duration::from_secs(60));
+        // Ages have a resolution of a millisecond.
+        std::thread::sleep(Duration::from_millis(2));
     }
     site.config.keep = toml::from_str("archive='0'\nhourly='0'\ndaily='0'\nweekly='0'\nmonthly='0'").unwrap();
     let repository = site.repository();
@@ -84,7 +90,7 @@ fn empty_directory_cannot_displace_the_backups_of_a_lost_one() {
     fs::remove_dir_all(&site.data).unwrap();
     fs::create_dir(&site.data).unwrap();
     site.write("empty");
-    assert!(site.back_up().unwrap_err().to_string().contains("backups of another data directory"));
+    assert!(site.back_up().unwrap_err().to_string().contains("another installation"));
     let archiver = site.start();
     eventually_blocking("the failure is counted", || site.failures("archive") > 0.0);
     archiver.stop(HANG);
@@ -109,8 +115,8 @@ fn directory_that_a_restore_replaced_cannot_undo_it() {
     site.data = restored;
     site.back_up().unwrap();
     site.data = original;
-    assert!(site.back_up().unwrap_err().to_string().contains("a restored copy of"));
-    fs::remove_file(site.data.join("backup/copy")).unwrap();
+    assert!(site.back_up().unwrap_err().to_string().contains("has taken it over"));
+    seawall_store::claim::request_take_over(&site.data).unwrap();
     site.back_up().unwrap();
 }
 

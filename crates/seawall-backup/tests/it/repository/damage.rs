@@ -55,7 +55,7 @@ fn missing_object_is_detected_and_earlier_moments_remain() {
         assert_eq!(site.restore(Some(advised)).unwrap(), state_before.as_bytes());
         fs::rename(&away, segment).unwrap();
     }
-    // An older generation must not stand in silently for the newest.
+    // An older series must not stand in silently for the newest.
     let older = site.objects("snapshots/");
     site.archive_all(["fourth", "fifth"]);
     for object in site.objects("snapshots/").iter().filter(|object| !older.contains(object)) {
@@ -94,7 +94,7 @@ fn backup_from_a_newer_build_is_refused_and_never_pruned() {
     site.write("second");
     let newest = site.objects(&format!("{}.json", site.back_up().unwrap().id)).remove(0);
     let text = fs::read_to_string(&newest).unwrap();
-    fs::write(&newest, text.replace("\"format\":1", "\"format\":2")).unwrap();
+    fs::write(&newest, text.replace("\"format\":2", "\"format\":3")).unwrap();
     assert_detected(&site, "use a newer seawall");
     assert!(site.repository().prune(false).unwrap_err().to_string().contains("nothing was pruned"));
 }

@@ -2,5 +2,6 @@
 
 mod archive;
 mod damage;
+mod lineage;
 mod s3;
 mod support;

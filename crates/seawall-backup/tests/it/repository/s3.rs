@@ -1,11 +1,17 @@
 use std::fs;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use seawall_store::claim::RENEW_INTERVAL;
+use seawall_testkit::clock::TestClock;
 use seawall_testkit::fault::proxy::Proxy;
 use seawall_testkit::fault::{Stream, Toxic};
 use seawall_testkit::needs;
 use seawall_testkit::servers::seaweedfs::{BUCKET, SeaweedFs};
 use seawall_testkit::wait::{HANG, eventually_blocking};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
 use super::support::{Site, noise};
@@ -108,4 +114,80 @@ fn errors_without_a_body_are_reported() {
     });
     let error = site.back_up().unwrap_err().to_string();
     assert!(error.contains("503"), "{error}");
+}
+
+/// Forwards connections to `target`, and counts their requests.
+fn count_requests(runtime: &Runtime, target: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
+    async fn forward(client: TcpStream, target: SocketAddr, count: Arc<AtomicUsize>) -> std::io::Result<()> {
+        let (mut from_client, mut to_client) = client.into_split();
+        let (mut from_server, mut to_server) = TcpStream::connect(target).await?.into_split();
+        let requests = async {
+            let mut buffer = vec![0; 64 << 10];
+            while let len @ 1.. = from_client.read(&mut buffer).await? {
+                let heads = String::from_utf8_lossy(&buffer[..len]).matches(" HTTP/1.1\r\n").count();
+                count.fetch_add(heads, Ordering::SeqCst);
+                to_server.write_all(&buffer[..len]).await?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            result = requests => result,
+            result = tokio::io::copy(&mut from_server, &mut to_client) => result.map(drop),
+        }
+    }
+
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let address = listener.local_addr().unwrap();
+    let count = Arc::<AtomicUsize>::default();
+    let shared = count.clone();
+    runtime.spawn(async move {
+        let mut connections = tokio::task::JoinSet::new();
+        while let Ok((client, _)) = listener.accept().await {
+            connections.spawn(forward(client, target, shared.clone()));
+        }
+    });
+    (address, count)
+}
+
+#[test]
+fn idle_hour_takes_few_requests_and_stays_restorable() {
+    needs!(SEAWEEDFS);
+    let runtime = Runtime::new().unwrap();
+    let s3 = runtime.block_on(SeaweedFs::start());
+    let clock = TestClock::new();
+    let reader = Site { clock: clock.clone(), ..site_on(&s3) };
+    let mut site = Site { clock: clock.clone(), data: reader.data.clone(), ..site_on(&s3) };
+    let (address, requests) = count_requests(&runtime, s3.address());
+    site.config.s3.endpoint = format!("http://{address}");
+    let archiver = site.start();
+    reader.archive("first");
+
+    let idle = |periods| {
+        for _ in 0..periods {
+            let before = requests.load(Ordering::SeqCst);
+            clock.advance(RENEW_INTERVAL);
+            let now = (site.clock.wall().0 / 1000) as f64;
+            eventually_blocking("the claim is renewed and the status is current", || {
+                requests.load(Ordering::SeqCst) > before
+                    && site.metric("archived_timestamp_seconds{source=\"data\"}") > now
+            });
+        }
+    };
+    idle(2);
+    let before = requests.load(Ordering::SeqCst);
+    let early = site.clock.wall();
+    idle(12);
+    let in_an_hour = requests.load(Ordering::SeqCst) - before;
+    println!("{in_an_hour} requests");
+    // Half of the 60 that an installation may make; the rest is for the file stores.
+    assert!(in_an_hour <= 30, "{in_an_hour}");
+
+    let late = site.clock.wall();
+    assert_eq!(reader.restore(Some(late)).unwrap(), b"first");
+    reader.archive("second");
+    archiver.stop(HANG);
+    for time in [early, late] {
+        assert_eq!(reader.restore(Some(time)).unwrap(), b"first");
+    }
+    assert_eq!(reader.repository().catalog().unwrap().snapshots.len(), 1);
 }

@@ -3,12 +3,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use seawall_backup::catalog::Target;
+use seawall_backup::restore::Finished;
 use seawall_backup::snapshot::Source;
+use seawall_backup::uploads::Uploads;
 use seawall_backup::verify::Extent;
 use seawall_backup::{Archiver, Config, Error, Metrics, Repository};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
 use seawall_policy::{Clock, Rng, Wall};
+use seawall_store::installation::Installation;
 use seawall_testkit::wait::{HANG, eventually_blocking};
 use tempfile::TempDir;
 
@@ -21,8 +24,9 @@ pub(crate) struct Site {
     pub(crate) metrics: Metrics,
 }
 
-pub(crate) fn accept(_: &Path) -> Result<serde_json::Value, String> {
-    Ok(serde_json::Value::Null)
+pub(crate) fn accept(dir: &Path, position: &str) -> Result<Finished, String> {
+    Installation::open(dir).unwrap().start_generation(position).unwrap();
+    Ok(Finished::default())
 }
 
 impl Site {
@@ -52,8 +56,17 @@ impl Site {
 
     pub(crate) fn start(&self) -> Archiver {
         let (config, data, clock) = (self.config.clone(), self.data.clone(), self.clock.clone());
-        Archiver::start(config, data, Box::new(Vec::new), Box::new(accept), clock, self.metrics.clone())
-            .unwrap()
+        let uploads = Uploads::new(&config, &data, Vec::new(), None, clock.clone());
+        Archiver::start(
+            config,
+            data,
+            Box::new(Vec::new),
+            Box::new(accept),
+            clock,
+            self.metrics.clone(),
+            uploads,
+        )
+        .unwrap()
     }
 
     pub(crate) fn back_up(&self) -> Result<seawall_backup::catalog::Manifest, Error> {
@@ -93,7 +106,7 @@ impl Site {
         time
     }
 
-    /// Archives the states in one generation, and stops. Returns a moment for each.
+    /// Archives the states in one series, and stops. Returns a moment for each.
     pub(crate) fn archive_all<const N: usize>(&self, states: [&str; N]) -> [Wall; N] {
         let archiver = self.start();
         let times = states.map(|state| self.archive(state));
