@@ -9,7 +9,7 @@
 //! A node that lost its disk returns with a new id at a known address. Its old id can never vote again and is
 //! removed first; otherwise three nodes would count as four, and one more failure would lose quorum.
 //!
-//! A voter with a backup goes before all empty ones; see [`restored`](crate::restored).
+//! A node with a backup goes before all empty ones; see [`restored`](crate::restored).
 
 use crate::entry::{Member, Members, NodeId};
 use crate::restored::RestoreRole;
@@ -71,7 +71,7 @@ pub fn next_action(
     if let Some(other) = reachable().find(|other| other.cluster.is_some()) {
         return BootstrapAction::Follow(other.id);
     }
-    if reachable().any(|other| other.wants_vote && matches!(other.restore, RestoreRole::Holds(_))) {
+    if reachable().any(|other| matches!(other.restore, RestoreRole::Holds { .. })) {
         return BootstrapAction::Wait;
     }
     let is_lowest = reachable().all(|other| me.address < other.address || !other.wants_vote);

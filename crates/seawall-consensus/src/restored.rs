@@ -45,8 +45,11 @@ pub enum RestoreRole {
     #[default]
     Unaware,
     NoBackup,
-    /// It has a backup that ends with this entry, and no cluster.
-    Holds(LogId),
+    /// It has a backup of `cluster` that ends with `last`, and is in no cluster.
+    Holds {
+        cluster: u64,
+        last: LogId,
+    },
     /// It has bootstrapped its cluster from a backup, after asking these nodes.
     Invites(Vec<NodeId>),
 }
@@ -62,7 +65,7 @@ pub enum RestoreWait {
     Joining(Vec<NodeId>),
     /// The peer has the installation's cluster, in which no node had this node's address.
     Copy { peer: String },
-    /// The peer's cluster is of another installation.
+    /// The peer runs another installation's cluster, or has a backup of another cluster, whose age cannot be compared.
     Foreign { peer: String, theirs: u64, ours: u64 },
 }
 
@@ -94,7 +97,12 @@ impl Backup {
         if let Some(peer) = peers().find(is_related) {
             return Some(RestoreWait::Copy { peer: peer.address.clone() });
         }
-        if let Some((peer, theirs)) = peers().find_map(|peer| Some((peer, peer.cluster?))) {
+
+        let other_cluster = |peer: &PeerInfo| match peer.restore {
+            RestoreRole::Holds { cluster, .. } if cluster != self.cluster => Some(cluster),
+            _ => peer.cluster,
+        };
+        if let Some((peer, theirs)) = peers().find_map(|peer| Some((peer, other_cluster(peer)?))) {
             return Some(RestoreWait::Foreign { peer: peer.address.clone(), theirs, ours: self.cluster });
         }
 
@@ -106,7 +114,9 @@ impl Backup {
 
         let goes_first = |peer: &PeerInfo| match peer.restore {
             _ if !peer.wants_vote => false,
-            RestoreRole::Holds(last) => (last, Reverse(&peer.address)) > (self.last, Reverse(&me.address)),
+            RestoreRole::Holds { last, .. } => {
+                (last, Reverse(&peer.address)) > (self.last, Reverse(&me.address))
+            }
             RestoreRole::Unaware => peer.address < me.address,
             RestoreRole::NoBackup | RestoreRole::Invites(_) => false,
         };
@@ -146,7 +156,9 @@ mod tests {
         let seeds: Vec<_> = others.map(|other| seed(other, None, seen(other).clone())).collect();
 
         match roles[node] {
-            RestoreRole::Holds(last) => backup(*last).reason_to_wait(&member(node), true, &seeds).is_none(),
+            RestoreRole::Holds { last, .. } => {
+                backup(*last).reason_to_wait(&member(node), true, &seeds).is_none()
+            }
             _ => {
                 next_action(&member(node), true, None, &Members::default(), &seeds)
                     == BootstrapAction::Bootstrap
@@ -159,8 +171,8 @@ mod tests {
         let oldest_first = [
             RestoreRole::Unaware,
             RestoreRole::NoBackup,
-            RestoreRole::Holds(LogId { term: 1, index: 9 }),
-            RestoreRole::Holds(LogId { term: 2, index: 5 }),
+            RestoreRole::Holds { cluster: CLUSTER, last: LogId { term: 1, index: 9 } },
+            RestoreRole::Holds { cluster: CLUSTER, last: LogId { term: 2, index: 5 } },
         ];
         for mix in 0..64 {
             let kinds = [mix % 4, mix / 4 % 4, mix / 16];
@@ -190,6 +202,7 @@ mod tests {
             (9, Some(later), &invites, &copy),
             (9, Some(CLUSTER), &RestoreRole::Unaware, &copy),
             (0, Some(1), &RestoreRole::NoBackup, &foreign),
+            (0, None, &RestoreRole::Holds { cluster: 1, last: LogId::default() }, &foreign),
             (0, None, &RestoreRole::NoBackup, &RestoreWait::Silent(vec!["n3".into()])),
         ] {
             let seeds = [seed(1, cluster, role.clone()), SeedPeer { address: "n3".into(), info: None }];

@@ -72,7 +72,10 @@ pub(crate) fn advice(wait: &RestoreWait) -> &'static str {
             "restored, and waiting for every other registry node to respond; if they are lost for good, stop this one \
              and run `seawall registry recover --data DIR`"
         }
-        RestoreWait::Deferring => "restored, and waiting for another registry node to start the cluster",
+        RestoreWait::Deferring => {
+            "restored, and waiting for another voter to start the cluster; if none has a backup, stop this node and run \
+             `seawall registry recover --data DIR`"
+        }
         RestoreWait::Joining(_) => {
             "restored, and waiting for the running cluster's leader to reach this node's address; if that cluster has \
              lost its majority, stop a surviving node and run `seawall registry recover --data DIR` there"
@@ -82,7 +85,7 @@ pub(crate) fn advice(wait: &RestoreWait) -> &'static str {
              registry.cluster.join; to join the cluster, stop this node and run `rm -r DIR/registry`"
         }
         RestoreWait::Foreign { .. } => {
-            "restored, but the other registry nodes run another installation's cluster; stop the nodes whose state you \
+            "restored, but another registry node has the state of a different cluster; stop the nodes whose state you \
              want to discard, and run `rm -r DIR/registry` on them"
         }
     }

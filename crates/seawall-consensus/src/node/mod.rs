@@ -181,7 +181,7 @@ pub async fn start<M: StateMachine>(
     let mut hello =
         Hello::new(replica.core().me(), &config.name, &config.address, replica.cluster(), config.wants_vote);
     if let Some(backup) = replica.restored() {
-        hello.restore = RestoreRole::Holds(backup.last);
+        hello.restore = RestoreRole::Holds { cluster: backup.cluster, last: backup.last };
     }
     let (hello_tx, me) = watch::channel(hello);
     let (sender, inputs) = mpsc::channel();
