@@ -116,6 +116,17 @@ pub fn finish_restore(data: &Path) -> Result<Option<BackupSummary>, ReplicaError
     server.map(|node| mark_restored(node, NodeId(random_id(data)))).transpose()
 }
 
+/// After [`finish_restore`], deletes the server's keys under `prefix`, except those with the rest of their name in `kept`.
+pub fn delete_restored_keys(data: &Path, prefix: &str, kept: &[&str]) -> Result<(), ReplicaError> {
+    let Some(mut node) = open_node(&data.join(RAFT_DIR))? else { return Ok(()) };
+    let keys = node.machine.0.keys(prefix).filter(|(key, _)| !kept.contains(&&key[prefix.len()..]));
+    let commands: Vec<_> = keys.map(|(key, _)| Command::Delete { key: key.clone(), cas: None }).collect();
+    node.machine.execute(&commands);
+
+    let id = node.id();
+    mark_restored(node, id).map(drop)
+}
+
 fn mark_restored(mut node: OfflineNode, id: NodeId) -> Result<BackupSummary, ReplicaError> {
     let mut commands = restored::change_server_id(&node.machine.0, &node.id().to_string(), &id.to_string());
     commands.extend(restored::remove_own_instances(&node.machine.0));

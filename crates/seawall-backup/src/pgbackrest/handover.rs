@@ -11,7 +11,8 @@ use std::time::Duration;
 use super::info::TAKE_OVER;
 use super::process::POLL_INTERVAL;
 use super::server::postmaster;
-use super::{Error, PgBackRest, Stage};
+use super::wal::Archive;
+use super::{Error, Info, PgBackRest, Stage};
 
 /// Limits the watch if `archive_timeout` is long.
 const WATCH_MAX: Duration = Duration::from_secs(600);
@@ -49,12 +50,23 @@ impl PgBackRest {
         if timeline == tip.timeline && !archive.contradicts(timeline, &self.own_history(timeline)) {
             return Ok(());
         }
+        self.watch_tip(&info, &newest.archive, &archive, report)
+    }
 
+    /// Fails if the tip grows beyond `archive`, a listing of the archive directory `id`.
+    pub(super) fn watch_tip(
+        &self,
+        info: &Info,
+        id: &str,
+        archive: &Archive,
+        report: &dyn Fn(Stage),
+    ) -> Result<(), Error> {
         report(Stage::Watching);
+        let tip = info.tip();
         let period = WATCH_MAX.min(2 * self.config.postgres.archive_timeout);
         for _ in 0..WATCH_LISTINGS {
             self.pause(period / WATCH_LISTINGS)?;
-            if self.archive(&info, &newest.archive)?.last_of(tip.timeline) > archive.last_of(tip.timeline) {
+            if self.archive(info, id)?.last_of(tip.timeline) > archive.last_of(tip.timeline) {
                 return Err(Error::OriginalRuns(format!(
                     "another server still archives timeline {}",
                     tip.timeline

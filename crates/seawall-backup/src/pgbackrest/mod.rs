@@ -12,6 +12,7 @@ mod error;
 mod handover;
 mod info;
 mod process;
+mod replacement;
 mod restore;
 mod retention;
 mod schedule;

@@ -176,7 +176,8 @@ fn run_move(args: MoveArgs, clock: Arc<dyn Clock>) -> Result<ExitCode, Failure> 
         let hint = "Move cancelled. The data in the files is unchanged.";
         (job.cancel().map(|()| Vec::new()), "cancelled", hint)
     } else if args.step.complete {
-        let hint = "The move is complete. Set store.url to the database.";
+        let hint = "The move is complete. Set store.url to the database.\n\
+             Uploads and the registry have not moved; for other hosts, see docs/operations/cluster-restore.md.";
         (job.complete().map(|()| Vec::new()), "completed", hint)
     } else if args.step.rollback {
         let hint = "Running systems use the files again. --cancel deletes the database's copy.";

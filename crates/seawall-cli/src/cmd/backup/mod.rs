@@ -3,7 +3,7 @@
 mod data;
 mod open;
 mod parts;
-mod postgres;
+pub(super) mod postgres;
 mod progress;
 mod replace;
 pub(crate) mod restore;

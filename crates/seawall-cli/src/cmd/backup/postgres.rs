@@ -31,7 +31,7 @@ fn failed(error: Error) -> Failure {
     Failure::Failed(escape(&chain(&error)))
 }
 
-fn open(config: &Config) -> Result<PgBackRest, Failure> {
+pub(crate) fn open(config: &Config) -> Result<PgBackRest, Failure> {
     PgBackRest::new(&config.backup, Arc::new(SystemClock::new()), stop_on_signal()?).map_err(failed)
 }
 
@@ -63,7 +63,7 @@ fn show(json: bool, value: Value, lines: impl IntoIterator<Item = String>) -> Re
 }
 
 /// Runs `work` with a spinner that shows its stage, if standard error is a terminal.
-fn with_spinner<T>(
+pub(crate) fn with_spinner<T>(
     first: &'static str,
     work: impl FnOnce(&dyn Fn(Stage)) -> Result<T, Error>,
 ) -> Result<T, Failure> {

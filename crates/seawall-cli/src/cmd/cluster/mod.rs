@@ -18,6 +18,7 @@ mod new_cluster;
 mod patroni;
 mod prometheus;
 mod regions;
+pub(crate) mod restore;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -42,6 +43,11 @@ pub(crate) enum Verb {
     Add(add::AddArgs),
     /// Issue new certificates from the cluster's CA
     Renew(RenewArgs),
+    /// Restore this host's part of a lost cluster: PostgreSQL, the registry, or both
+    ///
+    /// Run it as root on every host, with the same options, before you start any. If interrupted, run it again.
+    #[command(after_help = "  seawall cluster restore --until 2026-11-20T14:03:07Z")]
+    Restore(restore::RestoreArgs),
 }
 
 #[derive(Args)]
@@ -74,6 +80,7 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
         Verb::Init(args) => init::run(&args),
         Verb::Add(args) => add::run(&args),
         Verb::Renew(args) => renew(&args),
+        Verb::Restore(args) => restore::run(&args),
     }
     .map(|()| ExitCode::SUCCESS)
 }

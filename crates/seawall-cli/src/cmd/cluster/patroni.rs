@@ -28,10 +28,12 @@ pub(super) const ONE_REGISTRY: &str =
 pub(super) const DIRECTORY: &str = "patroni";
 const CREDENTIALS: &str = "patroni.credentials";
 pub(super) const CERTIFICATE: &str = "server.pem";
+/// The database hosts, one per line, for `seawall cluster restore`.
+pub(super) const MEMBERS: &str = "members";
 
-const SCOPE: &str = "seawall";
-const PORT: u16 = 5432;
-const API_PORT: u16 = 8008;
+pub(super) const SCOPE: &str = "seawall";
+pub(super) const PORT: u16 = 5432;
+pub(super) const API_PORT: u16 = 8008;
 const API_USER: &str = "patroni";
 /// Enough for nine hosts with the default `store.connections_max`.
 const CONNECTIONS_MIN: usize = 200;
@@ -245,7 +247,7 @@ pub(super) fn write(cluster: &NewCluster<'_>, databases: &mut Databases) -> Resu
     for (index, host) in hosts.iter().enumerate() {
         let registry =
             with_port(registry_for(host, index, registries), Config::default().registry.listen.port());
-        patroni.write_host(host)?;
+        directory::write(&patroni.write_host(host)?.join(MEMBERS), hosts.join("\n") + "\n")?;
         patroni.write_server(&Server {
             host,
             scope: SCOPE,

@@ -1,0 +1,55 @@
+//! What the administrator does after a host is restored.
+
+use super::RestoreArgs;
+use super::roles::Roles;
+
+pub(super) fn next(roles: &Roles, args: &RestoreArgs) -> Vec<String> {
+    let mut lines = vec![String::new(), "This host is ready. Next:".to_owned()];
+    let mut number = 0;
+    let mut add = |text: &str, commands: &[String]| {
+        number += 1;
+        lines.push(format!("{number}. {text}"));
+        lines.extend(commands.iter().map(|command| format!("     {command}")));
+    };
+
+    add("Complete this command on every other host, with the same options.", &[]);
+    if roles.database.is_none() && roles.patroni.is_empty() {
+        let moment = args.moment();
+        add(&format!("If a provider runs PostgreSQL, have it restore the database to {moment}."), &[]);
+        add(
+            "In that case, put its URL into store.url on every host, and run once:",
+            &["seawall store adopt URL".to_owned()],
+        );
+    }
+
+    let database_unit = if roles.patroni.is_empty() { "postgresql" } else { "patroni" };
+    let units = [roles.database.as_ref().map(|_| database_unit), roles.seawall.as_ref().map(|_| "seawall")];
+    let units = Vec::from_iter(units.into_iter().flatten()).join(" ");
+    add("Start all hosts, in any order. On this one:", &[format!("systemctl enable --now {units}")]);
+
+    if let Some(role) = &roles.database {
+        let file = role.file.display();
+        let flag = if args.take_over { " --take-over" } else { "" };
+        add(
+            "PostgreSQL archives from its start. Test that, and start the service that schedules its backups:",
+            &[
+                format!("seawall backup setup{flag} --config {file}"),
+                format!("seawall backup schedule --config {file}"),
+            ],
+        );
+    }
+
+    if let Some(role) = &roles.seawall {
+        let file = role.file.display();
+        if !role.config.chat.files.url.is_empty() || !role.config.feed.files.url.is_empty() {
+            add(
+                "If the file store was lost too, run on one host, as Seawall's user:",
+                &[format!("seawall files restore --config {file} --data {}", args.data.display())],
+            );
+        }
+        let wait =
+            if args.take_over { "" } else { " Backups and uploads wait up to 10 minutes for the old hosts." };
+        add(&format!("Check the cluster.{wait}"), &[format!("seawall status --config {file} --wait 15m")]);
+    }
+    lines
+}
