@@ -189,16 +189,16 @@ struct Range<T> {
 }
 
 impl RawBackup {
-    /// `None` if the annotation is invalid.
-    fn annotation_or<T: DeserializeOwned>(&self, key: &str, absent: T) -> Option<T> {
-        self.annotation.get(key).map_or(Some(absent), |json| serde_json::from_str(json).ok())
+    /// An invalid annotation counts as absent, so that it blocks no restore.
+    fn parsed<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        serde_json::from_str(self.annotation.get(key)?).ok()
     }
 
     fn convert(&self, databases: &[RawDatabase]) -> Option<Backup> {
         let database = databases.iter().find(|database| database.id == self.database.id)?;
         let holds = self.annotation.iter().filter_map(|(key, json)| Some((key.strip_prefix(HOLD)?, json)));
         let started = Wall(self.timestamp.start.checked_mul(1000)?);
-        let stamp = self.annotation_or(STAMP, Stamp::trusting(started))?;
+        let stamp = self.parsed(STAMP).unwrap_or(Stamp::trusting(started));
 
         Some(Backup {
             label: self.label.clone(),
@@ -219,8 +219,8 @@ impl RawBackup {
             wal: (Segment::parse(&self.archive.start)?, Segment::parse(&self.archive.stop)?),
             lsn: (parse_lsn(&self.lsn.start)?, parse_lsn(&self.lsn.stop)?),
             stamp,
-            found: self.annotation_or(FOUND, Tip::default())?,
-            take_over: self.annotation_or(TAKE_OVER, TakeOver::default())?,
+            found: self.parsed(FOUND).unwrap_or_default(),
+            take_over: self.parsed(TAKE_OVER).unwrap_or_default(),
         })
     }
 }

@@ -163,7 +163,7 @@ impl Abuse {
         match finding {
             Finding::Unknown => {}
             Finding::Clean => {
-                link.review = None;
+                link.review.take_if(|review| before.needs_recheck && review.verdict == Verdict::Held);
                 if next.watched.is_none() {
                     next.due_at = recheck::next_turn(link, now);
                 }

@@ -93,7 +93,8 @@ async fn check(service: &Service, link: StoredLink) -> Result<(StoredLink, Optio
 
     let change = |current: &mut StoredLink| {
         // New targets have a follow-up of their own, and an administrator's review leaves none.
-        if current.targets().eq(link.targets()) && current.follow_up.is_some() {
+        let is_unchanged = current.targets().eq(link.targets()) && current.review == link.review;
+        if is_unchanged && current.follow_up.is_some() {
             current.review.clone_from(&checked.review);
             current.follow_up = left;
         }

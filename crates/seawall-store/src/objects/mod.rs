@@ -41,7 +41,6 @@ pub struct Objects {
 struct Shared {
     /// The same bucket, deleting with DeleteObjects.
     bulk: Option<Arc<dyn ObjectStore>>,
-    /// Set once single deletes have worked where DeleteObjects failed.
     lacks_bulk_delete: AtomicBool,
     /// Whether the service applies `If-Match` to writes.
     has_conditions: OnceCell<bool>,
@@ -143,16 +142,12 @@ impl Objects {
     pub async fn delete(&self, keys: &[String]) -> Result<(), ObjectError> {
         let Shared { bulk, lacks_bulk_delete, .. } = &*self.shared;
         let bulk = bulk.as_deref().filter(|_| keys.len() > 1 && !lacks_bulk_delete.load(Ordering::Relaxed));
-        // Services without DeleteObjects fail in many ways, including 404.
-        if let Some(bulk) = bulk
-            && delete_from(bulk, keys, |_| false).await.is_ok()
-        {
-            return Ok(());
+        if let Some(bulk) = bulk {
+            // Services without DeleteObjects fail in many ways, so any error leads to single deletes.
+            let Err(error) = delete_from(bulk, keys, |_| false).await else { return Ok(()) };
+            lacks_bulk_delete.fetch_or(is_unsupported(&error) || is_not_found(&error), Ordering::Relaxed);
         }
-
-        delete_from(&*self.store, keys, is_not_found).await.map_err(self.error("delete from", ""))?;
-        lacks_bulk_delete.fetch_or(bulk.is_some(), Ordering::Relaxed);
-        Ok(())
+        delete_from(&*self.store, keys, is_not_found).await.map_err(self.error("delete from", ""))
     }
 
     /// Deletes what killed uploads left below `prefix` in a directory. Blocks. A bucket needs a lifecycle rule
@@ -210,7 +205,9 @@ fn describe(error: &object_store::Error) -> String {
 /// in its message.
 fn is_unsupported(error: &object_store::Error) -> bool {
     let text = chain(error);
-    [400, 405, 501].iter().any(|status| text.contains(&format!("status code: {status}")))
+    // Amazon also gives 400 for a timeout, and for an expired or invalid token.
+    let is_transient = ["RequestTimeout<", "Token<"].iter().any(|code| text.contains(code));
+    !is_transient && [400, 405, 501].iter().any(|status| text.contains(&format!("status code: {status}")))
 }
 
 /// Stops at the first error that `is_harmless` does not accept.

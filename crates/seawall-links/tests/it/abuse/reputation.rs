@@ -9,7 +9,7 @@ use axum::Router;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use seawall_links::abuse::{self, Protocol, ReputationConfig, sweep};
 use seawall_links::caller::Caller;
-use seawall_links::link::LinkState;
+use seawall_links::link::{LinkState, StoredLink};
 use seawall_links::service::{Service, ShortenRequest};
 use seawall_net::host::Host;
 use seawall_policy::Wall;
@@ -242,8 +242,9 @@ struct WebRisk {
 impl WebRisk {
     async fn start(rechecks_per_hour: u32) -> WebRisk {
         let checker = Checker::start(Mode::Working).await;
-        let config =
+        let mut config =
             patient(ReputationConfig { protocol: Protocol::WebRisk, rechecks_per_hour, ..checker.config() });
+        config.abuse.score_creators = abuse::Creators::All;
         let data = tempdir().unwrap();
         let clock = TestClock::new();
         let host = Host { clock: clock.clone(), ..host() };
@@ -292,19 +293,38 @@ async fn hold_ends_with_its_match_and_clean_links_are_checked_again() {
 }
 
 #[tokio::test]
-async fn hold_that_an_administrator_confirmed_stays() {
-    let site = WebRisk::start(60).await;
-    site.list_all(5);
-    shorten(&site.service, "page").await;
+async fn clean_result_lifts_no_review_by_an_administrator_or_by_score() {
+    for (verdict, state) in
+        [(Some("held"), LinkState::Held), (Some("blocked"), LinkState::Blocked), (None, LinkState::Held)]
+    {
+        let site = WebRisk::start(60).await;
+        let service = &site.service;
+        let id = service.domains.id("page", None).unwrap();
+        let operator = Caller::default();
+        let deadline = Deadline::after(service.clock.now(), HANG);
+        let retarget = async |url: &'static str| {
+            let change = |link: &mut StoredLink| {
+                link.url = url.into();
+                Ok(())
+            };
+            service.modify(&id, &operator, deadline, &change).await.unwrap();
+        };
 
-    let id = site.service.domains.id("page", None).unwrap();
-    let review =
-        serde_json::from_value(json!({"verdict": "held", "reason": "reputation service: MALWARE"})).unwrap();
-    let deadline = Deadline::after(site.service.clock.now(), HANG);
-    site.service.review(&id, &review, &Caller::default(), deadline).await.unwrap();
+        if let Some(verdict) = verdict {
+            site.list_all(5);
+            shorten(service, "page").await;
+            let review = json!({"verdict": verdict, "reason": "reputation service: MALWARE"});
+            service.review(&id, &serde_json::from_value(review).unwrap(), &operator, deadline).await.unwrap();
+        } else {
+            shorten(service, "page").await;
+            retarget("https://bit.ly/a.exe").await;
+        }
 
-    site.checker.mode.send_replace(Mode::Working);
-    assert_eq!(site.after(DAY_MINUTES).await, (LinkState::Held, 1));
+        site.checker.mode.send_replace(Mode::Working);
+        assert_eq!(site.after(2 * DAY_MINUTES).await, (state, 1), "{verdict:?}");
+        retarget("https://example.org/clean").await;
+        assert_eq!(site.after(2 * DAY_MINUTES).await, (state, 1), "{verdict:?}");
+    }
 }
 
 #[tokio::test]
