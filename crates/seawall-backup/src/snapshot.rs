@@ -37,16 +37,7 @@ pub struct Source {
 impl Repository {
     /// Takes a snapshot that belongs to no archive, whether or not the systems run.
     pub fn back_up(&self, source: &Source, progress: Progress<'_>) -> Result<Manifest, Error> {
-        let objects = self.list("snapshots")?;
-        let newest = objects.iter().filter(|object| object.key.contains(".zst"));
-        let newest = newest.max_by_key(|object| elapsed_of_key(&object.key));
-        if !self.keys.encrypts() && newest.is_some_and(|object| object.key.ends_with(".age")) {
-            let location = self.location();
-            return Err(Error::Refused(format!(
-                "the backups in {location} are encrypted, and this one would not be; pass --identity-file"
-            )));
-        }
-
+        self.check_encryption()?;
         let slot = self.reserve(&source.data)?;
         let (_, snapshot) = Capture::start(&source.data, self.clock.clone())?;
         // Its place is fixed, so an archiver that starts now need not wait for the upload.
@@ -57,6 +48,20 @@ impl Repository {
         let time = snapshot.time();
         let checkpoint = Checkpoint { series: Series::new_name(time, slot.sequence)?, number: 0, time };
         self.store_snapshot(snapshot, checkpoint, slot.placement, &source.config_files, progress)
+    }
+
+    /// Refuses to add a backup in clear to encrypted ones.
+    pub(crate) fn check_encryption(&self) -> Result<(), Error> {
+        let objects = self.list("snapshots")?;
+        let newest = objects.iter().filter(|object| object.key.contains(".zst"));
+        let newest = newest.max_by_key(|object| elapsed_of_key(&object.key));
+        if !self.keys.encrypts() && newest.is_some_and(|object| object.key.ends_with(".age")) {
+            let location = self.location();
+            return Err(Error::Refused(format!(
+                "the backups in {location} are encrypted, and this one would not be; pass --identity-file"
+            )));
+        }
+        Ok(())
     }
 
     fn reserve(&self, data: &Path) -> Result<Slot, Error> {

@@ -1,4 +1,4 @@
-//! Uploads a series's checkpoints as segments, in order, so that a crash leaves no hole.
+//! Uploads a series' checkpoints as segments, in order, so that a crash leaves no hole.
 
 use std::path::Path;
 use std::sync::mpsc::Receiver;

@@ -106,7 +106,7 @@ impl Segment {
     }
 }
 
-/// States that `checkpoint` was uploaded, and was still current at `time`. Without it, the loss of a series's
+/// States that `checkpoint` was uploaded, and was still current at `time`. Without it, the loss of a series'
 /// last segments would look like an idle system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Head {

@@ -16,7 +16,7 @@ use std::sync::Mutex;
 use std::time::{Duration, UNIX_EPOCH};
 
 use seawall_store::claim::{self, Access, Claim, ClaimError};
-use seawall_store::installation::{Engine, Identity, Installation, InstallationId, Record, Relation};
+use seawall_store::installation::{Engine, Identity, Installation, Record, Relation};
 use seawall_store::objects::Location;
 use serde::{Deserialize, Serialize};
 
@@ -65,7 +65,7 @@ pub(crate) struct Note {
     /// See [`directory_id`].
     directory: String,
     /// See [`shared_store`].
-    store: Option<InstallationId>,
+    store: Option<Identity>,
     pub(crate) series: String,
     pub(crate) sequence: u64,
     renewals: u64,
@@ -121,11 +121,8 @@ impl Writer {
         let is_behind = position.is_behind(&note, archived);
         let is_same_generation =
             self.claim.identity().is_some_and(|holder| self.identity.relation_to(holder) == Relation::Same);
-        let is_new_member = position.sequence == 0
-            && !self.identity.is_restored()
-            && note.store.is_some_and(|store| shared_store(&self.data) == Some(store));
 
-        let access = if is_new_member {
+        let access = if position.sequence == 0 && self.is_new_member(repository, &note)? {
             Access::Replace
         } else if is_same_generation && is_behind && !self.claim.is_take_over_requested() {
             return Err(Blocked::Stale.error(format!(
@@ -141,6 +138,23 @@ impl Writer {
         };
         self.claim.check(access)?;
         Ok(Permit { access, note, is_legacy: false })
+    }
+
+    /// Whether this directory has joined the cluster whose member wrote `note`. Waits while it has joined none.
+    fn is_new_member(&self, repository: &Repository, note: &Note) -> Result<bool, Error> {
+        let Some(store) = note.store.as_ref().filter(|_| !self.identity.is_restored()) else {
+            return Ok(false);
+        };
+        match shared_store(&self.data) {
+            Some(own) => Ok(matches!(own.relation_to(store), Relation::Same | Relation::Descendant)),
+            None if self.claim.is_take_over_requested() => Ok(false),
+            None => Err(Blocked::Held.error(format!(
+                "{} holds the backups of a host of {store}; {} continues them once it has joined the same \
+                 PostgreSQL, and otherwise needs its own backup.host",
+                repository.location(),
+                self.data.display()
+            ))),
+        }
     }
 
     fn check_unclaimed(&self, repository: &Repository) -> Result<Permit, Error> {
@@ -231,10 +245,10 @@ fn directory_id(data: &Path) -> Result<String, Error> {
 
 /// The installation in PostgreSQL that `data` has joined, if it has no shards of its own. Such a directory is one
 /// member of a cluster, and another member of the same one can continue its backups.
-fn shared_store(data: &Path) -> Option<InstallationId> {
+fn shared_store(data: &Path) -> Option<Identity> {
     let sets = Record::read(data).ok()??.sets;
     let is_shared = sets.values().all(|set| set.engine == Engine::Postgres);
-    sets.values().next().filter(|_| is_shared).map(|set| set.identity.installation())
+    sets.values().next().filter(|_| is_shared).map(|set| set.identity.clone())
 }
 
 impl Repository {

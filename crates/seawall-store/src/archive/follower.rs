@@ -43,7 +43,7 @@ const LOCK_PAUSE: Duration = Duration::from_micros(50);
 const BACKFILL_TRIES_MAX: u32 = 5;
 const BACKFILL_PAUSE: Duration = Duration::from_millis(1);
 
-/// The root pages of the tables that change while nobody writes: leases, and the positions that their renewals advance.
+/// The root pages of the tables that change in an idle system: leases, and the positions that their renewals advance.
 /// A restored directory needs none of these changes. Each table normally fits its root page; any other page counts as data.
 const BOOKKEEPING_PAGES: &str = "
     SELECT rootpage FROM sqlite_schema WHERE type = 'table' AND (

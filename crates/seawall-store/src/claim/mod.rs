@@ -31,6 +31,8 @@ pub const KEY: &str = "claim.json";
 pub const RENEW_INTERVAL: Duration = Duration::from_secs(300);
 /// A holder may miss one renewal.
 const EXPIRY: Duration = RENEW_INTERVAL.saturating_mul(2);
+/// How long a holder may take to restart.
+const RESTART_GRACE: Duration = Duration::from_secs(60);
 /// Conditional puts in one call. Each conflict means that another process has made progress.
 const ATTEMPTS_MAX: usize = 16;
 
@@ -90,7 +92,7 @@ pub struct Claim {
     current: Option<(Document, Version)>,
     /// When each holder's latest renewal was first seen.
     first_seen: BTreeMap<(String, u64), Mono>,
-    /// When the first and the latest version of the claim were first read.
+    /// The first and the latest read that found another live holder.
     watched: Option<(Mono, Mono)>,
 }
 
@@ -125,7 +127,7 @@ impl Claim {
     /// Acquires or renews the claim with [`Access::Shared`].
     pub async fn renew(&mut self) -> Result<(), ClaimError> {
         for attempt in 0..ATTEMPTS_MAX {
-            let is_alone = self.is_held() && self.document().is_some_and(|found| found.holders.len() == 1);
+            let is_alone = self.is_held() && self.holders().count() == 1;
             if attempt > 0 || !is_alone {
                 self.read().await?;
             }
@@ -149,16 +151,15 @@ impl Claim {
 
     /// Reads the claim. The methods below go by what was last read or written.
     pub async fn read(&mut self) -> Result<(), ClaimError> {
-        let found = Document::read(&self.objects).await?;
-        let now = self.clock.now();
-        if found.as_ref().map(|(_, version)| version) != self.version() {
-            self.watched = Some((self.watched.map_or(now, |(first, _)| first), now));
-        }
-        self.current = found;
+        self.current = Document::read(&self.objects).await?;
 
-        let renewals = self.document().into_iter().flat_map(|found| &found.holders).map(Holder::renewal);
+        let now = self.clock.now();
+        let renewals = self.holders().map(Holder::renewal);
         let since = |renewal: &(String, u64)| self.first_seen.get(renewal).copied().unwrap_or(now);
         self.first_seen = renewals.map(|renewal| (renewal.clone(), since(&renewal))).collect();
+        if self.other_live_holders().next().is_some() {
+            self.watched = Some((self.watched.map_or(now, |(first, _)| first), now));
+        }
         Ok(())
     }
 
@@ -177,7 +178,7 @@ impl Claim {
     /// Whether this process is a holder.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.document().is_some_and(|found| found.holders.iter().any(|holder| holder.id == self.me.id))
+        self.holders().any(|holder| holder.id == self.me.id)
     }
 
     /// Whether the user has [asked](request_take_over) for a take-over that this location has not honoured yet.
@@ -250,8 +251,8 @@ impl Claim {
 
     async fn write(&mut self, mut next: Document) -> Result<bool, ClaimError> {
         next.revise(&self.me.id, take_over::requested(&self.data));
-        let PutOutcome::Written(version) = self.objects.put_if(KEY, next.encode(), self.version()).await?
-        else {
+        let expected = self.current.as_ref().map(|(_, version)| version);
+        let PutOutcome::Written(version) = self.objects.put_if(KEY, next.encode(), expected).await? else {
             return Ok(false);
         };
         self.current = Some((next, version));
@@ -262,24 +263,29 @@ impl Claim {
         self.current.as_ref().map(|(document, _)| document)
     }
 
-    fn version(&self) -> Option<&Version> {
-        self.current.as_ref().map(|(_, version)| version)
+    /// A copy that has seen a live holder may be a rehearsal, and must not get the location just because the original
+    /// restarts. After a whole period side by side that is likely, so it waits as long as for a lost holder.
+    fn may_be_restarting(&self) -> bool {
+        let Some((first, latest)) = self.watched else { return false };
+        let grace =
+            if latest.since(first) >= RENEW_INTERVAL { EXPIRY } else { RESTART_GRACE + self.poll_interval() };
+        self.clock.now().since(latest) < grace && !self.holders().any(|holder| self.is_expired(holder))
     }
 
-    /// A copy that has run beside the holder for a whole period is probably a rehearsal. It must not get the location
-    /// just because the original restarts.
-    fn may_be_restarting(&self) -> bool {
-        self.watched.is_some_and(|(first, latest)| {
-            latest.since(first) >= RENEW_INTERVAL && self.clock.now().since(latest) < EXPIRY
-        })
+    fn holders(&self) -> impl Iterator<Item = &Holder> {
+        self.document().into_iter().flat_map(|found| &found.holders)
     }
 
     fn other_live_holders(&self) -> impl Iterator<Item = &Holder> {
-        self.document().into_iter().flat_map(|found| &found.holders).filter(|holder| {
-            let since = self.first_seen.get(&holder.renewal());
-            let is_expired = since.is_some_and(|since| self.clock.now().since(*since) >= EXPIRY);
-            holder.id != self.me.id && !is_expired && !holder.process.as_ref().is_some_and(Process::is_dead)
+        self.holders().filter(|holder| {
+            holder.id != self.me.id
+                && !self.is_expired(holder)
+                && !holder.process.as_ref().is_some_and(Process::is_dead)
         })
+    }
+
+    fn is_expired(&self, holder: &Holder) -> bool {
+        self.first_seen.get(&holder.renewal()).is_some_and(|since| self.clock.now().since(*since) >= EXPIRY)
     }
 
     fn contended(&self) -> ClaimError {

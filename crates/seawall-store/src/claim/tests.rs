@@ -45,26 +45,31 @@ async fn restored_generation_waits_until_every_holder_has_released_or_expired() 
 
     one.release().await.unwrap();
     assert!(matches!(restored.renew().await, Err(ClaimError::Held { .. })));
-    site.clock.advance(EXPIRY);
+    site.clock.advance(RENEW_INTERVAL);
     restored.renew().await.unwrap();
     assert!(!two.update(Value::Null).await.unwrap());
     assert!(matches!(two.renew().await, Err(ClaimError::Superseded(_))));
 }
 
 #[tokio::test]
-async fn release_frees_the_claim_at_once_except_for_a_copy_that_has_run_beside_it() {
-    let site = Site::new();
-    let mut original = site.claim(&site.first);
-    let [mut rehearsal, mut successor] = [(); 2].map(|()| site.restored());
-    for copy in [&mut rehearsal, &mut successor] {
-        site.clock.advance(RENEW_INTERVAL);
+async fn copy_that_has_seen_the_holder_gives_it_time_to_restart() {
+    for (sightings, minutes) in [(0, 0), (1, 2), (2, 10)] {
+        let site = Site::new();
+        let mut original = site.claim(&site.first);
+        let mut copy = site.restored();
         original.renew().await.unwrap();
-        assert!(matches!(copy.renew().await, Err(ClaimError::Held { .. })));
-    }
+        for _ in 0..sightings {
+            site.clock.advance(RENEW_INTERVAL);
+            assert!(matches!(copy.renew().await, Err(ClaimError::Held { .. })));
+        }
 
-    original.release().await.unwrap();
-    assert!(matches!(rehearsal.renew().await, Err(ClaimError::Held { .. })));
-    successor.renew().await.unwrap();
+        original.release().await.unwrap();
+        for _ in 0..minutes {
+            assert!(matches!(copy.renew().await, Err(ClaimError::Held { .. })));
+            site.clock.advance(Duration::from_secs(60));
+        }
+        copy.renew().await.unwrap();
+    }
 }
 
 #[tokio::test]
@@ -100,6 +105,7 @@ async fn one_of_two_successors_gets_the_claim_of_a_dead_process() {
     child.kill().unwrap();
     child.wait().unwrap();
     assert!(matches!(while_alive, [Err(ClaimError::Held { .. }), Err(ClaimError::Held { .. })]));
+    site.clock.advance(2 * RESTART_GRACE);
     assert!(one.acquire(Access::Exclusive, Value::Null).await.unwrap());
     assert!(!two.acquire(Access::Exclusive, Value::Null).await.unwrap());
 }

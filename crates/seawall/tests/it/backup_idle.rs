@@ -1,4 +1,4 @@
-//! What the systems write while nobody uses them causes no upload.
+//! What idle systems write causes no upload.
 
 use std::fs;
 

@@ -152,7 +152,7 @@ fn reinstalled_host_continues_its_backups_once_it_has_rejoined() {
     lost.archive_all(["lost"]);
 
     let new = Site { config: lost.config.clone(), ..Site::new() };
-    assert!(new.back_up().unwrap_err().to_string().contains("another installation"));
+    assert!(new.back_up().unwrap_err().to_string().contains("once it has joined"));
     new.join(&new);
     assert!(new.back_up().unwrap_err().to_string().contains("another installation"));
     new.join(&lost);
