@@ -299,6 +299,8 @@ fn restored_directory_stays_out_of_a_database_in_use() {
         during(|| renew(&server, 1), || copy.assert_refused(configured, "installation rejoin"));
         let rollback = copy.move_to(url).roll_back(keep_going).unwrap_err();
         assert!(rollback.to_string().contains("installation rejoin"), "{rollback}");
+        let split = Reshard { databases: vec![Server::parse(url, None).unwrap()], ..copy.split() };
+        assert!(split.run(keep_going).unwrap_err().to_string().contains("installation rejoin"));
 
         copy.installation().rejoin().unwrap();
         let isolated = copy.released(configured).with_installation(copy.installation().isolated(true));

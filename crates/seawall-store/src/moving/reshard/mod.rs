@@ -30,7 +30,9 @@ use self::state::SetState;
 pub(super) use self::state::unfinished_command;
 use super::file::SqliteSource;
 use super::{MoveError, MoveFailpoints, MoveReport, OnProgress, Progress};
+use crate::error::OpenError;
 use crate::files::Migration;
+use crate::installation::Installation;
 use crate::layout::{ShardId, Storage, Survey};
 use crate::limits;
 use crate::sql::postgres::{PostgresSource, Server};
@@ -278,6 +280,13 @@ impl Reshard {
     /// Reads the sets that have shards. With `is_exclusive`, first excludes other commands and finishes an
     /// interrupted cutover.
     fn states(&self, is_exclusive: bool) -> Result<Vec<SetState<'_>>, MoveError> {
+        if is_exclusive
+            && let Some(installation) =
+                Installation::find(&self.data, &self.clock).map_err(OpenError::from)?
+        {
+            installation.check_access(&self.databases).map_err(OpenError::from)?;
+        }
+
         let mut states = Vec::new();
         for (set, migrations) in &self.sets {
             // Look before locking, so that a wrong location leaves no trace.
