@@ -50,7 +50,6 @@ impl Keys {
     }
 
     /// Text that is equal for equal sets of recipients. It can hold secret keys.
-    #[expect(deprecated, reason = "most age keys are X25519 keys")]
     pub(crate) fn recipient_list(&self) -> String {
         let public = |line: &str| match line.parse::<age::x25519::Identity>() {
             Ok(identity) => identity.to_public().to_string(),

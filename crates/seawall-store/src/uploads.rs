@@ -3,6 +3,7 @@
 //!
 //! A backup reads the tables of files without opening their set: it may have an older schema, or be in use elsewhere.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -150,6 +151,18 @@ impl Shards {
             reader.read_files(&mut files, clock)
         })?;
         Ok(marked.map(|inventory| Inventory { files, ..inventory }))
+    }
+
+    /// The databases that hold the files' rows. Blocks.
+    pub fn databases(&self, set: &str, clock: &Arc<dyn Clock>) -> Result<Vec<Server>, MoveError> {
+        let mut servers = BTreeMap::new();
+        self.each_shard(set, clock, &mut |shard| {
+            if let ShardLocation::Schema(schema) = &shard.location {
+                servers.insert(schema.server.to_string(), schema.server.clone());
+            }
+            Ok(())
+        })?;
+        Ok(servers.into_values().collect())
     }
 
     /// Stops serving `files`, and has the clean-up delete their rows. Blocks.

@@ -5,7 +5,7 @@ use seawall_net::host::chain;
 use super::ledger::{Ledger, Moment, Period};
 use super::pool;
 use super::session::{Directory, Session, optional};
-use crate::catalog::{Catalog, Span};
+use crate::catalog::{Catalog, Manifest, Span};
 use crate::format::{decode_document, encode_document};
 use crate::keys::Keys;
 use crate::{Error, Repository};
@@ -46,23 +46,20 @@ pub(super) fn list(
 }
 
 fn of_data_directory(catalog: &Catalog) -> Vec<Period> {
+    let moment = |snapshot: &Manifest| Moment { name: snapshot.id.clone(), time: Some(snapshot.time) };
     let spans = catalog.spans();
-    // Segments of the newest archive may still be waiting for their upload.
-    let growing = spans.iter().rposition(|span| !span.segments.is_empty());
+    let current = catalog.note.as_ref().map(|note| &note.series);
+    let growing = spans.iter().rposition(|span| Some(&span.snapshots[0].series) == current);
     let period = |(index, span): (usize, &Span<'_>)| {
         let first = span.snapshots[0];
-        let end = Moment { name: format!("{}/{}", first.series, span.last), time: None };
-        Period {
-            start: Moment { name: first.id.clone(), time: Some(first.time) },
-            end: (Some(index) != growing).then_some(end),
-        }
+        // With PostgreSQL, the rows change without a new checkpoint.
+        let end = Moment { name: format!("{}/{}/{}", first.series, span.last, span.until.0), time: None };
+        let end = if span.segments.is_empty() && span.from == span.until { moment(first) } else { end };
+        Period { start: moment(first), end: (Some(index) != growing).then_some(end) }
     };
 
     // Pruning can make any snapshot the start or the whole of a span, so the ledger must know each from the beginning.
-    let snapshots = catalog.snapshots.iter().map(|snapshot| Period {
-        start: Moment { name: snapshot.id.clone(), time: Some(snapshot.time) },
-        end: Some(Moment { name: format!("{}/{}", snapshot.series, snapshot.checkpoint), time: None }),
-    });
+    let snapshots = catalog.snapshots.iter().map(|it| Period { start: moment(it), end: Some(moment(it)) });
     spans.iter().enumerate().map(period).chain(snapshots).collect()
 }
 

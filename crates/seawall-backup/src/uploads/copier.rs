@@ -10,14 +10,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use seawall_net::host::chain;
 use seawall_policy::Mono;
-use seawall_store::installation::Installation;
 use seawall_store::uploads::{StoredFile, UploadBackup};
 use tokio::sync::watch;
 
 use super::Uploads;
 use super::pool::Pool;
 use super::session::{Directory, Session, for_each, optional};
-use crate::Error;
+use crate::ownership::Blocked;
+use crate::{Error, Repository};
 
 /// Eight minutes of 20 uploads a second.
 const QUEUE_MAX: usize = 10_000;
@@ -172,10 +172,13 @@ impl Worker<'_> {
     fn may_write(&mut self) -> Result<bool, Error> {
         let now = self.uploads.clock.now();
         if self.claimed_at.is_none_or(|at| now.since(at) >= CLAIM_TRUSTED_FOR) {
-            let own = Installation::open(&self.uploads.data)?.identity()?;
-            let is_others =
-                self.session.is_claimed_by_other(self.session.own_backups()?, &own, &self.uploads.data)?;
-            self.claimed_at = (!is_others).then_some(now);
+            let Uploads { config, data, clock, .. } = self.uploads;
+            self.claimed_at = match Repository::claim(config, data, clock.clone()) {
+                Ok(_) => Some(now),
+                // An old clone passes the file store's claim as the original would, so its deletions must fail here.
+                Err(Error::Blocked { reason, .. }) if reason != Blocked::Stale => None,
+                Err(error) => return Err(error),
+            };
         }
         Ok(self.claimed_at.is_some())
     }

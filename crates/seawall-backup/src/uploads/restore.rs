@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use seawall_net::host::chain;
+use seawall_store::installation::Installation;
 use seawall_store::objects::Location;
 use seawall_store::uploads::{FileRow, Inventory, MARKER_CONTENTS, Shards, claim_location};
 
@@ -43,6 +44,11 @@ impl Uploads {
     /// `forgets_missing`, the system gives up the files that are in no backup.
     pub fn repair(&self, system: &str, forgets_missing: bool) -> Result<Report, Error> {
         let Some(found) = Comparison::new(self, system)? else { return Ok(Report::default()) };
+        let table_error = |source| Error::FileTable { system: found.store.system, source: Box::new(source) };
+
+        // A restored directory may lead to the original's database, and so to its rows and its claim.
+        let databases = self.shards.databases(system, &self.clock).map_err(table_error)?;
+        Installation::open(&self.data)?.check_access(&databases)?;
         found.check_claim()?;
         if let Location::Directory(path) = &found.store.location {
             path.ancestors().find(|path| path.exists()).map_or(Ok(()), crate::check_user)?;
@@ -50,11 +56,7 @@ impl Uploads {
         let (mut report, lost) = found.put_back(true)?;
 
         if forgets_missing && lost.len() == report.missing {
-            let released = self.shards.release(system, &lost, &self.clock);
-            released.map_err(|source| Error::FileTable {
-                system: found.store.system,
-                source: Box::new(source),
-            })?;
+            self.shards.release(system, &lost, &self.clock).map_err(table_error)?;
             report.problems.clear();
         }
         if report.problems.is_empty() {

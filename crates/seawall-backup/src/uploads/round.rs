@@ -16,6 +16,8 @@ use crate::{Error, Repository};
 impl Uploads {
     /// Copies the files that are in no backup. The caller has claimed `repository`.
     pub fn back_up(&self, repository: &Repository) -> Result<Report, Error> {
+        repository.check_encryption()?;
+
         let mut total = Report::default();
         for store in &self.stores {
             let round = self.inventory(store).and_then(|inventory| match inventory {

@@ -198,6 +198,10 @@ fn copies_are_encrypted_and_a_new_key_reads_all_files_in_use() {
     site.back_up();
     assert!(fs::read(&site.stored("uploads")[0]).unwrap().starts_with(crate::keys::MAGIC));
 
+    site.uploads.config.identity_file.clear();
+    assert!(site.uploads.back_up(&site.claim()).is_err());
+    assert_eq!(site.stored("uploads").len(), 1);
+
     site.use_new_key();
     assert_eq!(site.backed_up("aa"), None);
     site.back_up();
@@ -240,11 +244,17 @@ fn a_deletion_waits_until_the_file_is_copied() {
         let copier = Copier::start(site.uploads.clone()).unwrap();
         block_on(copier.before_deletion(file.clone()))
     };
-    assert!(!may_delete(), "the backup location does not exist");
+    fs::write(&site.uploads.config.url, "not a directory").unwrap();
+    assert!(!may_delete());
 
-    site.claim();
+    fs::remove_file(&site.uploads.config.url).unwrap();
     assert!(may_delete());
     assert_eq!(site.backed_up("aa").unwrap(), b"a");
+
+    // The directory falls behind its backups, as an old clone is.
+    site.back_up();
+    fs::remove_dir_all(site.uploads.data.join(crate::STATE_DIR)).unwrap();
+    assert!(!may_delete());
 }
 
 #[test]

@@ -187,6 +187,11 @@ fn two_hosts_on_postgresql_share_one_backup_that_refills_a_lost_store() {
     assert_eq!(stored(&shared.path().join("backups/uploads")).len(), 1);
 
     fs::remove_dir_all(files.join("chat")).unwrap();
+    let copy = Host { site: Site::temporary(), settings: hosts[0].settings.clone() };
+    eventually("the directory is restored", || copy.run(&["restore"]).status.success());
+    assert_fails(&copy.run(&["files", "restore", "--forget-missing"]), "installation rejoin");
+    assert!(!files.join(key_of(&messages[0])).exists());
+
     stdout_of(&hosts[1].run(&["files", "restore"]));
     assert!(messages.iter().all(|message| is_served(&first, message)));
 }
