@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream;
-use http::header::HOST;
-use http::{HeaderValue, Response};
+use http::header::{HOST, IF_MATCH, IF_NONE_MATCH};
+use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::{BodyExt, StreamBody};
 use object_store::ClientOptions;
 use object_store::client::{
@@ -109,8 +109,8 @@ impl HttpService for Transport {
         for address in addresses.take(ADDRESSES_MAX) {
             match client.send(address, head.clone(), &mut payload, CONNECT_TIMEOUT, time_max).await {
                 Ok(response) => return Ok(with_timeouts(response)),
-                Err(error) if error.reached => return Err(classify(error)),
-                Err(error) => last = classify(error),
+                Err(error) if error.reached => return Err(classify(error, &head.headers)),
+                Err(error) => last = classify(error, &head.headers),
             }
         }
         Err(last)
@@ -118,9 +118,11 @@ impl HttpService for Transport {
 }
 
 /// The kind decides whether `object_store` retries.
-fn classify(error: ClientError) -> HttpError {
+fn classify(error: ClientError, headers: &HeaderMap) -> HttpError {
     let kind = match error.outcome {
         _ if !error.reached => HttpErrorKind::Connect,
+        // It would not repeat a conditional write. That is safe here, because `put_if` recognises its own contents.
+        _ if headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH) => HttpErrorKind::Request,
         Outcome::Timeout => HttpErrorKind::Timeout,
         _ => HttpErrorKind::Interrupted,
     };
