@@ -368,6 +368,15 @@ groups:
           summary: "{{ $labels.instance }}: recent changes ({{ $labels.source }}) are not being backed up"
           action: "Find the cause in the log, and check that backup.url is reachable and has space. See docs/troubleshooting.md#backups-fail"
 
+      - alert: SeawallBackupIncomplete
+        expr: |
+          seawall_backup_uncovered_parts > 0 or seawall_backup_verify_problems > 0 or seawall_backup_uploads_missing > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: a restore ({{ $labels.source }}) would not give everything back"
+          action: "Run `seawall backup verify`. See docs/troubleshooting.md#backups-fail"
+
       - alert: SeawallBackupUnverified
         expr: |
           time() - seawall_backup_verified_timestamp_seconds > 2 * 86400

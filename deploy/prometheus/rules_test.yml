@@ -245,6 +245,9 @@ tests:
       - {series: 'seawall_backup_archived_timestamp_seconds{instance="b"}', values: '0x20'}
       - {series: 'seawall_backup_verified_timestamp_seconds{instance="a"}', values: '-86400x20'}
       - {series: 'seawall_backup_verified_timestamp_seconds{instance="c"}', values: '-180000x20'}
+      - {series: 'seawall_backup_uncovered_parts{instance="a"}', values: '0x20'}
+      - {series: 'seawall_backup_uncovered_parts{instance="e"}', values: '1x20'}
+      - {series: 'seawall_backup_verify_problems{instance="f"}', values: '1x20'}
       - {series: 'seawall_backup_failures_total{instance="a", operation="archive"}', values: '0+1x20'}
       - {series: 'seawall_backup_failures_total{instance="d", operation="verify"}', values: '0+1x20'}
     promql_expr_test:
@@ -252,6 +255,8 @@ tests:
         eval_time: 70m
         exp_samples:
           - {labels: '{alertname="SeawallBackupBehind", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallBackupIncomplete", instance="e"}', value: 1}
+          - {labels: '{alertname="SeawallBackupIncomplete", instance="f"}', value: 1}
           - {labels: '{alertname="SeawallBackupUnverified", instance="c"}', value: 1}
           - {labels: '{alertname="SeawallBackupFailing", instance="d"}', value: 1}
 

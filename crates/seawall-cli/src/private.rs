@@ -37,7 +37,8 @@ fn is_ours(name: &str) -> bool {
     let is_system =
         System::ALL.iter().any(|system| system.name() == stem) || stem == seawall_links::analytics::SET;
     matches!(name, "format" | "agent" | "backup" | "discovery" | "seawall.pid")
-        || name == "registry-gossip"
+        || matches!(name, "registry-gossip" | "forgotten" | "installation.json" | "installation.lock")
+        || (is_system && suffix == ".not-restored")
         || (is_system && (suffix.is_empty() || suffix.contains(".db") || suffix.ends_with(".lock")))
 }
 

@@ -1,7 +1,6 @@
 //! `seawall installation`: shows a data directory's record, and changes it where a refusal says to.
 
 use std::error::Error;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -12,6 +11,7 @@ use seawall_store::installation::{DatabaseAccess, Engine, Identity, Installation
 use super::store::SETS;
 use super::terminal::{escape, print, table};
 use crate::exit::Failure;
+use crate::up::backup::layout::lock_stopped;
 use crate::up::check_data_directory;
 
 #[derive(Args)]
@@ -70,7 +70,7 @@ pub(crate) fn run(args: &InstallationArgs) -> Result<ExitCode, Failure> {
         Some(Verb::TakeOver) => take_over(data)?,
         Some(Verb::Forget(sets)) => forget(data, sets)?,
         Some(Verb::Adopt(sets)) => {
-            let _lock = lock_stopped(data)?;
+            let _lock = lock_stopped(data).map_err(Failure::Failed)?;
             let installation = open(data)?;
             sets.all().try_for_each(|set| installation.adopt_files(set)).map_err(failed)?;
         }
@@ -94,7 +94,7 @@ pub(crate) fn take_over(data: &Path) -> Result<(), Failure> {
 }
 
 fn forget(data: &Path, sets: &Sets) -> Result<(), Failure> {
-    let _lock = lock_stopped(data)?;
+    let _lock = lock_stopped(data).map_err(Failure::Failed)?;
     let installation = open(data)?;
     for set in sets.all() {
         let moved = installation.forget(set).map_err(failed)?;
@@ -121,15 +121,6 @@ fn trust_graph(data: &Path, graph: &Identity) -> Result<(), Failure> {
 fn open(data: &Path) -> Result<Installation, Failure> {
     seawall_backup::check_user(data).map_err(failed)?;
     Installation::open(data).map_err(failed)
-}
-
-/// Each `seawall up` holds this lock shared.
-fn lock_stopped(data: &Path) -> Result<File, Failure> {
-    let lock = File::open(data).map_err(|error| Failure::cannot_read(data, error))?;
-    if let Err(std::fs::TryLockError::WouldBlock) = lock.try_lock() {
-        return Err(Failure::Failed(format!("{} is in use; stop its processes first", data.display())));
-    }
-    Ok(lock)
 }
 
 fn describe(record: &Record) -> String {

@@ -67,6 +67,11 @@ impl Discovery {
         let service = service.to_owned();
         host.tasks.critical("discovery-store", async move {
             let host = &this.inner.host;
+            if host.node().is_isolated {
+                admissions.send_replace(Some(true));
+                return;
+            }
+
             let judge = |result: Result<Vec<Listed>, String>| {
                 let Ok(instances) = result else {
                     rivals.end_list(host.clock.now());

@@ -23,7 +23,7 @@ use crate::cmd::store::SETS;
 use crate::cmd::terminal::{escape, print};
 use crate::config::Config;
 use crate::exit::Failure;
-use crate::up::backup::finish::{Purpose, finish};
+use crate::up::backup::finish::{Purpose, finish, upload_problems};
 use crate::up::backup::layout;
 use crate::up::{System, uploads};
 
@@ -96,15 +96,11 @@ pub(super) fn back_up(
     coverage.in_postgres = survey.in_postgres;
     let mut problems: Vec<_> = survey.damaged.iter().map(|(set, cause)| format!("{set}: {cause}")).collect();
     problems.extend(layout::describe_left_out(data));
-    problems.extend(problems_of(uploads.back_up(&repository)));
+    problems.extend(upload_problems(uploads.back_up(&repository)));
     if !problems.is_empty() {
         return Err(Failure::Failed(escape(&format!("the backup is incomplete: {}", problems.join("; ")))));
     }
     Ok(())
-}
-
-fn problems_of(result: Result<seawall_backup::uploads::Report, seawall_backup::Error>) -> Vec<String> {
-    result.map_or_else(|error| vec![format!("uploaded files: {}", chain(&error))], |report| report.problems)
 }
 
 pub(super) fn list(config: &Config, json: bool) -> Result<(), Failure> {
@@ -175,7 +171,7 @@ pub(super) fn verify(
         // Only the database knows which files are in use.
         let uploads = uploads::of(config, &scratch).map_err(Failure::Failed)?;
         for system in System::ALL {
-            result.problems.extend(problems_of(uploads.verify(system.name(), !quick)));
+            result.problems.extend(upload_problems(uploads.verify(system.name(), !quick)));
         }
     }
 

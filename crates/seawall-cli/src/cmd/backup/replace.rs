@@ -3,7 +3,6 @@
 //! The directory keeps its generation, so to its backups this is one more change. A system counts as left out while its
 //! files are exchanged, so after a crash it does not start until the command is repeated.
 
-use std::fs::File;
 use std::path::Path;
 
 use seawall_backup::STATE_DIR;
@@ -22,7 +21,7 @@ const STAGING_DIR: &str = "replace.tmp";
 
 pub(super) fn run(config: &Config, request: &Request, data: &Path) -> Result<Restored, Failure> {
     seawall_backup::check_user(data).map_err(failed)?;
-    let _locks = lock(data)?;
+    let _locks = layout::lock_stopped(data).map_err(Failure::Failed)?;
     let installation = Installation::open(data).map_err(failed)?;
 
     let staging = data.join(STATE_DIR).join(STAGING_DIR);
@@ -44,21 +43,6 @@ pub(super) fn run(config: &Config, request: &Request, data: &Path) -> Result<Res
         Ok(restored)
     });
     clear().and(result)
-}
-
-/// A process of version 0.2 does not lock the directory, but holds the archiver's lock.
-fn lock(data: &Path) -> Result<Vec<File>, Failure> {
-    let paths = [data.to_owned(), data.join(STATE_DIR).join("lock")];
-    let mut locks = Vec::new();
-    for path in paths.iter().filter(|path| path.exists()) {
-        let file = File::open(path).map_err(|error| Failure::cannot_read(path, error))?;
-        if file.try_lock().is_err() {
-            let data = data.display();
-            return Err(Failure::Failed(format!("{data} is in use; stop every seawall process on it first")));
-        }
-        locks.push(file);
-    }
-    Ok(locks)
 }
 
 fn check_fit(own: &Record, data: &Path, staging: &Path, systems: &[System]) -> Result<(), Failure> {

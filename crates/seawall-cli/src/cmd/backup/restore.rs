@@ -93,6 +93,14 @@ fn next_steps(
         );
     }
 
+    if !is_in_place && !request.takes_over {
+        lines.push(format!(
+            "If the old machine is lost, run `seawall installation take-over --data {}`. Otherwise backups, and \
+             uploads to a files.url, wait 10 minutes for it.",
+            data.display()
+        ));
+    }
+
     let names = |left_out: bool| {
         let systems = System::ALL.into_iter().filter(|system| is_left_out(data, *system) == left_out);
         systems.map(System::name).collect::<Vec<_>>()

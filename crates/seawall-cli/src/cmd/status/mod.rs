@@ -90,11 +90,13 @@ async fn query(client: &PeerClient, config: &Config, args: &StatusArgs) -> Repor
             Ok(addr) => fetch_readiness(client, *addr, token).await,
             Err(error) => Err(error.clone()),
         };
-        let backups = match (&target.addr, &result) {
-            (Ok(addr), Ok(Readiness::Detailed(_))) => fetch_backups(client, &target.host, *addr, token).await,
-            _ => Vec::new(),
+        let metrics = match (&target.addr, &result) {
+            (Ok(addr), Ok(Readiness::Detailed(_))) => fetch_metrics(client, *addr, token).await,
+            _ => String::new(),
         };
-        Row { target, result, backups }
+        let backups = Backups::from_metrics(&target.host, &metrics, SystemClock::new().wall());
+        let blocked = format!("seawall_{}_files_blocked 1", target.system);
+        Row { target, result, backups, is_file_store_blocked: metrics.lines().any(|line| line == blocked) }
     });
     let mut rows: Vec<Row> = rows.buffered(CONCURRENT_REQUESTS_MAX).collect().await;
     let is_running =
@@ -154,14 +156,7 @@ async fn fetch_readiness(
     Readiness::fetch(client, addr, token).await.map_err(advise)
 }
 
-async fn fetch_backups(
-    client: &PeerClient,
-    host: &str,
-    addr: SocketAddr,
-    token: Option<&HeaderValue>,
-) -> Vec<Backups> {
-    let Ok(response) = client.call(addr, (Method::GET, "/metrics"), token, Bytes::new()).await else {
-        return Vec::new();
-    };
-    Backups::from_metrics(host, &String::from_utf8_lossy(response.body()), SystemClock::new().wall())
+async fn fetch_metrics(client: &PeerClient, addr: SocketAddr, token: Option<&HeaderValue>) -> String {
+    let response = client.call(addr, (Method::GET, "/metrics"), token, Bytes::new()).await;
+    response.map(|response| String::from_utf8_lossy(response.body()).into_owned()).unwrap_or_default()
 }

@@ -21,6 +21,7 @@ pub(super) struct Row {
     pub(super) target: Target,
     pub(super) result: Result<Readiness, String>,
     pub(super) backups: Vec<Backups>,
+    pub(super) is_file_store_blocked: bool,
 }
 
 impl Row {
@@ -96,10 +97,18 @@ impl Report {
         self.rows.iter().filter(move |row| row.target.system == system.name())
     }
 
-    /// What is wrong with the cluster that no single row shows.
+    /// What is wrong that no single row shows.
     fn problems(&self) -> Vec<String> {
-        let Some(catalog) = self.cluster() else { return Vec::new() };
         let mut problems = Vec::new();
+        for Row { target, .. } in self.rows.iter().filter(|row| row.is_file_store_blocked) {
+            problems.push(format!(
+                "{} on {}: the file store is lost, or another copy holds it; see the log, `seawall files restore` and \
+                 `seawall installation take-over`",
+                target.system, target.host
+            ));
+        }
+
+        let Some(catalog) = self.cluster() else { return problems };
         if let Some(error) = &catalog.error {
             problems.push(format!("cannot read the registry, so instances may be missing: {error}"));
         } else if self.rows_of(System::Registry).next().is_some() {
@@ -148,6 +157,7 @@ impl Report {
     pub(super) fn text(&self) -> String {
         let mut lines =
             self.cluster().map_or_else(|| self.machine_lines(), |catalog| self.cluster_lines(catalog));
+        lines.extend(self.problems().iter().map(|problem| escape(problem)));
         lines.extend(self.backups().iter().map(|backups| escape(&backups.line())));
         lines.extend(self.advice.iter().map(|line| escape(line)));
         lines.join("\n")
@@ -179,7 +189,6 @@ impl Report {
         }
         let healthy = rows.iter().filter(|row| row.is_healthy()).count();
         lines.push(format!("\n{healthy} of {} instances are healthy", rows.len()));
-        lines.extend(self.problems().iter().map(|problem| escape(problem)));
         lines
     }
 }

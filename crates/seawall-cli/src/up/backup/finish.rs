@@ -41,8 +41,6 @@ enum PrepareError {
     Shards(#[from] FinishError),
     #[error(transparent)]
     Installation(#[from] InstallationError),
-    #[error(transparent)]
-    Uploads(#[from] seawall_backup::Error),
     #[error("cannot change the restored files")]
     File(#[from] io::Error),
 }
@@ -105,10 +103,11 @@ impl Job<'_> {
         let uploads = uploads::in_directory(self.config, self.dir);
         for system in wanted.iter().filter(|system| !damaged.contains_key(system)) {
             let files = match self.purpose {
-                Purpose::Restore { takes_over } => uploads.restore(system.name(), takes_over)?,
-                Purpose::Verify(extent) => uploads.verify(system.name(), extent == Extent::All)?,
+                Purpose::Restore { takes_over } => uploads.restore(system.name(), takes_over),
+                Purpose::Verify(extent) => uploads.verify(system.name(), extent == Extent::All),
             };
-            problems.extend(files.problems);
+            // A lost bucket must not cost the shards.
+            problems.extend(upload_problems(files));
         }
 
         let contents = json!({ "shards": report.shards, "registry": registry });
@@ -156,6 +155,18 @@ impl Job<'_> {
             }
         }
         Ok(layout::directories(system).iter().try_for_each(|name| remove_directory(&self.dir.join(name)))?)
+    }
+}
+
+pub(crate) fn upload_problems(
+    result: Result<seawall_backup::uploads::Report, seawall_backup::Error>,
+) -> Vec<String> {
+    match result {
+        Ok(report) => report.problems,
+        Err(error) => vec![format!(
+            "uploaded files: {}; if their store is lost, see `seawall files restore`",
+            chain(&error)
+        )],
     }
 }
 

@@ -14,6 +14,8 @@ use crate::up::System;
 
 /// Where `Installation::forget` puts shards. It is not backed up.
 pub(crate) const FORGOTTEN_DIR: &str = "forgotten";
+/// Each `seawall up` holds a shared lock on this file, which exists already and so needs no free space.
+const LOCKED_FILE: &str = "format";
 
 pub(crate) fn sets(system: System) -> impl Iterator<Item = Set> {
     let owner = |set| if set == seawall_links::analytics::SET { System::Links.name() } else { set };
@@ -114,8 +116,8 @@ fn refusal(data: &Path, system: System) -> String {
 
 /// Checks that `systems` may start, and keeps restores out of `data` until the result is dropped.
 pub(crate) fn lock_to_run(data: &Path, systems: &[System]) -> Result<File, String> {
-    let lock = File::open(data).map_err(|error| format!("cannot open {}: {error}", data.display()))?;
-    // Where the file system cannot lock a directory, a restore refuses to run.
+    let lock = open(&data.join(LOCKED_FILE))?;
+    // On a file system without locks, a restore refuses to run.
     if let Err(TryLockError::WouldBlock) = lock.try_lock_shared() {
         return Err(format!("a restore into {} is running; let it finish", data.display()));
     }
@@ -124,6 +126,23 @@ pub(crate) fn lock_to_run(data: &Path, systems: &[System]) -> Result<File, Strin
         Some(system) => Err(refusal(data, *system)),
         None => Ok(lock),
     }
+}
+
+/// Checks that no process uses `data`, and keeps them out until the result is dropped.
+pub(crate) fn lock_stopped(data: &Path) -> Result<[File; 2], String> {
+    // Whatever backs the directory up locks the directory itself, also in version 0.2.
+    let locks = [open(&data.join(LOCKED_FILE))?, open(data)?];
+    match locks.iter().try_for_each(File::try_lock) {
+        Ok(()) => Ok(locks),
+        Err(TryLockError::WouldBlock) => {
+            Err(format!("{} is in use; stop its processes first", data.display()))
+        }
+        Err(TryLockError::Error(error)) => Err(format!("cannot lock {}: {error}", data.display())),
+    }
+}
+
+fn open(path: &Path) -> Result<File, String> {
+    File::open(path).map_err(|error| format!("cannot open {}: {error}", path.display()))
 }
 
 #[cfg(test)]

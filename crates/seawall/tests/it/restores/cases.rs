@@ -89,7 +89,7 @@ fn opened_copy_keeps_expired_messages_and_contacts_nothing() {
         ok(call(addr, "GET", path, &copy.operator, &Value::Null));
     }
     let private = "/api/v10/channels/1587591984606875649/messages";
-    assert_eq!(call(site.chat, "GET", private, &fixture.author.token, &Value::Null).status, 403);
+    assert_eq!(call(site.chat, "GET", private, &fixture.author.token, &Value::Null).status, 404);
     assert_contains(call(site.feed, "GET", "/api/v1/home", FEED_USER, &Value::Null).text(), &["item00"]);
 
     let token = copy.operator.trim_start_matches("Bearer ");

@@ -14,7 +14,9 @@ use serde_json::{Value, json};
 
 use super::items::{Author, FEED_USER, Item, Kind, call, field, ok};
 use crate::compat::{NO_SHEDDING, Sample, log_in};
-use crate::harness::{Site, UpProcess, binary, eventually, http_get, json_of, seawall, trimmed_stdout};
+use crate::harness::{
+    Site, UpProcess, binary, eventually, http_get, json_of, request, seawall, trimmed_stdout,
+};
 
 pub(super) const DAY_SECONDS: i64 = 86_400;
 
@@ -24,6 +26,7 @@ const TRANSIENT: &[&str] = &[
     "analytics_journal",
     "chat_push_pending",
     "chat_sweeps",
+    "feed_deleted_posts",
     "feed_erasure",
     "feed_held_notifications",
     "feed_jobs",
@@ -91,6 +94,9 @@ impl Fixture {
     }
 
     fn fill(&mut self) {
+        let browser = "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0";
+        assert_eq!(request(self.site.links, "GET", "/Spring", "localhost", &[browser], b"").status, 301);
+
         let chat = |method, path: &str, user: &str, body| ok(call(self.site.chat, method, path, user, &body));
         let token = field(&chat("POST", "/api/admin/users", "", json!({"username": "author"})), "token");
         let guild = field(&chat("POST", "/api/v10/guilds", &token, json!({"name": "restores"})), "id");
@@ -280,7 +286,7 @@ impl Drop for Fixture {
             for name in ["up.stderr", "open/up.stderr"] {
                 let log = fs::read_to_string(self.path(name)).unwrap_or_default();
                 let lines: Vec<_> = log.lines().filter(|line| !line.contains("INFO")).collect();
-                eprintln!("{name}:\n{}", lines[lines.len().saturating_sub(12)..].join("\n"));
+                println!("{name}:\n{}", lines[lines.len().saturating_sub(12)..].join("\n"));
             }
         }
     }

@@ -132,7 +132,10 @@ impl Item {
 
         assert!(response.text().contains(&self.text), "{self:?} is now {}", response.text());
         if self.kind == Kind::Attachment {
-            assert_eq!(download(addr, &response.json()["attachments"][0]["url"]).text(), self.text);
+            // With PostgreSQL, the files return after the start.
+            let url = &response.json()["attachments"][0]["url"];
+            eventually("the file store is usable", || download(addr, url).status != 503);
+            assert_eq!(download(addr, url).text(), self.text);
         }
         true
     }

@@ -1,5 +1,7 @@
 //! Restores of a whole installation: random sequences against a model, and the cases that they do not reach.
 
+#![expect(clippy::print_stdout, reason = "a failure shows the steps that led to it")]
+
 mod cases;
 mod fixture;
 mod items;
