@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::report::Repeat;
-use crate::table::number;
+use crate::table::{label, number};
 
 /// A measure and its upper bound.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -70,6 +70,12 @@ pub enum Verdict {
 pub struct Measure {
     pub name: String,
     pub unit: String,
+    /// The name as the table shows it.
+    #[serde(default)]
+    pub label: String,
+    /// The unit as the table shows it.
+    #[serde(default)]
+    pub unit_label: String,
     /// The bound, if there is one.
     pub at_most: Option<f64>,
     /// What the measure covers, or the reason for its bound.
@@ -172,6 +178,8 @@ fn measure(target: &Target, repeats: &[Repeat]) -> Measure {
     Measure {
         name: target.name.to_owned(),
         unit: target.unit.to_owned(),
+        label: label(target.name).to_owned(),
+        unit_label: label(target.unit).to_owned(),
         at_most: target.at_most,
         rationale: target.rationale.to_owned(),
         repeats: values,
