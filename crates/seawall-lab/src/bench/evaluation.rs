@@ -67,6 +67,15 @@ pub enum Verdict {
 }
 
 impl Verdict {
+    /// The verdict on a measurement that needs no agreement between rounds.
+    pub(super) fn of(is_met: bool, enforce: bool) -> Verdict {
+        match (enforce, is_met) {
+            (false, _) => Verdict::NotEvaluated,
+            (true, true) => Verdict::Met,
+            (true, false) => Verdict::Missed,
+        }
+    }
+
     /// Combines several verdicts: a miss if there is one, otherwise the first that is not met.
     pub(super) fn overall(verdicts: &[Verdict]) -> Verdict {
         if verdicts.contains(&Verdict::Missed) {

@@ -24,6 +24,7 @@ pub mod comparison;
 pub mod cpu;
 pub mod evaluation;
 mod feed;
+pub mod figures;
 mod geodns;
 mod graph;
 mod links;
@@ -42,6 +43,7 @@ use std::sync::mpsc::channel;
 
 pub use balancer::Workload;
 use evaluation::Verdict;
+use figures::Figures;
 use targets::Targets;
 
 use crate::LabError;
@@ -120,6 +122,8 @@ pub struct Options {
     pub faults: Vec<InjectedFault>,
     /// The balancer's workloads to run; empty for all.
     pub workloads: Vec<Workload>,
+    /// Receives the results as data.
+    pub figures: Figures,
 }
 
 impl Options {
@@ -155,6 +159,7 @@ impl Options {
             quick: false,
             faults: Vec::new(),
             workloads: Vec::new(),
+            figures: Figures::default(),
         }
     }
 }

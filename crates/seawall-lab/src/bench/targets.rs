@@ -205,7 +205,7 @@ impl Measure {
         if self.higher_is_better() { ratio >= limit } else { ratio <= limit }
     }
 
-    fn higher_is_better(self) -> bool {
+    pub(super) fn higher_is_better(self) -> bool {
         use Measure::{AbsolutePerCpuSecond, OperationsPerSecond, PerSync, RelativePerCpuSecond};
         matches!(self, RelativePerCpuSecond | AbsolutePerCpuSecond | OperationsPerSecond | PerSync)
     }

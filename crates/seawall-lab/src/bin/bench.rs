@@ -3,12 +3,13 @@
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool prints its output")]
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use seawall_lab::bench::evaluation::{ROUNDS_MIN, Verdict};
+use seawall_lab::bench::figures::Figures;
 use seawall_lab::bench::{self, Bench, InjectedFault, Options, Workload};
 
 /// Exit code for a missed target.
@@ -33,6 +34,9 @@ struct Args {
     /// Path to the `seawall` binary; not needed for `policy` and `store`
     #[arg(long, value_name = "PATH", required_if_eq_any([("name", "links"), ("name", "balancer"), ("name", "geodns"), ("name", "chat"), ("name", "graph"), ("name", "feed"), ("name", "registry"), ("smoke", "true")]))]
     seawall: Option<PathBuf>,
+    /// Also write the figures to this file; after a failure, those measured until then
+    #[arg(long, value_name = "FILE", requires = "name")]
+    json: Option<PathBuf>,
     /// Run only these workloads of the `balancer` benchmark
     #[arg(long, value_enum, value_name = "NAME", value_delimiter = ',')]
     workload: Vec<Workload>,
@@ -80,6 +84,7 @@ fn main() -> ExitCode {
         quick: args.quick,
         faults: args.failpoint,
         workloads: args.workload,
+        figures: Figures::default(),
     };
     let outcome = seawall_drill::block_on(async {
         let mut verdicts = Vec::new();
@@ -88,12 +93,22 @@ fn main() -> ExitCode {
         }
         Ok::<_, seawall_lab::LabError>(verdicts)
     });
+    if let Some(path) = &args.json
+        && let Err(error) = write_figures(path, &options.figures)
+    {
+        eprintln!("bench: cannot write {}: {error}", path.display());
+        return ExitCode::FAILURE;
+    }
     match outcome {
         Ok(Ok(verdicts)) if verdicts.contains(&Verdict::Missed) => ExitCode::from(EXIT_MISSED),
         Ok(Ok(_)) => ExitCode::SUCCESS,
         Ok(Err(error)) => report_error(&error),
         Err(error) => report_error(&error),
     }
+}
+
+fn write_figures(path: &Path, figures: &Figures) -> std::io::Result<()> {
+    std::fs::write(path, serde_json::to_vec(&figures.to_vec())?)
 }
 
 /// Prints the error and its chain of causes on one line.

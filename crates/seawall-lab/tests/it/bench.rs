@@ -14,6 +14,7 @@ async fn run_smoke(bench: Bench, faults: &[InjectedFault], workloads: &[Workload
         quick: false,
         faults: faults.to_vec(),
         workloads: workloads.to_vec(),
+        figures: Default::default(),
     };
     let mut lines = Vec::new();
     let verdict = run(bench, &options, &mut |line| lines.push(line.to_owned())).await.unwrap();

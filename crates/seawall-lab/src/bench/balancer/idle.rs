@@ -40,14 +40,12 @@ pub(super) async fn compare(
         let (before, after) = measure(side, count).await?;
         let each = after.saturating_sub(before).div_ceil(count as u64);
         print(&format!("  {:<18}{count:>12}{:>12}{:>12}{each:>18}", side.name, before / 1024, after / 1024));
+        options.figures.plain(&format!("idle/{}", side.name), "bytes", [each as f64]);
         results.push((side.name, each));
     }
     let (_, ours) = results[0];
-    let verdict = match () {
-        () if !options.full => Verdict::NotEvaluated,
-        () if ours <= target.at_most => Verdict::Met,
-        () => Verdict::Missed,
-    };
+    let verdict = Verdict::of(ours <= target.at_most, options.full);
+    options.figures.limited("idle", "bytes", &[ours as f64], target.at_most as f64, verdict);
     let peers: String = results[1..].iter().map(|(name, bytes)| format!("; {name} {bytes}")).collect();
     let text = format!("{ours} bytes per connection, target ≤ {}{peers}", target.at_most);
     Ok(Finding { workload: Workload::Idle, verdict, text })

@@ -8,7 +8,7 @@ use crate::bench::comparison::{Round, Side};
 use crate::bench::evaluation::{Evaluation, Verdict, evaluate, pair_up};
 use crate::bench::outcome::verdict_label;
 use crate::bench::targets::Target;
-use crate::bench::{MISS_HINT, Options, Print, report};
+use crate::bench::{MISS_HINT, Options, Print, cpu, report};
 
 /// A workload's line in the summary.
 pub(super) struct Finding {
@@ -38,6 +38,10 @@ pub(super) fn compare(
     print(&report::header_row());
     for (side, rounds) in sides.iter().zip(rounds) {
         print(&report::row(side, rounds)?);
+        let id = format!("{workload}/{}", side.name);
+        let resident = cpu::total_resident_bytes(&side.servers)?;
+        options.figures.rounds(&id, rounds);
+        options.figures.plain(&format!("{id}/memory"), "bytes", [resident as f64]);
     }
     let mut evaluations = Vec::new();
     for (side, theirs) in sides.iter().zip(rounds).skip(1) {
@@ -46,16 +50,24 @@ pub(super) fn compare(
         print(&format!("  CPU per operation, ours / {}, by round: {}", side.name, evaluation.by_round()));
         evaluations.push((side.name, evaluation));
     }
+    let (baseline, evaluation) = &evaluations[deciding_baseline(workload, &evaluations)];
+    options.figures.evaluated(&workload.to_string(), Some(*baseline), target, evaluation);
     Ok(finding(workload, target, evaluations))
 }
 
-/// `evaluations` has one entry per baseline, nginx's first.
-fn finding(workload: Workload, target: &Target, mut evaluations: Vec<(&str, Evaluation)>) -> Finding {
-    if workload != Workload::Http1 {
-        // The better baseline is chosen once: choosing it per round would select for noise.
-        evaluations.sort_by(|(_, a), (_, b)| b.ratio.total_cmp(&a.ratio));
+/// The index of the baseline that the target applies to. `evaluations` has one entry per baseline, nginx's first.
+fn deciding_baseline(workload: Workload, evaluations: &[(&str, Evaluation)]) -> usize {
+    if workload == Workload::Http1 {
+        return 0;
     }
-    let (baseline, Evaluation { ratio, spread, verdict, .. }) = evaluations.remove(0);
+    // The better baseline is chosen once: choosing it per round would select for noise.
+    let ratio = |index: usize| evaluations[index].1.ratio;
+    (0..evaluations.len()).min_by(|a, b| ratio(*b).total_cmp(&ratio(*a))).unwrap_or(0)
+}
+
+fn finding(workload: Workload, target: &Target, mut evaluations: Vec<(&str, Evaluation)>) -> Finding {
+    let deciding = deciding_baseline(workload, &evaluations);
+    let (baseline, Evaluation { ratio, spread, verdict, .. }) = evaluations.remove(deciding);
     let goal = target.goal.map(|goal| format!(", goal {goal:.2}")).unwrap_or_default();
     let others: String =
         evaluations.iter().map(|(name, other)| format!("; {:.2} × {name}", other.ratio)).collect();

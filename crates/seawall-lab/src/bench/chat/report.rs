@@ -6,6 +6,7 @@ use super::rounds::{Outcome, WINDOW};
 use super::side::{SETTINGS, Side};
 use super::{RATES, Results, SUBSCRIBERS};
 use crate::bench::evaluation::{self, Evaluation, Verdict};
+use crate::bench::figures::Figures;
 use crate::bench::outcome::{median_of, verdict_label};
 use crate::bench::targets::{ChatTargets, Target};
 use crate::bench::{Options, Print};
@@ -46,8 +47,30 @@ pub(super) fn all(targets: &ChatTargets, results: &Results, options: &Options, p
         let (measure, baseline) = (targets.fan_out.measure.label(), results.names[baseline]);
         print(&format!("  {measure}, ours / {baseline}, by round: {}", evaluation.by_round()));
     }
+    options.figures.evaluated("fan-out", Some("nats-server"), &targets.fan_out, &nats);
+    options.figures.limited("idle", "bytes", &[results.idle[0].0], targets.idle.at_most as f64, idle);
+    record_sides(results, &options.figures);
     print(&summary(targets, results, idle, &nats, &nchan));
     Verdict::overall(&[nats.verdict, idle])
+}
+
+fn record_sides(results: &Results, figures: &Figures) {
+    for (name, outcomes) in results.names.iter().zip(&results.saturated) {
+        figures.costs(name, outcomes.iter().map(Outcome::cost));
+        figures.plain(&format!("{name}/rate"), "per second", outcomes.iter().map(Outcome::per_second));
+    }
+    for (name, (bytes, _)) in results.names.iter().zip(&results.idle) {
+        figures.plain(&format!("{name}/idle"), "bytes", [*bytes]);
+    }
+    for (rate, outcomes) in &results.fixed_rate {
+        for (name, outcome) in results.names.iter().zip(outcomes) {
+            figures.plain(&format!("{name}/{rate}/p50"), "ms", [outcome.latency(0.5)]);
+            figures.plain(&format!("{name}/{rate}/p99"), "ms", [outcome.latency(0.99)]);
+            figures.plain(&format!("{name}/{rate}/delivered"), "%", [outcome.delivered * 100.0]);
+        }
+    }
+    let per_message = |outcome: &Outcome| outcome.cpu.total().as_secs_f64() * 1e6 / outcome.messages as f64;
+    figures.plain("send", "µs", results.no_subscribers.iter().map(per_message));
 }
 
 /// Compares our CPU time per delivery with that of the side at index `baseline`, round by round.

@@ -163,7 +163,9 @@ pub(super) async fn run(
     let evaluations = report::pages(targets, &results, (ours.name, baseline.name), options, print);
     if let Backend::Ours(feed) = &ours.backend {
         let feed = feed.clone();
-        report::internals(&runner.measure_internals(&mut ours, &feed, options.rounds).await?, print);
+        let internals = runner.measure_internals(&mut ours, &feed, options.rounds).await?;
+        report::internals(&internals, print);
+        report::record_internals(targets, &internals, options);
     }
     Ok(report::summary(targets, &evaluations, print))
 }

@@ -48,9 +48,12 @@ pub(super) fn pages(
             print(&result_row(&format!("{ours}, {name}"), outcomes));
             let evaluation = evaluation::evaluate(target, &pairs(outcomes, baseline), options.full);
             print(&comparison_line(target, &evaluation, outcomes, (baseline_name, baseline)));
+            options.figures.evaluated(name, None, target, &evaluation);
+            options.figures.outcomes(name, outcomes);
             (name, evaluation)
         });
     print(&result_row(baseline_name, baseline));
+    options.figures.outcomes("postgresql", baseline);
     evaluations
 }
 
@@ -91,6 +94,20 @@ fn comparison_line(
         rounds.join(" "),
         median_of(ratios)
     )
+}
+
+/// Pages served while others write are published against the target for cached pages, because users meet that case.
+pub(super) fn record_internals(targets: &FeedTargets, internals: &Internals, options: &Options) {
+    let figures = &options.figures;
+    let rates = internals.while_writing.iter().map(|outcome| outcome.cost().per_cpu_second()).collect();
+    let evaluation = evaluation::evaluate_ratios(&targets.hit, rates, None, options.full);
+    figures.evaluated("hit-while-writing", None, &targets.hit, &evaluation);
+    figures.outcomes("hit-while-writing", &internals.while_writing);
+
+    let fan_out = internals.fan_out.iter().map(|(_, deliveries, cpu)| *deliveries as f64 / cpu.as_secs_f64());
+    figures.plain("fan-out", "per CPU-second", fan_out);
+    figures.plain("ranking", "µs", [internals.ranking_micros]);
+    figures.plain("memory", "bytes", [internals.feed_bytes]);
 }
 
 /// Prints the measurements that have no baseline.

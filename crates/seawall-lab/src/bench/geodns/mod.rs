@@ -59,6 +59,9 @@ pub(super) async fn run(
     }
     let pairs = pair_up(rounds[0].iter().map(Round::cost).zip(rounds[1].iter().map(Round::cost)));
     let evaluation = evaluate(target, &pairs, options.full);
+    options.figures.rounds("seawall", &rounds[0]);
+    options.figures.rounds("gdnsd", &rounds[1]);
+    options.figures.evaluated("queries", Some("gdnsd"), target, &evaluation);
     print(&format!("  queries per CPU-second, ours / gdnsd, by round: {}", evaluation.by_round()));
     if evaluation.verdict == Verdict::Missed {
         print(MISS_HINT);

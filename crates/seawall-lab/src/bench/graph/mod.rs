@@ -238,6 +238,7 @@ async fn run_mixes(
             .map(|(tracker, (checked, stale))| (tracker.checked - checked, tracker.stale - stale))
             .collect();
         report::mix(&results, &sides, print);
+        report::record_mix(&results, &sides, options);
         all_results.push(results);
     }
     // Stop the servers before removing their cgroups.

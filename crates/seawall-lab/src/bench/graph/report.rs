@@ -53,6 +53,11 @@ pub(super) fn microbenches(
         let evaluation = evaluation::evaluate(target, &pairs(ours, baseline), options.full);
         print(&result_row(microbench.name(), ours));
         print(&result_row(microbench.baseline_name(), baseline));
+        let id = microbench.name();
+        let server = if *microbench == Microbench::Add { "PostgreSQL" } else { "Redis" };
+        options.figures.evaluated(id, Some(server), target, &evaluation);
+        options.figures.outcomes(&format!("{id}/seawall"), ours);
+        options.figures.outcomes(&format!("{id}/baseline"), baseline);
         let Target { limit, goal, .. } = target;
         print(&format!(
             "    {}: {:.2} × in operations per CPU-second, target ≥ {limit:.2}{}, spread {:.1} %; by round: {}",
@@ -127,6 +132,24 @@ pub(super) fn mix(results: &MixResults, sides: &[Side], print: Print<'_>) {
     print(&format!("    ours in operations per CPU-second: {}", ratios.join(", ")));
 }
 
+pub(super) fn record_mix(results: &MixResults, sides: &[Side], options: &Options) {
+    let figures = &options.figures;
+    let mix = results.mix.name();
+    for ((side, outcomes), (checked, stale)) in sides.iter().zip(&results.sides).zip(&results.checks) {
+        let id = format!("{mix}/{}", side.name);
+        figures.outcomes(&id, outcomes);
+        figures.plain(&format!("{id}/hits"), "%", hit_rate(outcomes).map(|rate| rate * 100.0));
+        figures.plain(&format!("{id}/checked"), "reads", [*checked as f64]);
+        figures.plain(&format!("{id}/stale"), "reads", [*stale as f64]);
+    }
+
+    let ratio = |pair: RoundPair| pair.ours.per_cpu_second() / pair.baseline.per_cpu_second();
+    let ratios = pairs(&results.sides[0], &results.sides[1]).into_iter().map(ratio);
+    figures.plain(mix, "× rate per CPU-second", ratios);
+    let p99 = p99_ratio(results);
+    figures.limited(&format!("{mix}/p99"), "× time", &[p99], 1.0, Verdict::of(p99 <= 1.0, options.full));
+}
+
 fn hit_rate(outcomes: &[Outcome]) -> Option<f64> {
     let sums =
         outcomes.iter().map(|outcome| outcome.cache_stats).try_fold((0, 0), |(hits, misses), stats| {
@@ -176,6 +199,8 @@ pub(super) fn summary(
     let inconclusive = verdicts().find(|verdict| matches!(verdict, Verdict::Inconclusive(_)));
     let (checked, stale) = staleness_totals(mixes, 0);
     let is_stale = stale > targets.stale.at_most && !options.faults.contains(&InjectedFault::Itself);
+    let stale_max = targets.stale.at_most as f64;
+    options.figures.limited("stale", "reads", &[stale as f64], stale_max, Verdict::of(!is_stale, true));
     let cells = Vec::from_iter(mixes.iter().map(|mix| format!("{} {:.2} ×", mix.mix.name(), p99_ratio(mix))));
     print(&format!("  p99 against Redis + PostgreSQL, target ≤ 1.00: {}", cells.join(", ")));
     let slow = mixes.iter().filter(|mix| p99_ratio(mix) > 1.0).count() as u64;

@@ -12,7 +12,7 @@ use crate::bench::evaluation::{Verdict, evaluate, pair_up};
 use crate::bench::outcome::{median_of, verdict_label};
 use crate::bench::targets::{CountTarget, Target};
 use crate::bench::wrk::CONNECTIONS;
-use crate::bench::{MISS_HINT, Options, Print, report};
+use crate::bench::{MISS_HINT, Options, Print, cpu, report};
 
 /// A target's line in the summary.
 pub(super) struct Finding {
@@ -47,10 +47,14 @@ pub(super) fn redirects(
     print(&report::header_row());
     for Contender { side, rounds, .. } in [ours, baseline] {
         print(&report::row(side, rounds)?);
+        options.figures.rounds(side.name, rounds);
+        let resident = cpu::total_resident_bytes(&side.servers)?;
+        options.figures.plain(&format!("{}/memory", side.name), "bytes", [resident as f64]);
     }
     let pairs = pair_up(ours.rounds.iter().map(Round::cost).zip(baseline.rounds.iter().map(Round::cost)));
     let (evaluation, measure) = (evaluate(target, &pairs, options.full), target.measure.label());
     print(&format!("  {measure}, ours / theirs, by round: {}", evaluation.by_round()));
+    options.figures.evaluated("redirects", Some("nginx"), target, &evaluation);
     let goal = target.goal.map(|goal| format!(", goal {goal:.2}")).unwrap_or_default();
     let (ratio, limit, spread) = (evaluation.ratio, target.limit, evaluation.spread * 100.0);
     let text = format!("{ratio:.2} × nginx in {measure}, target ≥ {limit:.2}{goal}, spread {spread:.1} %");
@@ -69,7 +73,9 @@ impl Finding {
     pub(super) fn memory(target: &CountTarget, peak: u64, options: &Options) -> Finding {
         let text =
             format!("{:.0} MB at the peak, target ≤ {} MB", peak as f64 / 1e6, target.at_most / 1_000_000);
-        Finding { name: "memory", verdict: verdict(peak <= target.at_most, options), text }
+        let verdict = Verdict::of(peak <= target.at_most, options.full);
+        options.figures.limited("memory", "bytes", &[peak as f64], target.at_most as f64, verdict);
+        Finding { name: "memory", verdict, text }
     }
 
     pub(super) fn stats(target: &Target, times: &[Duration], options: &Options) -> Finding {
@@ -78,19 +84,10 @@ impl Finding {
             [median, times[0].as_secs_f64(), target.limit].map(|seconds| seconds * 1e3);
         let text =
             format!("a year by day in {shown:.1} ms (the first read {first:.1} ms), target ≤ {limit:.0} ms");
-        Finding {
-            name: "statistics",
-            verdict: verdict(target.measure.meets(median, target.limit), options),
-            text,
-        }
-    }
-}
-
-fn verdict(is_met: bool, options: &Options) -> Verdict {
-    match (options.full, is_met) {
-        (false, _) => Verdict::NotEvaluated,
-        (true, true) => Verdict::Met,
-        (true, false) => Verdict::Missed,
+        let verdict = Verdict::of(target.measure.meets(median, target.limit), options.full);
+        let millis: Vec<f64> = times.iter().map(|time| time.as_secs_f64() * 1e3).collect();
+        options.figures.limited("statistics", "ms", &millis, limit, verdict);
+        Finding { name: "statistics", verdict, text }
     }
 }
 

@@ -67,5 +67,6 @@ pub(super) fn run(
     })?;
     let checks = comparison.evaluate(&rounds, options.full);
     report::tables(&comparison, &rounds, &checks, print);
+    report::record(&comparison, &rounds, &checks, &options.figures);
     Ok(report::summary(&checks, print))
 }

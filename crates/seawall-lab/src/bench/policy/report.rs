@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::burst::Round;
 use super::comparison::{Check, CheckKind, Comparison, Floor, SubjectId, Threads, nanos_per_call};
 use crate::bench::evaluation::{Evaluation, InconclusiveReason, Verdict};
+use crate::bench::figures::Figures;
 use crate::bench::outcome::median_of;
 use crate::bench::{InjectedFault, MISS_HINT, Options, Print};
 use seawall_testkit::servers::program::Cores;
@@ -64,6 +65,43 @@ pub(super) fn tables(comparison: &Comparison<'_>, rounds: &[Round], checks: &[Ch
             let row = table.row(*other, |threads| table.find(CheckKind::Baseline(*other, threads)));
             print(&format!("  {row}"));
         }
+    }
+}
+
+/// Records every timing and every check.
+pub(super) fn record(comparison: &Comparison<'_>, rounds: &[Round], checks: &[Check<'_>], figures: &Figures) {
+    let record_timings = |prefix: &str, id: SubjectId| {
+        let subject = &comparison.subjects[id];
+        for threads in Threads::BOTH {
+            if threads == Threads::One || subject.shared {
+                let values = rounds.iter().map(|round| nanos_per_call(round, (id, threads)));
+                figures.plain(&format!("{prefix}/{}", threads.label()), "ns", values);
+            }
+        }
+    };
+    let Floor { shared, own, precise_clock, coarse_clock } = comparison.floor;
+    for id in [shared, own, precise_clock, coarse_clock] {
+        record_timings(comparison.subjects[id].name, id);
+    }
+    for row in &comparison.rows {
+        let name = comparison.subjects[row.with_now].name;
+        record_timings(name, row.with_now);
+        record_timings(&format!("{name}/coarse"), row.with_coarse_clock);
+        if let Some(precise) = row.with_precise_clock {
+            record_timings(&format!("{name}/precise"), precise);
+        }
+        for &other in &row.baselines {
+            record_timings(&format!("{name}/{}", comparison.subjects[other].name), other);
+        }
+    }
+
+    for check in checks {
+        let baseline = match check.kind {
+            CheckKind::Floor(..) => "the floor",
+            CheckKind::SecondThread(_) => "1 thread",
+            CheckKind::Baseline(other, _) => comparison.subjects[other].name,
+        };
+        figures.evaluated(&check.label, Some(baseline), check.target, &check.evaluation);
     }
 }
 

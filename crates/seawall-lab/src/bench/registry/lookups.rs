@@ -82,9 +82,11 @@ pub(super) async fn run(
         // In a full run, the first round is a warm-up.
         let [large, small, consul] = rounds.each_ref().map(|rounds| &rounds[usize::from(options.full)..]);
         let target = if matches!(lookup, Lookup::Health) { &targets.health } else { &targets.dns };
-        findings.push(report::comparison(target, [(name, small), ("Consul", consul)], options, print));
+        findings.push(report::comparison(name, target, [(name, small), ("Consul", consul)], options, print));
+        let id = format!("{name}/growth");
         let name = format!("{name}, {instances} instances");
         findings.push(report::comparison(
+            &id,
             &targets.flat,
             [(&name, large), ("a tenth", small)],
             options,
@@ -93,7 +95,14 @@ pub(super) async fn run(
     }
     drop(sides);
     let peak = peak_with_leases(options, cores, services).await?;
-    findings.push(report::peak(&format!("{instances} instances"), peak, &targets.instances, options, print));
+    findings.push(report::peak(
+        "instances",
+        &format!("{instances} instances"),
+        peak,
+        &targets.instances,
+        options,
+        print,
+    ));
     Ok(findings)
 }
 

@@ -180,6 +180,8 @@ async fn against_etcd(
         side.fill(&clock, size.keys).await?;
     }
     report::memory([&ours, &baseline], print);
+    options.figures.plain("key/seawall", "bytes", [ours.key_bytes]);
+    options.figures.plain("key/baseline", "bytes", [baseline.key_bytes]);
     if options.injects(InjectedFault::SlowServer) {
         ours.responses_per_operation = 2;
     }

@@ -49,19 +49,23 @@ pub(super) fn cases(
     print(&header_row(""));
     let mut finding = |Results { case, ours, baseline }: &Results| {
         let name = format!("{}, {} clients", case.operation.name(), case.clients);
-        comparison((case.target)(targets), [(&name, ours), ("etcd", baseline)], options, print)
+        comparison(&name, (case.target)(targets), [(&name, ours), ("etcd", baseline)], options, print)
     };
     results.iter().map(&mut finding).collect()
 }
 
 /// Prints the named rounds of our side and of its baseline, and how they compare.
 pub(super) fn comparison(
+    id: &str,
     target: &Target,
     [(name, ours), (baseline_name, baseline)]: [(&str, &[Outcome]); 2],
     options: &Options,
     print: Print<'_>,
 ) -> Finding {
     let evaluation = evaluation::evaluate(target, &pairs(ours, baseline), options.full);
+    options.figures.evaluated(id, Some(baseline_name), target, &evaluation);
+    options.figures.outcomes(&format!("{id}/seawall"), ours);
+    options.figures.outcomes(&format!("{id}/baseline"), baseline);
     print(&result_row(name, ours));
     print(&result_row(&format!("  {baseline_name}"), baseline));
     let per_second =
@@ -75,17 +79,15 @@ pub(super) fn comparison(
 
 /// Prints the peak of resident memory against its limit.
 pub(super) fn peak(
+    id: &str,
     name: &str,
     bytes: u64,
     target: &CountTarget,
     options: &Options,
     print: Print<'_>,
 ) -> Finding {
-    let verdict = match bytes <= target.at_most {
-        _ if !options.full => Verdict::NotEvaluated,
-        true => Verdict::Met,
-        false => Verdict::Missed,
-    };
+    let verdict = Verdict::of(bytes <= target.at_most, options.full);
+    options.figures.limited(id, "bytes", &[bytes as f64], target.at_most as f64, verdict);
     let summary = format!("{name} {} MB", bytes / 1_000_000);
     let limit = target.at_most / 1_000_000;
     print(&format!("  {}: {summary} at the peak, target ≤ {limit} MB", verdict_label(verdict)));

@@ -42,7 +42,8 @@ pub(super) async fn run(
     print(&format!("watchers: {PREFIX_WATCHERS} list a prefix, and each write under it wakes them all"));
     let watchers = keys / 10;
     let peak = peak_with_watchers(&server, watchers).await?;
-    let memory = report::peak(&format!("{watchers} watchers"), peak, &targets.watchers, options, print);
+    let memory =
+        report::peak("watchers", &format!("{watchers} watchers"), peak, &targets.watchers, options, print);
     let mut rounds: [Vec<Outcome>; 2] = Default::default();
     let prefixes = [("large", keys), ("small", SMALL_PREFIX_KEYS)];
     for (prefix, keys) in prefixes {
@@ -56,7 +57,13 @@ pub(super) async fn run(
     }
     print(&header_row(""));
     let (name, small) = (format!("wake-up, {keys} keys"), format!("{SMALL_PREFIX_KEYS} keys"));
-    let flat = report::comparison(&targets.flat, [(&name, &rounds[0]), (&small, &rounds[1])], options, print);
+    let flat = report::comparison(
+        "wake-up",
+        &targets.flat,
+        [(&name, &rounds[0]), (&small, &rounds[1])],
+        options,
+        print,
+    );
     Ok(vec![memory, flat])
 }
 

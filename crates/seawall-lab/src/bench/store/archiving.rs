@@ -44,12 +44,9 @@ pub(super) fn run(
         "  SQLite: {archived:.0} rows/s while {:.1} MB/s of changed pages are archived, {alone:.0} without archiving",
         bytes / 1e6
     ));
-    Ok(report_rounds(
-        "rate while archiving",
-        target,
-        &evaluate_ratios(target, ratios, None, options.full),
-        print,
-    ))
+    let evaluation = evaluate_ratios(target, ratios, None, options.full);
+    options.figures.evaluated("archiving", Some("no archiving"), target, &evaluation);
+    Ok(report_rounds("rate while archiving", target, &evaluation, print))
 }
 
 /// Rows written and bytes captured per second.

@@ -14,14 +14,14 @@ use seawall_store::cache::{Cache, LoadAborted, Redis, Settings};
 
 use super::{RunSize, open, store_error, temp_dir};
 use crate::LabError;
-use crate::bench::{Print, runtime};
+use crate::bench::{Options, Print, runtime};
 
 /// More entries than fit in the CPU's nearest caches.
 const KEYS: usize = 100_000;
 /// Lookups between two clock reads.
 const BURST: u64 = 1000;
 
-pub(super) fn run(size: RunSize, print: Print<'_>) -> Result<(), LabError> {
+pub(super) fn run(size: RunSize, options: &Options, print: Print<'_>) -> Result<(), LabError> {
     let runtime = runtime()?;
     let clock = Arc::new(SystemClock::new());
     let host = Host { clock: clock.clone(), ..seawall_testkit::host_on("bench", runtime.handle()) };
@@ -59,6 +59,8 @@ pub(super) fn run(size: RunSize, print: Print<'_>) -> Result<(), LabError> {
     };
     let ours = per_hit(&|key, now| cache.get(key, now)?.0);
     let plain = per_hit(&|key, _| map.get(key).cloned());
+    options.figures.plain("cache/seawall", "ns", [ours]);
+    options.figures.plain("cache/baseline", "ns", [plain]);
     print(&format!(
         "  cache hit: {ours:.0} ns with {KEYS} entries, against {plain:.0} ns for an unshared HashMap ({:.1} ×)",
         ours / plain

@@ -82,6 +82,8 @@ pub(super) fn run(
         stats.rows,
         pause.as_secs_f64() * 1e3
     ));
+    options.figures.plain("move/duration", "s", [elapsed.as_secs_f64()]);
+    options.figures.plain("move/lock", "ms", [pause.as_secs_f64() * 1e3]);
     let stall = if options.injects(InjectedFault::SlowServer) { elapsed.as_secs_f64() } else { stats.pause };
     Ok(report_single("longest write stall, s", target, stall, options, print))
 }

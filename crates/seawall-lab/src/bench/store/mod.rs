@@ -99,7 +99,7 @@ pub(super) fn run(
         pgbench::run(&targets.postgres, options, size, cores, print)?,
         migration::run(&targets.migration_pause, options, size, print)?,
     ];
-    cache::run(size, print)?;
+    cache::run(size, options, print)?;
     Ok(summary(&checks, print))
 }
 
@@ -129,6 +129,9 @@ fn synced_throughput(
         WRITERS as f64 / sync
     ));
     let evaluation = evaluate_ratios(&targets.synced, ratios, None, options.full);
+    options.figures.evaluated("synced", Some("tmpfs"), &targets.synced, &evaluation);
+    options.figures.plain("rows", "per second", [disk]);
+    options.figures.plain("sync", "ms", [sync * 1e3]);
     Ok(report_rounds("rate with syncs", &targets.synced, &evaluation, print))
 }
 
@@ -178,11 +181,9 @@ fn report_single(
     options: &Options,
     print: Print<'_>,
 ) -> CheckResult {
-    let verdict = match options.full {
-        false => Verdict::NotEvaluated,
-        true if target.measure.meets(value, target.limit) => Verdict::Met,
-        true => Verdict::Missed,
-    };
+    let verdict = Verdict::of(target.measure.meets(value, target.limit), options.full);
+    let evaluation = Evaluation { ratios: vec![value], ratio: value, spread: 0.0, verdict };
+    options.figures.evaluated(name, None, target, &evaluation);
     let (label, sign) = (verdict_label(verdict), target.measure.comparison_sign());
     print(&format!("    {label}: {name} {value:.2}, target {sign} {:.2}", target.limit));
     CheckResult { name, verdict, value }

@@ -80,7 +80,9 @@ pub(super) fn run(
         "  PostgreSQL: {ours:.0} rows/s through the store, {baseline:.0} by pgbench with {WRITERS} connections ({:.2} ×); CPU time covers server and clients",
         ours / baseline
     ));
-    Ok(report_rounds("rows on PostgreSQL", target, &evaluate(target, &pairs, options.full), print))
+    let evaluation = evaluate(target, &pairs, options.full);
+    options.figures.evaluated("postgresql", Some("pgbench"), target, &evaluation);
+    Ok(report_rounds("rows on PostgreSQL", target, &evaluation, print))
 }
 
 /// CPU time used by the server and by the processes that `work` starts and waits for.
