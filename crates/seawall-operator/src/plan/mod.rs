@@ -5,6 +5,7 @@
 
 mod api;
 mod components;
+mod costs;
 mod horizons;
 mod measure;
 mod pool;

@@ -100,7 +100,7 @@ fn balancers_follow_one_capacity_figure() {
 fn cost_is_given_per_month_and_per_million_requests() {
     for (rate, price, expected) in [(1_734, 1_000, "0.44"), (170_000, 60_000, "0.27")] {
         let plan = planned(&format!(
-            "mean_requests = {rate}\nprice = {price}\n[[service]]\nname = 'links'\nrequests = {rate}"
+            "mean_requests = {rate}\nprice = {price}\n[[service]]\nname = 'links'\nrequests = {rate}\ninstance.requests = 500000"
         ));
         assert_eq!(plan.horizons[0].monthly_cost, Some(2.0 * f64::from(price)));
         assert_eq!(format!("{:.2}", plan.horizons[0].cost_per_million_requests.unwrap()), expected);
@@ -118,9 +118,9 @@ fn yearly_growth_gives_horizons_and_the_time_left() {
 }
 
 #[test]
-fn published_projections_cache_and_registry() {
+fn service_cache_and_registry_are_sized_together() {
     let plan = planned(
-        "[[service]]\nname = 'feed'\nrequests = 700000\ninstance.cores = 8
+        "[[service]]\nname = 'feed'\nrequests = 700000\ninstance = { cores = 8, cpu_micros = 205 }
         [[cache]]\nname = 'feeds'\nentries = 2e9\nentry_size = '2.8kB'\ninstance.memory = '64GB'
         [registry]\nregistrations = 20000\nrequests = 1000",
     );
@@ -129,18 +129,10 @@ fn published_projections_cache_and_registry() {
 }
 
 #[test]
-fn published_figures_are_in_the_manual() {
-    let page =
-        |name: &str| std::fs::read_to_string(format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    for published::Published { system, micros, page: name, .. } in published::SERVICES {
-        let figure = if micros < 100.0 { micros.to_string() } else { number(micros) };
-        assert!(page(name).contains(&format!("| {figure} |")), "{system}: {figure} is not in {name}");
-    }
-    let thousands = [published::SHARD_WRITES.0, published::REPLICA_READS.0]
-        .map(|rate| format!("| {:.1} k |", rate / 1e3));
-    for figure in thousands.into_iter().chain([format!("| {} k |", published::CACHE_REQUESTS.0 / 1e3)]) {
-        assert!(page("docs/internals/benchmarks.md").contains(&figure), "{figure}");
-    }
+fn published_cost_is_the_default() {
+    let feed = "[[service]]\nname = 'feed'\nrequests = 700000\n";
+    let explicit = format!("{feed}instance.cpu_micros = {}", costs::FEED);
+    assert_eq!(counts(&planned(feed)), counts(&planned(&explicit)));
 }
 
 #[test]
@@ -200,12 +192,13 @@ fn scraped(processes: &[Process]) -> (Cluster, Tsdb) {
 
 #[test]
 fn live_workload_has_the_peak_and_the_measured_cpu_time() {
+    let shared_cpu = 2.0 * (costs::GRAPH + costs::FEED) / 1_000.0;
     let (cluster, tsdb) = scraped(&[
         ("links", "a", 1_000.0, 0.02),
         ("links", "b", 1_000.0, 0.04),
-        // One process, which uses twice the published 69 and 205 µs.
-        ("graph", "a", 1_000.0, 0.548),
-        ("feed", "a", 1_000.0, 0.548),
+        // One process, which uses twice the published costs.
+        ("graph", "a", 1_000.0, shared_cpu),
+        ("feed", "a", 1_000.0, shared_cpu),
         ("chat", "c", 0.1, 0.01),
     ]);
     let (workload, notes) = measure::measure(&cluster, &tsdb, NOW, Duration::from_secs(3_600));
@@ -217,8 +210,8 @@ fn live_workload_has_the_peak_and_the_measured_cpu_time() {
     let expected = [
         ("links", Some(6_000.0), Some(2), Some(30.0)),
         ("chat", Some(0.3), Some(1), None),
-        ("graph", Some(3_000.0), Some(1), Some(138.0)),
-        ("feed", Some(3_000.0), Some(1), Some(410.0)),
+        ("graph", Some(3_000.0), Some(1), Some(2.0 * costs::GRAPH)),
+        ("feed", Some(3_000.0), Some(1), Some(2.0 * costs::FEED)),
     ];
     assert_eq!((&services[..], notes.len()), (&expected[..], 0));
     assert_eq!(
