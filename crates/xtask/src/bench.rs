@@ -13,7 +13,7 @@ const USAGE: &str = "usage: cargo xtask bench NAME [--quick|--smoke] [--seawall 
                      [--rounds N] [--seconds N], or cargo xtask bench --smoke";
 
 /// The baselines and load generators of each benchmark.
-const NEEDS: &[(&str, &[&Need])] = {
+pub(crate) const NEEDS: &[(&str, &[&Need])] = {
     use seawall_needs::catalog::*;
     &[
         ("balancer", &[NGINX, HAPROXY, WRK, NGHTTP]),
@@ -22,12 +22,13 @@ const NEEDS: &[(&str, &[&Need])] = {
         ("geodns", &[GDNSD, DNSPERF, DIG]),
         ("graph", &[POSTGRES, REDIS]),
         ("links", &[NGINX, WRK]),
+        ("policy", &[]),
         ("registry", &[CONSUL, ETCD]),
         ("store", &[POSTGRES, STRACE]),
     ]
 };
 
-fn needs_of(selection: &str) -> Vec<&'static Need> {
+pub(crate) fn needs_of(selection: &str) -> Vec<&'static Need> {
     let selected = NEEDS.iter().filter(|(name, _)| selection == *name || selection == "--smoke");
     selected.flat_map(|(_, needs)| needs.iter().copied()).collect()
 }

@@ -20,6 +20,7 @@ mod install;
 mod libfuzzer;
 mod lint;
 mod mutate;
+mod report;
 mod run;
 mod run_log;
 mod setup;
@@ -70,7 +71,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "tidy",
         usage: "",
-        description: "check repository rules: crate layers, banned calls, licences, links in the docs",
+        description: "check repository rules: crate layers, banned calls, licences, links and generated figures in the docs",
         run: tidy::run,
     },
     Command {
@@ -96,6 +97,12 @@ const COMMANDS: &[Command] = &[
         usage: "NAME [--quick] [--seawall PATH] [--workload NAME,...] | --smoke",
         description: "benchmark against a baseline; exits 3 if a target is missed (--smoke gives no verdict)",
         run: bench::run,
+    },
+    Command {
+        name: "report",
+        usage: report::USAGE,
+        description: "run the benchmarks and drills on one release build, resumably, and generate the docs' figures",
+        run: report::run,
     },
     Command {
         name: "mutate-presets",

@@ -13,7 +13,7 @@ use crate::{bench, docs, fuzz, install, lint, setup};
 /// Several times the duration of a clean run of all checks on two cores.
 const TIME_LIMIT: Duration = Duration::from_secs(3 * 60 * 60);
 
-const DRILL_NEEDS: &[&Need] = {
+pub(crate) const DRILL_NEEDS: &[&Need] = {
     use catalog::*;
     &[HOSTS, DISK, BIRD, NFTABLES, PATRONI, PGBACKREST, REDIS, SEAWEEDFS, TCPDUMP]
 };

@@ -42,6 +42,7 @@ const RULES: &[Rule] = &[
     crate::test::declarations::misplaced,
     crate::test::declarations::unchecked_programs,
     crate::docs::unlisted_pages,
+    crate::report::render::out_of_date,
 ];
 
 /// Rules about the dependency graph, as resolved by Cargo.
