@@ -83,9 +83,19 @@ impl<'a> Summary<'a> {
     /// The value with its unit.
     pub(super) fn quantity(&self) -> String {
         match self.value() {
-            Some(value) => quantity(value, &self.figure.unit),
+            Some(value) => self.qualifier(value).to_owned() + &quantity(value, &self.figure.unit),
             None if self.figure.never => "never".to_owned(),
             None => "not measured".to_owned(),
+        }
+    }
+
+    /// Rounding must not make a value beyond its limit look equal to it.
+    fn qualifier(&self, value: f64) -> &'static str {
+        let looks_like = |limit: f64| number(limit) == number(value);
+        match (self.figure.at_least, self.figure.at_most) {
+            (Some(limit), _) if value < limit && looks_like(limit) => "just under ",
+            (_, Some(limit)) if value > limit && looks_like(limit) => "just over ",
+            _ => "",
         }
     }
 
@@ -133,7 +143,7 @@ impl<'a> Summary<'a> {
         }
     }
 
-    pub(super) fn misses_goal(&self) -> bool {
+    fn misses_goal(&self) -> bool {
         let Some((value, goal)) = self.value().zip(self.figure.goal) else { return false };
         if self.figure.at_least.is_some() { value < goal } else { value > goal }
     }

@@ -49,6 +49,15 @@ fn miss_is_listed_even_if_no_table_has_its_figure() {
 }
 
 #[test]
+fn narrow_miss_is_not_rounded_to_its_target() {
+    assert_shows(
+        "geodns",
+        &results("geodns", "benchmark", &[queries(&[0.7999], "missed")]),
+        "just under 0.8",
+    );
+}
+
+#[test]
 fn failed_and_pending_runs_are_shown_as_such() {
     let mut failed = run(json!([]));
     failed["error"] = "timed out".into();
