@@ -63,7 +63,7 @@ fn marks(chart: &Chart, summary: &Summary<'_>, y: usize) -> Option<String> {
     let high = position(chart, *summary.values.last()?);
     let color = match summary.figure.verdict {
         Some(Verdict::Met) => "var(--met)",
-        Some(Verdict::Missed) => "var(--missed)",
+        _ if summary.is_miss() => "var(--missed)",
         _ => "var(--other)",
     };
     let mut marks = String::new();

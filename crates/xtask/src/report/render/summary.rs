@@ -136,11 +136,28 @@ impl<'a> Summary<'a> {
 
     pub(super) fn verdict(&self) -> String {
         let text = verdict_of_runs(self.runs.iter().filter_map(|(_, figure)| figure.verdict).collect());
-        if self.misses_goal() && self.figure.verdict != Some(Verdict::Missed) {
+        if self.figure.verdict == Some(Verdict::Inconclusive) {
+            let met = self.values.iter().filter(|value| self.meets_target(**value)).count();
+            let rounds = format!("{text}: met in {met} of {} rounds", self.values.len());
+            if self.is_miss() { format!("**median missed**; {rounds}") } else { rounds }
+        } else if self.misses_goal() && self.figure.verdict != Some(Verdict::Missed) {
             text + "; goal missed"
         } else {
             text
         }
+    }
+
+    /// Noise must not hide a miss, so an inconclusive result counts by its median.
+    pub(super) fn is_miss(&self) -> bool {
+        match self.figure.verdict {
+            Some(Verdict::Inconclusive) => self.value().is_some_and(|value| !self.meets_target(value)),
+            verdict => verdict == Some(Verdict::Missed),
+        }
+    }
+
+    fn meets_target(&self, value: f64) -> bool {
+        self.figure.at_least.is_none_or(|limit| value >= limit)
+            && self.figure.at_most.is_none_or(|limit| value <= limit)
     }
 
     fn misses_goal(&self) -> bool {

@@ -74,13 +74,13 @@ pub(super) fn misses(kind: Kind, layout: &Layout, results: &Results) -> String {
         let name = format!("`{}`", job.name);
         let summaries = Summary::all(job);
         let with = |verdict| summaries.iter().filter(move |summary| summary.figure.verdict == Some(verdict));
-        for summary in with(Verdict::Missed) {
+        for summary in summaries.iter().filter(|summary| summary.is_miss()) {
             let entry = layout.entry(&job.name, &summary.figure.id);
             let label = format!("{name}: {}", entry.map_or(summary.label(), |entry| &entry.label));
             rows.push(target_row(&label, entry.and_then(|entry| entry.baseline.as_deref()), summary));
         }
         met += with(Verdict::Met).count();
-        if let count @ 1.. = with(Verdict::Inconclusive).count() {
+        if let count @ 1.. = with(Verdict::Inconclusive).filter(|summary| !summary.is_miss()).count() {
             inconclusive.push(format!("{count} in {name}"));
         }
         for (index, run) in job.runs.iter().enumerate() {
@@ -99,9 +99,11 @@ pub(super) fn misses(kind: Kind, layout: &Layout, results: &Results) -> String {
     if !rows.is_empty() {
         text += &(markdown(&HEADER, &rows) + "\n");
     }
-    for (title, list) in
-        [("Inconclusive", inconclusive), ("Not measured, or only in part", failed), ("Not run", not_run)]
-    {
+    for (title, list) in [
+        ("Met by the median, but inconclusive", inconclusive),
+        ("Not measured, or only in part", failed),
+        ("Not run", not_run),
+    ] {
         if !list.is_empty() {
             text += &format!("- **{title}:** {}.\n", list.join(", "));
         }

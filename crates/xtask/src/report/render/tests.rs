@@ -49,6 +49,14 @@ fn miss_is_listed_even_if_no_table_has_its_figure() {
 }
 
 #[test]
+fn inconclusive_result_is_a_miss_if_its_median_is() {
+    let noisy = |values: &[f64]| results("geodns", "benchmark", &[queries(values, "inconclusive")]);
+    let miss = "| **median missed**; inconclusive: met in 1 of 3 rounds |";
+    assert_shows("benchmark-misses", &noisy(&[0.3, 0.5, 0.9]), miss);
+    assert_shows("benchmark-misses", &noisy(&[0.3, 0.9, 0.9]), "Missed: 0.");
+}
+
+#[test]
 fn narrow_miss_is_not_rounded_to_its_target() {
     assert_shows(
         "geodns",
