@@ -2,19 +2,11 @@
 
 #![allow(clippy::approx_constant, reason = "a measurement can be 3.14")]
 
-/// Not in the current report.
-pub(super) const BALANCER: f64 = 10.18;
-/// Not in the current report.
-pub(super) const LINKS: f64 = 6.76;
-/// Not in the current report.
-pub(super) const CHAT: f64 = 1008.0;
-/// Not in the current report.
-pub(super) const GRAPH: f64 = 69.0;
-/// Not in the current report.
-pub(super) const FEED: f64 = 205.0;
-/// Not in the current report.
-pub(super) const SHARD_WRITE: f64 = 200.0;
-/// Not in the current report.
-pub(super) const REPLICA_READ: f64 = 185.185;
-/// Not in the current report.
-pub(super) const CACHE_REQUEST: f64 = 10.4167;
+pub(super) const BALANCER: f64 = 23.0;
+pub(super) const LINKS: f64 = 16.9;
+pub(super) const CHAT: f64 = 1700.0;
+pub(super) const GRAPH: f64 = 142.0;
+pub(super) const FEED: f64 = 255.0;
+pub(super) const SHARD_WRITE: f64 = 172.0;
+pub(super) const REPLICA_READ: f64 = 145.0;
+pub(super) const CACHE_REQUEST: f64 = 9.7;
