@@ -15,9 +15,9 @@ fn status_for(uid: u32, url: &str) -> String {
     stdout_of(&curl.uid(uid).current_dir("/").output().unwrap())
 }
 
+/// `HOSTS` means root, who can change the user.
 #[test]
 fn only_the_servers_user_is_an_operator() {
-    // `HOSTS` means root, who can change the user.
     needs!(CURL, HOSTS);
     let site = Site::temporary();
     let _up =
