@@ -176,12 +176,18 @@ impl Writer {
     /// Takes the claim and the next sequence number. `None` if another process has got in first.
     pub(crate) fn begin(&mut self, repository: &Repository, permit: &Permit) -> Result<Option<Term>, Error> {
         let Some(position) = PositionFile::lock(&self.data, &permit.note)? else { return Ok(None) };
-        let sequence = permit.note.sequence.max(position.sequence()) + 1;
+        let before = position.get();
+        let sequence = permit.note.sequence.max(before.sequence) + 1;
+        // An attempt that timed out may still land, and must then be recognised as this directory's.
+        let series = match before.requested.filter(|name| Series::sequence(name) == sequence) {
+            Some(name) => name,
+            None => Series::new_name(repository.clock.wall(), sequence)?,
+        };
         let note = Note {
             location: permit.note.location,
             directory: self.directory.clone(),
             store: shared_store(&self.data),
-            series: Series::new_name(repository.clock.wall(), sequence)?,
+            series,
             sequence,
             renewals: 0,
             head: None,

@@ -78,8 +78,8 @@ impl PositionFile {
         Ok(Some(PositionFile { path, file, position: Mutex::new(Position::read(data, note)?) }))
     }
 
-    pub(super) fn sequence(&self) -> u64 {
-        lock(&self.position).sequence
+    pub(super) fn get(&self) -> Position {
+        lock(&self.position).clone()
     }
 
     pub(super) fn change(&self, change: impl FnOnce(&mut Position)) -> Result<(), Error> {

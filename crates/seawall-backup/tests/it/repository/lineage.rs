@@ -188,3 +188,19 @@ fn snapshot_to_a_second_location_does_not_disturb_the_archiver() {
     archiver.stop(HANG);
     assert_eq!(site.failures("archive"), 0.0);
 }
+
+#[test]
+fn claim_that_lands_after_its_retry_is_recognised() {
+    let site = Site::new();
+    let obstacle = PathBuf::from(&site.config.url).join("data/claim.json#0");
+    fs::create_dir_all(&obstacle).unwrap();
+    assert!(site.back_up().is_err());
+    let position = fs::read_dir(site.data.join("backup")).unwrap().next().unwrap().unwrap().path();
+    let after_failure = fs::read(&position).unwrap();
+
+    // The location gets one attempt's claim, and the directory keeps the record of the other.
+    fs::remove_dir(obstacle).unwrap();
+    site.back_up().unwrap();
+    fs::write(position, after_failure).unwrap();
+    site.back_up().unwrap();
+}
