@@ -136,6 +136,8 @@ impl Options {
             ("compress-level", "3"),
             ("log-level-file", "off"),
             ("log-level-console", "off"),
+            // Newer versions default to `off`, and would fail without a message.
+            ("log-level-stderr", "warn"),
             ("log-timestamp", "n"),
         ];
         let mut options =

@@ -142,7 +142,10 @@ impl PgBackRest {
     pub(super) fn require_setup(&self, state: &State) -> Result<(), Error> {
         let postgres = &self.config.postgres;
         let installed = fs::read_to_string(postgres.config_file()).unwrap_or_default();
-        let is_current = installed == self.options.render(postgres) && state.has(&postgres.server_settings());
+        let wanted = self.options.render(postgres);
+        // Release 0.2.0 wrote the file without this line.
+        let is_installed = installed == wanted || installed == wanted.replace("log-level-stderr=warn\n", "");
+        let is_current = is_installed && state.has(&postgres.server_settings());
         if is_current { Ok(()) } else { Err(Error::NotSetUp) }
     }
 }

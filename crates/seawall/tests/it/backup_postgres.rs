@@ -139,6 +139,9 @@ impl Fixture {
         let mut copy = Fixture::new();
         copy.settings.push(format!("backup.url={}/backups", self.postgres.dir().display()));
         copy.replace(args);
+        // It names the original's `work_dir`. On another host, both would have the same path.
+        copy.sql("ALTER SYSTEM RESET archive_command");
+        copy.restart();
         copy
     }
 
