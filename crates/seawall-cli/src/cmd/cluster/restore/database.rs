@@ -59,7 +59,7 @@ impl DatabasePart {
         if self.is_primary {
             self.backups.create_data_dir().map_err(failed)?;
             let _lock = self.destination.lock()?;
-            PgBackRest::stop_recovery(&self.destination.staging());
+            PgBackRest::stop_abandoned_restore(&self.destination.staging()).map_err(failed)?;
             self.destination.fill(|staging| self.recover(staging))?;
         }
         self.backups.install_config().map_err(failed)
