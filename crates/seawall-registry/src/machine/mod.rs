@@ -292,6 +292,11 @@ impl Machine {
         (self.index, self.floor) = (index, index);
     }
 
+    /// Whether this state descends from a backup or a recovery.
+    pub(crate) fn was_restored(&self) -> bool {
+        self.floor > 0
+    }
+
     /// Hash of the whole state: equal on every replica that has applied the same commands.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {

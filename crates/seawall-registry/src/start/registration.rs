@@ -32,6 +32,11 @@ pub(crate) fn register_api(registry: &Registry, addr: SocketAddr, mut discovery:
     discovery.token = discovery.token.or_else(|| host.node().tokens.credential());
     let discovery = Discovery::start(discovery, host);
 
+    if registry.cluster().restore_wait.is_none() && !registry.state.machine().was_restored() {
+        return discovery.register(registration);
+    }
+
+    tracing::info!("this registry was restored, so it registers its API only in its own cluster's catalog");
     let tasks = host.tasks.clone();
     host.tasks.critical("registry registration", async move {
         let admitted = async {

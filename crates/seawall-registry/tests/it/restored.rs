@@ -185,7 +185,7 @@ async fn start_as(node: Node, data: &TempDir, mut config: Config, registry: Sock
 }
 
 #[tokio::test]
-async fn only_a_member_registers_its_api_in_the_catalog() {
+async fn copy_does_not_register_its_api_with_the_original() {
     let [data, copy, empty] = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let original = registry_in(data.path(), Config::default()).await.unwrap();
     restore(&data, &copy);
