@@ -11,6 +11,7 @@
 //! retry.
 
 use std::convert::Infallible;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +42,9 @@ use crate::storage::{
 /// Name of the cursor that makes the store retain changes for the index. Processes share it: one that is away for
 /// longer than the store retains changes anyway has lost its ranges.
 const CURSOR: &str = "chat-search";
+/// The free space that the indexer waits for on a full disk, and how often it looks.
+const PROBE_BYTES: usize = 256 << 10;
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 enum StopReason {
@@ -105,6 +109,20 @@ impl Indexer {
         drop(self.ownership.subscribe().wait_for(|view| view.terms().next().is_some()).await);
         loop {
             let Err(stop) = self.maintain(&mut slot, mode).await;
+            if matches!(stop, StopReason::Index(_)) && self.is_disk_full().await {
+                // The last commit is intact, so it stays searchable and needs no rebuild.
+                tracing::error!("the disk is full; searches miss newer messages until there is space");
+                if self.ready.borrow().is_some() {
+                    mode = OpenMode::Reuse;
+                }
+                self.refresh.clear();
+                sleep(PROBE_INTERVAL).await;
+                while self.is_disk_full().await {
+                    sleep(PROBE_INTERVAL).await;
+                }
+                continue;
+            }
+
             let was_ready = self.ready.send_replace(None).is_some();
             self.refresh.clear();
             if was_ready {
@@ -128,6 +146,17 @@ impl Indexer {
                 }
             }
         }
+    }
+
+    /// Tries a write, because tantivy does not pass on the cause of every failure.
+    async fn is_disk_full(&self) -> bool {
+        let file = self.dir.with_extension("tmp");
+        let probe = self.host.tasks.blocking(move || {
+            let written = std::fs::write(&file, vec![1; PROBE_BYTES]);
+            drop(std::fs::remove_file(&file));
+            written.map_err(|error| error.kind())
+        });
+        matches!(probe.await, Ok(Err(ErrorKind::StorageFull | ErrorKind::QuotaExceeded)))
     }
 
     async fn maintain(&self, slot: &mut Option<Slot>, mode: OpenMode) -> Result<Infallible, StopReason> {

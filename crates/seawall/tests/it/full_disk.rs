@@ -63,7 +63,8 @@ fn every_system_serves_reads_and_resumes_writes() {
 
     let chat = ChatServer { addr: site.chat, up };
     let alice = chat.user("alice");
-    let messages = format!("/api/v10/channels/{}/messages", chat.guild("Guild", "alice").1);
+    let (guild, channel) = chat.guild("Guild", "alice");
+    let messages = format!("/api/v10/channels/{channel}/messages");
     let feed = FeedFixture { site: site.clone(), up: chat.up };
     let ada = format!("Bearer {}", feed.create_user("ada").token);
     let code = site.shorten("https://example.org/");
@@ -81,7 +82,19 @@ fn every_system_serves_reads_and_resumes_writes() {
     ];
     assert_eq!(clients[0].write().status, 200);
 
+    let hits = || {
+        // Stay below the rate limit.
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        let found =
+            clients[3].send("GET", &format!("/api/v10/guilds/{guild}/messages/search?content=kept"), "");
+        found.json()["total_results"].as_u64().unwrap_or(0)
+    };
+    eventually("the message is indexed", || hits() == 1);
+
+    // The indexer takes a second to commit this one.
+    assert_eq!(clients[3].write().status, 200);
     disk.fill().unwrap();
+    eventually("the indexer has tried", || feed.up.log().contains("searches miss newer") || hits() == 2);
     for client in &clients {
         eventually(&format!("{} fails", client.write_path), || client.write().status >= 500);
     }
@@ -93,6 +106,7 @@ fn every_system_serves_reads_and_resumes_writes() {
             client.read_path
         );
     }
+    assert!(hits() > 0);
     assert!(site.follow(&code).is_some());
     assert_eq!(http_get(site.operator, "/-/ready").status, 200);
 
@@ -100,5 +114,6 @@ fn every_system_serves_reads_and_resumes_writes() {
     for client in &clients {
         eventually(&format!("{} succeeds", client.write_path), || client.write().status < 300);
     }
-    assert!(!feed.up.log().contains("restarting"), "{}", feed.up.log());
+    eventually("search catches up", || hits() > 2);
+    assert!(!feed.up.log().contains("system failed"), "{}", feed.up.log());
 }
