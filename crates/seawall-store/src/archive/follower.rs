@@ -48,7 +48,7 @@ const BACKFILL_PAUSE: Duration = Duration::from_millis(1);
 const BOOKKEEPING_PAGES: &str = "
     SELECT rootpage FROM sqlite_schema WHERE type = 'table' AND (
         name IN ('sw_shard', 'sw_cursor', 'cluster_leases')
-        OR sql LIKE '%holder %renewed_at BIGINT%layout TEXT%' -- made by seawall_cluster::ownership_migration
+        OR sql LIKE '%holder %renewed_at %layout %' -- made by seawall_cluster::ownership_migration
     )";
 
 /// Follows one SQLite file in WAL mode, whichever processes write to it.
