@@ -59,6 +59,8 @@ mod sql;
 mod tail;
 mod topology;
 mod types;
+#[doc(hidden)]
+pub mod uploads;
 mod value;
 mod writer;
 

@@ -65,14 +65,18 @@ impl Uploads {
         Ok(report)
     }
 
-    /// Puts back the files whose rows a restore has brought back. Leaves a store without its marker alone.
+    /// Puts back the files whose rows a restore has brought back. Leaves a store without its marker alone, except in a
+    /// restored data directory: with the rows in PostgreSQL, its restore could not know the files.
     pub(super) fn complete(&self, system: &str) -> Result<Report, Error> {
-        let found = Comparison::new(self, system)?;
-        let Some(found) =
-            found.filter(|found| found.has_marker() && found.absent().iter().any(|file| file.is_in_use))
-        else {
+        let Some(found) = Comparison::new(self, system)? else { return Ok(Report::default()) };
+        if !found.has_marker() {
+            let is_own = !found.store.is_shared && Installation::open(&self.data)?.identity()?.is_restored();
+            return if is_own { self.repair(system, false) } else { Ok(Report::default()) };
+        }
+        if !found.absent().iter().any(|file| file.is_in_use) {
             return Ok(Report::default());
-        };
+        }
+
         found.check_claim()?;
         Ok(found.put_back(true)?.0)
     }

@@ -74,7 +74,9 @@ impl Uploads {
                 state.retry_pause = Duration::ZERO;
                 return INTERVAL_MAX;
             }
-            // The first failure is often a shard that is being created, or a claim that is being taken.
+            // A database may take minutes to start, and has alerts of its own.
+            Some(Err(Error::FileTable { .. })) if state.retry_pause < RETRY_PAUSE_MAX => {}
+            // The first failure is often a claim that is being taken.
             Some(Err(error)) if !state.retry_pause.is_zero() => report(chain(&error)),
             Some(Err(_)) | None => {}
         }
