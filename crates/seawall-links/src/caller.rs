@@ -17,7 +17,7 @@ use http::{HeaderValue, Method, StatusCode, Version};
 use seawall_net::access::{ClientAddr, Level, Requirement, Resource, Token, Tokens};
 use seawall_net::host::Host;
 use seawall_net::listeners::Listeners;
-use seawall_net::local_user::LocalConnection;
+use seawall_net::local_user;
 use seawall_net::page::{Credential, Login, origin};
 use seawall_net::problem::Problem;
 use seawall_policy::Wall;
@@ -43,8 +43,6 @@ pub struct Caller {
     /// It has no credential, and is on another machine or is a web page of another site.
     pub is_anonymous: bool,
     pub address: Option<IpAddr>,
-    /// Set for a local caller.
-    pub connection: Option<LocalConnection>,
 }
 
 impl Caller {
@@ -56,11 +54,7 @@ impl Caller {
     }
 
     pub(crate) fn local(request: &Parts) -> Caller {
-        Caller {
-            own_links_only: true,
-            connection: request.extensions.get().copied(),
-            ..Caller::operator(request)
-        }
+        Caller { own_links_only: true, ..Caller::operator(request) }
     }
 
     pub(crate) fn with_key(key: &Key, request: &Parts, service: &Service) -> Caller {
@@ -105,14 +99,10 @@ impl Caller {
         Ok(self.sees_all_links() || self.is_local() && keys::issued(service).await? == Issued::Nothing)
     }
 
-    /// Whether a caller with the admin level may manage keys. Without a credential, only the server's own user may, and
-    /// only until there is an admin key, which someone has to create.
+    /// Whether a caller with the admin level may manage keys. A local one may only until there is an admin key, which
+    /// someone has to create.
     pub(crate) async fn manages_keys(&self, service: &Service) -> Result<bool, Problem> {
-        if !self.is_local() {
-            return Ok(true);
-        }
-        let is_own_user = self.connection.is_some_and(|connection| connection.is_from_own_user());
-        Ok(is_own_user && keys::issued(service).await? != Issued::Admin)
+        Ok(!self.is_local() || keys::issued(service).await? != Issued::Admin)
     }
 }
 
@@ -226,11 +216,13 @@ fn is_create(request: &Parts) -> bool {
 
 /// A page that DNS rebinding has given this port's origin sends `Origin` with a write, which makes it remote. On a read
 /// only the host name shows it. HTTP/1.0 shows a proxy that adds no header, such as nginx with a plain `proxy_pass`.
+/// Another user may be such a proxy too, or an application, which must still be able to create links.
 fn is_local_program(request: &Parts) -> bool {
     origin::is_local_client(request)
         && request.version != Version::HTTP_10
         && !origin::is_cross_origin(&request.headers)
         && (!request.method.is_safe() || origin::is_local_host(&request.headers))
+        && (is_create(request) || !local_user::is_other_user(request))
 }
 
 /// The token's highest level on links' data.

@@ -8,6 +8,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::LazyLock;
 
+use http::request::Parts;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
@@ -38,9 +39,16 @@ pub(crate) fn detect_support() {
     LazyLock::force(&IS_SUPPORTED);
 }
 
-/// A connection from this machine. A server without tokens adds it to a request's extensions.
+/// Whether the request came over loopback from a user other than root and this process's. It may then be a proxy's
+/// client, who can also forge the forwarding headers.
+#[must_use]
+pub fn is_other_user(request: &Parts) -> bool {
+    request.extensions.get::<LocalConnection>().is_some_and(|connection| !connection.is_from_own_user())
+}
+
+/// A connection from this machine. The server adds it to a request's extensions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LocalConnection {
+pub(crate) struct LocalConnection {
     client: SocketAddr,
     server: SocketAddr,
 }
@@ -57,8 +65,7 @@ impl LocalConnection {
     }
 
     /// Whether root or this process's user opened it. Both can read and change the data directory anyway.
-    #[must_use]
-    pub fn is_from_own_user(&self) -> bool {
+    pub(crate) fn is_from_own_user(&self) -> bool {
         let own = rustix::process::geteuid().as_raw();
         !*IS_SUPPORTED || owner(self.client, self.server).is_ok_and(|uid| uid == 0 || uid == own)
     }

@@ -22,7 +22,7 @@ use crate::problem::Problem;
 const BROWSER_HEADERS: [HeaderName; 2] = [ORIGIN, HeaderName::from_static("sec-fetch-site")];
 
 pub(crate) const LOCAL_ADVICE: &str = "call from the server's own machine, as root or the user that runs the server, \
-                                       and not through a proxy or a web page";
+                                       and not through a proxy or a web page; or set exposure.token_file there";
 
 /// Whether a request may use operator endpoints. `tokens` are in clear, and an empty list trusts local callers.
 #[must_use]

@@ -127,7 +127,7 @@ impl Login {
         self.listeners.node().tokens.refresh(&wanted).ok()
     }
 
-    /// Whether the request needs no credential: the server has no tokens, its API would let this client write, and the
+    /// Whether the request needs no credential: the server has no tokens, this client runs as its user or root, and the
     /// host name is not one that DNS rebinding could have pointed here. HTTP/1.0 comes from a proxy, never a browser.
     #[must_use]
     pub fn is_open_to(&self, request: &Parts) -> bool {
@@ -137,6 +137,7 @@ impl Login {
             && origin::is_local_client(request)
             && origin::is_local_host(&request.headers)
             && (self.listeners.anonymous_reads() || !auth::is_forwarded(&request.headers))
+            && !crate::local_user::is_other_user(request)
     }
 
     /// The login page's URL, for a browser that is to continue at `next`.

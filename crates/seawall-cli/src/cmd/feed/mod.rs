@@ -26,7 +26,7 @@ use client::FeedClient;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const AUTH_HELP: &str = "Authentication: commands act as the user whose token is in --token, --token-file or \
-     SEAWALL_FEED_TOKEN.\nOperator commands (level, model, warming, deletions) need no token on the server's own machine.\nFrom \
+     SEAWALL_FEED_TOKEN.\nOperator commands (level, model, warming, deletions) need no token from root or the server's user.\nFrom \
      another machine, or if the server sets exposure.token_file, pass one of its tokens with --token-file \
      or SEAWALL_TOKEN_FILE.";
 

@@ -83,7 +83,7 @@ pub(super) async fn run(links: &ApiClient, verb: Verb) -> Result<ExitCode, Failu
                 eprintln!("note: from now on, managing keys needs --token-file with an admin key or a token");
             } else if !links.has_token() {
                 eprintln!(
-                    "note: anyone on this machine, or behind a proxy on it that adds no X-Forwarded-For, can manage keys until you create one with --level admin"
+                    "note: root and the server's user can manage keys without a credential until you create one with --level admin"
                 );
             }
         }
