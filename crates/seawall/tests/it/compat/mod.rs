@@ -1,6 +1,7 @@
 //! Backward compatibility: each release's data still opens and its names still work. `tests/compat/README.md`
 //! lists the recorded files.
 
+mod backup;
 mod data;
 mod metrics;
 mod metrics_page;
