@@ -67,7 +67,12 @@ pub(crate) fn run(args: &InstallationArgs) -> Result<ExitCode, Failure> {
     match &args.verb {
         None | Some(Verb::Show) => {}
         Some(Verb::Rejoin) => open(data)?.rejoin().map_err(failed)?,
-        Some(Verb::TakeOver) => take_over(data)?,
+        Some(Verb::TakeOver) => {
+            take_over(data)?;
+            eprintln!(
+                "Running processes take over within 30 s, and others when they start; see `seawall status`."
+            );
+        }
         Some(Verb::Forget(sets)) => forget(data, sets)?,
         Some(Verb::Adopt(sets)) => {
             let _lock = lock_stopped(data).map_err(Failure::Failed)?;

@@ -24,6 +24,7 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Starts archiving if `backup.url` is set.
 pub(super) fn start(
     data: &Path,
+    systems: &[super::System],
     live_config: watch::Receiver<Arc<Config>>,
     clock: &Arc<dyn Clock>,
     metrics: &Metrics,
@@ -34,6 +35,9 @@ pub(super) fn start(
     }
     if let Some(problem) = config.backup.check_files().into_iter().next() {
         return Err(problem);
+    }
+    if config.store.url.is_empty() {
+        coverage::require_shards(data, systems).map_err(|error| chain(&error))?;
     }
     coverage::watch(data, config.clone(), metrics.clone())?;
 

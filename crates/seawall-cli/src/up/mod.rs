@@ -162,8 +162,13 @@ impl Up {
         let scheduler =
             backup::schedule_postgres(&live_config.borrow(), &shared.clock, &shared.backup_metrics);
         let _scheduler = scheduler.map_err(Failure::Failed)?;
-        let archiver =
-            backup::start(&self.data, live_config.subscribe(), &shared.clock, &shared.backup_metrics);
+        let archiver = backup::start(
+            &self.data,
+            &systems,
+            live_config.subscribe(),
+            &shared.clock,
+            &shared.backup_metrics,
+        );
         let archiver = archiver.map_err(Failure::Failed)?;
         let copier = uploads::start_copier(&live_config.borrow(), &self.data, &shared.storage);
         let copier = copier.map_err(Failure::Failed)?;

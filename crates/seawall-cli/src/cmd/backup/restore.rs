@@ -94,6 +94,10 @@ fn next_steps(
     }
 
     if !is_in_place && !request.takes_over {
+        lines.push(
+            "This copy replaces the original when it starts. For a rehearsal, use `seawall backup open`."
+                .into(),
+        );
         lines.push(format!(
             "If the old machine is lost, run `seawall installation take-over --data {}`. Otherwise backups, and \
              uploads to a files.url, wait 10 minutes for it.",

@@ -6,13 +6,15 @@ use std::thread;
 use std::time::Duration;
 
 use seawall_backup::Metrics;
+use seawall_backup::finish::shard_files;
 use seawall_net::host::chain;
-use seawall_store::installation::{Engine, Record};
+use seawall_store::installation::{Engine, InstallationError, Record, SetRecord};
 
 use super::layout;
 use crate::config::Config;
+use crate::up::System;
 
-/// Each check reads one small file.
+/// Each check reads one small file and lists the directory.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the number of uncovered parts in `metrics` current until the process ends.
@@ -44,7 +46,34 @@ fn problems(data: &Path, config: &Config) -> Vec<String> {
 
     let mut problems = moved_away(in_postgres.map(|(name, _)| name.as_str()), config);
     problems.extend(layout::describe_left_out(data));
+    problems.extend(
+        sets.iter().filter_map(|(name, set)| missing_shard(data, name, set)).map(|error| chain(&error)),
+    );
     problems
+}
+
+/// Refuses a missing shard of `systems` before the archiver can make that state the newest backup.
+pub(super) fn require_shards(data: &Path, systems: &[System]) -> Result<(), InstallationError> {
+    let sets = Record::read(data)?.map(|record| record.sets).unwrap_or_default();
+    let missing = |system: &System| missing_shard(data, system.name(), sets.get(system.name())?);
+    systems.iter().find_map(missing).map_or(Ok(()), Err)
+}
+
+/// A process keeps using a file that was deleted, so nothing else notices.
+fn missing_shard(data: &Path, name: &str, set: &SetRecord) -> Option<InstallationError> {
+    let mut files = shard_files(data, name).ok()?;
+    files.retain(|(_, path)| !path.metadata().is_ok_and(|file| file.len() == 0));
+    if set.engine != Engine::Sqlite || files.len() >= set.shards as usize {
+        return None;
+    }
+
+    let mut shards = (0..set.shards).map(|index| format!("{name}-{index}"));
+    let shard = shards.find(|shard| files.iter().all(|(found, _)| found != shard))?;
+    Some(InstallationError::MissingFile {
+        data: data.to_owned(),
+        set: name.to_owned(),
+        file: format!("{shard}.db"),
+    })
 }
 
 /// Describes those of the sets `in_postgres` that `config` expects in the data directory. A database that it names may

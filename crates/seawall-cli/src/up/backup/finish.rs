@@ -35,7 +35,7 @@ enum PrepareError {
     NoData(&'static str),
     #[error("{0} keeps its data in PostgreSQL; restore that with --pgdata")]
     InPostgres(&'static str),
-    #[error("{}", .0.join("; "))]
+    #[error("{}; choose a moment before the damage with --until or --snapshot", .0.join("; "))]
     Damaged(Vec<String>),
     #[error(transparent)]
     Shards(#[from] FinishError),

@@ -45,6 +45,26 @@ fn fixture_fills_every_table_and_restores_whole() {
 }
 
 #[test]
+fn deleted_shard_is_reported_and_a_refused_start_takes_no_backup() {
+    let site = Site::temporary();
+    let url = format!("--set=backup.url={}", site.dir.join("backups").display());
+    let count_series = || fs::read_dir(site.dir.join("backups/data/archive")).map_or(0, Iterator::count);
+    let up = site.start(&["links", &url]);
+    eventually("it archives", || count_series() > 0);
+
+    fs::remove_file(site.dir.join("data/links-0.db")).unwrap();
+    eventually("the loss is logged", || up.log().contains("links-0.db is missing"));
+    drop(up);
+
+    let claim = || fs::read(site.dir.join("backups/data/claim.json")).unwrap();
+    let before = claim();
+    let mut refused = site.up(&["links", &url]);
+    assert_eq!(refused.wait_exit(), Some(1));
+    assert_contains(&refused.log(), &["links-0.db is missing"]);
+    assert_eq!(claim(), before);
+}
+
+#[test]
 fn opened_copy_keeps_expired_messages_and_contacts_nothing() {
     needs!(FAKETIME);
     let mut fixture = Fixture::new();
