@@ -259,12 +259,12 @@ impl WebRisk {
         self.checker.mode.send_replace(Mode::Responding(StatusCode::OK, body.to_string().leak()));
     }
 
-    /// Sweeps. Returns the state of the link `page`, and the lookups so far.
+    /// Sweeps. Returns the state of the link `kiwi`, and the lookups so far.
     async fn after(&self, minutes: u64) -> (LinkState, usize) {
         self.clock.advance_wall(Duration::from_secs(minutes * 60));
         sweep::once(&self.service).await;
 
-        let id = self.service.domains.id("page", None).unwrap();
+        let id = self.service.domains.id("kiwi", None).unwrap();
         (self.service.get(&id, &Caller::default()).await.unwrap().stored_state(), self.checker.count())
     }
 }
@@ -273,7 +273,7 @@ impl WebRisk {
 async fn hold_ends_with_its_match_and_clean_links_are_checked_again() {
     let site = WebRisk::start(60).await;
     site.list_all(30);
-    shorten(&site.service, "page").await;
+    shorten(&site.service, "kiwi").await;
     assert_eq!(site.after(20).await, (LinkState::Held, 1));
 
     site.list_all(60);
@@ -299,7 +299,7 @@ async fn clean_result_lifts_no_review_by_an_administrator_or_by_score() {
     {
         let site = WebRisk::start(60).await;
         let service = &site.service;
-        let id = service.domains.id("page", None).unwrap();
+        let id = service.domains.id("kiwi", None).unwrap();
         let operator = Caller::default();
         let deadline = Deadline::after(service.clock.now(), HANG);
         let retarget = async |url: &'static str| {
@@ -312,11 +312,11 @@ async fn clean_result_lifts_no_review_by_an_administrator_or_by_score() {
 
         if let Some(verdict) = verdict {
             site.list_all(5);
-            shorten(service, "page").await;
+            shorten(service, "kiwi").await;
             let review = json!({"verdict": verdict, "reason": "reputation service: MALWARE"});
             service.review(&id, &serde_json::from_value(review).unwrap(), &operator, deadline).await.unwrap();
         } else {
-            shorten(service, "page").await;
+            shorten(service, "kiwi").await;
             retarget("https://bit.ly/a.exe").await;
         }
 
@@ -331,7 +331,7 @@ async fn clean_result_lifts_no_review_by_an_administrator_or_by_score() {
 async fn repeated_lookups_stay_within_their_allowance() {
     for (allowance, repeats) in [(0, 0), (1, 2)] {
         let site = WebRisk::start(allowance).await;
-        for alias in ["page", "page2", "malware", "malware2"] {
+        for alias in ["kiwi", "kiwi2", "malware", "malware2"] {
             shorten(&site.service, alias).await;
         }
         assert_eq!(site.after(2 * DAY_MINUTES).await, (LinkState::Active, 4 + repeats));

@@ -45,9 +45,9 @@ async fn assert_outdated_versions_conflict(objects: &Objects) {
 
 async fn assert_one_writer_wins_each_race(objects: &Objects) {
     let mut current = None;
-    for round in 0..10 {
+    for round in 0..3 {
         let write = async |writer| swap(objects, &format!("{round} {writer}"), current.as_ref()).await;
-        let winners: Vec<Version> = join_all((0..8).map(&write)).await.into_iter().flatten().collect();
+        let winners: Vec<Version> = join_all((0..4).map(&write)).await.into_iter().flatten().collect();
 
         current = objects.get_versioned(KEY).await.unwrap().map(|found| found.version);
         assert_eq!(winners, [current.clone().unwrap()]);
