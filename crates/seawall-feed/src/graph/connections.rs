@@ -1,11 +1,15 @@
 //! The connections to one instance of the graph.
 
 use std::net::SocketAddr;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use seawall_net::host::{Host, chain};
 use seawall_net::resp::client::{Connection, Pipeline, PipelineError, PipelineReplies};
+use seawall_store::installation::Identity;
+
+use super::trust;
 
 const READ_CONNECTIONS: usize = 2;
 /// Connections for long or background reads.
@@ -26,6 +30,8 @@ pub(super) enum RequestClass {
 
 pub(crate) struct Connections {
     pub(super) addr: SocketAddr,
+    /// The graph that was accepted here. Another can take its address between two heartbeats.
+    pub(super) identity: OnceLock<Identity>,
     host: Host,
     reads: [LazyConnection; READ_CONNECTIONS],
     /// For reads served from memory, so that they never queue behind disk reads.
@@ -52,6 +58,7 @@ impl Connections {
     pub(super) fn new(addr: SocketAddr, host: &Host) -> Connections {
         Connections {
             addr,
+            identity: OnceLock::new(),
             host: host.clone(),
             reads: Default::default(),
             cached: Default::default(),
@@ -81,8 +88,9 @@ impl Connections {
                         is_sent: false,
                         was_connected: false,
                         reason: chain(&error),
-                    });
-                    slot.insert(opened?).clone()
+                    })?;
+                    self.check_identity(&opened).await?;
+                    slot.insert(opened).clone()
                 }
             }
         };
@@ -92,6 +100,19 @@ impl Connections {
             was_connected: true,
             reason: error.to_string(),
         })
+    }
+
+    async fn check_identity(&self, connection: &Connection) -> Result<(), SendError> {
+        let Some(expected) = self.identity.get() else { return Ok(()) };
+        let failed = |reason| SendError { is_sent: false, was_connected: true, reason };
+
+        let replies = connection.send(trust::identity_query()).await;
+        let replies = replies.map_err(|error| failed(error.to_string()))?;
+        let found = replies.values().next().and_then(|info| trust::parse_identity(info.text()?));
+        if found.as_ref() != Some(expected) {
+            return Err(failed("it no longer presents the same identity".to_owned()));
+        }
+        Ok(())
     }
 
     fn pick(&self, class: RequestClass) -> &LazyConnection {

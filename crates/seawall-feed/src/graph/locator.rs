@@ -18,13 +18,12 @@ use seawall_cluster::{Snapshot, lease};
 use seawall_net::host::{Host, chain};
 use seawall_net::resp::Value;
 use seawall_net::resp::client::{Pipeline, PipelineReplies};
-use seawall_store::installation::Identity;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::connections::{Connections, RequestClass};
 use super::query;
-use super::trust::Trust;
+use super::trust::{Trust, identity_query, parse_identity};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause between two probes of an instance that does not serve.
@@ -237,15 +236,16 @@ impl Locator {
         let Some(trust) = &self.trust else { return Ok(()) };
         let refused = |reason| ProbeError { cause: Cause::Refused, reason };
 
-        let mut pipeline = Pipeline::new();
-        pipeline.command(2).arg("INFO").arg("installation");
-        let replies = send(instance, RequestClass::Cached, &pipeline).await?;
+        let replies = send(instance, RequestClass::Cached, &identity_query()).await?;
         let info = replies.values().next().and_then(Value::text);
         let info = info.ok_or_else(|| refused("it refused INFO".to_owned()))?;
 
-        let identity =
-            info.lines().find_map(|line| Identity::from_label(line.strip_prefix("installation:")?));
-        trust.check(identity, &self.host.tasks).await.map_err(|error| refused(chain(&error)))
+        let identity = parse_identity(info);
+        trust.check(identity.clone(), &self.host.tasks).await.map_err(|error| refused(chain(&error)))?;
+        if let Some(identity) = identity {
+            instance.identity.get_or_init(|| identity);
+        }
+        Ok(())
     }
 
     /// Publishes why the search has not succeeded, unless it is likely to succeed soon.

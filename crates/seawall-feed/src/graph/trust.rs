@@ -5,6 +5,7 @@
 
 use seawall_cluster::Discovery;
 use seawall_net::host::chain;
+use seawall_net::resp::client::Pipeline;
 use seawall_net::tasks::{Panicked, Tasks};
 use seawall_store::installation::{
     DatabaseAccess, Engine, Identity, Installation, InstallationError, Pin, Refusal, Relation,
@@ -22,6 +23,17 @@ pub(super) enum TrustError {
     Record(#[from] InstallationError),
     #[error(transparent)]
     Panicked(#[from] Panicked),
+}
+
+pub(super) fn identity_query() -> Pipeline {
+    let mut pipeline = Pipeline::new();
+    pipeline.command(2).arg("INFO").arg("installation");
+    pipeline
+}
+
+/// Reads the reply to [`identity_query`].
+pub(super) fn parse_identity(info: &str) -> Option<Identity> {
+    info.lines().find_map(|line| Identity::from_label(line.strip_prefix("installation:")?))
 }
 
 #[derive(Clone)]

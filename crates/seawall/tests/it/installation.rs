@@ -82,9 +82,12 @@ fn feed_keeps_to_its_graph_until_told_otherwise() {
     let site = Site::temporary();
     let graph = site.in_subdirectory("first").up(&["graph"]);
     let mut feed = site.start(&["registry", "feed"]);
-    drop(graph);
 
-    let _empty = site.in_subdirectory("second").up(&["graph"]);
+    // Paused, so that the feed's next heartbeat already reaches the other graph.
+    feed.process.pause().unwrap();
+    drop(graph);
+    let _empty = site.in_subdirectory("second").start(&["graph"]);
+    feed.process.resume().unwrap();
     let mut advice = None;
     eventually("the feed refuses the graph", || {
         let cause = http_get(site.feed, "/-/ready").text().to_string();
