@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use seawall_net::host::chain;
-use seawall_policy::Mono;
+use seawall_policy::retry::{self, Backoff, Next};
+use seawall_policy::{Mono, Outcome, Rng};
 use seawall_store::uploads::{StoredFile, UploadBackup};
 use tokio::sync::watch;
 
@@ -22,9 +23,10 @@ use crate::{Error, Repository};
 /// Eight minutes of 20 uploads a second.
 const QUEUE_MAX: usize = 10_000;
 const BATCH_MAX: usize = 64;
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(2);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Per batch, so that one unreadable file does not hold up the others for long.
-const ATTEMPTS_MAX: usize = 30;
+const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long a look at the backup location's claim is trusted. A former holder only adds copies.
 const CLAIM_TRUSTED_FOR: Duration = Duration::from_secs(60);
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -118,21 +120,34 @@ struct Worker<'a> {
 impl Worker<'_> {
     fn run(&mut self, queue: &Receiver<Job>, status: &Status) {
         while let Ok(first) = queue.recv() {
-            let mut batch: Vec<Job> =
-                std::iter::once(first).chain(queue.try_iter()).take(BATCH_MAX).collect();
-            for attempt in 0..ATTEMPTS_MAX {
-                let Err(error) = self.copy_all(&batch) else { break };
-                if attempt == 0 {
-                    tracing::error!(
-                        error = chain(&error),
-                        "cannot back up uploaded files; their deletion waits"
-                    );
-                }
-                status.is_failing.store(true, Ordering::Relaxed);
-                batch.retain(|job| job.is_retried && !*job.is_done.borrow());
-                thread::sleep(RETRY_PAUSE);
-            }
+            let batch = std::iter::once(first).chain(queue.try_iter()).take(BATCH_MAX).collect();
+            self.copy_with_retries(batch, status);
             status.is_failing.store(false, Ordering::Relaxed);
+        }
+    }
+
+    fn copy_with_retries(&mut self, mut batch: Vec<Job>, status: &Status) {
+        let policy = retry::Policy {
+            attempts: retry::ATTEMPTS_MAX,
+            backoff: Backoff { base: RETRY_PAUSE_MIN, max: RETRY_PAUSE_MAX, ..Backoff::default() },
+            within: RETRY_TIME_MAX,
+            ..Default::default()
+        };
+        let started = self.uploads.clock.now();
+        let mut rng = Rng::new(started.0);
+
+        for attempt in 1..=policy.attempts {
+            let Err(error) = self.copy_all(&batch) else { return };
+            if !status.is_failing.swap(true, Ordering::Relaxed) {
+                tracing::error!(error = chain(&error), "cannot back up uploaded files; their deletion waits");
+            }
+            batch.retain(|job| job.is_retried && !*job.is_done.borrow());
+
+            let elapsed = self.uploads.clock.now().since(started);
+            match policy.next(attempt, Outcome::Overloaded, true, elapsed, Duration::MAX, &mut rng) {
+                Next::Again { after, .. } | Next::Elsewhere { after, .. } => thread::sleep(after),
+                Next::Stop(_) => return,
+            }
         }
     }
 

@@ -126,14 +126,15 @@ impl Claim {
 
     /// Acquires or renews the claim with [`Access::Shared`].
     pub async fn renew(&mut self) -> Result<(), ClaimError> {
-        for attempt in 0..ATTEMPTS_MAX {
-            let is_alone = self.is_held() && self.holders().count() == 1;
-            if attempt > 0 || !is_alone {
-                self.read().await?;
-            }
+        let is_alone = self.is_held() && self.holders().count() == 1;
+        if !is_alone {
+            self.read().await?;
+        }
+        for _ in 0..ATTEMPTS_MAX {
             if self.acquire(Access::Shared, Value::Null).await? {
                 return Ok(());
             }
+            self.read().await?;
         }
         Err(self.contended())
     }
