@@ -148,6 +148,8 @@ fn discord_py_and_hikari_serve_commands_across_hosts_and_a_kill() {
             // There is no balancer, so each client stays with its host.
             let url = format!("chat.gateway_url=wss://{}:7020", host.name());
             let own = ["up", "--config", &config, "--data", data.to_str().unwrap(), "--set", &url];
+            // No registry runs that could supply the shared tokens.
+            let own = [&own[..], &["--set", "exposure.shared_tokens=false"]].concat();
             host.start("seawall", binary(), &[&own[..], &CHAT_NO_SHEDDING].concat()).unwrap()
         });
         eventually("three hosts own ranges", || {
