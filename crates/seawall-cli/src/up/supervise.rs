@@ -210,7 +210,9 @@ impl Supervisor {
     /// A database server is slow when several hosts start at once, and giving up would also stop this process's
     /// registry and balancer. A local file that fails once will fail again.
     fn may_retry_start(&self, fault: &Fault) -> bool {
-        fault.is_transient()
+        // A system opens its shards again if their history has changed since the wait for the store.
+        let open_error = std::error::Error::source(fault).and_then(|source| source.downcast_ref());
+        (fault.is_transient() || open_error.is_some_and(seawall_store::OpenError::is_transient))
             && !self.live_config.borrow().store.url.is_empty()
             && self.history.record().restarts < START_RETRIES_MAX
     }
