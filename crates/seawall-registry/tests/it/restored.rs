@@ -205,7 +205,7 @@ async fn copy_does_not_register_its_api_with_the_original() {
 }
 
 #[tokio::test]
-async fn isolated_copy_contacts_nobody_and_expires_nothing() {
+async fn isolated_copy_contacts_no_server_and_expires_nothing() {
     let [data, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let target = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = target.local_addr().unwrap();

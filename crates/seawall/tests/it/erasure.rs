@@ -272,7 +272,7 @@ fn deleted_post_leaves_only_tombstones(database: &Database) {
     let mut f = FeedFixture::start(&args);
     let [ada, bob] = f.create_users(["ada", "bob"]);
 
-    // Ada's own comment notifies nobody, so only the queue leads to it.
+    // Ada's own comment creates no notification, so only the queue leads to it.
     let [kept, queued, unqueued] = ["kept", "queued", "unqueued"].map(|text| f.post(&ada, text));
     for (post, user, text) in [(&kept, &bob, "kept"), (&queued, &ada, MARKER), (&unqueued, &bob, MARKER)] {
         f.request_ok(user, "POST", &format!("/posts/{post}/comments"), &json!({"text": text}));
