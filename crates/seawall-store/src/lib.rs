@@ -66,7 +66,7 @@ mod writer;
 
 pub use changes::ChangesError;
 pub use error::OpenError;
-pub use files::{Failpoints, Files, Migration, Options, ShardSet};
+pub use files::{AppliedHold, Failpoints, Files, Migration, Options, ProbeError, ShardSet};
 pub use history::{Fork, adopt};
 pub use metrics::Metrics;
 pub use outdated::{Outdated, Parent};
@@ -74,7 +74,7 @@ pub use reader::ReadError;
 pub use selective::{Change, ChangePage, NeedsBody, SelectiveReader};
 pub use shard::{ClaimError, Shard};
 pub use shard_map::{ShardMap, ShardMapStore};
-pub use sql::postgres::{LagBound, RegionError, Server, ServerError, UrlError};
+pub use sql::postgres::{HostSession, LagBound, RegionError, Server, ServerError, UrlError};
 pub use topology::Topology;
 pub use types::{
     Batch, Epoch, Event, Expect, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadResponse,

@@ -6,6 +6,7 @@
 
 mod open;
 mod prepare;
+mod regions;
 mod set;
 mod threads;
 
@@ -31,6 +32,7 @@ use crate::uploads::UploadBackup;
 pub(crate) use open::Located;
 use open::OpenSet;
 pub(crate) use prepare::retry_while_locked;
+pub use regions::{AppliedHold, ProbeError};
 pub use set::ShardSet;
 
 /// The store's settings and dependencies.
@@ -103,7 +105,7 @@ impl Files {
     }
 
     fn with(options: Options, servers: Option<Servers>, metrics: Metrics, is_read_only: bool) -> Files {
-        let databases = Arc::new(Databases::new(&options.clock, &metrics));
+        let databases = Arc::new(Databases::new(&options.clock, &metrics, &options.data));
         let (sets, read_only) = Default::default();
         Files {
             installation: None,

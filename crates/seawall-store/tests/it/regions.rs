@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use seawall_policy::{Clock, Mono};
 use seawall_store::{
-    Batch, Epoch, Expect, Files, LagBound, OpenError, Options, Position, RejectReason, Scope, Server, Shard,
-    ShardSet, Sql, WriteOutcome,
+    Batch, Epoch, Expect, Files, LagBound, OpenError, Options, Position, ProbeError, RejectReason, Scope,
+    Server, Shard, ShardSet, Sql, WriteOutcome,
 };
 use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
@@ -69,11 +69,29 @@ impl Process {
         .await;
     }
 
-    fn gauge(&self, name: &str) -> Option<f64> {
+    async fn until_hold_applies_to(&self, regions: &[&str]) {
+        eventually(&format!("the hold applies to {regions:?}"), async || {
+            self.files.applied_hold("east").unwrap().bounds.keys().eq(regions.iter().copied())
+        })
+        .await;
+    }
+
+    async fn until_writable_on(&self, timeline: u64) {
+        eventually(&format!("a write commits on timeline {timeline}"), async || {
+            self.files.probe_write("east").await.ok() == Some(timeline)
+        })
+        .await;
+    }
+
+    fn page(&self) -> String {
         let (mut registry, mut page) = (Default::default(), String::new());
         self.files.metrics().register(&mut registry);
         prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
-        page.lines().find(|line| line.starts_with(name))?.rsplit(' ').next()?.parse().ok()
+        page
+    }
+
+    fn gauge(&self, name: &str) -> Option<f64> {
+        self.page().lines().find(|line| line.starts_with(name))?.rsplit(' ').next()?.parse().ok()
     }
 }
 
@@ -181,6 +199,7 @@ async fn writes_are_held_while_a_watched_region_is_silent_unless_it_has_the_prim
     };
     until_held(false).await;
     committed_at(&east.write(insert(1)).await);
+    east.until_hold_applies_to(&["west"]).await;
 
     w1.freeze(true).unwrap();
     eventually("the lag exceeds the bound", async || {
@@ -194,9 +213,14 @@ async fn writes_are_held_while_a_watched_region_is_silent_unless_it_has_the_prim
     assert!(started_since.shard.holds_writes(), "an unknown lag");
     drop(started_since);
     committed_at(&east.shard.write_unannounced(insert(3), east.deadline()).await);
+    east.until_hold_applies_to(&["west"]).await;
     east.files.set_lag_bound(LagBound { holds_writes: false, ..bound.clone() });
     committed_at(&east.write(insert(4)).await);
+    until_held(false).await;
+    east.until_hold_applies_to(&[]).await;
     east.files.set_lag_bound(bound.clone());
+    until_held(true).await;
+    assert!(east.files.applied_hold("east").unwrap().bounds.is_empty(), "a write is beyond the bound");
 
     w1.freeze(false).unwrap();
     until_held(false).await;
@@ -206,6 +230,41 @@ async fn writes_are_held_while_a_watched_region_is_silent_unless_it_has_the_prim
     eventually("the promotion is noticed", async || east.shard.has_failed_over() == Some(true)).await;
     east.clock.advance(bound.max * 2);
     assert!(!east.shard.is_home() && !east.shard.holds_writes());
+}
+
+#[tokio::test]
+async fn former_home_holds_writes_only_once_it_has_followed_the_new_one() {
+    needs!(POSTGRES);
+    let mut first = primary().await;
+    let mut w1 = standby(&first, "w1").await;
+    first.stop().await.unwrap();
+    w1.promote();
+    let mut e2 = standby(&w1, "e2").await;
+    e2.stop().await.unwrap();
+    let bound =
+        LagBound { regions: vec!["west".to_owned()], max: Duration::from_secs(600), holds_writes: true };
+    let start =
+        |e2: &Cluster, w1: &Cluster| Process::start("west", &[("east", e2), ("west", w1)], bound.clone());
+
+    let process = start(&e2, &w1);
+    process.until_writable_on(2).await;
+    let alert = r#"region="east"} 1"#;
+    eventually("the lost home raises the alert", async || process.page().contains(alert)).await;
+
+    e2.start().await.unwrap();
+    process.until_hold_applies_to(&["east"]).await;
+    e2.stop().await.unwrap();
+    drop(process);
+    let restarted = start(&e2, &w1);
+    assert_eq!(restarted.write(insert(1)).await, WriteOutcome::Rejected(RejectReason::ReadOnly));
+    assert!(matches!(restarted.files.probe_write("east").await, Err(ProbeError::Held)));
+
+    w1.stop().await.unwrap();
+    e2.start().await.unwrap();
+    assert!(matches!(restarted.files.probe_write("east").await, Err(ProbeError::Server(_))));
+    e2.promote();
+    drop(restarted);
+    start(&e2, &w1).until_writable_on(3).await;
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! What all shards in one database share: a connection pool, a monitor thread and standby readers.
 
 use std::collections::HashMap;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{io, thread};
@@ -10,7 +11,7 @@ use tokio::sync::watch;
 
 use super::SchemaLocation;
 use super::budget::Access;
-use super::history::Contacts;
+use super::history::{Contacts, saved};
 use super::monitor::{Monitor, Watch};
 use super::pool::{CheckoutError, Lease, Pool};
 use super::server::{Lag, LagBound, Server};
@@ -30,19 +31,27 @@ pub(crate) struct Databases {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) metrics: Metrics,
     pub(super) contacts: Contacts,
+    /// Where the witnesses are saved.
+    pub(super) witness_dir: PathBuf,
     by_name: Mutex<HashMap<String, Arc<Database>>>,
 }
 
 impl Databases {
-    pub(crate) fn new(clock: &Arc<dyn Clock>, metrics: &Metrics) -> Databases {
+    pub(crate) fn new(clock: &Arc<dyn Clock>, metrics: &Metrics, data: &Path) -> Databases {
         Databases {
             connections_max: AtomicUsize::new(limits::CONNECTIONS_DEFAULT),
             lag_bound: watch::Sender::default(),
             clock: clock.clone(),
             metrics: metrics.clone(),
             contacts: Contacts::default(),
+            witness_dir: data.join(saved::DIRECTORY),
             by_name: Mutex::default(),
         }
+    }
+
+    /// The lag of the database at `server`, if it is in use and has regions.
+    pub(crate) fn lag(&self, server: &Server) -> Option<Arc<Lag>> {
+        self.by_name.lock().unwrap_or_else(PoisonError::into_inner).get(&server.to_string())?.lag()
     }
 
     /// The database at `server`, with a share of its connections kept for `set`.
@@ -86,6 +95,7 @@ impl Database {
             self.start_standby_readers()?;
             self.monitor.start(&self.pool)?;
             *has_threads = true;
+            saved::keep_saving(&self.monitor)?;
             self.await_lag()?;
         }
         self.pool.warm_up(core.set);

@@ -11,8 +11,10 @@ mod error;
 mod lag;
 mod password;
 mod primary;
+mod region_tables;
 mod regions;
 mod settings;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -37,6 +39,7 @@ pub(super) use primary::Primary;
 pub use regions::RegionError;
 use regions::Regions;
 use settings::{Env, Settings};
+pub use survey::HostSession;
 use tls::SslMode;
 
 /// The I/O half of a connection, with or without TLS.
@@ -58,6 +61,8 @@ pub struct Server {
     regions: Option<Arc<Regions>>,
     /// The index of the one standby to connect to.
     only_host: Option<usize>,
+    /// Receives the certificates of the first host that completes a handshake.
+    presented: Option<tls::Presented>,
     share: u32,
 }
 
@@ -100,6 +105,7 @@ impl Server {
             read_only_host: None,
             regions: None,
             only_host: None,
+            presented: None,
             share: 1,
         })
     }

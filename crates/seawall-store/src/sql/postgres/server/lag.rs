@@ -4,20 +4,24 @@
 //! A region's lag is the time since the last instant up to which one of its standbys is known to have received
 //! everything. That is what its promotion would lose, and it keeps growing while the standbys are silent.
 
-use std::collections::{BTreeMap, VecDeque};
+mod exemptions;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{Either, join, join_all, select};
+use futures_util::future::{Either, join_all, join3, select};
 use seawall_policy::{Clock, Mono};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::Client;
 use tokio_postgres::config::TargetSessionAttrs;
 
+use self::exemptions::Exemptions;
 use super::{Connection, Server};
+use crate::files::AppliedHold;
 use crate::metrics::Metrics;
 
 /// The longest pause between two queries to a host. A tight bound gets ten queries in its time.
@@ -36,11 +40,13 @@ const POSITION: &str = "SELECT standby,
 /// How far the standbys of some regions may be behind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LagBound {
-    /// The regions to measure. One is exempt while it has the primary, and so is a home that has failed over.
+    /// The regions to measure. While one of them has taken the primary over, the bound applies to the home instead, and
+    /// all others are measured.
     pub regions: Vec<String>,
     /// The bound.
     pub max: Duration,
-    /// Whether writes are rejected while a region is further behind, or its lag is unknown.
+    /// Whether writes are rejected while a region is further behind, or its lag is unknown. After the primary has changed
+    /// its region, this applies to each other region once it has caught up.
     pub holds_writes: bool,
 }
 
@@ -69,19 +75,36 @@ struct State {
     timeline: i64,
     /// Each region has everything that was committed before this time.
     complete_until: BTreeMap<String, Mono>,
+    /// When the first reading on `timeline` was taken.
+    timeline_since: Option<Mono>,
+    /// Like `complete_until`, for the regions that are known to stream from the primary on `timeline`.
+    followed_until: BTreeMap<String, Mono>,
+    /// `None` until they are read.
+    exemptions: Option<Exemptions>,
+    /// See [`AppliedHold::bounds`].
+    applied: BTreeMap<String, Duration>,
 }
 
 impl State {
     fn record_primary(&mut self, reading: Reading, timeline: i64) {
         if std::mem::replace(&mut self.timeline, timeline) != timeline {
             self.samples.clear();
+            self.followed_until.clear();
+            self.timeline_since = None;
         }
+        self.timeline_since.get_or_insert(reading.at);
         if self.samples.back().is_some_and(|last| last.log_end == reading.log_end) {
             self.samples.pop_back();
         } else if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
         }
         self.samples.push_back(reading);
+    }
+
+    /// A growing log is no evidence here: a former primary replays its own before it is rewound.
+    fn record_follower(&mut self, region: &str, standby: Reading) {
+        let until = self.covered_by(standby, None).filter(|until| Some(*until) >= self.timeline_since);
+        self.followed_until.extend(until.map(|until| (region.to_owned(), until)));
     }
 
     /// The time before which a standby has every commit. One that is stranded on an old timeline may have a longer log
@@ -110,10 +133,50 @@ impl Lag {
         Lag { server, bound, clock, metrics, state: Mutex::default() }
     }
 
-    /// A home that has failed over is exempt, or the failover would not bring writes back.
-    fn is_enforced(&self, region: &str) -> bool {
-        let is_exempt = [self.server.primary_region(), self.server.home()].contains(&Some(region));
-        !is_exempt && self.server.has_host_in(region)
+    fn all_regions(&self) -> BTreeSet<&str> {
+        self.server.regions.iter().flat_map(|regions| &regions.of_host).map(String::as_str).collect()
+    }
+
+    /// Whether one of the bound's regions has taken the primary over. All others then follow it asynchronously.
+    fn has_taken_over(&self, bound: &LagBound) -> bool {
+        let mut away =
+            bound.regions.iter().filter(|region| self.server.home().is_some_and(|home| home != *region));
+        away.any(|region| self.server.primary_region() == Some(region))
+    }
+
+    fn measured_regions(&self, bound: &LagBound) -> Vec<String> {
+        if self.has_taken_over(bound) {
+            return self.all_regions().into_iter().map(str::to_owned).collect();
+        }
+        bound.regions.clone()
+    }
+
+    /// A primary outside the bound's regions replicates to the home synchronously.
+    fn is_asynchronous_standby(&self, region: &str, bound: &LagBound) -> bool {
+        self.server.primary_region() != Some(region)
+            && (self.server.home() != Some(region) || self.has_taken_over(bound))
+            && self.server.has_host_in(region)
+    }
+
+    fn is_following(&self, region: &str) -> bool {
+        let max = self.bound.borrow().max;
+        let timeline = self.server.primary.timeline();
+        let state = self.lock();
+        let until = state.followed_until.get(region).filter(|_| state.timeline == timeline);
+        until.is_some_and(|until| self.clock.now().since(*until) <= max)
+    }
+
+    fn is_exempt(&self, region: &str) -> bool {
+        let Some(primary) = self.server.primary_region() else { return false };
+        self.lock().exemptions.as_ref().is_some_and(|exemptions| exemptions.includes(region, primary))
+    }
+
+    /// The regions whose lag would hold writes.
+    fn enforced<'a>(&'a self, bound: &'a LagBound) -> impl Iterator<Item = &'a str> {
+        let regions = bound.regions.iter().map(String::as_str).chain(self.server.home());
+        regions.filter(move |region| {
+            bound.holds_writes && self.is_asynchronous_standby(region, bound) && !self.is_exempt(region)
+        })
     }
 
     fn lag_of(&self, region: &str) -> Option<Duration> {
@@ -121,31 +184,47 @@ impl Lag {
     }
 
     fn exceeds(&self, region: &str, max: Duration) -> bool {
-        self.is_enforced(region) && self.lag_of(region).is_none_or(|lag| lag > max)
+        self.lag_of(region).is_none_or(|lag| lag > max)
     }
 
     pub(crate) fn holds_writes(&self) -> bool {
         let bound = self.bound.borrow();
-        bound.holds_writes && bound.regions.iter().any(|region| self.exceeds(region, bound.max))
+        self.enforced(&bound).any(|region| self.exceeds(region, bound.max))
+    }
+
+    pub(crate) fn applied_hold(&self) -> AppliedHold {
+        let timeline = self.server.primary.timeline().cast_unsigned();
+        AppliedHold { timeline, bounds: self.lock().applied.clone() }
+    }
+
+    /// A hold that begins, or is tightened, while a region is behind does not undo the writes before it.
+    fn update_applied(&self, bound: &LagBound) {
+        let before = self.lock().applied.clone();
+        let applied = self.enforced(bound).filter_map(|region| {
+            let earlier = if self.exceeds(region, bound.max) { *before.get(region)? } else { Duration::ZERO };
+            Some((region.to_owned(), bound.max.max(earlier)))
+        });
+        let applied = applied.collect();
+        self.lock().applied = applied;
     }
 
     /// Measures and reports. Never returns.
     pub(in crate::sql::postgres) async fn watch(&self) {
         let any = Server { target: TargetSessionAttrs::Any, ..self.server.clone() };
         let regions = self.server.regions.iter().flat_map(|regions| regions.of_host.iter().enumerate());
-        join(join_all(regions.map(|(host, region)| self.watch_host(&any, host, region))), self.report())
-            .await;
+        let hosts = join_all(regions.map(|(host, region)| self.watch_host(&any, host, region)));
+        join3(hosts, self.watch_exemptions(), self.report()).await;
     }
 
     async fn watch_host(&self, any: &Server, host: usize, region: &str) -> Infallible {
         let (mut connected, mut previous) = (None, None);
         loop {
             let (is_primary, timeline) = (any.primary_host() == Some(host), any.primary.timeline());
-            let (is_needed, interval) = {
-                let LagBound { regions, max, .. } = &*self.bound.borrow();
-                let is_needed = regions.iter().any(|watched| is_primary || watched == region);
-                (is_needed, if is_needed { INTERVAL_MAX.min(*max / 10) } else { INTERVAL_MAX })
-            };
+            let bound = self.bound.borrow().clone();
+            let is_exempt = bound.holds_writes && self.is_exempt(region);
+            let is_needed = is_exempt
+                || self.measured_regions(&bound).iter().any(|measured| is_primary || measured == region);
+            let interval = INTERVAL_MAX.min(bound.max / 10);
             if is_needed && connected.is_none() {
                 connected = any.connect_host(&any.settings.hosts[host]).await.ok();
             }
@@ -157,6 +236,7 @@ impl Lag {
                 Some(reading) if reading.is_standby => {
                     let until = self.lock().covered_by(reading, previous);
                     self.record(region, until);
+                    self.lock().record_follower(region, reading);
                 }
                 Some(reading) if is_primary => {
                     self.lock().record_primary(reading, timeline);
@@ -193,13 +273,16 @@ impl Lag {
         loop {
             sleep(INTERVAL_MAX).await;
             let bound = self.bound.borrow().clone();
+            self.update_applied(&bound);
+            let measured = self.measured_regions(&bound);
             let labels = |region: &str| [("database", database.clone()), ("region", region.to_owned())];
-            for region in reported.iter().filter(|region| !bound.regions.contains(region)) {
+            for region in reported.iter().filter(|region| !measured.contains(region)) {
                 metrics.region_lag_seconds.remove(&labels(region));
                 metrics.region_lag_exceeded.remove(&labels(region));
             }
-            for region in &bound.regions {
-                let (lag, exceeds) = (self.lag_of(region), self.exceeds(region, bound.max));
+            for region in &measured {
+                let lag = self.lag_of(region);
+                let exceeds = self.is_asynchronous_standby(region, &bound) && self.exceeds(region, bound.max);
                 if let Some(lag) = lag {
                     metrics.region_lag_seconds.get_or_create(&labels(region)).set(lag.as_secs_f64());
                 } else if self.clock.now().since(started) < self.server.settings.connect_timeout {
@@ -207,7 +290,7 @@ impl Lag {
                     continue;
                 }
                 let exceeded = metrics.region_lag_exceeded.get_or_create(&labels(region)).set(exceeds.into());
-                let holds_writes = bound.holds_writes;
+                let holds_writes = self.holds_writes();
                 match (exceeded == 1, exceeds) {
                     (false, true) => {
                         tracing::warn!(database, region, ?lag, holds_writes, "region is beyond the lag bound")
@@ -220,7 +303,7 @@ impl Lag {
                 .writes_held
                 .get_or_create(&[("database", database.clone())])
                 .set(self.holds_writes().into());
-            reported = bound.regions;
+            reported = measured;
         }
     }
 
