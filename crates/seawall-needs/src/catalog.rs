@@ -28,6 +28,8 @@ macro_rules! catalog {
 catalog! {
     /// Several hosts on a private network.
     HOSTS: IPROUTE = Source::Privilege(Privilege::Namespaces);
+    /// Hosts with systemd and sshd.
+    MACHINES: HOSTS = debian(&["systemd-nspawn", "sshd", "ssh"], &["systemd-container", "openssh-server", "openssh-client"]);
     /// A disk that can fill up or fail.
     DISK: EXT4 = Source::Privilege(Privilege::LoopDevices);
 
@@ -86,6 +88,7 @@ catalog! {
     /// Runs a command on a terminal.
     SCRIPT = debian(&["script"], &["bsdutils"]);
     STRACE = debian(&["strace"], &["strace"]);
+    SHELLCHECK = debian(&["shellcheck"], &["shellcheck"]);
     TCPDUMP = debian(&["tcpdump"], &["tcpdump"]);
     TZDATA = debian(&["zoneinfo/Europe/Berlin"], &["tzdata"]);
     WRK = debian(&["wrk"], &["wrk"]);

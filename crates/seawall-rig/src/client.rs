@@ -135,6 +135,7 @@ impl Client {
         request: Request<Full<Bytes>>,
         timeout: Duration,
     ) -> Result<Response<Bytes>, CallError> {
+        let timeout = self.endpoint.attempt_timeout.unwrap_or(timeout);
         let exchange = tokio::time::timeout(timeout, self.exchange(server, request));
         let result = exchange.await.unwrap_or(Err(CallError::Timeout));
         // Cleared only now, so that a caller that cancels a request can still describe the previous one.

@@ -33,6 +33,7 @@ pub struct Endpoint {
     host: Option<String>,
     token: Option<String>,
     pub(crate) retries: bool,
+    pub(crate) attempt_timeout: Option<Duration>,
     selection: Arc<Selection>,
     /// The only server to use, if something else decides that.
     followed: Option<Arc<AtomicUsize>>,
@@ -66,7 +67,15 @@ impl Endpoint {
     fn with_servers(servers: Vec<Server>) -> Endpoint {
         let preference = Mutex::new((0..servers.len()).map(|server| (server, false)).collect());
         let selection = Arc::new(Selection { turn: AtomicUsize::new(0), preference });
-        Endpoint { servers, host: None, token: None, retries: true, selection, followed: None }
+        Endpoint {
+            servers,
+            host: None,
+            token: None,
+            retries: true,
+            attempt_timeout: None,
+            selection,
+            followed: None,
+        }
     }
 
     /// A TLS server whose certificate is valid for `name`, which is also the `Host` of its requests.
@@ -107,6 +116,13 @@ impl Endpoint {
     #[must_use]
     pub fn without_retry(self) -> Endpoint {
         Endpoint { retries: false, ..self }
+    }
+
+    /// Gives each attempt of the [`Client`](crate::Client) this long, instead of the request's timeout. A slow first
+    /// attempt is then not abandoned early.
+    #[must_use]
+    pub fn with_attempt_timeout(self, timeout: Duration) -> Endpoint {
+        Endpoint { attempt_timeout: Some(timeout), ..self }
     }
 
     /// Sends each request and new connection to the server whose index `current` has then, and retries on no other.

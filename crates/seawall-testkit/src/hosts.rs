@@ -1,6 +1,6 @@
 //! The multi-host rig ([`seawall_rig::hosts`]), for tests that declare `needs!(HOSTS)`.
 
-pub use seawall_rig::hosts::{Capture, Host, Network, Patroni, Postgres, Redis, Relay};
+pub use seawall_rig::hosts::{Capture, Host, Machine, Machines, Network, Patroni, Postgres, Redis, Relay};
 
 use crate::needs::{HOSTS, assert_declared};
 

@@ -175,6 +175,26 @@ impl Host {
         self.wait_for_link()
     }
 
+    /// Drops `percent` of the packets to this host and of those from it, at random. The bridge does it, so that a sender
+    /// gets no error. It needs nftables.
+    pub fn lose_packets(&self, percent: u8) -> Result<(), RigError> {
+        if percent > 100 {
+            return Err(RigError::Invalid(format!("cannot lose {percent} % of the packets")));
+        }
+        let port = format!("port{}", self.number);
+        let chain = format!("bridge loss {port}");
+        let mut rules = format!(
+            "add table bridge loss; add chain {chain} {{ type filter hook forward priority 0; }}; flush chain {chain}"
+        );
+        if let Some(highest) = percent.checked_sub(1) {
+            for direction in ["iifname", "oifname"] {
+                rules +=
+                    &format!("; add rule {chain} {direction} {port} numgen random mod 100 <= {highest} drop");
+            }
+        }
+        program::output("nft", self.bridge.namespace.command(program::NFT.find()?).arg(rules)).map(drop)
+    }
+
     /// Sends SIGKILL to all its processes and waits for them to exit. Its kernel closes their connections.
     pub fn kill(&self) -> Result<(), RigError> {
         wait_until(&format!("the processes of {} have exited", self.name), || {

@@ -9,6 +9,7 @@
 //! | crash | [`Host::kill`] | starting the processes again |
 //! | power loss | [`Host::power_off`] | [`Host::power_on`] |
 //! | silence | [`Host::silence`] | [`Host::restore`] |
+//! | packet loss | [`Host::lose_packets`] | the same, with 0 |
 //! | SIGSTOP | [`Host::pause`] | [`Host::resume`] |
 //! | partition, one-way cut | [`Network::partition`], [`Network::cut`] | [`Network::heal`] |
 //! | delay | a fault on a [`Relay`] | clearing it |
@@ -18,7 +19,7 @@
 //!
 //! [`Postgres`] and [`Redis`] run on a host as providers offer them, with TLS and a password. [`Patroni`] runs a
 //! member of a replicated PostgreSQL. [`S3`] stores backups. [`Capture`] records the bridge's packets. All calls block.
-//! [`Router`] is a BGP router for anycast.
+//! [`Router`] is a BGP router for anycast. A [`Machine`] is a host with systemd and sshd.
 //! The rig needs root, iproute2 and util-linux.
 
 mod authority;
@@ -27,6 +28,7 @@ mod capture;
 mod error;
 mod host;
 mod local_postgres;
+mod machine;
 mod namespace;
 mod network;
 mod patroni;
@@ -47,6 +49,7 @@ pub use capture::Capture;
 pub use error::RigError;
 pub use host::Host;
 pub use local_postgres::LocalPostgres;
+pub use machine::{Machine, Machines};
 pub use network::Network;
 pub use patroni::Patroni;
 pub use postgres::Postgres;

@@ -25,6 +25,13 @@ pub(super) const POSTGRES: Program = Program { name: "postgres", package: "postg
 pub(super) const INITDB: Program = Program { name: "initdb", package: "postgresql" };
 pub(super) const PSQL: Program = Program { name: "psql", package: "postgresql" };
 pub(super) const PATRONI: Program = Program { name: "patroni", package: "patroni python3-consul" };
+pub(super) const PGBACKREST: Program = Program { name: "pgbackrest", package: "pgbackrest" };
+pub(super) const NFT: Program = Program { name: "nft", package: "nftables" };
+pub(super) const NSPAWN: Program = Program { name: "systemd-nspawn", package: "systemd-container" };
+pub(super) const SCP: Program = Program { name: "scp", package: "openssh-client" };
+pub(super) const SSH: Program = Program { name: "ssh", package: "openssh-client" };
+pub(super) const SSH_KEYGEN: Program = Program { name: "ssh-keygen", package: "openssh-client" };
+pub(super) const SSHD: Program = Program { name: "sshd", package: "openssh-server" };
 pub(super) const REDIS: Program = Program { name: "redis-server", package: "redis-server" };
 
 impl Program {

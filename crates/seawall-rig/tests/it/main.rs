@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot set itself up should panic")]
 
 mod disk;
+mod machine;
 mod process;
 mod proxy;
 mod rig;

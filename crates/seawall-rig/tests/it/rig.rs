@@ -274,3 +274,28 @@ fn capture_shows_plain_text_and_nothing_of_redis_over_tls() {
     let holds = |text: &str| packets.windows(text.len()).any(|window| window == text.as_bytes());
     assert_eq!(["sent-in-clear", "sent-over-tls", redis.password()].map(holds), [true, false, false]);
 }
+
+#[test]
+fn packet_loss_hits_both_directions_of_one_host() {
+    needs!(HOSTS, NFTABLES);
+    const SENT: usize = 100;
+    let hosts = &network(["lossy", "b", "c"]);
+    let [lossy, b, c] = hosts;
+    lossy.lose_packets(100).unwrap();
+    assert_dropped(hosts, &[(lossy, b), (lossy, c), (b, lossy), (c, lossy)]);
+
+    lossy.lose_packets(50).unwrap();
+    let [sender, receiver] =
+        [lossy, b].map(|host| host.enter(|| UdpSocket::bind(address(host))).unwrap().unwrap());
+    for _ in 0..SENT {
+        sender.send_to(b"x", address(b)).unwrap();
+    }
+    receiver.set_read_timeout(Some(QUIET)).unwrap();
+    let arrived = (0..SENT).take_while(|_| receiver.recv(&mut [0]).is_ok()).count();
+    // Seven standard deviations.
+    assert!((15..=85).contains(&arrived), "{arrived}");
+
+    lossy.lose_packets(0).unwrap();
+    assert_dropped(hosts, &[]);
+    assert!(lossy.lose_packets(101).is_err());
+}
