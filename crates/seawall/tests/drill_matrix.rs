@@ -1,5 +1,5 @@
 //! Runs every drill and negative control once. Drills are timing-sensitive, so `cargo xtask verify drills`
-//! runs this test alone and sets `SEAWALL_BINARY` to the release build.
+//! runs this test alone and sets `SEAWALL_BINARY` to the release build and `SEAWALL_LAST_RELEASE` to the last release.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap reports where the test stopped")]
 
@@ -43,6 +43,7 @@ fn drills_pass_and_negative_controls_fail() {
         failpoint: None,
         kills: None,
         duration: None,
+        upgrade_from: std::env::var_os("SEAWALL_LAST_RELEASE").map(Into::into),
         keep: None,
     };
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());

@@ -17,6 +17,7 @@ mod docs;
 mod files;
 mod fuzz;
 mod install;
+mod last_release;
 mod libfuzzer;
 mod lint;
 mod mutate;

@@ -8,14 +8,14 @@ use seawall_needs::{Need, catalog};
 
 use crate::run::{self, Failure};
 use crate::stages::{self, Stage};
-use crate::{bench, docs, fuzz, install, lint, setup};
+use crate::{bench, docs, fuzz, install, last_release, lint, setup};
 
 /// Several times the duration of a clean run of all checks on two cores.
-const TIME_LIMIT: Duration = Duration::from_secs(3 * 60 * 60);
+const TIME_LIMIT: Duration = Duration::from_secs(6 * 60 * 60);
 
 pub(crate) const DRILL_NEEDS: &[&Need] = {
     use catalog::*;
-    &[HOSTS, DISK, BIRD, NFTABLES, PATRONI, PGBACKREST, REDIS, SEAWEEDFS, TCPDUMP]
+    &[HOSTS, MACHINES, DISK, BIRD, CURL, NFTABLES, OPENSSL, PATRONI, PGBACKREST, REDIS, SEAWEEDFS, TCPDUMP]
 };
 
 struct Check {
@@ -107,6 +107,7 @@ fn drills() -> Result<(), Failure> {
     run::checked(
         run::cargo(["test", "--workspace", "--test", "drill_matrix", "--", "--nocapture"])
             .env("SEAWALL_BINARY", binary)
+            .env("SEAWALL_LAST_RELEASE", last_release::build()?)
             .env("PATH", setup::search_path()),
     )
 }

@@ -62,6 +62,9 @@ pub(crate) struct RunArgs {
     /// Random seed (default: chosen at random and printed)
     #[arg(long)]
     seed: Option<u64>,
+    /// Binary of the release that cluster-lifecycle upgrades from (default: a copy of this one)
+    #[arg(long, value_name = "FILE", value_parser = |path: &str| std::fs::canonicalize(path))]
+    upgrade_from: Option<PathBuf>,
     /// Keep the processes' data and output in this directory
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
@@ -128,6 +131,7 @@ fn options(args: &RunArgs) -> Result<Options, Failure> {
         failpoint: None,
         kills: None,
         duration: None,
+        upgrade_from: args.upgrade_from.clone(),
         keep,
     })
 }

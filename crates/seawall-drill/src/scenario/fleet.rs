@@ -442,6 +442,7 @@ impl DisableArgs {
                 | Mechanism::Withdrawal
                 | Mechanism::Maglev
                 | Mechanism::Hold
+                | Mechanism::Revocation
                 | Mechanism::Synchronous => {}
             }
         }

@@ -46,7 +46,8 @@ fn run_all(
 ) -> Matrix {
     let mut rows = Vec::new();
     for scenario in scenarios {
-        let plain = Options { without: Vec::new(), failpoint: None, ..options.clone() };
+        let upgrade_from = options.upgrade_from.clone().filter(|_| scenario.upgrades_a_cluster());
+        let plain = Options { without: Vec::new(), failpoint: None, upgrade_from, ..options.clone() };
         let result = run(scenario, &plain);
         rows.push(Row::new(scenario, None, result));
         for control in scenario.controls {
@@ -169,6 +170,17 @@ mod tests {
         assert_eq!(matrix.verdict(), Verdict::Pass, "{}", matrix.table());
         assert_eq!(matrix.rows.len(), list().iter().map(|s| 1 + s.controls.len()).sum::<usize>());
         assert_eq!(ran[0], ("links-process-kill", vec![], None), "the first run has no control");
+    }
+
+    #[test]
+    fn earlier_release_goes_only_to_the_drill_that_upgrades() {
+        let options = Options { upgrade_from: Some("/old/seawall".into()), ..options() };
+        let matrix =
+            run_all(list(), &options, |s, o| s.check(o).map(|()| report(s, o, "nothing", Value::Never)));
+        for row in matrix.rows {
+            let has_release = row.report.unwrap().command.ends_with("--upgrade-from /old/seawall");
+            assert_eq!(has_release, row.scenario == "cluster-lifecycle", "{}", row.scenario);
+        }
     }
 
     #[test]

@@ -172,6 +172,8 @@ pub enum Mechanism {
     Isolation,
     /// The operator only observes, and adds no process.
     Autoscaling,
+    /// A rotation stops while the hosts accept both the old secrets and the new.
+    Revocation,
 }
 
 impl fmt::Display for Mechanism {
@@ -208,6 +210,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Preservation => "preservation",
             Mechanism::Probe => "probe",
             Mechanism::Isolation => "isolation",
+            Mechanism::Revocation => "revocation",
             Mechanism::Autoscaling => "autoscaling",
         })
     }
@@ -248,12 +251,13 @@ impl FromStr for Mechanism {
             "fence" => Ok(Mechanism::Fence),
             "preservation" => Ok(Mechanism::Preservation),
             "autoscaling" => Ok(Mechanism::Autoscaling),
+            "revocation" => Ok(Mechanism::Revocation),
             "probe" => Ok(Mechanism::Probe),
             "isolation" => Ok(Mechanism::Isolation),
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, fallback, shed, journal, repair, \
                      fsync, gossip, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
-                     probe, isolation, autoscaling, bfd, withdrawal, maglev, hold, fence, \
+                     probe, isolation, autoscaling, bfd, withdrawal, maglev, hold, fence, revocation, \
                      timeout, reload, validation, handover, consistency, reconnect, synchronous, preservation"
             ))),
         }
@@ -285,6 +289,8 @@ pub struct Options {
     pub kills: Option<u32>,
     /// How long the soak runs.
     pub duration: Option<Duration>,
+    /// The binary of an earlier release, which `cluster-lifecycle` installs first.
+    pub upgrade_from: Option<PathBuf>,
     /// Directory in which to keep the processes' data and output. By default a temporary one is used and
     /// removed.
     pub keep: Option<PathBuf>,
@@ -314,6 +320,9 @@ pub enum DrillError {
         problem: String,
         timeout: Duration,
     },
+    /// A command succeeded without having its effect.
+    #[error("{0}")]
+    Unexpected(String),
     /// The multi-host rig could not be built or changed.
     #[error(transparent)]
     Rig(#[from] RigError),
@@ -394,10 +403,12 @@ pub fn list() -> &'static [Scenario] {
             hosts::regions::loss::ASYNCHRONOUS,
             hosts::regions::partition::WITH_WITNESS,
             hosts::regions::partition::WITHOUT_WITNESS,
+            hosts::regions::second_failure::SCENARIO,
             hosts::regions::disaster::SCENARIO,
             hosts::database_restart::SCENARIO,
             hosts::database_failover::SCENARIO,
             hosts::rolling_restart::SCENARIO,
+            hosts::lifecycle::SCENARIO,
             hosts::agents::SCENARIO,
             hosts::anycast::SCENARIO,
             hosts::operator_loss::SCENARIO,
@@ -457,12 +468,20 @@ impl Scenario {
         crate::block_on((self.run_repeat)(ctx)).map_err(DrillError::setup("start a runtime"))?
     }
 
+    fn upgrades_a_cluster(&self) -> bool {
+        self.name == hosts::lifecycle::SCENARIO.name
+    }
+
     /// Rejects controls and options that this scenario does not support.
     fn check(&self, options: &Options) -> Result<(), DrillError> {
         let (soak, longest) = (balancer::soak::SCENARIO.name, balancer::soak::DURATION_MAX);
         if options.duration.is_some_and(|duration| self.name != soak || duration > longest) {
             let longest = seawall_policy::duration::format(longest);
             return Err(DrillError::Usage(format!("--for applies only to {soak}, and is at most {longest}")));
+        }
+        if options.upgrade_from.is_some() && !self.upgrades_a_cluster() {
+            let name = hosts::lifecycle::SCENARIO.name;
+            return Err(DrillError::Usage(format!("--upgrade-from applies only to {name}")));
         }
         let is_supported = |control: Control| self.controls.iter().any(|c| c.control == control);
         for mechanism in &options.without {
@@ -502,6 +521,7 @@ mod tests {
             failpoint: None,
             kills: None,
             duration: None,
+            upgrade_from: None,
             keep: None,
         }
     }
@@ -532,6 +552,8 @@ mod tests {
         assert_eq!(scenario.check(&without).unwrap_err().exit_code(), 2);
         let failpoint = Options { failpoint: Some("nonsense".to_owned()), ..options() };
         assert!(scenario.check(&failpoint).unwrap_err().to_string().contains("ack-before-commit"));
+        let upgrade = Options { upgrade_from: Some("/old/seawall".into()), ..options() };
+        assert_eq!(scenario.check(&upgrade).unwrap_err().exit_code(), 2);
         assert!("walls".parse::<Mechanism>().is_err());
         assert_eq!("ladder".parse::<Mechanism>().unwrap(), Mechanism::Degradation);
         let all = "retry cache shed journal repair fsync election spare recovery backup degradation grace bulkhead \

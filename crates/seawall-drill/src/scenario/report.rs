@@ -181,6 +181,9 @@ fn command(scenario: &Scenario, options: &Options) -> String {
     if let Some(duration) = options.duration {
         command.push_str(&format!(" --for {}", seawall_policy::duration::format(duration)));
     }
+    if let Some(release) = &options.upgrade_from {
+        command.push_str(&format!(" --upgrade-from {}", release.display()));
+    }
     command
 }
 

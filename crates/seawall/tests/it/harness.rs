@@ -68,6 +68,7 @@ pub(crate) fn quick_drill(seed: u64) -> Options {
         failpoint: None,
         kills: None,
         duration: None,
+        upgrade_from: None,
         keep: None,
     }
 }

@@ -9,7 +9,7 @@ use seawall_needs::Need;
 use super::results::{Job, Kind, Run};
 use super::{drill, footprint, versions};
 use crate::run::{self, Failure, Termination};
-use crate::{bench, files, setup, verify};
+use crate::{bench, files, last_release, setup, verify};
 
 /// Only guards against a hang: the longest drills wait for 10 minutes or inject 50 faults.
 const TIME_LIMIT: Duration = Duration::from_secs(45 * 60);
@@ -43,7 +43,9 @@ pub(super) fn run(job: &Job, quick: bool, dir: &Path) -> Run {
     let attempt = files::empty_dir(&output).and_then(|()| match job.kind {
         Kind::Footprint => footprint::measure(&dir.join("seawall"), &output),
         Kind::Benchmark | Kind::Drill => {
-            execute(job, quick, dir, &output, if quick { QUICK_TIME_LIMIT } else { TIME_LIMIT })
+            // That drill has no shorter form.
+            let is_short = quick && job.name != last_release::DRILL;
+            execute(job, quick, dir, &output, if is_short { QUICK_TIME_LIMIT } else { TIME_LIMIT })
         }
     });
     let run = attempt.unwrap_or_else(|failure| {
@@ -77,6 +79,9 @@ pub(super) fn execute(
         command
             .args(["drill", "run", &job.name, "--json", "--seed", &seed.to_string()])
             .stdout(append(&json)?);
+        if job.name == last_release::DRILL {
+            command.arg("--upgrade-from").arg(last_release::build()?);
+        }
     } else {
         run.versions = versions::of(&job.name, dir);
         command.arg(&job.name).arg("--seawall").arg(dir.join("seawall"));

@@ -8,12 +8,13 @@ use seawall_rig::Endpoint;
 use tokio::time::timeout;
 
 use super::cluster::Cluster;
-use super::journal::Phase;
+use super::journal::{Journal, Phase};
 use super::load::{Stopped, Store};
 use super::setup::RESP_PORT;
 use crate::chat::listener::SessionLog;
 use crate::chat::sender::MessageSender;
 use crate::chat::tally::tally;
+use crate::check::ledger::Verification;
 use crate::graph::audit::compare;
 use crate::graph::client::GraphClient;
 use crate::graph::worker::WorkerReport;
@@ -31,12 +32,12 @@ pub(super) const ACKNOWLEDGED: Target =
 
 /// Time for each part of the audit. It only keeps a system that is down from hanging the drill.
 const TIMEOUT_QUICK: Duration = Duration::from_secs(45);
-const TIMEOUT_FULL: Duration = Duration::from_secs(180);
+pub(super) const TIMEOUT_FULL: Duration = Duration::from_secs(180);
 /// Problems described for each part; all are counted.
 const EXAMPLES_MAX: usize = 3;
 
 #[derive(Default)]
-struct Findings {
+pub(super) struct Findings {
     acknowledged: u64,
     lost: u64,
     duplicated: u64,
@@ -47,8 +48,27 @@ struct Findings {
 }
 
 impl Findings {
-    fn unchecked(reason: String) -> Findings {
+    pub(super) fn wrong_responses(journal: &Journal) -> Findings {
+        let examples = journal.wrong_responses();
+        Findings { wrong: examples.len() as u64, examples, ..Findings::default() }
+    }
+
+    pub(super) fn unchecked(reason: String) -> Findings {
         Findings { unchecked: Some(reason), ..Findings::default() }
+    }
+}
+
+impl From<Verification> for Findings {
+    fn from(verified: Verification) -> Findings {
+        Findings {
+            acknowledged: verified.acknowledged,
+            lost: verified.lost,
+            duplicated: verified.duplicated,
+            wrong: 0,
+            unchecked: (verified.unreadable > 0)
+                .then(|| format!("{} items could not be read", verified.unreadable)),
+            examples: verified.examples,
+        }
     }
 }
 
@@ -59,8 +79,7 @@ pub(super) async fn run(
     load: Stopped,
     repeat: &mut Repeat,
 ) -> Vec<String> {
-    let examples = load.journal.wrong_responses();
-    let mut parts = vec![Findings { wrong: examples.len() as u64, examples, ..Findings::default() }];
+    let mut parts = vec![Findings::wrong_responses(&load.journal)];
     match cluster.restart_without_caches().await {
         Ok(()) => {
             let stores = load
@@ -79,6 +98,11 @@ pub(super) async fn run(
             parts.push(Findings::unchecked(format!("the cluster did not start again: {error}")));
         }
     }
+    record(parts, repeat)
+}
+
+/// Records the sums of `parts`, and returns their messages.
+pub(super) fn record(parts: Vec<Findings>, repeat: &mut Repeat) -> Vec<String> {
     let unchecked = parts.iter().find_map(|part| part.unchecked.clone());
     let total = |count: fn(&Findings) -> u64| match (parts.iter().map(count).sum(), &unchecked) {
         (0, Some(reason)) => Value::NotMeasured(reason.clone()),
@@ -93,9 +117,13 @@ pub(super) async fn run(
     parts.into_iter().flat_map(lines).map(|line| format!("audit: {line}")).collect()
 }
 
-/// Limits a part's time, and puts its name before its messages.
 async fn limited(ctx: &RunContext, name: &str, part: impl Future<Output = Findings>) -> Findings {
     let limit = if ctx.options.quick { TIMEOUT_QUICK } else { TIMEOUT_FULL };
+    within(limit, name, part).await
+}
+
+/// Limits a part's time, and puts its name before its messages.
+pub(super) async fn within(limit: Duration, name: &str, part: impl Future<Output = Findings>) -> Findings {
     let findings = timeout(limit, part).await;
     let mut findings = findings.unwrap_or_else(|_| Findings::unchecked(format!("not read within {limit:?}")));
     for line in findings.examples.iter_mut().chain(&mut findings.unchecked) {
@@ -109,16 +137,7 @@ async fn ledger(ctx: &RunContext, cluster: &Cluster<'_>, store: &Store) -> Findi
     if let Err(error) = store.wait_serving(cluster, &mut Rng::new(!ctx.seed)).await {
         return Findings::unchecked(error.to_string());
     }
-    let verified = store.traffic.verify(store.endpoint.clone()).await;
-    Findings {
-        acknowledged: verified.acknowledged,
-        lost: verified.lost,
-        duplicated: verified.duplicated,
-        wrong: 0,
-        unchecked: (verified.unreadable > 0)
-            .then(|| format!("{} items could not be read", verified.unreadable)),
-        examples: verified.examples,
-    }
+    store.traffic.verify(store.endpoint.clone()).await.into()
 }
 
 async fn resp(cluster: &Cluster<'_>, workers: Option<WorkerReport>) -> Findings {

@@ -138,6 +138,10 @@ impl Journal {
         self.entries().iter().filter(|e| e.operation != DELIVERY && e.error.is_some() && filter(e)).count()
     }
 
+    pub(super) fn slowest_success(&self) -> Option<Duration> {
+        self.entries().iter().filter_map(|entry| Some(entry.succeeded_at()?.since(entry.start))).max()
+    }
+
     pub(super) fn wrong_responses(&self) -> Vec<String> {
         let entries = self.entries();
         let wrong = entries.iter().filter(|entry| entry.error.as_ref().is_some_and(|e| e.is_wrong_response));

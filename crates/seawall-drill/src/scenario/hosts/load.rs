@@ -41,7 +41,7 @@ const OPERATION_RATE: f64 = 2.0;
 /// so without a limit one stall can keep an unoptimised build overloaded for good.
 const IN_FLIGHT_SECONDS: f64 = 2.0;
 /// Weights of read, create and resend.
-const MIX: [u32; 3] = [50, 45, 5];
+pub(super) const MIX: [u32; 3] = [50, 45, 5];
 const RESP_WORKERS: usize = 2;
 const RESP_PAUSE_MS_MAX: u64 = 500;
 /// Time for an acknowledged chat message to reach every session.
@@ -72,21 +72,32 @@ impl Store {
             false => cluster.nodes().iter().map(|node| self.endpoint_on(cluster, node)).collect(),
         };
         for endpoint in endpoints {
-            let mut client = Traffic::connect(endpoint);
-            let mut problem = String::new();
-            let writing = async {
-                while let Err(failure) = self.traffic.create(rng, &mut client).await {
-                    problem = format!("{} ({})", failure.kind(), client.describe_attempts());
-                    sleep(POLL_INTERVAL).await;
-                }
-            };
-            if timeout(SERVING_TIMEOUT, writing).await.is_err() {
-                let problem = format!("{} accepted no write, last with {problem},", self.system.name());
-                return Err(DrillError::not_serving(problem, SERVING_TIMEOUT));
-            }
+            write_once(self.system, &self.traffic, endpoint, rng).await?;
         }
         Ok(())
     }
+}
+
+/// Waits until a write succeeds.
+pub(super) async fn write_once(
+    system: System,
+    traffic: &Traffic,
+    endpoint: Endpoint,
+    rng: &mut Rng,
+) -> Result<(), DrillError> {
+    let mut client = Traffic::connect(endpoint);
+    let mut problem = String::new();
+    let writing = async {
+        while let Err(failure) = traffic.create(rng, &mut client).await {
+            problem = format!("{} ({})", failure.kind(), client.describe_attempts());
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    if timeout(SERVING_TIMEOUT, writing).await.is_err() {
+        let problem = format!("{} accepted no write, last with {problem},", system.name());
+        return Err(DrillError::not_serving(problem, SERVING_TIMEOUT));
+    }
+    Ok(())
 }
 
 pub(super) struct Load {
@@ -223,7 +234,7 @@ impl Load {
 }
 
 /// Returns the tokens of an author and of a reader that follows it.
-async fn sign_up(feed: &Endpoint) -> Result<(String, String), DrillError> {
+pub(super) async fn sign_up(feed: &Endpoint) -> Result<(String, String), DrillError> {
     let sign_up = async |handle: &str| match User::sign_up(feed.clone(), handle.to_owned()).await {
         user if user.token.is_empty() => {
             let problem = format!("the feed accepted no sign-up ({})", user.describe_attempts());
@@ -261,12 +272,12 @@ async fn start_resp_workers(
 }
 
 /// Records another workload's calls in the journal.
-struct Recorded {
-    system: System,
-    workload: Arc<dyn Workload>,
-    permits: Semaphore,
-    journal: Arc<Journal>,
-    clock: Arc<dyn Clock>,
+pub(super) struct Recorded {
+    pub(super) system: System,
+    pub(super) workload: Arc<dyn Workload>,
+    pub(super) permits: Semaphore,
+    pub(super) journal: Arc<Journal>,
+    pub(super) clock: Arc<dyn Clock>,
 }
 
 impl Workload for Recorded {

@@ -17,6 +17,7 @@ mod dns_clients;
 mod fencing;
 pub(super) mod geodns_failover;
 mod journal;
+pub(super) mod lifecycle;
 mod load;
 mod logs;
 mod members;

@@ -39,6 +39,7 @@ const SET: &[&str] = &[
 /// The files that `cluster init` wrote.
 pub(super) struct Setup {
     pub(super) dir: PathBuf,
+    pub(super) binary: PathBuf,
     trust: Trust,
     pub(super) admin_token: String,
 }
@@ -64,10 +65,14 @@ impl Setup {
         let mut init = host.command(&ctx.options.binary);
         init.args(["cluster", "init", "--domain", DOMAIN]).args(flags).arg("--out").arg(&dir);
         run(&mut init, "seawall cluster init")?;
+        Setup::open(ctx, dir)
+    }
+
+    pub(super) fn open(ctx: &RunContext, dir: PathBuf) -> Result<Setup, DrillError> {
         let trust = Trust::from_file(&dir.join("ca.pem")).map_err(DrillError::setup("read ca.pem"))?;
         let token =
             fs::read_to_string(dir.join("admin.token")).map_err(DrillError::setup("read admin.token"))?;
-        Ok(Setup { dir, trust, admin_token: token.trim().to_owned() })
+        Ok(Setup { dir, binary: ctx.options.binary.clone(), trust, admin_token: token.trim().to_owned() })
     }
 
     /// Adds a host before any has started.
