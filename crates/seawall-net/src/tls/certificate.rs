@@ -4,19 +4,31 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use rustls::sign::CertifiedKey;
-use seawall_policy::Wall;
+use seawall_policy::{Clock, Wall};
 use x509_parser::extensions::GeneralName;
 
+use super::renewal::{Period, Renewer};
 use super::{PROVIDER, TlsError, pem};
+use crate::clock::SystemClock;
 
 /// A certificate chain, leaf first, and the leaf's private key. Cheap to clone.
+///
+/// One from `seawall cluster` has its issuer in its file, and renews itself in memory.
 #[derive(Clone)]
 pub struct Certificate {
-    pub(super) certified: Arc<CertifiedKey>,
+    certified: Arc<CertifiedKey>,
+    period: Period,
+    renewal: Option<Arc<Renewal>>,
     names: Arc<[String]>,
     not_before: Wall,
     not_after: Wall,
+}
+
+struct Renewal {
+    renewer: Renewer,
+    latest: ArcSwap<Certificate>,
 }
 
 impl Certificate {
@@ -38,6 +50,21 @@ impl Certificate {
     }
 
     fn parse(
+        chain: &[u8],
+        chain_origin: &str,
+        key: &[u8],
+        key_origin: &str,
+    ) -> Result<Certificate, TlsError> {
+        let mut certificate = Certificate::parse_leaf(chain, chain_origin, key, key_origin)?;
+        if let Some(renewer) = Renewer::parse(chain, chain_origin)? {
+            let latest = ArcSwap::from_pointee(certificate.clone());
+            certificate.not_after = renewer.end;
+            certificate.renewal = Some(Arc::new(Renewal { renewer, latest }));
+        }
+        Ok(certificate)
+    }
+
+    fn parse_leaf(
         chain: &[u8],
         chain_origin: &str,
         key: &[u8],
@@ -74,7 +101,26 @@ impl Certificate {
         let validity = leaf.validity();
         let [not_before, not_after] =
             [validity.not_before, validity.not_after].map(|time| Wall(time.timestamp() * 1000));
-        Ok(Certificate { certified: Arc::new(CertifiedKey::new(chain, key)), names, not_before, not_after })
+        let period = Period::of(&leaf);
+        let certified = Arc::new(CertifiedKey::new(chain, key));
+        Ok(Certificate { certified, period, renewal: None, names, not_before, not_after })
+    }
+
+    /// The chain and key for a handshake. Renewing here takes one signature, and needs no timer in each holder.
+    pub(super) fn certified(&self) -> Arc<CertifiedKey> {
+        let Some(renewal) = &self.renewal else { return self.certified.clone() };
+        if let Some(period) = renewal.latest.load().period.successor(SystemClock::new().wall()) {
+            let parse =
+                |pem: String| Certificate::parse_leaf(pem.as_bytes(), "renewal", pem.as_bytes(), "renewal");
+            match renewal.renewer.issue(period).and_then(parse) {
+                Ok(next) => {
+                    tracing::info!(names = ?next.names, expires = %next.not_after, "certificate renewed");
+                    renewal.latest.store(Arc::new(next));
+                }
+                Err(error) => tracing::error!(%error, "certificate not renewed"),
+            }
+        }
+        renewal.latest.load().certified.clone()
     }
 
     /// The leaf's DNS subject alternative names, in lower case.
@@ -89,7 +135,7 @@ impl Certificate {
         self.not_before
     }
 
-    /// When the leaf expires.
+    /// When the leaf expires or, if it renews itself, its issuer.
     #[must_use]
     pub fn not_after(&self) -> Wall {
         self.not_after

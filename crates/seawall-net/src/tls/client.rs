@@ -5,11 +5,11 @@ mod database;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use rustls::client::WantsClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{ResolvesClientCert, WantsClientCert};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::sign::SingleCertAndKey;
+use rustls::sign::CertifiedKey;
 use rustls::{
     ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, WantsVerifier,
 };
@@ -60,13 +60,27 @@ fn finish(
 ) -> Result<ClientConfig, TlsError> {
     let mut config = match &options.identity {
         Some((chain, key)) => {
-            let identity = SingleCertAndKey::from(Certificate::load(chain, key)?.certified);
+            let identity = Identity(Certificate::load(chain, key)?);
             builder.with_client_cert_resolver(Arc::new(identity))
         }
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols.clone_from(&options.alpn);
     Ok(config)
+}
+
+/// The client's certificate, in its latest renewal.
+#[derive(Debug)]
+struct Identity(Certificate);
+
+impl ResolvesClientCert for Identity {
+    fn resolve(&self, _issuers: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.0.certified())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
 }
 
 /// A failure is not cached, so a reload succeeds once the roots are installed.

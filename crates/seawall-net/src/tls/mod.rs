@@ -10,10 +10,14 @@ mod error;
 mod groups;
 mod node;
 mod pem;
+// Shared with `seawall cluster`, and no part of the stable API.
+#[doc(hidden)]
+pub mod renewal;
 mod resolver;
 mod server;
 mod subject;
 mod tickets;
+mod validity;
 mod verify;
 
 use std::sync::{Arc, LazyLock};
@@ -30,6 +34,7 @@ pub use resolver::{ACME_ALPN, Certificates};
 pub use server::{ClientAuth, ServerOptions, server_config};
 pub use subject::subject;
 pub use tickets::TicketKeys;
+pub use validity::Validity;
 pub use verify::explain;
 
 /// ring's algorithms with AES-128-GCM first: it has fewer rounds than AES-256, and its key schedule uses

@@ -85,12 +85,12 @@ impl ResolvesServerCert for Certificates {
         // rustls has lower-cased the name.
         let name = hello.server_name().map(|name| name.trim_end_matches('.'));
         if hello.alpn().is_some_and(|protocols| protocols.eq([ACME_ALPN])) {
-            return self.challenges.load().get(name?).map(|challenge| challenge.certified.clone());
+            return self.challenges.load().get(name?).map(Certificate::certified);
         }
         let index = self.index.load();
         let candidates = name.and_then(|name| index.matching(name)).unwrap_or(&index.fallback);
-        let suits = |c: &&Certificate| c.certified.key.choose_scheme(hello.signature_schemes()).is_some();
+        let suits = |c: &&Certificate| c.certified().key.choose_scheme(hello.signature_schemes()).is_some();
         // If none suits, rustls reports the signature schemes as the cause instead of a missing certificate.
-        candidates.iter().find(suits).or(candidates.first()).map(|chosen| chosen.certified.clone())
+        candidates.iter().find(suits).or(candidates.first()).map(Certificate::certified)
     }
 }

@@ -26,7 +26,9 @@ pub(super) fn own_certificate(
     let as_client = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone());
     let (as_server, as_client) = (as_server.build().map_err(unusable)?, as_client.build().map_err(unusable)?);
     let now = UnixTime::since_unix_epoch(Duration::from_millis(u64::try_from(now.0).unwrap_or(0)));
-    let (leaf, intermediates) = (&certificate.certified.cert[0], &certificate.certified.cert[1..]);
+    let certified = certificate.certified();
+    let leaf = &certified.cert[0];
+    let intermediates = &certified.cert[1..];
     as_server
         .verify_server_cert(leaf, intermediates, name, &[], now)
         .and_then(|_| as_client.verify_client_cert(leaf, intermediates, now))

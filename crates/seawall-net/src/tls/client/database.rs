@@ -22,6 +22,7 @@ use x509_parser::signature_algorithm::SignatureAlgorithm;
 use x509_parser::x509::X509Version;
 
 use super::{ClientOptions, PROVIDER, TlsError, builder, finish, pem, system_roots};
+use crate::tls::renewal::is_host_issuer;
 
 /// Like [`client_config`](super::client_config), for a database server. Without `checks_name`, any certificate from a
 /// trusted CA is accepted.
@@ -148,7 +149,10 @@ impl ServerCertVerifier for Verifier {
             let (leaf, algorithms) = (der.try_into()?, PROVIDER.signature_verification_algorithms.all);
             verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, algorithms)?;
         }
-        if self.checks_name && (self.ca_file.is_empty() || !matches_common_name(&leaf, name)) {
+        // Name constraints do not cover the common name.
+        let is_from_host = intermediates.iter().flat_map(parse).any(|issuer| is_host_issuer(&issuer));
+        if self.checks_name && (self.ca_file.is_empty() || is_from_host || !matches_common_name(&leaf, name))
+        {
             let leaf = ParsedCertificate::try_from(der).map_err(|_| CertificateError::NotValidForName)?;
             verify_server_name(&leaf, name)?;
         }
