@@ -13,11 +13,12 @@ use std::collections::HashMap;
 use std::io;
 
 use seawall_policy::Wall;
+use sha2::{Digest, Sha256};
 use snow::params::CipherChoice;
 use snow::resolvers::{CryptoResolver, DefaultResolver};
 use snow::types::Cipher;
 
-use crate::Secret;
+use crate::peers::{Key, Secret};
 
 /// With the IP and UDP headers, this fits IPv6's minimum MTU of 1,280 bytes, and so tunnels and overlay networks.
 pub(super) const DATAGRAM_BYTES_MAX: usize = 1232;
@@ -63,9 +64,9 @@ struct Sender {
     parts: Vec<Option<Vec<u8>>>,
 }
 
-fn cipher(secret: &Secret, session: &SessionId) -> Box<dyn Cipher> {
+fn cipher(key: &Key, session: &SessionId) -> Box<dyn Cipher> {
     let mut cipher = DefaultResolver.resolve_cipher(&CipherChoice::ChaChaPoly).expect("an enabled cipher");
-    cipher.set(&secret.derive(b"seawall gossip", session));
+    cipher.set(&Sha256::digest([&b"seawall gossip"[..], key, session].concat()).into());
     cipher
 }
 
@@ -78,7 +79,7 @@ impl Codec {
     }
 
     pub(super) fn encode(&mut self, message: &[u8], now: Wall) -> Vec<Vec<u8>> {
-        let cipher = self.secret.as_ref().map(|secret| cipher(secret, &self.session));
+        let cipher = self.secret.as_ref().map(|secret| cipher(&secret.current(), &self.session));
         let format = if cipher.is_some() { ENCRYPTED } else { PLAINTEXT };
         let parts = message.len().div_ceil(PART_BYTES_MAX) as u8;
         let encode = |(part, bytes): (u8, &[u8])| {
@@ -102,9 +103,10 @@ impl Codec {
         match (format, &self.secret) {
             (PLAINTEXT, None) => {}
             (ENCRYPTED, Some(secret)) if rest.len() >= TAG_BYTES => {
-                let length =
-                    cipher(secret, session).decrypt(counter, &datagram[..HEADER_BYTES], rest, &mut body);
-                body.truncate(length.map_err(|_| Rejection::Authentication)?);
+                let header = &datagram[..HEADER_BYTES];
+                let decrypt = |key: &Key| cipher(key, session).decrypt(counter, header, rest, &mut body).ok();
+                let length = secret.accepted().iter().find_map(decrypt);
+                body.truncate(length.ok_or(Rejection::Authentication)?);
             }
             (PLAINTEXT | ENCRYPTED, _) => return Err(Rejection::Authentication),
             _ => return Err(Rejection::Malformed),
@@ -165,6 +167,14 @@ mod tests {
 
     fn codec(secret: Option<&str>) -> Codec {
         Codec::new(secret.map(Secret::new)).unwrap()
+    }
+
+    #[test]
+    fn further_keys_only_decrypt() {
+        let mut both = codec(Some("old\nalso new"));
+        let mut new = codec(Some("new"));
+        assert_eq!(both.decode(&new.encode(b"a", Wall(0))[0], Wall(0)), Ok(Some(b"a".to_vec())));
+        assert_eq!(new.decode(&both.encode(b"a", Wall(0))[0], Wall(0)), Err(Rejection::Authentication));
     }
 
     #[test]

@@ -17,6 +17,8 @@ use snow::StatelessTransportState;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::{Key, Secret};
+
 const PLAINTEXT_MAGIC: &[u8; 8] = b"seawall0";
 const ENCRYPTED_MAGIC: &[u8; 8] = b"seawall1";
 const NOISE_PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
@@ -24,25 +26,6 @@ const NOISE_PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 const RECORD_BYTES_MAX: usize = 65_535;
 const TAG_BYTES: usize = 16;
 const READ_BUFFER_BYTES: usize = 64 * 1024;
-
-/// The pre-shared key of a cluster.
-#[derive(Clone)]
-pub struct Secret([u8; 32]);
-
-impl Secret {
-    /// Derives the key from text of any length. The configuration rejects fewer than 16 bytes as guessable.
-    #[must_use]
-    pub fn new(text: &str) -> Secret {
-        use sha2::Digest;
-        Secret(sha2::Sha256::digest(text.trim()).into())
-    }
-
-    /// A key for another protocol than this one.
-    pub(crate) fn derive(&self, label: &[u8], salt: &[u8; 16]) -> [u8; 32] {
-        use sha2::Digest;
-        sha2::Sha256::digest([label, &self.0, salt].concat()).into()
-    }
-}
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
@@ -85,6 +68,16 @@ struct Cipher {
     state: Arc<StatelessTransportState>,
     send_nonce: u64,
     receive_nonce: u64,
+    /// The connection lasts only while `secret` has the `key` of its handshake.
+    secret: Secret,
+    key: Key,
+}
+
+impl Cipher {
+    fn new(handshake: snow::HandshakeState, secret: &Secret, key: Key) -> Result<Cipher, ConnectionError> {
+        let state = Arc::new(handshake.into_stateless_transport_mode()?);
+        Ok(Cipher { state, send_nonce: 0, receive_nonce: 0, secret: secret.clone(), key })
+    }
 }
 
 /// Builds a frame: a length prefix, then what `fill` writes.
@@ -106,14 +99,15 @@ impl Channel {
             stream.write_all(PLAINTEXT_MAGIC).await?;
             return Ok(Channel::new(stream, None));
         };
-        let mut handshake = builder(secret).build_initiator()?;
+        let key = secret.current();
+        let mut handshake = builder(&key).build_initiator()?;
         let mut message = [0; 96];
         let length = handshake.write_message(&[], &mut message)?;
         stream.write_all(&[&ENCRYPTED_MAGIC[..], &message[..length]].concat()).await?;
         let read = stream.read_exact(&mut message[..HANDSHAKE_BYTES]).await;
         read.map_err(|_| ConnectionError::Authentication)?;
         handshake.read_message(&message[..HANDSHAKE_BYTES], &mut [])?;
-        Ok(Channel::new(stream, Some(handshake.into_stateless_transport_mode()?)))
+        Ok(Channel::new(stream, Some(Cipher::new(handshake, secret, key)?)))
     }
 
     pub(super) async fn accept(
@@ -128,17 +122,20 @@ impl Channel {
             (PLAINTEXT_MAGIC | ENCRYPTED_MAGIC, _) => return Err(ConnectionError::Authentication),
             _ => return Err(ConnectionError::Malformed("not a registry peer greeting")),
         };
-        let mut handshake = builder(secret).build_responder()?;
         let mut message = [0; 96];
         stream.read_exact(&mut message[..HANDSHAKE_BYTES]).await?;
-        handshake.read_message(&message[..HANDSHAKE_BYTES], &mut [])?;
-        let length = handshake.write_message(&[], &mut message)?;
-        stream.write_all(&message[..length]).await?;
-        Ok(Channel::new(stream, Some(handshake.into_stateless_transport_mode()?)))
+        for key in secret.accepted() {
+            let mut handshake = builder(&key).build_responder()?;
+            if handshake.read_message(&message[..HANDSHAKE_BYTES], &mut []).is_ok() {
+                let length = handshake.write_message(&[], &mut message)?;
+                stream.write_all(&message[..length]).await?;
+                return Ok(Channel::new(stream, Some(Cipher::new(handshake, secret, key)?)));
+            }
+        }
+        Err(ConnectionError::Authentication)
     }
 
-    fn new(stream: TcpStream, state: Option<StatelessTransportState>) -> Channel {
-        let cipher = state.map(|state| Cipher { state: Arc::new(state), send_nonce: 0, receive_nonce: 0 });
+    fn new(stream: TcpStream, cipher: Option<Cipher>) -> Channel {
         Channel { stream, cipher, ciphertext: BytesMut::new(), plaintext: BytesMut::new() }
     }
 
@@ -171,7 +168,15 @@ impl Channel {
             }
             let buffer = if self.cipher.is_some() { &mut self.ciphertext } else { &mut self.plaintext };
             buffer.reserve(READ_BUFFER_BYTES);
-            if self.stream.read_buf(buffer).await? == 0 {
+            let received = match &self.cipher {
+                None => self.stream.read_buf(buffer).await?,
+                Some(cipher) => tokio::select! {
+                    biased;
+                    () = cipher.secret.removal_of(&cipher.key) => 0,
+                    received = self.stream.read_buf(buffer) => received?,
+                },
+            };
+            if received == 0 {
                 return Err(ConnectionError::Closed);
             }
             self.decrypt_records()?;
@@ -202,8 +207,8 @@ impl Channel {
 /// The size of each handshake message: a public key and a tag.
 const HANDSHAKE_BYTES: usize = 32 + TAG_BYTES;
 
-fn builder(secret: &Secret) -> snow::Builder<'_> {
+fn builder(key: &Key) -> snow::Builder<'_> {
     // Cannot fail: the pattern name and the key length are constants.
     let params = NOISE_PATTERN.parse().expect("valid Noise pattern");
-    snow::Builder::new(params).psk(0, &secret.0).expect("32-byte key")
+    snow::Builder::new(params).psk(0, key).expect("32-byte key")
 }

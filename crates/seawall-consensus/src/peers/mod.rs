@@ -28,11 +28,13 @@ use crate::wire;
 
 mod channel;
 mod hello;
+mod secret;
 #[cfg(test)]
 mod tests;
 
-pub use channel::Secret;
 pub use hello::Hello;
+pub(crate) use secret::Key;
+pub use secret::Secret;
 
 use channel::{Channel, ConnectionError};
 

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 
 use proptest::prelude::*;
 use seawall_net::clock::SystemClock;
+use seawall_net::key_ring::KeyRing;
 use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
 use seawall_testkit::wait::eventually;
@@ -135,6 +136,21 @@ async fn wrong_secret_cluster_or_id_is_rejected() {
     assert!(!connects(start_node(1, Some(7), None).await, start_node(2, Some(8), None).await).await);
     // The same id on both sides, as after copying a data directory.
     assert!(!connects(start_node(1, None, None).await, start_node(1, None, None).await).await);
+}
+
+#[tokio::test]
+async fn removing_a_key_closes_its_connections() {
+    let a = start_node(1, None, Some("old")).await;
+    let b = start_node(2, None, Some("new\nalso old")).await;
+    a.peers.dial(&b.addr.to_string());
+    let (_, queue) = a.events.connected().await;
+
+    assert!(b.peers.secret.as_ref().unwrap().replace(&KeyRing::parse("new")));
+    queue.closed().await;
+    assert!(!Secret::new("old").is_accepted(TcpStream::connect(b.addr).await.unwrap()).await);
+
+    assert!(a.peers.secret.as_ref().unwrap().replace(&KeyRing::parse("new")));
+    assert_eq!(a.events.connected().await.0.id, NodeId(2));
 }
 
 #[tokio::test]

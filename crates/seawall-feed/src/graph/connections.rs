@@ -44,7 +44,13 @@ pub(crate) struct Connections {
 }
 
 /// One connection, opened on first use and reopened after a failure.
-type LazyConnection = tokio::sync::Mutex<Option<Connection>>;
+type LazyConnection = tokio::sync::Mutex<Option<Authenticated>>;
+
+struct Authenticated {
+    connection: Connection,
+    /// The connection is replaced when the process's token is, because the old one is about to be revoked.
+    token: Option<String>,
+}
 
 pub(super) struct SendError {
     /// The commands may have been applied.
@@ -76,11 +82,12 @@ impl Connections {
     ) -> Result<PipelineReplies, SendError> {
         let connection = {
             let mut slot = self.pick(class).lock().await;
+            let token = self.host.node().tokens.credential();
             match &*slot {
-                Some(connection) if !connection.is_closed() => connection.clone(),
+                Some(open) if !open.connection.is_closed() && open.token == token => open.connection.clone(),
                 _ => {
-                    let (node, tasks) = (self.host.node(), &self.host.tasks);
-                    let (connector, token) = (node.connector(), node.tokens.credential());
+                    let tasks = &self.host.tasks;
+                    let connector = self.host.node().connector();
                     let opened =
                         Connection::connect(&connector, self.addr, token.as_deref(), CONNECT_TIMEOUT, tasks)
                             .await;
@@ -90,7 +97,7 @@ impl Connections {
                         reason: chain(&error),
                     })?;
                     self.check_identity(&opened).await?;
-                    slot.insert(opened).clone()
+                    slot.insert(Authenticated { connection: opened, token }).connection.clone()
                 }
             }
         };

@@ -1,5 +1,6 @@
 //! The start-up that servers, agents and gossip nodes share: open the log, run the timers, serve HTTP.
 
+mod key_file;
 pub mod local;
 pub(crate) mod registration;
 pub(crate) mod server;

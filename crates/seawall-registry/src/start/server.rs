@@ -1,7 +1,5 @@
 //! Starts a member of a Raft cluster.
 
-use std::path::Path;
-
 use seawall_cluster::Deps;
 use seawall_consensus::{NodeConfig, Secret, Timing};
 use seawall_net::host::{Host, Running, State};
@@ -13,9 +11,6 @@ use crate::federation::Federation;
 use crate::service::Role;
 use crate::storage::{RAFT_DIR, RaftSetup};
 use crate::{Config, StartError, dns};
-
-/// Minimum length of the cluster secret.
-const KEY_BYTES_MIN: usize = 16;
 
 pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running, StartError> {
     let Deps { host, files, discovery, config: updates } = deps;
@@ -67,7 +62,7 @@ pub(crate) async fn peer_secret(
     let cluster = &config.cluster;
     let secret = match cluster.key_file.as_os_str().is_empty() {
         true => None,
-        false => Some(read_secret(&cluster.key_file, host).await.map_err(StartError::Key)?),
+        false => Some(super::key_file::load(&cluster.key_file, &host.tasks).await.map_err(StartError::Key)?),
     };
     // `[tls]` admits other ports without `exposure.insecure`, but does not protect this one.
     let is_exposed = !cluster.listen.ip().is_loopback() && !host.listeners.exposure().insecure;
@@ -95,17 +90,4 @@ async fn prepare_raft(config: &Config, host: &Host) -> Result<RaftSetup, StartEr
         log_bytes_max: cluster.log_max,
     };
     Ok(RaftSetup { dir: RAFT_DIR, config: raft_config, listener: Some(bound.listener), secret })
-}
-
-async fn read_secret(path: &Path, host: &Host) -> Result<Secret, String> {
-    let (file, display_path) = (path.to_owned(), path.display().to_string());
-    let result =
-        host.tasks.blocking(move || std::fs::read_to_string(file)).await.map_err(|e| e.to_string())?;
-    let text = result.map_err(|error| format!("cannot read {display_path}: {error}"))?;
-    match text.trim().len() {
-        0..KEY_BYTES_MIN => {
-            Err(format!("{display_path} has fewer than {KEY_BYTES_MIN} bytes; use a longer secret"))
-        }
-        _ => Ok(Secret::new(&text)),
-    }
 }

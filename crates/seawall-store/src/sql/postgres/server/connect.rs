@@ -10,7 +10,7 @@ use tokio_postgres::config::SslMode as DriverMode;
 use tokio_postgres::{Client, Config};
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::error::{NO_PASSWORD, tls_error};
+use super::error::{NO_PASSWORD, WRONG_PASSWORD, tls_error};
 use super::settings::Host;
 use super::tls::{Connector, SslMode, is_local};
 use super::{Connection, Server, ServerError, ServerErrorKind};
@@ -19,9 +19,19 @@ pub(super) type Connected = Result<(Client, Connection), ServerError>;
 
 impl Server {
     pub(super) async fn connect_host(&self, host: &Host) -> Connected {
+        let mut passwords = self.passwords(host)?.into_iter().peekable();
+        loop {
+            match self.log_in(host, passwords.next()).await {
+                Err(error) if error.advice == WRONG_PASSWORD && passwords.peek().is_some() => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn log_in(&self, host: &Host, password: Option<String>) -> Connected {
         let mut config = self.settings.driver.clone();
         config.port(host.port).target_session_attrs(self.target);
-        if let Some(password) = self.password(host)? {
+        if let Some(password) = password {
             config.password(password);
         }
         if host.address.is_none() && host.name.starts_with('/') {
@@ -38,7 +48,7 @@ impl Server {
         Err(self.most_informative(errors))
     }
 
-    pub(super) fn password(&self, host: &Host) -> Result<Option<String>, ServerError> {
+    fn passwords(&self, host: &Host) -> Result<Vec<String>, ServerError> {
         let found = self.settings.passwords.find(host, &self.settings.driver);
         found.map_err(|detail| self.refused("the password file is not usable", detail))
     }
@@ -132,7 +142,7 @@ impl Server {
             Err(error) => return Err(self.refused("no certificate can match its host name", error)),
         };
         match self.settings.tls.load() {
-            Ok(config) => Ok(Some(Connector::new(config, name))),
+            Ok(config) => Ok(Some(Connector::new(config, name, self.presented.clone()))),
             Err(_) if mode < SslMode::Require && !self.settings.tls.names_files() => Ok(None),
             Err(detail) => Err(self.unusable_certificates(detail)),
         }

@@ -10,6 +10,8 @@ use tokio_rustls::rustls;
 use super::Server;
 
 const NO_RESPONSE: &str = "no response; is it running, and are the host and port in store.url correct?";
+pub(super) const WRONG_PASSWORD: &str =
+    "it rejected the user or the password; correct store.url or store.password_file";
 pub(super) const NO_PASSWORD: &str = "it requires a password; put it in store.password_file";
 
 /// Why a PostgreSQL URL cannot be used. No error repeats a value, which may be part of a password.
@@ -86,9 +88,7 @@ impl Server {
             (Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION), _) => refused(
                 "it rejected the user or the password, or requires TLS or a client certificate; correct store.url",
             ),
-            (Some(&SqlState::INVALID_PASSWORD), _) => {
-                refused("it rejected the user or the password; correct store.url or store.password_file")
-            }
+            (Some(&SqlState::INVALID_PASSWORD), _) => refused(WRONG_PASSWORD),
             (Some(&SqlState::INVALID_CATALOG_NAME), _) => {
                 refused("it has no such database; create it with createdb")
             }

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use seawall_net::key_ring::{ALSO, KEYS_MAX};
 use tokio_postgres::Config;
 
 use super::settings::{Host, SOCKET_DIRS};
@@ -17,7 +18,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub(super) struct Passwords {
     /// From the connection string.
     pub(super) inline: Option<String>,
-    /// A file whose first non-empty line is the password.
+    /// A file whose first non-empty line is the password. Lines `also PASSWORD` are tried if that is rejected.
     pub(super) file: Option<PathBuf>,
     /// From the caller, or from `PGPASSWORD`.
     pub(super) fallback: Option<String>,
@@ -26,18 +27,21 @@ pub(super) struct Passwords {
 }
 
 impl Passwords {
+    /// The passwords to try, in order.
+    ///
     /// # Errors
     /// `file` is unreadable or empty.
-    pub(super) fn find(&self, host: &Host, driver: &Config) -> Result<Option<String>, String> {
+    pub(super) fn find(&self, host: &Host, driver: &Config) -> Result<Vec<String>, String> {
         if let (None, Some(file)) = (&self.inline, &self.file) {
             let text = read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-            let line =
-                text.trim_start_matches('\u{feff}').lines().map(str::trim).find(|line| !line.is_empty());
-            return line
-                .map(|line| Some(line.to_owned()))
-                .ok_or_else(|| format!("{} is empty", file.display()));
+            let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+            let first = lines.find(|line| !line.is_empty());
+            let first = first.ok_or_else(|| format!("{} is empty", file.display()))?;
+            let others = lines.filter_map(|line| line.strip_prefix(ALSO)).map(str::trim);
+            return Ok([first].into_iter().chain(others).take(KEYS_MAX).map(str::to_owned).collect());
         }
-        Ok(self.inline.clone().or_else(|| self.fallback.clone()).or_else(|| self.look_up(host, driver)))
+        let only = self.inline.clone().or_else(|| self.fallback.clone());
+        Ok(Vec::from_iter(only.or_else(|| self.look_up(host, driver))))
     }
 
     /// The `passfile`, if it is ignored because other users can access it.

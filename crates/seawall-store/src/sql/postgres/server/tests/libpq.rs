@@ -208,9 +208,11 @@ async fn password_files_match_psql_and_are_read_for_each_connection() {
     fs::set_permissions(&pgpass, fs::Permissions::from_mode(0o640)).unwrap();
     f.compare(&[("user=app", Err(".pgpass is ignored because others can access it"))]).await;
 
-    let file = f.write("password", "old\n");
+    let file = f.write("password", "old\nsecret\nalso older\n");
     let server = f.server("user=app").with_password_file(Path::new(&file));
     assert!(session(&server).await.unwrap_err().contains("rejected"));
+    f.write("password", "old\nalso secret\n");
+    session(&server).await.unwrap();
     f.write("password", "\nsecret\n");
     session(&server).await.unwrap();
     fs::remove_file(&file).unwrap();
