@@ -12,6 +12,7 @@ mod error;
 mod handover;
 mod info;
 mod process;
+mod record;
 mod replacement;
 mod restore;
 mod retention;
@@ -38,6 +39,7 @@ pub use self::config::{Postgres, validate};
 pub use self::error::Error;
 pub use self::info::{Backup, Info, Kind};
 use self::process::Runner;
+use self::record::Outcome;
 pub use self::restore::{Restored, Stage, Target};
 pub use self::schedule::Scheduler;
 use self::server::Server;
@@ -60,6 +62,7 @@ pub struct PgBackRest {
     clock: Arc<dyn Clock>,
     /// The timeline that the user wants restored.
     along: Option<u32>,
+    after_restore: Option<PathBuf>,
 }
 
 impl PgBackRest {
@@ -72,6 +75,7 @@ impl PgBackRest {
             config: config.clone(),
             clock,
             along: None,
+            after_restore: None,
         })
     }
 
@@ -79,6 +83,12 @@ impl PgBackRest {
     #[must_use]
     pub fn along(self, timeline: Option<u32>) -> PgBackRest {
         PgBackRest { along: timeline, ..self }
+    }
+
+    /// Makes restores end by running the SQL in `script`, if one is given.
+    #[must_use]
+    pub fn after_restore(self, script: Option<PathBuf>) -> PgBackRest {
+        PgBackRest { after_restore: script, ..self }
     }
 
     /// Lists the backups.
@@ -116,7 +126,11 @@ impl PgBackRest {
                 Err(Error::ClockBehind)
             }
             Err(error) => Err(error),
-            Ok(_) => self.info()?.backups.pop().ok_or(Error::NoBackup),
+            Ok(_) => {
+                let mut info = self.info()?;
+                self.record(Outcome::Archiving, Some(&info));
+                info.backups.pop().ok_or(Error::NoBackup)
+            }
         }
     }
 

@@ -84,12 +84,9 @@ impl PgBackRest {
             let (private, last_commit) = this.recover(&plan, data_dir, None, report)?;
             report(Stage::Checking);
             let position = last_commit.as_ref().unwrap_or(&plan.backup.label);
-            shards::start_new_history(
-                &Server::find(&this.runner, data_dir)?,
-                sets,
-                position,
-                self.clock.wall(),
-            )?;
+            let server = Server::find(&this.runner, data_dir)?;
+            shards::start_new_history(&server, sets, position, self.clock.wall())?;
+            self.after_restore.iter().try_for_each(|script| server.run_script(script))?;
             private.stop().map(|()| Restored { backup: plan.backup.clone(), last_commit })
         };
         restore().inspect_err(|_| empty(data_dir))

@@ -46,6 +46,19 @@ impl Server {
 
     /// Runs each of `statements` in a transaction of its own, and returns what they print.
     pub(super) fn execute(&self, database: &str, statements: &[String]) -> Result<String, Error> {
+        let commands = statements.iter().flat_map(|sql| ["--command", sql]);
+        self.runner.output("psql", self.command(database).args(commands))
+    }
+
+    /// The script may hold passwords, so it appears neither in the arguments nor in an error.
+    pub(super) fn run_script(&self, script: &Path) -> Result<(), Error> {
+        let input = std::fs::File::open(script).map_err(Error::io("read", script))?;
+        self.runner
+            .output("psql", self.command("postgres").arg("--set=VERBOSITY=terse").stdin(input))
+            .map(drop)
+    }
+
+    fn command(&self, database: &str) -> std::process::Command {
         let mut psql = self.runner.command(&self.psql);
         psql.args([
             "--no-psqlrc",
@@ -66,7 +79,7 @@ impl Server {
                 "-c statement_timeout=60s -c search_path=pg_catalog -c default_transaction_read_only=off",
             ),
         ]);
-        self.runner.output("psql", psql.args(statements.iter().flat_map(|sql| ["--command", sql])))
+        psql
     }
 
     /// The rows of a query, by column name.

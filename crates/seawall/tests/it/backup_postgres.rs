@@ -63,6 +63,19 @@ impl Fixture {
         json_of(&self.backup(args))["postgres"].take()
     }
 
+    /// Waits until what `seawall doctor` says about PostgreSQL's backups contains `text`, or is nothing.
+    fn wait_for_finding(&self, text: Option<&str>) {
+        eventually(&format!("the finding is {text:?}"), || {
+            let report: Value =
+                serde_json::from_slice(&self.run(&["doctor", "links", "--json"]).stdout).unwrap();
+            let findings = report["findings"].as_array().unwrap().iter().map(Value::to_string);
+            let found: String = findings.filter(|finding| finding.contains("postgres-backup")).collect();
+            text.map_or(found.is_empty() && report["databases"][0]["backups"].is_object(), |text| {
+                found.contains(text)
+            })
+        });
+    }
+
     fn restart(&mut self) {
         self.postgres.stop().unwrap();
         self.postgres.start().unwrap();
@@ -181,7 +194,12 @@ fn restores_reach_their_time_across_timelines_and_are_accepted() {
 
     let history = |fixture: &Fixture| fixture.sql("SELECT value FROM links_0.sw_meta WHERE name = 'history'");
     let mut histories = vec![history(&fixture)];
-    fixture.replace(&["--until", &before_mistake]);
+    // As `cluster rotate` leaves it beside the configuration.
+    let config = fixture.site.dir.join("backup.toml");
+    fs::write(&config, "").unwrap();
+    fs::write(config.with_file_name("seawall-roles.sql"), "CREATE ROLE rotated;").unwrap();
+    fixture.replace(&["--until", &before_mistake, "--config", config.to_str().unwrap()]);
+    assert_eq!(fixture.sql("SELECT to_regrole('rotated')"), "rotated");
     histories.push(history(&fixture));
     stdout_of(&fixture.run(&["backup", "setup"]));
     assert_eq!(fixture.sql("SHOW restore_command"), "");
@@ -260,9 +278,12 @@ fn rehearsal_that_has_archived_is_not_restored_in_place_of_the_original() {
 fn damage_is_reported_by_verify_and_refused_by_restore() {
     needs!(PGBACKREST);
     let mut fixture = Fixture::new();
+    fixture.wait_for_finding(Some("postgres-backup-unknown"));
     fixture.set_up();
+    fixture.wait_for_finding(Some("awaits its first backup"));
     drop(fixture.up());
     let label = fixture.json(&["run"])["id"].as_str().unwrap().to_owned();
+    fixture.wait_for_finding(None);
     let (middle, last) = (fixture.archive(), fixture.archive());
     let target = fixture.postgres.dir().join("restored");
     let refused = |args: &[&str], error: &str| {
@@ -292,6 +313,7 @@ fn damage_is_reported_by_verify_and_refused_by_restore() {
         refused(&[], error);
         fs::write(&file, intact).unwrap();
     }
+    fixture.wait_for_finding(Some("failed its last test restore"));
 
     let (file, aside) =
         (fixture.stored(&format!("{middle}-")).unwrap(), fixture.postgres.dir().join("aside"));
@@ -314,6 +336,11 @@ fn damage_is_reported_by_verify_and_refused_by_restore() {
     refused(&[], "newer build");
     // The backup alone predates that, and is intact again.
     assert!(fixture.json(&["verify", "--snapshot", &label])["rows"].as_u64() > Some(0));
+
+    fs::remove_file(fixture.postgres.dir().join("work/pgbackrest.conf")).unwrap();
+    fixture.sql("CREATE TABLE unarchived ()");
+    fixture.sql("SELECT pg_switch_wal()");
+    fixture.wait_for_finding(Some("failed to archive its WAL"));
 }
 
 #[test]

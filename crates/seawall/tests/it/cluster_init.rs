@@ -1,6 +1,7 @@
 //! The files that `seawall cluster init`, `add` and `renew` write. Nothing here opens a connection.
 
 mod regions;
+mod secrets;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,7 +32,7 @@ impl Operator {
     fn with_cluster() -> Operator {
         let operator = Operator::new();
         let output = operator.init(&format!("--redis redis://:s3cret@cache.test {HOSTS}"));
-        assert_contains(&stdout_of(&output), &["seawall status --config out/192.0.2.1/seawall.toml"]);
+        assert_contains(&stdout_of(&output), &["seawall cluster apply --dir out"]);
         assert!(!format!("{output:?}").contains("s3cret") && !format!("{output:?}").contains("odd number"));
         operator
     }
@@ -59,9 +60,12 @@ impl Operator {
     }
 
     fn verifies(&self, options: &str, file: &str) -> bool {
-        self.run("openssl", &format!("verify -x509_strict -CAfile out/ca.pem {options} {file}"))
-            .status
-            .success()
+        self.run(
+            "openssl",
+            &format!("verify -x509_strict -CAfile out/ca.pem -untrusted {file} {options} {file}"),
+        )
+        .status
+        .success()
     }
 }
 
@@ -231,8 +235,9 @@ fn database_hosts_get_a_scoped_token_and_follow_add_and_renew() {
     stdout_of(&operator.seawall(&format!("{PATRONI} 192.0.2.3,db2.test,2001:db8::3 {HOSTS}")));
     let before = operator.files();
     let config = |host: &str| &before[&format!("out/patroni/{host}/config.yml")];
-    assert_contains(config("192.0.2.3"), &["https://192.0.2.3:8500"]);
-    assert_contains(config("db2.test"), &["https://192.0.2.2:8500"]);
+    let registries = |host: &str| &before[&format!("out/patroni/{host}/registries")];
+    assert_eq!(registries("192.0.2.3"), "192.0.2.3:8500\n192.0.2.1:8500\n192.0.2.2:8500\n");
+    assert_eq!(registries("db2.test").lines().count(), 3);
     assert_contains(config("2001:db8::3"), &["[::]:8008", "[2001:db8::3]:5432"]);
     assert!(!config("db2.test").contains(['{', '}']) && !config("db2.test").contains("archive_mode"));
     for name in before.keys().filter(|name| name.contains("patroni") && !name.ends_with("ca.pem")) {

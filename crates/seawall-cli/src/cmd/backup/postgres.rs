@@ -32,7 +32,11 @@ fn failed(error: Error) -> Failure {
 }
 
 pub(crate) fn open(config: &Config) -> Result<PgBackRest, Failure> {
-    PgBackRest::new(&config.backup, Arc::new(SystemClock::new()), stop_on_signal()?).map_err(failed)
+    let backups = PgBackRest::new(&config.backup, Arc::new(SystemClock::new()), stop_on_signal()?);
+    // A backup from before a rotation has passwords that no host knows any more.
+    let roles =
+        config.origin.file.as_ref().map(|file| file.with_file_name(crate::cmd::cluster::ROLES_SCRIPT));
+    Ok(backups.map_err(failed)?.after_restore(roles.filter(|file| file.exists())))
 }
 
 /// A flag that SIGINT and SIGTERM set. Exiting at once would leave a server running, and half a restore.

@@ -1,4 +1,4 @@
-//! `seawall cluster init|add|renew`: writes and maintains the directory from which a cluster's hosts are installed.
+//! `seawall cluster`: writes and maintains the directory from which a cluster's hosts are installed.
 //!
 //! ```text
 //! DIR/               stays with the operator: the CA's key, the admin token, the list of hosts
@@ -7,28 +7,34 @@
 //! DIR/global/HOST/   is copied to that member of the global registry, with regions
 //! ```
 
-mod add;
+mod apply;
 mod authority;
 mod database;
 mod directory;
 mod host;
 mod init;
+mod members;
 mod names;
 mod new_cluster;
 mod patroni;
 mod prometheus;
 mod regions;
+mod relay;
+mod renew;
+mod renewer;
 pub(crate) mod restore;
+mod rotate;
+mod yaml;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use seawall_net::random;
 
-use self::authority::Authority;
-use self::directory::{Manifest, Staging};
 pub(crate) use self::patroni::Api as PatroniApi;
+pub(crate) use self::rotate::ROLES_SCRIPT;
 use crate::exit::Failure;
 
 #[derive(Subcommand)]
@@ -39,26 +45,38 @@ pub(crate) enum Verb {
         sw1.example.org sw2.example.org sw3.example.org\n  \
         seawall cluster init --out cluster --domain example.org --regions regions.toml")]
     Init(Box<init::InitArgs>),
+    /// Install, reconfigure or upgrade the hosts over ssh, so that they match the directory
+    ///
+    /// It restarts one host at a time, and only while the others are healthy. If interrupted, run it again.
+    #[command(after_help = "  seawall cluster apply --dir cluster --dry-run")]
+    Apply(apply::ApplyArgs),
     /// Write the directory of one more host, and make the running hosts accept its token
-    Add(add::AddArgs),
+    Add(members::AddArgs),
+    /// Write the directories of one more region, which gets a copy of every database
+    AddRegion(members::AddRegionArgs),
+    /// Take a host out of the cluster: it loses its vote, its tokens and its instances, and cannot rejoin
+    Remove(members::RemoveArgs),
+    /// Remove a host, and add another in the same roles
+    Replace(members::ReplaceArgs),
     /// Issue new certificates from the cluster's CA
-    Renew(RenewArgs),
+    Renew(renew::RenewArgs),
+    /// On a database host: renew its certificate whenever that is due, and reload Patroni
+    RenewDatabase(renewer::RenewerArgs),
+    /// Replace secrets on all hosts, without a restart
+    ///
+    /// Old and new secrets overlap until every host has the new ones. If interrupted, run it again.
+    #[command(after_help = "  seawall cluster rotate all --dir cluster")]
+    Rotate(rotate::RotateArgs),
+    /// The part of `rotate` that runs on a host
+    #[command(hide = true)]
+    RotateStep,
     /// Restore this host's part of a lost cluster: PostgreSQL, the registry, or both
     ///
     /// Run it as root on every host, with the same options, before you start any. If interrupted, run it again.
     #[command(after_help = "  seawall cluster restore --until 2026-11-20T14:03:07Z")]
     Restore(restore::RestoreArgs),
-}
-
-#[derive(Args)]
-pub(crate) struct RenewArgs {
-    /// Hosts whose certificates to renew (default: all)
-    #[arg(value_name = "HOST", value_parser = names::host)]
-    hosts: Vec<String>,
-    #[command(flatten)]
-    existing: Existing,
-    #[command(flatten)]
-    validity: Validity,
+    /// Pass Patroni's connections to a registry server that is ready; seawall-relay.service runs this
+    Relay(relay::RelayArgs),
 }
 
 #[derive(Args)]
@@ -70,83 +88,44 @@ struct Existing {
 
 #[derive(Args)]
 struct Validity {
-    /// Days until the certificates expire; Apple's clients refuse more than 825
+    /// Days that each certificate is valid; Apple's clients refuse more than 825
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=824))]
     days: u32,
+    /// The same as a duration, such as 12h; at least 1m
+    #[arg(long, value_name = "DURATION", conflicts_with = "days", value_parser = lifetime)]
+    lifetime: Option<Duration>,
+}
+
+impl Validity {
+    fn lifetime(&self) -> Duration {
+        self.lifetime.unwrap_or(authority::DAY * self.days)
+    }
+}
+
+fn lifetime(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_secs(60)..=authority::DAY * 824;
+    let parsed = seawall_policy::duration::parse(text).ok();
+    parsed
+        .filter(|time| allowed.contains(time))
+        .ok_or_else(|| "use a duration such as 12h, from 1m to 824 days".to_owned())
 }
 
 pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
     match verb {
         Verb::Init(args) => init::run(&args),
-        Verb::Add(args) => add::run(&args),
-        Verb::Renew(args) => renew(&args),
+        Verb::Apply(args) => apply::run(&args),
+        Verb::Add(args) => members::add(&args),
+        Verb::AddRegion(args) => members::add_region(&args),
+        Verb::Remove(args) => members::remove(&args),
+        Verb::Replace(args) => members::replace(&args),
+        Verb::Renew(args) => renew::run(&args),
+        Verb::Relay(args) => relay::run(&args),
+        Verb::RenewDatabase(args) => renewer::run(&args),
+        Verb::Rotate(args) => rotate::run(&args),
+        Verb::RotateStep => rotate::step::run(),
         Verb::Restore(args) => restore::run(&args),
     }
     .map(|()| ExitCode::SUCCESS)
-}
-
-fn renew(args: &RenewArgs) -> Result<(), Failure> {
-    let dir = &args.existing.dir;
-    let _lock = directory::lock(dir)?;
-    let manifest = Manifest::read(dir)?;
-    let members = manifest.topology(dir)?.map(|topology| topology.global_members()).unwrap_or_default();
-    let members: Vec<String> = members.into_iter().map(|member| member.host).collect();
-    let mut known = manifest.hosts.clone();
-    for host in manifest.patroni.iter().chain(&members) {
-        known.extend((!known.contains(host)).then(|| host.clone()));
-    }
-    if let Some(unknown) = args.hosts.iter().find(|host| !known.contains(host)) {
-        let known = known.join(", ");
-        return Err(Failure::Usage(format!("{unknown} is not a host of this cluster; it has {known}")));
-    }
-    let [hosts, database_hosts, members] = [&manifest.hosts, &manifest.patroni, &members].map(|all| {
-        all.iter()
-            .filter(|host| args.hosts.is_empty() || args.hosts.contains(host))
-            .cloned()
-            .collect::<Vec<_>>()
-    });
-    let authority = Authority::open(dir, args.validity.days)?;
-    let staging = Staging::new(dir)?;
-    for host in &hosts {
-        host::write_certificates(&staging.directory(host)?, host, &manifest.domain, &authority)?;
-    }
-    for host in &database_hosts {
-        patroni::write_certificate(staging.path(), host, &authority)?;
-    }
-    for host in &members {
-        let dir = staging.directory(&format!("{}/{host}", regions::GLOBAL_DIRECTORY))?;
-        host::write_node_certificate(&dir, host, &authority)?;
-    }
-    staging.commit()?;
-    if !hosts.is_empty() {
-        println!(
-            "Issued certificates for {}, valid until {}.\n\n\
-             Copy {} and {} from {} to each host. A running process loads them within seconds.",
-            hosts.join(", "),
-            authority.expiry_date(),
-            host::NODE_CERTIFICATE,
-            host::BALANCER_CERTIFICATE,
-            dir.join("HOST").display(),
-        );
-    }
-    if !database_hosts.is_empty() {
-        println!(
-            "Issued database certificates for {}, valid until {}.\n\n\
-             Copy {} to /etc/patroni on each of them, and run: systemctl reload {}",
-            database_hosts.join(", "),
-            authority.expiry_date(),
-            dir.join(patroni::DIRECTORY).join("HOST").join(patroni::CERTIFICATE).display(),
-            if manifest.regions { "'patroni@*'" } else { "patroni" },
-        );
-    }
-    if !members.is_empty() {
-        println!(
-            "Issued the global registry's certificates for {}.\n\nCopy {} to /etc/seawall-global on each of them.",
-            members.join(", "),
-            dir.join(regions::GLOBAL_DIRECTORY).join("HOST").join(host::NODE_CERTIFICATE).display(),
-        );
-    }
-    Ok(())
 }
 
 /// 256 random bits in hexadecimal, which needs no quoting in a URL, in YAML or in SQL.

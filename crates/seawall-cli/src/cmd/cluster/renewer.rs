@@ -1,0 +1,106 @@
+//! `seawall cluster renew-database`: keeps a database host's certificate current.
+//!
+//! Seawall renews its own certificates in memory. PostgreSQL and Patroni need a new file, and a signal.
+
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, fchown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use rustix::process::{Pid, Signal, kill_process};
+use seawall_net::clock::SystemClock;
+use seawall_net::tls::renewal;
+use seawall_policy::Clock;
+
+use super::directory;
+use crate::exit::Failure;
+
+pub(super) const UNIT_NAME: &str = "seawall-renew.service";
+pub(super) const UNIT: &str = include_str!("seawall-renew.service");
+
+/// Longer than Patroni takes to reload, and well within a third of the shortest lifetime.
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+/// Patroni 3.0 keeps its REST API's old certificate in a reload that also finds a changed configuration.
+const RELOADS_PER_CHANGE: u32 = 2;
+
+#[derive(Args)]
+pub(crate) struct RenewerArgs {
+    /// The certificate, in the directory of Patroni's configuration
+    #[arg(default_value = "/etc/patroni/server.pem")]
+    file: PathBuf,
+}
+
+/// Returns only after an error.
+pub(super) fn run(args: &RenewerArgs) -> Result<(), Failure> {
+    let file = std::path::absolute(&args.file).map_err(|error| Failure::cannot_read(&args.file, error))?;
+    let dir = file.parent().unwrap_or(&file);
+
+    // Empty at first, because the previous process may have ended between a renewal and its reload.
+    let mut seen = String::new();
+    let mut reloads_left = 0;
+    loop {
+        renew_if_due(&file, dir)?;
+
+        let contents = directory::read(&file)?;
+        if contents != seen {
+            seen = contents;
+            reloads_left = RELOADS_PER_CHANGE;
+        }
+        if reloads_left > 0 {
+            reloads_left -= 1;
+            reload_patroni(dir)
+                .map_err(|error| Failure::Failed(format!("cannot reload Patroni: {error}")))?;
+        }
+        std::thread::sleep(CHECK_INTERVAL);
+    }
+}
+
+fn renew_if_due(file: &Path, dir: &Path) -> Result<(), Failure> {
+    let old = directory::read(file)?;
+    let new = renewal::renew(&old, &file.display().to_string(), SystemClock::new().wall());
+    let Some(new) = new.map_err(|error| Failure::Failed(error.to_string()))? else { return Ok(()) };
+
+    let staged = stage(file, dir, &new).map_err(|error| Failure::cannot_write(file, error))?;
+    // `cluster apply` may have replaced it during the write.
+    if directory::read(file)? == old {
+        staged.persist(file).map_err(|error| Failure::cannot_write(file, error.error))?;
+        eprintln!("renewed {}", file.display());
+    }
+    Ok(())
+}
+
+/// A private file with the owner of `file`, as PostgreSQL requires of a key.
+fn stage(file: &Path, dir: &Path, contents: &str) -> io::Result<tempfile::NamedTempFile> {
+    let mut staged = tempfile::NamedTempFile::new_in(dir)?;
+    fchown(&staged, Some(file.metadata()?.uid()), None)?;
+    staged.write_all(contents.as_bytes())?;
+    staged.as_file().sync_all().map(|()| staged)
+}
+
+/// Signals each Patroni whose configuration is in `dir`, and it reloads PostgreSQL. `systemctl reload` would need root.
+fn reload_patroni(dir: &Path) -> io::Result<()> {
+    for process in fs::read_dir("/proc")?.flatten() {
+        let pid = process.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
+        if let Some(pid) = pid.filter(|_| is_started_patroni(&process.path(), dir)) {
+            match kill_process(pid, Signal::HUP) {
+                Ok(()) | Err(rustix::io::Errno::SRCH) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The signal would end a Patroni that has no handler yet. Such a one has not read the certificate either.
+fn is_started_patroni(process: &Path, dir: &Path) -> bool {
+    let read = |name| fs::read_to_string(process.join(name)).unwrap_or_default();
+    let status = read("status");
+    let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
+
+    let handles_hangup = u128::from_str_radix(field("SigCgt:"), 16).is_ok_and(|signals| signals & 1 != 0);
+    field("Name:") == "patroni"
+        && handles_hangup
+        && read("cmdline").split('\0').any(|argument| Path::new(argument).parent() == Some(dir))
+}
