@@ -5,7 +5,8 @@ use std::path::Path;
 
 use rusqlite::Connection;
 use seawall_store::{
-    Failpoints, Files, Freshness, Migration, OpenError, Position, ShardSet, Spread, Sql, hk,
+    Failpoints, Files, Freshness, Migration, OpenError, Position, RejectReason, ShardSet, Spread, Sql,
+    WriteOutcome, hk,
 };
 use tempfile::TempDir;
 
@@ -50,6 +51,21 @@ async fn writes_survive_a_restart() {
         fs::read_dir(&data).unwrap().map(|f| f.unwrap().file_name().into_string().unwrap()).collect();
     // The last connection to close removes the write-ahead file, so everything was closed.
     assert_eq!(names.iter().map(String::as_str).collect::<Vec<_>>(), ["test-0.db", "test-1.db"]);
+}
+
+#[tokio::test]
+async fn deleted_or_replaced_file_rejects_writes_and_serves_reads() {
+    let data = tempfile::tempdir().unwrap();
+    let set = open(data.path(), 1, TABLES).unwrap();
+    let write = |item| set.get(0).write(insert(item), seawall_policy::Mono(u64::MAX));
+    committed_at(&write(1).await);
+
+    let path = data.path().join("test-0.db");
+    fs::remove_file(&path).unwrap();
+    assert!(matches!(write(2).await, WriteOutcome::Rejected(RejectReason::ReadOnly)));
+    fs::copy(created(1).path().join("test-0.db"), &path).unwrap();
+    assert!(matches!(write(3).await, WriteOutcome::Rejected(RejectReason::ReadOnly)));
+    assert_eq!(items(set.get(0)).await, [1]);
 }
 
 #[tokio::test]

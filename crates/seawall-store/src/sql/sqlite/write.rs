@@ -8,6 +8,7 @@ use seawall_policy::{Rng, Wall};
 
 use super::checkpoint::{AUTOMATIC_FRAMES, Checkpointer};
 use super::{configure, connect, is_busy, is_read_only, with_advice};
+use crate::archive::descriptors::{self, FileId};
 use crate::files::ShardLocation;
 use crate::housekeeping;
 use crate::moving::forward;
@@ -21,6 +22,8 @@ use crate::writer::{FAILPOINT_PAUSE, Job, PendingReply, Redirect, lock_backoff};
 pub(crate) struct WriteConnection {
     core: Arc<Core>,
     path: PathBuf,
+    /// The file that was at `path` when the shard was opened.
+    file: Option<FileId>,
     /// Dropped before the connection, so that its own is not the last to close.
     checkpointer: Checkpointer,
     connection: Option<Connection>,
@@ -35,7 +38,14 @@ impl WriteConnection {
     /// Opens the file on the first write.
     pub(crate) fn new(core: &Arc<Core>, path: &Path) -> WriteConnection {
         let (checkpointer, rng) = (Checkpointer::default(), Rng::new(core.seed));
-        Self { core: core.clone(), path: path.to_owned(), checkpointer, connection: None, rng }
+        Self {
+            core: core.clone(),
+            path: path.to_owned(),
+            file: file_id(path),
+            checkpointer,
+            connection: None,
+            rng,
+        }
     }
 
     pub(crate) fn disconnect(&mut self) {
@@ -121,12 +131,14 @@ impl WriteConnection {
             }
             let result = match &self.connection {
                 Some(connection) => connection.execute_batch("BEGIN IMMEDIATE"),
+                None if self.is_deleted() => return Ok(self.reject_deleted(group)),
                 None => open(&self.path).map(|connection| self.connection = Some(connection)),
             };
             match result {
                 Ok(()) => match &self.connection {
                     Some(connection) if !connection.is_autocommit() => match forward::moved_to(connection) {
                         Ok(None) if is_retired(connection) => return Ok(self.reject_retired(group)),
+                        Ok(None) if self.is_deleted() => return Ok(self.reject_deleted(group)),
                         Ok(None) => return Ok(group),
                         Ok(Some(to)) => {
                             return Err(Redirect { to: Box::new(ShardLocation::Schema(to)), jobs: group });
@@ -155,6 +167,17 @@ impl WriteConnection {
         }
     }
 
+    /// SQLite goes on committing to a file that has no name, and all of that is lost when the process ends.
+    fn is_deleted(&self) -> bool {
+        self.file.is_some() && file_id(&self.path) != self.file
+    }
+
+    fn reject_deleted(&mut self, group: Vec<Job>) -> Vec<Job> {
+        let path = self.path.display();
+        let error = format!("{path} was deleted or replaced; stop this process, and use `seawall restore`");
+        self.reject_all(group, &error)
+    }
+
     /// Rejects all jobs because they belong to the shard's successors. Returns the empty group.
     fn reject_retired(&mut self, group: Vec<Job>) -> Vec<Job> {
         self.core.record_retired();
@@ -179,6 +202,10 @@ impl WriteConnection {
         }
         Vec::new()
     }
+}
+
+fn file_id(path: &Path) -> Option<FileId> {
+    path.metadata().ok().as_ref().map(descriptors::id)
 }
 
 fn open(path: &Path) -> rusqlite::Result<Connection> {
