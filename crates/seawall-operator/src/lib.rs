@@ -3,7 +3,7 @@
 //! Start at [`Context`], which all parts share. [`collect`] fills its cluster state and its series ([`tsdb`]), and
 //! [`promql`] reads the series for charts, alerts, scaling and planning.
 //!
-//! Every operator collects and serves; only the holder of the [`Lease`] acts. It uses no database, because it must work
+//! Every operator collects and serves; only the holder of the [`Lease`] acts. It needs no database, because it must work
 //! when the database is down, and no other system depends on it.
 
 pub mod alerts;
@@ -13,6 +13,7 @@ pub mod collect;
 mod config;
 mod console;
 pub mod drills;
+pub mod health;
 mod lease;
 mod metrics;
 pub mod peers;
@@ -28,8 +29,9 @@ pub mod tsdb;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use seawall_cluster::{Deps, Discovery};
+use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::host::{End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use tokio::sync::watch;
@@ -46,6 +48,8 @@ use crate::tsdb::Tsdb;
 pub const NAME: &str = "operator";
 /// The configuration key of its port.
 pub const LISTEN_KEY: &str = "operator.listen";
+/// As for the other systems.
+const HEARTBEAT_TTL: Duration = Duration::from_secs(10);
 
 /// Starts the system and returns once its port accepts connections. It waits for no other system.
 ///
@@ -62,12 +66,20 @@ fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Resu
     // The port may have been chosen by the kernel.
     layout.listeners.iter_mut().filter(|own| own.system == NAME).for_each(|own| own.addr = bound.addr);
 
-    let peers = Peers::new(&host, Discovery::start(deps.discovery, &host).registries().clone());
+    let discovery = Discovery::start(deps.discovery, &host);
+    // For the balancers of a cluster from `seawall cluster init`.
+    if layout.are_hosts_alike && layout.has_tls && bound.addr.ip().is_unspecified() {
+        discovery.register(Registration::new(NAME, addr, HEARTBEAT_TTL));
+    }
+
+    let peers = Peers::new(&host, discovery.registries().clone());
+    let databases = layout.databases.clone();
     let collector = Collector::start(config, layout, &host, peers.clone());
     let lease = Lease::new(&host, peers.clone(), addr.to_string());
     let context = Context {
         host: host.clone(),
         tsdb: Arc::new(Tsdb::new(config.series.clone())),
+        health: health::monitor::Monitor::new(&config.ignore_findings),
         cluster: collector.subscribe(),
         records: Records::new(peers.clone(), lease.clone()),
         lease: lease.clone(),
@@ -75,13 +87,14 @@ fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Resu
     };
     let interval = config.scrape_interval;
     host.tasks.critical("operator-scrape", collect::scrape::run(context.clone(), interval));
+    host.tasks.critical("operator-health", health::monitor::run(context.clone(), databases, interval));
     for job in &config.scrape {
         host.tasks
             .critical("operator-scrape", collect::external::run(context.clone(), job.clone(), interval));
     }
     let scaling = scaling::start(&config.scaling, &context)?;
     let alerts = alerts::start(&config.alerts, &context, deps.files.data_dir())?;
-    let regions = regions::start(config, &context)?;
+    let regions = regions::start(config, &context, &deps.files)?;
     let routes = api::routes(&context, collector).merge(alerts.routes()).merge(scaling.routes());
     let routes = routes.merge(regions.routes());
     let parts = (alerts, scaling.clone(), regions.clone());

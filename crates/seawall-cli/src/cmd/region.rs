@@ -129,7 +129,7 @@ async fn follow(client: &ApiClient, mut operation: Operation) -> Result<(), Fail
         polls += 1;
         tokio::time::sleep(POLL_INTERVAL).await;
         let listed = client.get::<Status>("/v1/regions").await.map(|status| status.operations);
-        operation = listed.into_iter().flatten().find(|found| found.id == operation.id).unwrap_or(operation);
+        operation = listed.into_iter().flatten().find(|found| found.is_same(&operation)).unwrap_or(operation);
     }
     if client.json || operation.state == Progress::Done {
         client.print(&operation, || headline(&operation))?;
@@ -150,7 +150,7 @@ fn describe(status: &Status) -> String {
     let region = |region: &RegionStatus| {
         let homes = status.databases.iter().filter(|database| database.region.as_ref() == Some(&region.name));
         let homes: Vec<_> = homes.map(|database| database.name.as_str()).collect();
-        let mut dns = if region.failed_over { "drained" } else { "in service" }.to_owned();
+        let mut dns = if region.failed_over || region.drained { "drained" } else { "in service" }.to_owned();
         if !region.pending_name_servers.is_empty() {
             dns += &format!(" (not yet on {})", region.pending_name_servers.join(", "));
         }

@@ -97,9 +97,12 @@ impl System {
         match self {
             System::Operator => {
                 let layout = operator_layout(&current, shared);
-                let deps = deps(self, host, shared, live_config, |c| c.operator.clone());
+                let mut deps = deps(self, host, shared, live_config, |c| c.operator.clone());
+                // It opens no shards, but verifies a region's failover with a write to their database.
+                deps.files = shared.storage.for_system(System::Links).clone();
                 let mut config = current.operator.clone();
                 config.scaling.launch = shared.launch.clone();
+                config.shared_key_file.clone_from(&current.registry.cluster.key_file);
                 seawall_operator::start(config, layout, deps).await
             }
             System::Registry => {

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::decide::{self, Request};
 use super::observation::Observation;
-use super::record::{self, Operation, Progress, Record};
+use super::record::{self, Operation, Progress, Record, StepName};
 use super::registries::Reading;
 use super::status::Status;
 use super::{Shared, metrics};
@@ -65,8 +65,13 @@ impl Controller {
         self.seen.update(clusters, clock.now(), clock.wall());
         self.seen.reports = probes.reports(&self.seen.site);
         self.seen.applied = self.shared.routing().applied.clone();
-        let Reading { record, version, is_adopted, .. } = reading?;
+        let Reading { record, version, is_adopted, holds, .. } = reading?;
+        self.seen.holds = holds;
+        self.seen.note_step(&record);
         self.record = record;
+
+        let verifying = self.record.running().filter(|running| running.next_step() == Some(StepName::Verify));
+        probes.set_verifying(verifying.map(|running| running.id));
         let seen = &self.seen;
         let acting = seen.databases.iter().map(|database| seen.acting(database, &self.record));
         let in_doubt = acting.filter(|cluster| {
@@ -80,7 +85,7 @@ impl Controller {
         let (mut version, is_adopted) = self.observe().await?;
         let sites = &self.shared.sites;
         if !sites.lease.is_held() {
-            self.shared.routing().wanted.clear();
+            self.shared.routing().set_wanted(Default::default());
             return Ok(());
         }
         let mut record = self.record.clone();

@@ -10,6 +10,7 @@
 mod api;
 mod controller;
 mod decide;
+mod holds;
 mod metrics;
 mod name_servers;
 mod observation;
@@ -25,12 +26,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::{join_all, join3};
 use seawall_net::host::Fault;
+use seawall_store::Files;
 use tokio::sync::{mpsc, watch};
 
 use self::controller::{Call, Controller};
 use self::observation::Observation;
 use self::probe::Probes;
-use self::record::{Drain, Record};
+use self::record::{Drain, Receipt, Record};
 pub use self::record::{Kind, Mode, Move, Operation, Progress, Step, StepName, name};
 use self::registries::Sites;
 pub use self::status::{DatabaseStatus, MemberStatus, RegionState, RegionStatus, Status};
@@ -62,8 +64,7 @@ struct Shared {
 #[derive(Default)]
 struct Routing {
     wanted: BTreeMap<String, Drain>,
-    /// Server, region and operation.
-    applied: BTreeSet<(String, String, u64)>,
+    applied: BTreeSet<Receipt>,
 }
 
 /// The topology that `config` names, if any, or its problems as `KEY: advice`.
@@ -85,7 +86,7 @@ pub(crate) fn load(config: &Config) -> Result<Option<Topology>, Vec<String>> {
 
 /// # Errors
 /// The file is unreadable or invalid.
-pub fn start(config: &Config, context: &Context) -> Result<Regions, Fault> {
+pub fn start(config: &Config, context: &Context, files: &Files) -> Result<Regions, Fault> {
     let Some(topology) = load(config).map_err(|problems| Fault::new(problems.join("; ")))? else {
         return Ok(Regions(None));
     };
@@ -100,7 +101,10 @@ pub fn start(config: &Config, context: &Context) -> Result<Regions, Fault> {
     let (calls, received) = mpsc::channel(CALLS_MAX);
     let controller = Controller { shared: shared.clone(), seen, record, status: publish };
     tasks.critical("operator-regions", Box::pin(controller.run(received)));
-    tasks.critical("operator-region-calls", Box::pin(shared.clone().call_others(topology, site)));
+    tasks.critical(
+        "operator-region-calls",
+        Box::pin(shared.clone().call_others(topology, site, files.clone())),
+    );
     Ok(Regions(Some(Running { shared, calls, status })))
 }
 
@@ -124,11 +128,17 @@ impl Shared {
     }
 
     /// One loop for each other region, database and name server, so that a silent one delays no other.
-    async fn call_others(self: Arc<Self>, topology: Topology, site: String) {
+    async fn call_others(self: Arc<Self>, topology: Topology, site: String, files: Files) {
         let (databases, servers) = (topology.databases(), topology.name_servers());
         let regions = topology.regions.iter().filter(|region| region.name != site);
         let regions = join_all(regions.map(|region| self.probes.watch_region(region)));
-        let databases = join_all(databases.iter().map(|database| self.probes.watch_database(database)));
+        let databases = join_all(databases.iter().map(|database| {
+            join3(
+                self.probes.watch_database(database),
+                self.probes.watch_writes(&files, database),
+                holds::publish(&self, &files, &topology, &site, database),
+            )
+        }));
         join3(regions, databases, join_all(servers.iter().map(|server| name_servers::run(&self, server))))
             .await;
     }
@@ -136,8 +146,12 @@ impl Shared {
 
 impl Routing {
     fn set_wanted(&mut self, drains: BTreeMap<String, Drain>) {
-        self.applied
-            .retain(|(host, region, _)| drains.get(region).is_some_and(|drain| drain.pending.contains(host)));
+        self.applied.retain(|receipt| {
+            let Receipt { host, region, .. } = receipt;
+            drains
+                .get(region)
+                .is_some_and(|drain| drain.pending.contains(host) && drain.receipt(host, region) == *receipt)
+        });
         self.wanted = drains;
     }
 }

@@ -19,7 +19,7 @@ pub(super) async fn run(shared: &Shared, server: &NameServer) {
         // A name server refuses to drain its last region, so the others return first.
         drains.sort_by_key(|(_, drain)| drain.is_drained);
         for (region, drain) in drains {
-            let receipt = (host.clone(), region.clone(), drain.operation);
+            let receipt = drain.receipt(host, &region);
             let is_due = drain.pending.contains(host) && !shared.routing().applied.contains(&receipt);
             if !is_due || !shared.sites.lease.is_held() {
                 continue;

@@ -6,14 +6,17 @@ use std::time::Duration;
 use seawall_policy::{Mono, Wall};
 use serde::{Deserialize, Serialize};
 
+use super::holds::Statements;
 use super::patroni::{ClusterState, Server};
-use super::record::Record;
+use super::record::{Operation, Receipt, Record};
 use super::topology::{Cluster, Database, Topology};
 
 /// A region counts as reachable through a silence this long: one more round of probes.
 const REACHABLE_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// One a second, for the longest `lag_max`.
 const SAMPLES_MAX: usize = 4_096;
+/// A longer pause between two readings of a cluster hides when its position changed.
+const READING_GAP_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Observation {
     pub(super) topology: Topology,
@@ -27,9 +30,11 @@ pub(super) struct Observation {
     pub(super) clusters: BTreeMap<String, ClusterState>,
     /// This operator's own, and one from each region that responds; by region.
     pub(super) reports: BTreeMap<String, Report>,
-    /// The drains that name servers have applied: server, region and operation.
-    pub(super) applied: BTreeSet<(String, String, u64)>,
+    pub(super) applied: BTreeSet<Receipt>,
+    pub(super) holds: Statements,
     histories: BTreeMap<String, History>,
+    /// The running operation, and when this operator first saw it at its current step.
+    step_since: Option<(Operation, Mono)>,
 }
 
 /// What an operator can reach from where it is.
@@ -44,11 +49,22 @@ pub(super) struct Report {
     pub(super) postgres_responds: BTreeMap<String, bool>,
     /// The systems of its own region of which no instance is serving.
     pub(super) unready: Vec<String>,
+    /// By database, while an operation is being verified.
+    pub(super) writes: BTreeMap<String, ProbeWrite>,
+}
+
+/// The last attempt to commit a write on a database's primary.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct ProbeWrite {
+    pub(super) operation: u64,
+    /// The timeline on which it was committed.
+    pub(super) result: Result<u64, String>,
 }
 
 /// What the registry no longer shows of a cluster.
 #[derive(Default)]
 struct History {
+    read_at: Mono,
     leaderless_since: Option<Mono>,
     /// The highest of any member. A standby that has lost its primary reports that of its last restartpoint.
     timeline: u64,
@@ -69,18 +85,59 @@ impl History {
         if self.positions.back().is_some_and(|(_, last)| *last > state.position) {
             self.positions.clear();
         }
+        let read_at = std::mem::replace(&mut self.read_at, now);
+        if let Some(&(_, last)) = self.positions.back()
+            && last < state.position
+            && now.since(read_at) > READING_GAP_MAX
+        {
+            // What was written during the gap may be as old as its start.
+            self.positions.push_back((read_at, state.position));
+            self.positions.push_back((now, state.position));
+        }
         if self.positions.back().is_none_or(|(_, last)| *last < state.position) {
             self.positions.push_back((now, state.position));
-            self.positions.drain(..self.positions.len().saturating_sub(SAMPLES_MAX));
         }
+        self.positions.drain(..self.positions.len().saturating_sub(SAMPLES_MAX));
     }
 }
 
 impl Observation {
     pub(super) fn new(topology: Topology, site: String, operator: String) -> Observation {
-        let (now, wall, clusters, reports, applied, histories) = Default::default();
-        let databases = topology.databases();
-        Observation { topology, databases, site, operator, now, wall, clusters, reports, applied, histories }
+        Observation {
+            databases: topology.databases(),
+            topology,
+            site,
+            operator,
+            now: Mono::default(),
+            wall: Wall::default(),
+            clusters: BTreeMap::new(),
+            reports: BTreeMap::new(),
+            applied: BTreeSet::new(),
+            holds: Statements::new(),
+            histories: BTreeMap::new(),
+            step_since: None,
+        }
+    }
+
+    /// Call it with each record that is read.
+    pub(super) fn note_step(&mut self, record: &Record) {
+        self.step_since = record.running().map(|running| (running.clone(), self.step_start(running)));
+    }
+
+    /// For how long this operator has seen `operation` at its current step. Another's clock may be wrong.
+    pub(super) fn waited(&self, operation: &Operation) -> Duration {
+        self.now.since(self.step_start(operation))
+    }
+
+    fn step_start(&self, operation: &Operation) -> Mono {
+        match &self.step_since {
+            Some((noted, since))
+                if noted.is_same(operation) && noted.steps.len() == operation.steps.len() =>
+            {
+                *since
+            }
+            _ => self.now,
+        }
     }
 
     pub(super) fn update(&mut self, clusters: BTreeMap<String, ClusterState>, now: Mono, wall: Wall) {
@@ -142,6 +199,24 @@ impl Observation {
             [only] if self.state(recorded).is_some_and(ClusterState::is_standby) => only,
             _ => recorded,
         }
+    }
+
+    /// Whether the database has a primary in a region that responds.
+    pub(super) fn has_primary(&self, database: &Database, record: &Record) -> bool {
+        let acting = self.acting(database, record);
+        self.is_reachable(self.leading_region(acting))
+            && self.state(acting).is_some_and(|state| state.is_open() && state.primary().is_some())
+    }
+
+    /// Whether the database's home is fenced, and must stay so because `region` may have been promoted unseen.
+    pub(super) fn is_blocked_by(&self, database: &Database, record: &Record, region: &str) -> bool {
+        self.state(self.acting(database, record)).is_some_and(ClusterState::is_standby)
+            && database.cluster_of(region).is_some_and(|cluster| self.state(cluster).is_none())
+    }
+
+    /// Whether only a region that does not respond could continue `operation`.
+    pub(super) fn is_abandoned(&self, operation: &Operation) -> bool {
+        !self.topology.has_global_registry() && !self.is_reachable(&operation.site)
     }
 
     /// The region of the cluster's leader, or of its last one.

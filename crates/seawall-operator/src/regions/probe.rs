@@ -8,11 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, select_ok};
 use http::{Method, Response};
+use seawall_net::host::chain;
 use seawall_policy::Mono;
+use seawall_store::Files;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::observation::Report;
+use super::observation::{ProbeWrite, Report};
 use super::topology::{Database, OPERATOR_PORT, Region};
 use crate::{Context, peers};
 
@@ -35,6 +37,9 @@ struct State {
     /// The clusters whose servers are probed. Each probe leaves a line in PostgreSQL's log, so the others are not.
     in_doubt: BTreeSet<String>,
     postgres_responds: BTreeMap<String, bool>,
+    /// The operation that waits for a write.
+    verifying: Option<u64>,
+    writes: BTreeMap<String, ProbeWrite>,
 }
 
 impl Probes {
@@ -57,6 +62,7 @@ impl Probes {
             silent_ms: state.silent_since.iter().map(silence).collect(),
             seen: state.seen.clone(),
             postgres_responds: state.postgres_responds.clone(),
+            writes: state.writes.clone(),
             unready: systems.into_iter().filter(|system| !serves(system)).map(str::to_owned).collect(),
         }
     }
@@ -72,6 +78,21 @@ impl Probes {
         let mut state = self.state();
         state.postgres_responds.retain(|scope, _| scopes.contains(scope));
         state.in_doubt = scopes;
+    }
+
+    pub(super) fn set_verifying(&self, operation: Option<u64>) {
+        let mut state = self.state();
+        state.writes.retain(|_, write| Some(write.operation) == operation);
+        state.verifying = operation;
+    }
+
+    /// Writes to the database's primary while an operation is being verified.
+    pub(super) async fn watch_writes(&self, files: &Files, database: &Database) {
+        while self.context.host.tasks.sleep(INTERVAL).await {
+            let Some(operation) = self.state().verifying else { continue };
+            let result = files.probe_write(&database.name).await.map_err(|error| chain(&error));
+            self.state().writes.insert(database.name.clone(), ProbeWrite { operation, result });
+        }
     }
 
     /// Asks the host that responded last, and all hosts if that one fails.

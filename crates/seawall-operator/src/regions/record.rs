@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 /// Below the operator's prefix.
 pub(super) const KEY: &str = "regions";
 /// Nine databases and ten steps each stay within the size limit of a record.
-const OPERATIONS_MAX: usize = 10;
+pub(super) const OPERATIONS_MAX: usize = 10;
+/// In the drain of a region that is lost but not failed over. Operations count from 1.
+pub(super) const NO_OPERATION: u64 = 0;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -29,6 +31,26 @@ pub(super) struct Drain {
     pub(super) operation: u64,
     /// The name servers that have not applied it yet.
     pub(super) pending: BTreeSet<String>,
+}
+
+/// Says that a name server has applied a [`Drain`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Receipt {
+    pub(super) host: String,
+    pub(super) region: String,
+    operation: u64,
+    is_drained: bool,
+}
+
+impl Drain {
+    pub(super) fn receipt(&self, host: &str, region: &str) -> Receipt {
+        Receipt {
+            host: host.to_owned(),
+            region: region.to_owned(),
+            operation: self.operation,
+            is_drained: self.is_drained,
+        }
+    }
 }
 
 /// One failover or failback.
@@ -126,10 +148,14 @@ impl Record {
     }
 
     pub(super) fn is_failed_over(&self, region: &str) -> bool {
+        self.drains.get(region).is_some_and(|drain| drain.is_drained && drain.operation != NO_OPERATION)
+    }
+
+    pub(super) fn is_drained(&self, region: &str) -> bool {
         self.drains.get(region).is_some_and(|drain| drain.is_drained)
     }
 
-    /// Without a global registry each region keeps a copy, and the greater of these wins.
+    /// Without a global registry each region keeps a copy, and this is greater in a later version of it.
     pub(super) fn recency(&self) -> (u64, &str, u64) {
         let newest = self.operations.first();
         (newest.map_or(0, |newest| newest.id), newest.map_or("", |newest| &newest.site), self.revision)
@@ -150,6 +176,11 @@ impl Record {
 }
 
 impl Operation {
+    /// Two regions that are cut off from each other can each give an operation the same number.
+    pub fn is_same(&self, other: &Operation) -> bool {
+        self.id == other.id && self.site == other.site && self.started_at == other.started_at
+    }
+
     /// `None` once all steps are complete.
     pub fn next_step(&self) -> Option<StepName> {
         use StepName::{Fence, Invalidate, Notify, Prepare, Promote, RestoreReplication, Route, Verify};

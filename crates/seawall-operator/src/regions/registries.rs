@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join};
 use http::Method;
 use seawall_cluster::discovery::Registries;
 use seawall_net::resolve::with_port;
 use serde_json::{Value, json};
 
+use super::decide;
+use super::holds::{self, Statements};
 use super::observation::Observation;
 use super::patroni::{ClusterState, Keys, Write};
 use super::record::{KEY, Record};
@@ -44,6 +46,7 @@ pub(super) struct Reading {
     /// Whether `record` is another region's newer copy.
     pub(super) is_adopted: bool,
     pub(super) clusters: BTreeMap<String, ClusterState>,
+    pub(super) holds: Statements,
 }
 
 impl Sites {
@@ -72,13 +75,19 @@ impl Sites {
         Sites { lease, all }
     }
 
-    /// Fails if this operator's own registry cannot be read.
+    /// Those in the registry of the lease.
+    pub(super) fn records(&self) -> &Records {
+        &self.all[0].records
+    }
+
+    /// Fails if this operator's own registry cannot be read, or if the copies of the record contradict each other.
     pub(super) async fn read(&self, seen: &Observation) -> Result<Reading, String> {
         let (own, others) = (&self.all[0], &self.all[1..]);
         // The record first: the keys then show all that it has caused.
-        let read_own = async { Ok::<_, String>((own.record().await?, own.clusters(seen).await?)) };
+        let read_keys = try_join(own.clusters(seen), holds::read(&own.records, &seen.topology));
+        let read_own = async { Ok::<_, String>((own.record().await?, read_keys.await?)) };
         let timed_out = |_| "the registry does not respond".to_owned();
-        let ((mut record, version), mut clusters) =
+        let ((mut record, version), (mut clusters, holds)) =
             tokio::time::timeout(READ_TIMEOUT, read_own).await.map_err(timed_out)??;
         let mut is_adopted = false;
         for other in others {
@@ -88,12 +97,12 @@ impl Sites {
             let timeout = if is_silent { SILENT_READ_TIMEOUT } else { READ_TIMEOUT };
             if let Ok(Ok((theirs, (copy, _)))) = tokio::time::timeout(timeout, read).await {
                 clusters.extend(theirs);
-                if copy.recency() > record.recency() {
+                if decide::adopts(seen, &clusters, &record, &copy)? {
                     (record, is_adopted) = (copy, true);
                 }
             }
         }
-        Ok(Reading { record, version, is_adopted, clusters })
+        Ok(Reading { record, version, is_adopted, clusters, holds })
     }
 
     /// Returns the new version.

@@ -28,6 +28,9 @@ pub struct RegionStatus {
     pub state: RegionState,
     /// Drained in GeoDNS until a failback.
     pub failed_over: bool,
+    /// Failed over, or drained in GeoDNS until it responds again.
+    #[serde(default)]
+    pub drained: bool,
     /// Why the operator does not fail over by itself.
     pub awaiting_approval: Option<String>,
     /// The name servers that have not applied its drain, or the end of it.
@@ -99,6 +102,7 @@ fn region(seen: &Observation, record: &Record, name: &str) -> RegionStatus {
         name: name.to_owned(),
         state,
         failed_over: record.is_failed_over(name),
+        drained: record.is_drained(name),
         awaiting_approval: if let Verdict::NeedsApproval(reason) = verdict { Some(reason) } else { None },
         pending_name_servers: record
             .drains

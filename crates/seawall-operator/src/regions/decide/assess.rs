@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::plan;
+use crate::regions::holds;
 use crate::regions::observation::Observation;
 use crate::regions::record::{Kind, Mode, Move, Operation, Record};
 use crate::regions::topology::{Cluster, Failover, OnLag};
@@ -36,7 +37,13 @@ pub(in crate::regions) fn assess(seen: &Observation, record: &Record, region: &s
     let acting = seen.databases.iter().map(|database| seen.acting(database, record));
     let orphans: Vec<_> =
         acting.filter(|cluster| seen.leading_region(cluster) == region).filter(has_no_primary).collect();
-    let is_under_way = record.running().is_some_and(|running| running.region == region);
+    let is_under_way = record.running().is_some_and(|running| {
+        let needs_region = running.mode == Mode::Planned && is_silent;
+        running.region == region && !needs_region && !seen.is_abandoned(running)
+    });
+    if let Some(doubt) = interruption(seen, record, region).filter(|_| !is_under_way) {
+        return Verdict::NeedsApproval(doubt);
+    }
     let is_handled = is_under_way || (orphans.is_empty() && record.is_failed_over(region));
     let unconfirmed = match seen.is_reachable(region) {
         true => Verdict::Up,
@@ -56,13 +63,37 @@ pub(in crate::regions) fn assess(seen: &Observation, record: &Record, region: &s
     }
 }
 
-/// The failover that needs no approval, or the first doubt.
-fn automatic(
-    seen: &Observation,
-    record: &Record,
-    region: &str,
-    orphans: &[&Cluster],
-) -> Result<Operation, String> {
+/// What the loss of `region` has left unfinished. With a global registry, the operators finish or undo it themselves.
+fn interruption(seen: &Observation, record: &Record, region: &str) -> Option<String> {
+    if record.running().is_some() && seen.silence(region) < SILENCE_MIN {
+        return None;
+    }
+    if let Some(database) =
+        seen.databases.iter().find(|database| seen.is_blocked_by(database, record, region))
+    {
+        return Some(format!(
+            "the database {} is fenced here, and {region} may have been promoted",
+            database.name
+        ));
+    }
+    let running = record.running().filter(|running| running.site == region && seen.is_abandoned(running))?;
+    Some(format!("{region} was running operation {}", running.id))
+}
+
+/// Whether no site reaches the region, and its sessions in the global registry have ended.
+pub(super) fn is_confirmed_lost(seen: &Observation, region: &str) -> bool {
+    seen.was_seen(region)
+        && seen.silence(region) >= SILENCE_MIN
+        && hearer(seen, region).is_none()
+        && check_sessions_ended(seen, region).is_ok()
+}
+
+/// A site to which the region has responded lately.
+fn hearer<'a>(seen: &'a Observation, region: &str) -> Option<&'a String> {
+    seen.reports.iter().find(|(_, report)| report.silence(region) < SILENCE_MIN).map(|(site, _)| site)
+}
+
+fn check_sessions_ended(seen: &Observation, region: &str) -> Result<(), String> {
     if !seen.topology.has_global_registry() {
         return Err(format!("without a witness, a lost link to {region} looks like its loss"));
     }
@@ -72,12 +103,22 @@ fn automatic(
             return Err(format!("Patroni on {host} still reaches the global registry"));
         }
     }
+    Ok(())
+}
+
+/// The failover that needs no approval, or the first doubt.
+fn automatic(
+    seen: &Observation,
+    record: &Record,
+    region: &str,
+    orphans: &[&Cluster],
+) -> Result<Operation, String> {
+    check_sessions_ended(seen, region)?;
     let moves = plan::failover(seen, record, region, None)?;
     if moves.is_empty() && !seen.was_seen(region) {
         return Err(format!("{region} has not been started yet"));
     }
-    let hearer = seen.reports.iter().find(|(_, report)| report.silence(region) < SILENCE_MIN);
-    if let Some((site, _)) = hearer.filter(|_| orphans.is_empty()) {
+    if let Some(site) = hearer(seen, region).filter(|_| orphans.is_empty()) {
         return Err(format!("{site} still reaches {region}"));
     }
     moves.iter().try_for_each(|change| check_promotion(seen, record, change))?;
@@ -101,10 +142,6 @@ fn check_promotion(seen: &Observation, record: &Record, change: &Move) -> Result
             .ok_or(format!("no synchronous standby of the database {name} is left"));
     }
     let responds = |site: &String| seen.reports.get(site)?.postgres_responds.get(&old.scope).copied();
-    let position = seen.best_server(new, to).map_or(0, |(_, server)| server.position);
-    // With `hold`, writes have stopped at the bound, although the WAL still grows.
-    let is_within_bound = seen.topology.on_lag == OnLag::Hold
-        || seen.lag(old, position).is_some_and(|lag| lag <= seen.topology.lag_max);
     Err(if seen.topology.failover == Failover::Approval {
         "regions.toml has failover = \"approval\"".to_owned()
     } else if state.leader.is_some() || !state.servers.is_empty() {
@@ -115,11 +152,34 @@ fn check_promotion(seen: &Observation, record: &Record, change: &Move) -> Result
         format!("a PostgreSQL server of {} still responds to {site}", old.scope)
     } else if responds(&seen.site).is_none() {
         format!("the PostgreSQL servers of {} have not been probed yet", old.scope)
-    } else if seen.timeline(new) < seen.timeline(old) || !is_within_bound {
-        format!("the standby of the database {name} in {to} may be more than lag_max behind")
+    } else if seen.state(new).is_none_or(|new| new.running_leader().is_none()) {
+        format!("{} has no leader", new.scope)
+    } else if let Err(reason) = check_lag(seen, change, old, new) {
+        format!("the standby of the database {name} in {to} may be more than lag_max behind ({reason})")
     } else {
         return Ok(());
     })
+}
+
+fn check_lag(seen: &Observation, change: &Move, old: &Cluster, new: &Cluster) -> Result<(), String> {
+    if seen.timeline(new) < seen.timeline(old) {
+        return Err("it is on an earlier timeline".to_owned());
+    }
+    if seen.topology.on_lag == OnLag::Hold {
+        holds::check(seen, &change.database, seen.timeline(old), &change.to)?;
+        // The WAL grows while writes are held. But the hold went by the region's best server, which may be gone.
+        let running = seen.servers(new, &change.to).into_iter().filter(|(_, server)| server.is_running());
+        if running.count() == new.members.iter().filter(|member| member.region == change.to).count() {
+            return Ok(());
+        }
+    }
+
+    let position = seen.best_server(new, &change.to).map_or(0, |(_, server)| server.position);
+    match seen.lag(old, position) {
+        Some(lag) if lag <= seen.topology.lag_max => Ok(()),
+        Some(lag) => Err(format!("it lacks up to {} s of WAL", lag.as_secs())),
+        None => Err("this operator has not seen it up to date".to_owned()),
+    }
 }
 
 pub(super) fn symptom(seen: &Observation, region: &str) -> String {

@@ -11,17 +11,6 @@ use crate::regions::topology::{Cluster, Database};
 /// In Patroni's configuration, which ignores it: `synchronous_node_count` from before a switchover raised it.
 pub(super) const SAVED_COUNT: &str = "seawall_synchronous_node_count";
 
-pub(super) fn note_drains(seen: &Observation, record: &mut Record) {
-    let servers = seen.topology.name_servers();
-    for (region, drain) in &mut record.drains {
-        let operation = drain.operation;
-        drain.pending.retain(|host| {
-            servers.iter().any(|server| server.host == *host)
-                && !seen.applied.contains(&(host.clone(), region.clone(), operation))
-        });
-    }
-}
-
 pub(super) fn clusters(seen: &Observation, record: &Record, writes: &mut Vec<Write>) {
     for database in &seen.databases {
         let last = record.operations.first();
@@ -32,11 +21,7 @@ pub(super) fn clusters(seen: &Observation, record: &Record, writes: &mut Vec<Wri
         }
         let acting = seen.acting(database, record);
         // An operation that failed or was replaced can leave every cluster fenced.
-        let has_failed = record.operations.iter().find_map(|operation| {
-            let has_moved = operation.moves.iter().any(|change| change.database == database.name);
-            has_moved.then_some(operation.state == Progress::Failed)
-        });
-        if has_failed == Some(true) && leads(seen, record) {
+        if !record.operations.is_empty() && leads(seen, record) {
             let mut opening = Vec::new();
             if fence::open(seen, database, acting, false, &mut opening).is_ok() && !opening.is_empty() {
                 writes.append(&mut opening);

@@ -8,6 +8,8 @@
 //! Where a cluster's registry cannot be read, a person's approval stands in for that.
 
 mod assess;
+mod copies;
+mod drains;
 mod fence;
 mod maintain;
 mod plan;
@@ -17,6 +19,7 @@ mod steps;
 mod tests;
 
 pub(super) use self::assess::{Verdict, assess};
+pub(super) use self::copies::adopts;
 pub(super) use self::request::{Request, accept};
 use super::observation::Observation;
 use super::patroni::Write;
@@ -39,8 +42,9 @@ pub(super) fn round(seen: &Observation, record: &mut Record) -> Vec<Write> {
                 record.begin(operation);
             }
         }
-        maintain::note_drains(seen, record);
+        drains::note_applied(seen, record);
         steps::advance(seen, record, &mut writes);
+        drains::follow_losses(seen, record);
     }
     maintain::clusters(seen, record, &mut writes);
     writes

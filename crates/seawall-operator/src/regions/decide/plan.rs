@@ -16,6 +16,11 @@ pub(super) fn failover(
     for database in &seen.databases {
         let acting = seen.acting(database, record);
         if !acting.regions.iter().any(|own| own == region) {
+            if let Some(lost) =
+                database.cluster_of(region).filter(|_| seen.is_blocked_by(database, record, region))
+            {
+                moves.push(moving(seen, database, lost, region, seen.leading_region(acting)));
+            }
             continue;
         }
         let leading = seen.leading_region(acting);
@@ -76,12 +81,13 @@ fn target<'a>(
         let cluster = database.cluster_of(name)?;
         let (state, (_, server)) = (seen.state(cluster)?, seen.best_server(cluster, name)?);
         let is_other = cluster != acting;
-        if state.is_paused() || (is_other && state.running_leader().is_none()) {
+        if state.is_paused() {
             return None;
         }
         let is_synchronous = !is_other && seen.synchronous_standby(cluster, name).is_some();
         let wal = if is_live { (0, 0) } else { (seen.timeline(cluster), server.position) };
-        Some((is_synchronous, wal, !record.is_failed_over(name), !is_other))
+        let is_ready = !is_other || state.running_leader().is_some();
+        Some((is_synchronous, is_ready, wal, !record.is_failed_over(name), !is_other))
     };
     let regions = seen.topology.regions.iter().rev().filter(|region| !region.follower_only);
     let names = regions.map(|region| region.name.as_str());

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use seawall_net::problem::Problem;
 
-use super::{assess, plan};
+use super::{Verdict, assess, plan};
 use crate::regions::observation::Observation;
 use crate::regions::record::{Kind, Mode, Move, Operation, Progress, Record, StepName};
 
@@ -21,17 +21,39 @@ pub(in crate::regions) fn accept(
     record: &mut Record,
     request: &Request,
 ) -> Result<Operation, Problem> {
-    let Request { kind, region, to, is_approved } = request;
     check_names(seen, request)?;
+    begin(seen, record, request).map_err(|refusal| {
+        let mut others =
+            seen.topology.regions.iter().map(|region| &region.name).filter(|name| **name != request.region);
+        match others.find(|name| matches!(assess(seen, record, name), Verdict::NeedsApproval(_))) {
+            Some(lost) if refusal.code != "busy" || !request.is_approved => conflict(
+                "needs_approval",
+                format!("{lost} comes first: once its databases are stopped, approve a failover of {lost}"),
+            ),
+            _ => refusal,
+        }
+    })
+}
+
+/// Whether an approved failover of `region` ends `running`, which it does unless that can go on without the region.
+fn is_replaced(seen: &Observation, running: &Operation, region: &str) -> bool {
+    running.mode == Mode::Planned
+        || running.site == region
+        || seen.is_abandoned(running)
+        || running.moves.iter().any(|change| change.to == region)
+}
+
+fn begin(seen: &Observation, record: &mut Record, request: &Request) -> Result<Operation, Problem> {
+    let Request { kind, region, to, is_approved } = request;
     let is_same = |operation: &&Operation| operation.kind == *kind && operation.region == *region;
     if let Some(running) = record.running() {
         let goes_elsewhere =
             to.as_ref().is_some_and(|to| running.moves.iter().any(|change| change.to != *to));
-        if is_same(&running) && !goes_elsewhere && !(*is_approved && running.mode == Mode::Planned) {
+        let needs_approval = running.mode == Mode::Planned || seen.is_abandoned(running);
+        if is_same(&running) && !goes_elsewhere && !(*is_approved && needs_approval) {
             return Ok(running.clone());
         }
-        // The region that runs an operation may be the lost one.
-        let may_replace = *is_approved && (running.mode == Mode::Planned || running.site == *region);
+        let may_replace = *is_approved && is_replaced(seen, running, region);
         if !may_replace && running.next_step() < Some(StepName::Verify) {
             return Err(conflict("busy", format!("operation {} is running; wait for its end", running.id)));
         }
@@ -43,9 +65,19 @@ pub(in crate::regions) fn accept(
     let moves = moves.map_err(|reason| conflict("no_target", reason))?;
     if moves.is_empty() && record.is_failed_over(region) == (*kind == Kind::Failover) {
         let last = record.operations.iter().find(|operation| operation.region == *region).filter(is_same);
-        let already = if *kind == Kind::Failover { "is already failed over" } else { "is not failed over" };
-        let done = last.filter(|last| last.state == Progress::Done).cloned();
-        return done.ok_or_else(|| conflict("nothing_to_do", format!("{region} {already}")));
+        let is_settled =
+            record.running().is_none_or(|running| !is_approved || !is_replaced(seen, running, region))
+                && seen.databases.iter().all(|database| seen.has_primary(database, record));
+        // Otherwise a new operation repeats the checks.
+        match last {
+            Some(last) if last.state == Progress::Done && is_settled => return Ok(last.clone()),
+            None if is_settled || !is_approved => {
+                let already =
+                    if *kind == Kind::Failover { "is already failed over" } else { "is not failed over" };
+                return Err(conflict("nothing_to_do", format!("{region} {already}")));
+            }
+            _ => {}
+        }
     }
     let (mode, reasons) = if *is_approved {
         let asserted = format!("a person has asserted that the databases in {region} are stopped");

@@ -2,17 +2,18 @@
 //! harmless.
 
 mod databases;
+mod verify;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use self::databases::Moving;
-use super::plan;
+use super::{drains, plan};
 use crate::regions::observation::Observation;
 use crate::regions::patroni::Write;
-use crate::regions::record::{self, Drain, Kind, Mode, Operation, Progress, Record, StepName};
+use crate::regions::record::{self, Kind, Mode, Operation, Progress, Record, StepName};
 
-/// Of each step. It spans a lease, a change of the acting operator, and a crash recovery.
+/// Time limit of each step. It spans a lease, a change of the acting operator, and a crash recovery.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Name servers that take longer get the change in the background.
 const ROUTE_WAIT: Duration = Duration::from_secs(4);
@@ -40,7 +41,7 @@ pub(super) fn advance(seen: &Observation, record: &mut Record, writes: &mut Vec<
         };
         let mut own_writes = Vec::new();
         let outcome = run(seen, record, &mut operation, step, &mut own_writes);
-        let is_waiting = matches!(outcome, Err(Stop::Wait(_))) && waited(seen, &operation) < STEP_TIMEOUT;
+        let is_waiting = matches!(outcome, Err(Stop::Wait(_))) && seen.waited(&operation) < STEP_TIMEOUT;
         match outcome {
             Ok(detail) => operation.steps.push(plan::step(seen, step, detail)),
             Err(Stop::Wait(awaited)) if is_waiting => operation.waiting = awaited,
@@ -56,11 +57,6 @@ pub(super) fn advance(seen: &Observation, record: &mut Record, writes: &mut Vec<
     }
 }
 
-/// How long the current step has taken. Operators' clocks may differ, so no guarantee rests on it.
-fn waited(seen: &Observation, operation: &Operation) -> Duration {
-    Duration::from_millis(seen.wall.0.saturating_sub(operation.advanced_at()).try_into().unwrap_or(0))
-}
-
 fn run(
     seen: &Observation,
     record: &mut Record,
@@ -68,6 +64,16 @@ fn run(
     step: StepName,
     writes: &mut Vec<Write>,
 ) -> Outcome {
+    if step == StepName::Fence && operation.mode != Mode::Planned {
+        // The loss is confirmed, so cached answers can expire during the promotion.
+        drains::follow_operation(seen, record, operation);
+    }
+    if step == StepName::Fence && operation.mode == Mode::Approved && !seen.topology.has_global_registry() {
+        // The other region may have been promoted unseen. A recorded home gets it fenced when it returns.
+        for database in &seen.databases {
+            record.homes.entry(database.name.clone()).or_insert_with(|| database.name.clone());
+        }
+    }
     match step {
         StepName::Route => return route(seen, record, operation),
         StepName::Notify if operation.kind == Kind::Failover => {
@@ -99,7 +105,14 @@ fn run(
             }
         }
         StepName::Verify => {
-            for region in destinations(seen, record, operation) {
+            for database in seen.databases.iter().filter(|_| operation.moves.is_empty()) {
+                details.push(format!(
+                    "{}: {}",
+                    database.name,
+                    verify::write(seen, record, operation, database)?
+                ));
+            }
+            for region in drains::destinations(seen, record, operation) {
                 check_serving(seen, region)?;
                 details.push(format!("every system serves in {region}"));
             }
@@ -107,19 +120,6 @@ fn run(
         _ => {}
     }
     Ok(if details.is_empty() { "no database moves".to_owned() } else { details.join("; ") })
-}
-
-/// The regions that get the traffic.
-fn destinations<'a>(seen: &'a Observation, record: &Record, operation: &'a Operation) -> BTreeSet<&'a str> {
-    if operation.kind == Kind::Failback {
-        return [operation.region.as_str()].into();
-    }
-    if !operation.moves.is_empty() {
-        return operation.moves.iter().map(|change| change.to.as_str()).collect();
-    }
-    let names = seen.topology.regions.iter().map(|region| region.name.as_str());
-    let reachable = names.filter(|name| *name != operation.region && seen.is_reachable(name));
-    reachable.min_by_key(|name| record.is_failed_over(name)).into_iter().collect()
 }
 
 fn check_serving(seen: &Observation, region: &str) -> Result<(), String> {
@@ -132,23 +132,17 @@ fn check_serving(seen: &Observation, region: &str) -> Result<(), String> {
 
 fn route(seen: &Observation, record: &mut Record, operation: &Operation) -> Outcome {
     let servers = seen.topology.name_servers();
-    let undrained = destinations(seen, record, operation).into_iter().map(|region| (region, false));
-    let drained = (operation.kind == Kind::Failover).then_some((operation.region.as_str(), true));
-    for (region, is_drained) in undrained.chain(drained) {
-        if record.is_failed_over(region) != is_drained {
-            let pending = servers.iter().map(|server| server.host.clone()).collect();
-            record.drains.insert(region.to_owned(), Drain { is_drained, operation: operation.id, pending });
-        }
-    }
+    drains::follow_operation(seen, record, operation);
     let own = record.drains.values().filter(|drain| drain.operation == operation.id);
     let pending: BTreeSet<_> = own.flat_map(|drain| &drain.pending).collect();
     let is_lost = |region: &str| operation.mode != Mode::Planned && region == operation.region;
     let mut expected =
         servers.iter().filter(|server| seen.is_reachable(&server.region) && !is_lost(&server.region));
-    if expected.any(|server| pending.contains(&server.host)) && waited(seen, operation) < ROUTE_WAIT {
+    if expected.any(|server| pending.contains(&server.host)) && seen.waited(operation) < ROUTE_WAIT {
         return Err(Stop::Wait("name servers have not applied the change yet".to_owned()));
     }
-    let (verb, total) = (if drained.is_some() { "drained" } else { "in service" }, servers.len());
+    let verb = if operation.kind == Kind::Failover { "drained" } else { "in service" };
+    let total = servers.len();
     let applied = total.saturating_sub(pending.len());
     let rest = if pending.is_empty() { "" } else { "; the others follow when they respond" };
     Ok(format!("{} is {verb} on {applied} of {total} name servers{rest}", operation.region))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::{Outcome, Stop, waited};
+use super::{Outcome, Stop, verify};
 use crate::regions::decide::fence;
 use crate::regions::decide::maintain::SAVED_COUNT;
 use crate::regions::observation::Observation;
@@ -46,6 +46,10 @@ impl<'a> Moving<'a> {
     }
 
     pub(super) fn run(&self, step: StepName, writes: &mut Vec<Write>) -> Outcome {
+        // A failback may be requested before its region's Patroni has started.
+        if step != StepName::Prepare && self.new_state.servers.is_empty() {
+            return Err(Stop::Fail(format!("{} is lost", self.new.scope)));
+        }
         let detail = match step {
             StepName::Prepare => self.prepare(),
             StepName::Fence => self.fence(writes),
@@ -80,9 +84,6 @@ impl<'a> Moving<'a> {
         if self.old == self.new {
             return Ok("Patroni's leader key allows one primary among the synchronous regions".to_owned());
         }
-        if self.new_state.servers.is_empty() {
-            return Err(Stop::Fail(format!("{} is lost", self.new.scope)));
-        }
         let mode = self.operation.mode;
         fence::others(self.seen, self.database, self.new, mode == Mode::Approved, writes)?;
         let Some(old) = self.seen.state(self.old) else {
@@ -102,10 +103,18 @@ impl<'a> Moving<'a> {
         if mode == Mode::Planned && old.servers.is_empty() {
             return Err(Stop::Fail(format!("{} is lost", self.old.scope)));
         }
-        if mode == Mode::Planned || (received < end && waited(self.seen, self.operation) < SALVAGE_WAIT) {
+        if mode == Mode::Planned || (received < end && self.seen.waited(self.operation) < SALVAGE_WAIT) {
             return Err(
                 format!("{} has not received all WAL of {} yet", self.new.scope, self.old.scope).into()
             );
+        }
+        if mode == Mode::Automatic
+            && (received < end || old.position > self.change.position.max(received.unwrap_or(0)))
+        {
+            return Err(Stop::Fail(format!(
+                "{} has returned with WAL that {} lacks",
+                self.old.scope, self.new.scope
+            )));
         }
         let missing = old.position.saturating_sub(received.unwrap_or(0));
         Ok(format!(
@@ -129,7 +138,6 @@ impl<'a> Moving<'a> {
                 Some(host) => state.request_leader(cluster, host),
                 None => self.make_all_synchronous(),
             }),
-            None if state.servers.is_empty() => return Err(Stop::Fail(format!("{} is lost", cluster.scope))),
             // Patroni does not promote a member that may lack commits unless it is named.
             None if state.leader.is_none() && mode == Mode::Approved && state.is_open() => {
                 let best = seen.best_server(cluster, to).map(|(host, _)| host);
@@ -168,7 +176,7 @@ impl<'a> Moving<'a> {
         if self.new_state.is_on("synchronous_mode_strict") && self.new_state.sync_standbys.is_empty() {
             return Err(format!("{} has no synchronous standby to confirm commits", self.new.scope).into());
         }
-        Ok("the primary runs".to_owned())
+        Ok(verify::write(self.seen, self.record, self.operation, self.database)?)
     }
 
     fn restore_replication(&self) -> Outcome {

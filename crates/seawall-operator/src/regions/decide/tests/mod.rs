@@ -1,8 +1,9 @@
 //! The model asserts at every tick that at most one server takes writes.
 
 mod model;
+mod properties;
+mod second_failures;
 
-use proptest::prelude::*;
 use serde_json::json;
 
 use self::model::{Link, World};
@@ -197,35 +198,4 @@ fn loss_of_a_region_without_a_primary_waits_for_the_running_failover() {
     world.run(10);
     let ends = Vec::from_iter(world.record.operations.iter().map(|done| (done.region.as_str(), done.state)));
     assert_eq!(ends, [("d", Progress::Done), ("a", Progress::Done)]);
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
-
-    #[test]
-    fn any_faults_and_requests_end_with_one_primary(
-        is_synchronous: bool,
-        events in prop::collection::vec((0..7u8, 0..3usize, prop_oneof![1..5u64, 20..32u64]), 1..12),
-    ) {
-        let mut world = World::new(AUTOMATIC, &["a", if is_synchronous { SYNCHRONOUS } else { "b" }, "c"]);
-        for (event, region, seconds) in events {
-            let region = ["a", "b", "c"][region];
-            match event {
-                0..3 => world.set(region, [Link::Up, Link::Cut, Link::Down][usize::from(event)]),
-                3 | 4 => drop(world.request(Failover, region, event == 4)),
-                5 => drop(world.request(Failback, region, false)),
-                _ => world.drops_writes ^= true,
-            }
-            world.run(seconds);
-        }
-        world.drops_writes = false;
-        ["a", "b", "c"].into_iter().for_each(|region| world.set(region, Link::Up));
-        for _ in 0..30 {
-            world.run(10);
-            if world.home().is_some() && world.record.running().is_none() {
-                return Ok(());
-            }
-        }
-        prop_assert!(false, "{:#?}", world.record);
-    }
 }

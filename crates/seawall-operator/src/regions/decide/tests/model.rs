@@ -1,6 +1,6 @@
 //! One database under a model of Patroni, with an operator in each region. A tick is a second.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use seawall_net::problem::Problem;
@@ -8,9 +8,10 @@ use seawall_policy::{Mono, Wall};
 use serde_json::{Value, json};
 
 use crate::regions::decide::{self, Request};
-use crate::regions::observation::{Observation, Report};
+use crate::regions::holds::{self, Statement, Statements};
+use crate::regions::observation::{Observation, ProbeWrite, Report};
 use crate::regions::patroni::{ClusterState, Keys, Write};
-use crate::regions::record::{Kind, Operation, Record};
+use crate::regions::record::{Kind, Operation, Record, StepName};
 use crate::regions::topology::{Cluster, Database, Dcs, LEADER_TTL, Topology};
 
 const TTL: u64 = LEADER_TTL.as_secs();
@@ -46,7 +47,15 @@ pub(super) struct World {
     keys: Vec<Keys>,
     pub(super) nodes: Vec<Node>,
     pub(super) operators: Vec<Observation>,
+    /// The last that a connected operator has stored.
     pub(super) record: Record,
+    /// Each operator's own, without a global registry.
+    copies: Vec<Record>,
+    /// The regions whose databases a person has stopped, and starts once the other region shows them as fenced.
+    pub(super) stopped: BTreeSet<String>,
+    holds: Statements,
+    /// Why the primary commits no probe write.
+    pub(super) write_error: Option<String>,
     /// Every commit that any primary has made.
     pub(super) commits: Vec<u64>,
     /// The operator dies after storing the record, and before its writes.
@@ -73,6 +82,10 @@ impl World {
             nodes: Vec::new(),
             operators: names().map(|name| Observation::new(topology.clone(), name.clone(), name)).collect(),
             record: Record::default(),
+            copies: vec![Record::default(); if topology.has_global_registry() { 0 } else { 2 }],
+            stopped: BTreeSet::new(),
+            holds: Statements::new(),
+            write_error: None,
             commits: Vec::new(),
             drops_writes: false,
             unready: Vec::new(),
@@ -100,7 +113,13 @@ impl World {
         self.keys[cluster].insert(name.to_owned(), (text, self.now));
     }
 
-    fn link(&self, region: &str) -> Link {
+    /// Stores the statement of `host` that it holds writes for `regions`, with a bound of 2 s.
+    pub(super) fn state_hold(&mut self, host: &str, timeline: u64, regions: &[&str]) {
+        let bounds_ms = regions.iter().map(|region| ((*region).to_owned(), 2000)).collect();
+        self.holds.insert(holds::key("a", host), Statement { timeline, bounds_ms });
+    }
+
+    pub(super) fn link(&self, region: &str) -> Link {
         self.links[region].0
     }
 
@@ -132,6 +151,19 @@ impl World {
             assert!(self.primaries().len() <= 1, "two primaries at {} s: {:#?}", self.now, self.record);
             self.observe();
             self.act();
+            self.start_fenced();
+        }
+    }
+
+    fn start_fenced(&mut self) {
+        let is_connected = self.links.values().all(|(link, _)| *link == Link::Up);
+        for node in self.nodes.iter().filter(|_| is_connected) {
+            if self.operators[0]
+                .state(&self.database.clusters[node.cluster])
+                .is_some_and(ClusterState::is_standby)
+            {
+                self.stopped.remove(&node.region);
+            }
         }
     }
 
@@ -144,6 +176,8 @@ impl World {
         let source = self.nodes.iter().find(|other| Some(other.host.as_str()) == source);
         let source =
             source.filter(|source| self.connects(&node.region, &source.region) && source.role != "demoted");
+        let source = source
+            .filter(|source| !self.stopped.contains(&source.region) && !self.stopped.contains(&node.region));
         if let Some(source) = source.filter(|_| node.role != "master" && !node.is_stuck)
             && (source.role == "master"
                 || (source.timeline >= node.timeline && source.log.starts_with(&node.log)))
@@ -155,9 +189,11 @@ impl World {
     fn patroni(&mut self, index: usize) {
         let (now, Node { region, host, cluster, renewed_at, .. }) = (self.now, &self.nodes[index]);
         let (link, host, cluster, renewed_at) = (self.link(region), host.clone(), *cluster, *renewed_at);
-        let reaches = self.reaches(region, &self.database.clusters[cluster].dcs);
+        let is_stopped = self.stopped.contains(region);
+        let reaches = !is_stopped && self.reaches(region, &self.database.clusters[cluster].dcs);
         let node = &mut self.nodes[index];
-        if link == Link::Down || (link == Link::Cut && !reaches && now - renewed_at >= TTL - 2) {
+        if is_stopped || link == Link::Down || (link == Link::Cut && !reaches && now - renewed_at >= TTL - 2)
+        {
             node.role = "replica";
         }
         if node.role == "master" {
@@ -230,7 +266,13 @@ impl World {
             (region.clone(), (self.now - self.links[site].1.max(*since)) * 1000)
         };
         let responds = |cluster: &Cluster| cluster.regions.iter().any(|region| self.connects(site, region));
+        let primary = self.primaries().into_iter().find(|node| self.connects(site, &node.region));
+        let result = primary.map(|node| node.timeline).ok_or_else(|| "no response".to_owned());
+        let result = self.write_error.clone().map_or(result, Err);
+        let own = self.operators.iter().position(|operator| operator.site == site).unwrap();
+        let write = ProbeWrite { operation: self.record_of(own).recency().0, result };
         Report {
+            writes: [(self.database.name.clone(), write)].into(),
             silent_ms: silent.map(silence).collect(),
             seen: self.links.keys().cloned().collect(),
             postgres_responds: self
@@ -244,52 +286,111 @@ impl World {
     }
 
     fn observe(&mut self) {
+        let states = Vec::from_iter(self.keys.iter().cloned().map(ClusterState::parse));
+        let all_reports =
+            BTreeMap::from_iter(self.links.keys().map(|site| (site.clone(), self.report(site))));
         for index in 0..self.operators.len() {
             let site = self.operators[index].site.clone();
-            let clusters = self.database.clusters.iter().zip(&self.keys);
+            let clusters = self.database.clusters.iter().zip(&states);
             let clusters = clusters.filter(|(cluster, _)| self.reaches(&site, &cluster.dcs));
-            let clusters = clusters
-                .map(|(cluster, keys)| (cluster.scope.clone(), ClusterState::parse(keys.clone())))
-                .collect();
+            let clusters = clusters.map(|(cluster, state)| (cluster.scope.clone(), state.clone())).collect();
             let heard = self.links.keys().filter(|other| self.reaches(&site, &Dcs::Region((*other).clone())));
-            let reports = heard.map(|other| (other.clone(), self.report(other))).collect();
+            let mut reports =
+                BTreeMap::from_iter(heard.map(|other| (other.clone(), all_reports[other].clone())));
+            reports.insert(site.clone(), all_reports[&site].clone());
+            // The operators' wall clocks are an hour apart.
+            let wall = Wall((self.now as i64 + 3600 * index as i64) * 1000);
             let operator = &mut self.operators[index];
-            operator.update(clusters, Mono(0) + Duration::from_secs(self.now), Wall(self.now as i64 * 1000));
+            operator.update(clusters, Mono(0) + Duration::from_secs(self.now), wall);
             operator.reports = reports;
+            operator.holds = self.holds.clone();
+            operator.note_step(self.copies.get(index).unwrap_or(&self.record));
         }
     }
 
     /// The connected operators take turns, so every step is resumed by another.
-    pub(super) fn holder(&self) -> Option<&Observation> {
-        let connected =
-            Vec::from_iter(self.operators.iter().filter(|operator| self.link(&operator.site) == Link::Up));
+    fn turn(&self) -> Option<usize> {
+        let is_connected = |index: &usize| self.link(&self.operators[*index].site) == Link::Up;
+        let connected = Vec::from_iter((0..self.operators.len()).filter(is_connected));
         connected.get(self.now as usize % connected.len().max(1)).copied()
     }
 
+    pub(super) fn holder(&self) -> Option<&Observation> {
+        Some(&self.operators[self.turn()?])
+    }
+
+    pub(super) fn record_of(&self, operator: usize) -> &Record {
+        self.copies.get(operator).unwrap_or(&self.record)
+    }
+
+    /// The record from which an operator continues.
+    pub(super) fn read(&self, operator: usize) -> Result<Record, String> {
+        let seen = &self.operators[operator];
+        let own = self.record_of(operator);
+        let theirs = self.copies.get(operator ^ 1).filter(|_| seen.clusters.len() == 2);
+        Ok(match theirs {
+            Some(theirs) if decide::adopts(seen, &seen.clusters, own, theirs)? => theirs.clone(),
+            _ => own.clone(),
+        })
+    }
+
+    fn store(&mut self, operator: usize, before: &Record, mut record: Record) {
+        if record != *before {
+            record.revision += 1;
+            record = serde_json::from_value(json!(record)).unwrap();
+        }
+        if let Some(copy) = self.copies.get_mut(operator) {
+            *copy = record.clone();
+        }
+        if self.link(&self.operators[operator].site) == Link::Up {
+            self.record = record;
+        }
+    }
+
     fn act(&mut self) {
-        let mut record = self.record.clone();
-        let Some(seen) = self.holder() else { return };
-        let (writes, servers) = (decide::round(seen, &mut record), seen.topology.name_servers());
-        for (region, drain) in &record.drains {
-            for server in &servers {
-                let receipt = (server.host.clone(), region.clone(), drain.operation);
-                if self.link(&server.region) == Link::Up {
-                    self.operators
-                        .iter_mut()
-                        .for_each(|operator| _ = operator.applied.insert(receipt.clone()));
-                }
+        if self.copies.is_empty() {
+            return self.turn().into_iter().for_each(|operator| self.round(operator));
+        }
+        for operator in 0..self.copies.len() {
+            if matches!(self.link(&self.operators[operator].site), Link::Up | Link::Cut) {
+                self.round(operator);
             }
         }
-        self.record = serde_json::from_value(json!(record)).unwrap();
+    }
+
+    fn round(&mut self, operator: usize) {
+        let Ok(before) = self.read(operator) else { return };
+        let mut record = before.clone();
+        let seen = &self.operators[operator];
+        let writes = decide::round(seen, &mut record);
+        let is_verified = |record: &Record| {
+            let newest = record.operations.first()?;
+            newest.steps.iter().any(|step| step.name == StepName::Verify).then_some(newest.id)
+        };
+        if is_verified(&record) > is_verified(&before) {
+            assert_eq!(self.primaries().len(), 1, "verified without a primary: {record:#?}");
+        }
+
+        let mut receipts = BTreeSet::new();
+        for server in
+            seen.topology.name_servers().iter().filter(|server| self.connects(&seen.site, &server.region))
+        {
+            receipts.extend(record.drains.iter().map(|(region, drain)| drain.receipt(&server.host, region)));
+        }
+        self.operators[operator].applied = receipts;
+        self.store(operator, &before, record);
+        self.apply(writes);
+    }
+
+    fn apply(&mut self, writes: Vec<Write>) {
         for Write { key, index, value, .. } in if self.drops_writes { Vec::new() } else { writes } {
             let cluster =
                 self.database.clusters.iter().position(|cluster| key.starts_with(&cluster.key(""))).unwrap();
             let name = key.rsplit('/').next().unwrap();
-            assert_eq!(
-                self.keys[cluster].get(name).map_or(0, |(_, index)| *index),
-                index,
-                "{key} is written twice"
-            );
+            if self.keys[cluster].get(name).map_or(0, |(_, index)| *index) != index {
+                assert!(!self.copies.is_empty(), "one operator writes {key} twice");
+                continue;
+            }
             match value {
                 Some(value) => self.put(cluster, name, value),
                 None => drop(self.keys[cluster].remove(name)),
@@ -303,14 +404,23 @@ impl World {
         region: &str,
         is_approved: bool,
     ) -> Result<Operation, Problem> {
-        let mut record = self.record.clone();
-        let seen = self.holder().ok_or_else(|| Problem::unavailable("no operator"))?;
-        let result = decide::accept(
-            seen,
-            &mut record,
-            &Request { kind, region: region.into(), to: None, is_approved },
-        );
-        self.record = record;
+        let operator = self.turn().ok_or_else(|| Problem::unavailable("no operator"))?;
+        self.request_at(operator, kind, region, is_approved)
+    }
+
+    pub(super) fn request_at(
+        &mut self,
+        operator: usize,
+        kind: Kind,
+        region: &str,
+        is_approved: bool,
+    ) -> Result<Operation, Problem> {
+        self.observe();
+        let before = self.read(operator).map_err(Problem::unavailable)?;
+        let mut record = before.clone();
+        let request = Request { kind, region: region.into(), to: None, is_approved };
+        let result = decide::accept(&self.operators[operator], &mut record, &request);
+        self.store(operator, &before, record);
         result
     }
 }
