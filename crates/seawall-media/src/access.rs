@@ -2,14 +2,17 @@
 //!
 //! A restored copy has the original's configuration and marker, and other rows: its clean-up would delete files that
 //! the original still serves. So only the generation that holds the store's [`Claim`] writes and deletes there.
+//! A clone of a directory with SQLite shards has the same generation, so only one directory deletes.
 
+use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use seawall_net::host::chain;
 use seawall_net::telemetry::Gauge;
 use seawall_policy::{Clock, Mono};
-use seawall_store::claim::{Claim, ClaimError, RENEW_INTERVAL};
+use seawall_store::claim::{self, Claim, ClaimError, RENEW_INTERVAL};
+use seawall_store::installation::{Engine, Record};
 use tokio::sync::Mutex;
 
 use crate::Error;
@@ -20,13 +23,30 @@ const UNCLAIMED: &str = "this is a restored copy, and release 0.2.0 may still be
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Permission {
     Full,
-    /// The original may be a process that makes no claim. New files have random names, and cannot harm it.
-    AddOnly,
+    /// For a clone, or beside an original that makes no claim, with the cause. New files have random names, and harm
+    /// no other copy.
+    AddOnly(String),
     /// With the cause.
     ReadOnly(String),
 }
 
+/// The shard set that has the files' rows.
+pub(crate) struct Rows {
+    pub(crate) data: PathBuf,
+    pub(crate) set: &'static str,
+}
+
+impl Rows {
+    /// Reads the record each time, because a move changes the engine of an open set.
+    fn access(&self) -> claim::Access {
+        let set = Record::read(&self.data).ok().flatten().and_then(|mut record| record.sets.remove(self.set));
+        let is_shared = set.is_some_and(|set| set.engine == Engine::Postgres);
+        if is_shared { claim::Access::Shared } else { claim::Access::Directory }
+    }
+}
+
 pub(crate) struct Access {
+    rows: Rows,
     /// Locked during a request, so that one renewal serves all who wait.
     claim: Mutex<Claim>,
     poll_interval: Duration,
@@ -40,12 +60,14 @@ pub(crate) struct Access {
 impl Access {
     pub(crate) fn new(
         claim: Claim,
+        rows: Rows,
         distrusts_absence: bool,
         blocked: Gauge,
         clock: Arc<dyn Clock>,
     ) -> Access {
         let poll_interval = claim.poll_interval();
         Access {
+            rows,
             claim: Mutex::new(claim),
             poll_interval,
             distrusts_absence,
@@ -72,6 +94,9 @@ impl Access {
 
         let permission = match self.renew(&mut claim).await {
             Ok(permission) => permission,
+            Err(error) if error.is_refusal() && claim.check(claim::Access::Shared).is_ok() => {
+                Permission::AddOnly(chain(&error))
+            }
             Err(error) if error.is_refusal() => Permission::ReadOnly(chain(&error)),
             Err(error) => return Err(Error::Storage(chain(&error))),
         };
@@ -79,8 +104,8 @@ impl Access {
         if self.last().unwrap_or(Permission::Full) != permission {
             match &permission {
                 Permission::Full => tracing::info!("file store claimed"),
-                Permission::AddOnly => {
-                    tracing::warn!(cause = UNCLAIMED, "deleted files stay in the file store")
+                Permission::AddOnly(cause) => {
+                    tracing::warn!(cause, "deleted files stay in the file store")
                 }
                 Permission::ReadOnly(cause) => tracing::warn!(cause, "files are neither stored nor deleted"),
             }
@@ -94,7 +119,7 @@ impl Access {
     pub(crate) async fn check_upload(&self) -> Result<(), Error> {
         match self.check(RENEW_INTERVAL).await? {
             Permission::ReadOnly(_) => Err(Error::NotClaimed),
-            Permission::Full | Permission::AddOnly => Ok(()),
+            Permission::Full | Permission::AddOnly(_) => Ok(()),
         }
     }
 
@@ -112,10 +137,10 @@ impl Access {
         if self.distrusts_absence && claim.identity().is_none() {
             claim.read().await?;
             if claim.identity().is_none() && !claim.is_take_over_requested() {
-                return Ok(Permission::AddOnly);
+                return Ok(Permission::AddOnly(UNCLAIMED.to_owned()));
             }
         }
-        claim.renew().await.map(|()| Permission::Full)
+        claim.renew(self.rows.access()).await.map(|()| Permission::Full)
     }
 }
 
@@ -136,11 +161,17 @@ mod tests {
         let objects = Location::Directory(dir.to_owned()).open(&S3Settings::default(), clock.clone(), tasks);
         let identity = Identity::first(InstallationId::random().unwrap());
         let claim = Claim::new(objects.unwrap(), identity, dir, clock.clone()).unwrap();
-        Access::new(claim, distrusts_absence, Gauge::default(), clock)
+        Access::new(
+            claim,
+            Rows { data: dir.to_owned(), set: "chat" },
+            distrusts_absence,
+            Gauge::default(),
+            clock,
+        )
     }
 
     #[tokio::test]
-    async fn the_claim_is_written_twelve_times_an_hour() {
+    async fn the_claim_is_written_eight_times_an_hour() {
         let dir = tempfile::tempdir().unwrap();
         let clock = ManualClock::new();
         let access = access(dir.path(), false, clock.clone());
@@ -150,7 +181,7 @@ mod tests {
         }
         let claim: serde_json::Value =
             serde_json::from_slice(&std::fs::read(dir.path().join(KEY)).unwrap()).unwrap();
-        assert_eq!(claim["revision"], 12);
+        assert_eq!(claim["revision"], 8);
     }
 
     #[tokio::test]
@@ -158,7 +189,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let clock = ManualClock::new();
         let access = access(dir.path(), true, clock.clone());
-        assert_eq!(access.check(RENEW_INTERVAL).await, Ok(Permission::AddOnly));
+        assert_eq!(access.check(RENEW_INTERVAL).await, Ok(Permission::AddOnly(UNCLAIMED.to_owned())));
         assert!(!dir.path().join(KEY).exists());
 
         request_take_over(dir.path()).unwrap();

@@ -20,7 +20,7 @@ use seawall_store::objects::{Location, Objects, S3Settings};
 use seawall_store::uploads::{MARKER_CONTENTS, MARKER_PREFIX, claim_location};
 use tokio::sync::OnceCell;
 
-use crate::access::{Access, Permission};
+use crate::access::{Access, Permission, Rows};
 use crate::table::{Table, any, read};
 use crate::{Config, Error, Members, Setup};
 
@@ -153,7 +153,8 @@ impl SharedLocation {
             let claim = Claim::new(objects, identity.clone(), &self.data_dir, clock.clone());
             let claim = claim.map_err(|error| Error::Storage(error.to_string()))?;
             let distrusts_absence = predates_claims && identity.is_restored();
-            Ok(Arc::new(Access::new(claim, distrusts_absence, self.blocked.clone(), clock)))
+            let rows = Rows { data: self.data_dir.clone(), set: self.system };
+            Ok(Arc::new(Access::new(claim, rows, distrusts_absence, self.blocked.clone(), clock)))
         };
         self.access.get_or_try_init(create).await.cloned().map(Some)
     }

@@ -13,16 +13,16 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use seawall_store::claim::{self, Access, Claim, ClaimError};
+use seawall_store::claim::{self, Access, Claim, ClaimError, DataDir};
 use seawall_store::installation::{Engine, Identity, Installation, Record, Relation};
 use seawall_store::objects::Location;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{Head, Series};
 use crate::snapshot::Placement;
-use crate::{Error, Repository, STATE_DIR};
+use crate::{Error, Repository};
 use elapsed::Elapsed;
 use position::{Position, PositionFile};
 
@@ -31,7 +31,7 @@ pub(crate) use term::Term;
 /// Why a data directory may not write to a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Blocked {
-    /// Another copy may still be writing. This ends by itself.
+    /// Another copy may still be writing, or start again.
     Held,
     Superseded,
     Stale,
@@ -47,10 +47,11 @@ impl Blocked {
 impl From<ClaimError> for Error {
     fn from(error: ClaimError) -> Error {
         match error {
-            ClaimError::Held { .. } => Blocked::Held.error(error.to_string()),
+            ClaimError::Held { .. } | ClaimError::Reserved { .. } => Blocked::Held.error(error.to_string()),
             ClaimError::Superseded(_) => Blocked::Superseded.error(error.to_string()),
             ClaimError::Foreign(_) => Blocked::Foreign.error(error.to_string()),
             ClaimError::Damaged { reason, .. } => Error::damaged(claim::KEY, reason),
+            ClaimError::DataDir { path, source } => Error::File { operation: "use", path, source },
             ClaimError::Storage(error) => Error::Storage(error),
             ClaimError::Contended { .. } | ClaimError::Random(_) => Error::Refused(error.to_string()),
         }
@@ -62,7 +63,7 @@ impl From<ClaimError> for Error {
 pub(crate) struct Note {
     /// Identifies the location, also after it has moved to another URL.
     location: u64,
-    /// See [`directory_id`].
+    /// See [`DataDir::id`].
     directory: String,
     /// See [`shared_store`].
     store: Option<Identity>,
@@ -98,7 +99,7 @@ pub(crate) struct Permit {
 
 impl Writer {
     pub(crate) fn new(repository: &Repository, data: &Path) -> Result<Writer, Error> {
-        let directory = directory_id(data)?;
+        let directory = DataDir::of(data).map_err(Error::file("use", data))?.id().to_owned();
         let identity = Installation::open(data)?.identity()?;
         let claim = Claim::new(repository.objects.clone(), identity.clone(), data, repository.clock.clone())?;
         Ok(Writer { data: data.to_owned(), directory, identity, claim })
@@ -238,15 +239,6 @@ pub(crate) struct Slot {
     pub(crate) placement: Placement,
     /// To be released once the snapshot is captured.
     pub(crate) term: Option<Term>,
-}
-
-/// Stays the same across renames, reboots and containers, and differs in a copy of the files.
-fn directory_id(data: &Path) -> Result<String, Error> {
-    let path = data.join(STATE_DIR);
-    let metadata =
-        fs::create_dir_all(&path).and_then(|()| path.metadata()).map_err(Error::file("create", &path))?;
-    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    Ok(format!("{}-{}", metadata.ino(), created.unwrap_or_default().as_nanos()))
 }
 
 /// The installation in PostgreSQL that `data` has joined, if it has no shards of its own. Such a directory is one

@@ -16,6 +16,8 @@ const OPEN_FILES_MAX: usize = 64;
 pub(super) struct Directory {
     path: PathBuf,
     open: HashMap<String, File>,
+    /// Files whose paths do not start with this are left out.
+    pub(super) prefix: &'static str,
 }
 
 impl Directory {
@@ -23,7 +25,7 @@ impl Directory {
     pub(super) fn create(path: &Path) -> Result<Directory, Error> {
         ignore_absence(fs::remove_dir_all(path)).map_err(Error::file("delete", path))?;
         create_private(path).map_err(Error::file("create", path))?;
-        Ok(Directory { path: path.to_owned(), open: HashMap::new() })
+        Ok(Directory { path: path.to_owned(), open: HashMap::new(), prefix: "" })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -70,11 +72,11 @@ impl Directory {
 
 impl Sink for Directory {
     fn write(&mut self, path: &str, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.file(path)?.write_all_at(data, offset)
+        if path.starts_with(self.prefix) { self.file(path)?.write_all_at(data, offset) } else { Ok(()) }
     }
 
     fn set_len(&mut self, path: &str, len: u64) -> io::Result<()> {
-        self.file(path)?.set_len(len)
+        if path.starts_with(self.prefix) { self.file(path)?.set_len(len) } else { Ok(()) }
     }
 
     fn remove(&mut self, path: &str) -> io::Result<()> {

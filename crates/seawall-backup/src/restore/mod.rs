@@ -11,6 +11,7 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use seawall_policy::Wall;
+use seawall_store::claim::{self, ClaimError, Probation};
 use serde::Serialize;
 
 use crate::catalog::{Plan, Stored, Target};
@@ -81,8 +82,26 @@ impl Repository {
         }
         let staging = Directory::create(&data.join(STAGING_DIR))?;
         let (restored, staging) = self.rebuild(plan, staging, finish, progress)?;
+        self.begin_probation(staging.path())?;
         staging.move_into(data)?;
         Ok(restored)
+    }
+
+    fn begin_probation(&self, restored: &Path) -> Result<(), Error> {
+        let originals = match self.block_on(claim::read_directories(&self.objects)) {
+            // A damaged claim must not cost the data.
+            Err(ClaimError::Damaged { .. }) => return Ok(()),
+            originals => originals?,
+        };
+        Probation::begin(restored, &originals).map_err(Error::file("write to", restored))
+    }
+
+    /// Rebuilds the newest moment's files under `prefix` in `scratch`, lets `read` see them, and deletes them.
+    pub fn read_newest(&self, prefix: &'static str, scratch: &Path, read: Finish<'_>) -> Result<(), Error> {
+        let plan = self.catalog()?.plan(&Target::default())?;
+        let mut directory = Directory::create(scratch)?;
+        directory.prefix = prefix;
+        self.rebuild(plan, directory, read, &|_, _| ()).map(drop)
     }
 
     /// Restores into a scratch directory at `scratch`, which is deleted afterwards.

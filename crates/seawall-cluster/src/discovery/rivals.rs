@@ -17,8 +17,15 @@ const ALIVE_AFTER: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
     Admitted,
-    OtherStore { address: String },
-    OtherGeneration { address: String, identity: Option<Identity> },
+    /// The service is vacant, but the original of this restored directory may only be stopped.
+    OnProbation,
+    OtherStore {
+        address: String,
+    },
+    OtherGeneration {
+        address: String,
+        identity: Option<Identity>,
+    },
 }
 
 pub(super) struct Rivals {

@@ -4,10 +4,12 @@
 //! instances, and while `rivals` admits it.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::host::{Fault, Host, State};
+use seawall_store::claim::Probation;
 use seawall_store::installation::{Identity, Refusal};
 use seawall_store::{Batch, Expect, Freshness, Op, ShardSet, Sql, WriteOutcome};
 use tokio::sync::watch;
@@ -17,6 +19,7 @@ use super::wire::{self, Listed};
 use super::{Discovery, send_if_changed};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBATION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 // `sw_owner`, because every set has it and `store move` copies it.
 const READ_ID: Sql =
@@ -63,6 +66,7 @@ impl Discovery {
         let (admissions, is_admitted) = watch::channel(None);
         let (verdicts, verdict) = watch::channel(Verdict::Admitted);
 
+        let data = set.data_dir().to_owned();
         let this = self.clone();
         let service = service.to_owned();
         host.tasks.critical("discovery-store", async move {
@@ -72,12 +76,15 @@ impl Discovery {
                 return;
             }
 
+            let (judgements, judged) = watch::channel(None);
             let judge = |result: Result<Vec<Listed>, String>| {
                 let Ok(instances) = result else {
                     rivals.end_list(host.clock.now());
                     return;
                 };
-                let verdict = rivals.judge(&instances, host.clock.now());
+                send_if_changed(&judgements, Some(rivals.judge(&instances, host.clock.now())));
+            };
+            let publish = |verdict: Verdict| {
                 send_if_changed(&admissions, Some(verdict == Verdict::Admitted));
                 if send_if_changed(&verdicts, verdict.clone()) {
                     log_refusal(&service, identity.as_ref(), &verdict);
@@ -86,6 +93,7 @@ impl Discovery {
             let path = wire::path(&service);
             tokio::select! {
                 never = this.registries().follow(&path, wire::parse, judge) => match never {},
+                () = apply_probation(judged, &data, host, publish) => {}
                 _ = host.tasks.stopping() => {}
             }
         });
@@ -104,6 +112,10 @@ impl Discovery {
             loop {
                 let next = match *verdict.borrow_and_update() {
                     Verdict::Admitted => state.borrow_and_update().clone(),
+                    Verdict::OnProbation => State::Starting(
+                        "this is a restored copy, and its original may only be stopped; if it replaces that, run \
+                         `seawall installation take-over`",
+                    ),
                     Verdict::OtherStore { .. } => {
                         State::Starting("the other instances use a different store; check store.url")
                     }
@@ -130,11 +142,41 @@ impl Discovery {
     }
 }
 
+/// Passes the verdicts on, but delays the first admission for as long as the [`Probation`] of `data` demands.
+async fn apply_probation(
+    mut judged: watch::Receiver<Option<Verdict>>,
+    data: &Path,
+    host: &Host,
+    publish: impl Fn(Verdict),
+) {
+    let mut was_admitted = false;
+    'verdicts: while judged.changed().await.is_ok() {
+        let Some(verdict) = judged.borrow_and_update().clone() else { continue };
+        let since = host.clock.now();
+        let is_waiting = |probation: Probation| !probation.may_register(host.clock.now().since(since));
+        while verdict == Verdict::Admitted && !was_admitted && Probation::of(data).is_some_and(is_waiting) {
+            publish(Verdict::OnProbation);
+            tokio::time::sleep(PROBATION_POLL_INTERVAL).await;
+            if judged.has_changed().unwrap_or(true) {
+                continue 'verdicts;
+            }
+        }
+        was_admitted |= verdict == Verdict::Admitted;
+        publish(verdict);
+    }
+}
+
 fn log_refusal(service: &str, own: Option<&Identity>, verdict: &Verdict) {
     const REMEDY: &str =
         "to replace it, stop it and restart this process; to run beside it, set another discovery.registry";
     let (instance, reason) = match (verdict, own) {
         (Verdict::Admitted, _) => return,
+        (Verdict::OnProbation, _) => {
+            return tracing::warn!(
+                service,
+                "not joining the service in place of this copy's original; see /-/ready"
+            );
+        }
         (Verdict::OtherStore { address }, _) => {
             (address, "its instances use a different store; give all of them the same store.url".to_owned())
         }

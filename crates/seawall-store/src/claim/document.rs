@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ClaimError, KEY, Process};
+use super::{ClaimError, DataDir, KEY, Process};
 use crate::installation::{GenerationId, Identity, Relation};
 use crate::objects::{Objects, Version};
 
@@ -16,11 +16,14 @@ const ENTRIES_MAX: usize = 256;
 pub(super) struct Document {
     format: u64,
     /// With `written_by`, makes the contents of each write unique, as a conditional put requires.
-    revision: u64,
+    pub(super) revision: u64,
     written_by: String,
     pub(super) identity: Identity,
     /// Empty once all have released the claim.
     pub(super) holders: Vec<Holder>,
+    /// Where the holders run. They stay after a release, since a stopped installation may start again.
+    #[serde(default)]
+    pub(super) directories: Vec<DataDir>,
     /// The generations that have lost the claim. Lineage alone does not order two restores of one backup.
     pub(super) superseded: Vec<GenerationId>,
     /// The take-over requests that are used up.
@@ -60,6 +63,7 @@ impl Document {
             written_by: String::new(),
             identity,
             holders: Vec::new(),
+            directories: Vec::new(),
             superseded: Vec::new(),
             take_overs: Vec::new(),
             note: Value::Null,
@@ -84,14 +88,17 @@ impl Document {
     }
 
     /// Adds a holder, in place of those of another generation.
-    pub(super) fn admit(&mut self, identity: &Identity, holder: Holder) {
+    pub(super) fn admit(&mut self, identity: &Identity, holder: Holder, directory: DataDir) {
         if identity.relation_to(&self.identity) != Relation::Same {
             push(&mut self.superseded, self.identity.generation().id);
             self.superseded.retain(|id| *id != identity.generation().id);
             self.identity = identity.clone();
             self.holders.clear();
+            self.directories.clear();
         }
         push(&mut self.holders, holder);
+        self.directories.retain(|known| known.id() != directory.id());
+        push(&mut self.directories, directory);
     }
 
     /// Prepares a write by the holder `id`. A take-over request is used up even if it was not needed, so that it

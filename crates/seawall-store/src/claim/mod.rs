@@ -1,11 +1,15 @@
 //! Decides who may write to an object location: a backup location, or a file store. Not a stable API.
 //!
 //! The claim is one object that names a generation and its processes, the *holders*. It changes only by conditional
-//! put, so a holder that has been replaced finds out at its next renewal. A restored generation takes the location once
-//! every holder has released it, is provably dead, or was watched not to renew. No wall clock is involved.
+//! put, so a holder that has been replaced finds out at its next renewal. Another copy takes the location once
+//! every holder has released it, is provably dead, or was watched not to renew, and their `directory` is gone or has
+//! been silent for as long. No wall clock is involved.
 
+mod directory;
 mod document;
+mod probation;
 mod process;
+mod state;
 mod take_over;
 #[cfg(test)]
 mod tests;
@@ -20,19 +24,20 @@ use serde_json::Value;
 
 use crate::installation::{Identity, Refusal, Relation};
 use crate::objects::{Location, ObjectError, Objects, PutOutcome, Version};
+use directory::Presence;
 use document::{Document, Holder};
 
+pub use directory::DataDir;
+pub use probation::Probation;
 pub use process::{Process, boot_id};
 pub use take_over::request_take_over;
 
 /// The claim's key in its location.
 pub const KEY: &str = "claim.json";
-/// Twelve requests an hour, which is most of what an idle installation costs.
-pub const RENEW_INTERVAL: Duration = Duration::from_secs(300);
-/// A holder may miss one renewal.
-const EXPIRY: Duration = RENEW_INTERVAL.saturating_mul(2);
-/// How long a holder may take to restart.
-const RESTART_GRACE: Duration = Duration::from_secs(60);
+/// Renewals are most of what an idle installation costs, and three hosts with two file stores have five claims.
+pub const RENEW_INTERVAL: Duration = Duration::from_secs(480);
+/// Leaves a holder two minutes to retry a renewal.
+const EXPIRY: Duration = Duration::from_secs(600);
 /// Conditional puts in one call. Each conflict means that another process has made progress.
 const ATTEMPTS_MAX: usize = 16;
 
@@ -41,6 +46,8 @@ const ATTEMPTS_MAX: usize = 16;
 pub enum Access {
     /// Beside the other processes of its generation.
     Shared,
+    /// Beside the other processes on its data directory. A clone has the same generation, but rows of its own.
+    Directory,
     /// As the only holder.
     Exclusive,
     /// As the only holder, whatever its identity: the caller knows that it stands in for a lost host.
@@ -54,10 +61,21 @@ pub enum Access {
 #[allow(missing_docs, reason = "the messages describe them")]
 pub enum ClaimError {
     #[error(
-        "{location} is in use by {holder}; {data} gets it at most 10 minutes after that has stopped; \
+        "{location} is in use by {holder}; {data} gets it 10 minutes after that is lost; \
          to take it now, run `seawall installation take-over --data {data}`"
     )]
     Held { location: String, holder: String, data: String },
+    #[error(
+        "{location} belongs to {original}, which is running or only stopped; if {data} replaces it, run \
+         `seawall installation take-over --data {data}`"
+    )]
+    Reserved { location: String, original: String, data: String },
+    #[error("cannot use {}", path.display())]
+    DataDir {
+        path: PathBuf,
+        #[source]
+        source: std::io::Error,
+    },
     #[error(transparent)]
     Superseded(Refusal),
     #[error(transparent)]
@@ -76,7 +94,13 @@ impl ClaimError {
     /// Whether the location is known to be another's. After any other error that is unknown.
     #[must_use]
     pub fn is_refusal(&self) -> bool {
-        matches!(self, ClaimError::Held { .. } | ClaimError::Superseded(_) | ClaimError::Foreign(_))
+        matches!(
+            self,
+            ClaimError::Held { .. }
+                | ClaimError::Reserved { .. }
+                | ClaimError::Superseded(_)
+                | ClaimError::Foreign(_)
+        )
     }
 }
 
@@ -86,14 +110,16 @@ pub struct Claim {
     objects: Objects,
     identity: Identity,
     data: PathBuf,
+    directory: DataDir,
     clock: Arc<dyn Clock>,
     me: Holder,
     /// As last read or written.
     current: Option<(Document, Version)>,
     /// When each holder's latest renewal was first seen.
     first_seen: BTreeMap<(String, u64), Mono>,
-    /// The first and the latest read that found another live holder.
-    watched: Option<(Mono, Mono)>,
+    /// The revision that was last read, and when it was first seen.
+    revision_seen: Option<(u64, Mono)>,
+    has_seen_live_holder: bool,
 }
 
 impl Claim {
@@ -105,15 +131,19 @@ impl Claim {
         clock: Arc<dyn Clock>,
     ) -> Result<Claim, ClaimError> {
         let me = Holder::new()?;
+        let directory =
+            DataDir::of(data).map_err(|source| ClaimError::DataDir { path: data.to_owned(), source })?;
         Ok(Claim {
             objects,
             identity,
             data: data.to_owned(),
+            directory,
             clock,
             me,
             current: None,
             first_seen: BTreeMap::new(),
-            watched: None,
+            revision_seen: None,
+            has_seen_live_holder: false,
         })
     }
 
@@ -124,14 +154,13 @@ impl Claim {
         Duration::from_secs(if is_directory { 1 } else { 30 })
     }
 
-    /// Acquires or renews the claim with [`Access::Shared`].
-    pub async fn renew(&mut self) -> Result<(), ClaimError> {
-        let is_alone = self.is_held() && self.holders().count() == 1;
-        if !is_alone {
+    /// Acquires or renews a claim without a note.
+    pub async fn renew(&mut self, access: Access) -> Result<(), ClaimError> {
+        if !self.is_held() {
             self.read().await?;
         }
         for _ in 0..ATTEMPTS_MAX {
-            if self.acquire(Access::Shared, Value::Null).await? {
+            if self.acquire(access, Value::Null).await? {
                 return Ok(());
             }
             self.read().await?;
@@ -158,8 +187,12 @@ impl Claim {
         let renewals = self.holders().map(Holder::renewal);
         let since = |renewal: &(String, u64)| self.first_seen.get(renewal).copied().unwrap_or(now);
         self.first_seen = renewals.map(|renewal| (renewal.clone(), since(&renewal))).collect();
-        if self.other_live_holders().next().is_some() {
-            self.watched = Some((self.watched.map_or(now, |(first, _)| first), now));
+        let has_live_holder = self.other_live_holders().next().is_some();
+        self.has_seen_live_holder |= has_live_holder;
+
+        let revision = self.document().map(|found| found.revision);
+        if revision != self.revision_seen.map(|(seen, _)| seen) {
+            self.revision_seen = revision.map(|revision| (revision, now));
         }
         Ok(())
     }
@@ -214,15 +247,50 @@ impl Claim {
             ))));
         }
 
-        let holder = match self.other_live_holders().next() {
-            _ if relation == Relation::Same && matches!(access, Access::Shared | Access::Resume) => {
-                return Ok(());
+        if self.joins_holders(access) || (relation == Relation::Same && access == Access::Resume) {
+            return Ok(());
+        }
+        self.check_vacant(found, access)
+    }
+
+    /// Whether this process belongs to the copy that has the location.
+    fn joins_holders(&self, access: Access) -> bool {
+        let is_same = self.identity().is_some_and(|found| self.identity.relation_to(found) == Relation::Same);
+        is_same && (access == Access::Shared || (access == Access::Directory && self.is_own_directory()))
+    }
+
+    fn is_own_directory(&self) -> bool {
+        let is_own = |known: &DataDir| known.id() == self.directory.id();
+        self.document().is_some_and(|found| found.directories.iter().any(is_own))
+    }
+
+    /// Refuses while the copy that has the location runs, or may start again.
+    fn check_vacant(&self, found: &Document, access: Access) -> Result<(), ClaimError> {
+        let location = self.objects.location().to_string();
+        let data = self.data.display().to_string();
+        let is_clone =
+            access == Access::Directory && self.identity.relation_to(&found.identity) == Relation::Same;
+
+        let is_successor =
+            self.is_own_directory() || (access == Access::Replace && !self.has_seen_live_holder);
+        let presence = if is_successor { Presence::Gone } else { Presence::of(&found.directories) };
+        let may_return = match presence {
+            Presence::Present(original) => return Err(ClaimError::Reserved { location, original, data }),
+            // No restore says that a clone is meant to replace anything, so waiting proves nothing.
+            Presence::Unknown if is_clone => {
+                let original = "a data directory on another machine".to_owned();
+                return Err(ClaimError::Reserved { location, original, data });
             }
+            Presence::Unknown => self.revision_seen.is_none_or(|(_, at)| self.clock.now().since(at) < EXPIRY),
+            Presence::Gone => false,
+        };
+
+        let holder = match self.other_live_holders().next() {
             Some(holder) => format!("{} of {}", holder.name, found.identity),
-            None if self.may_be_restarting() => found.identity.to_string(),
+            None if may_return => found.identity.to_string(),
             None => return Ok(()),
         };
-        Err(ClaimError::Held { location: location.to_string(), holder, data: data.to_string() })
+        Err(ClaimError::Held { location, holder, data })
     }
 
     /// Becomes a holder. Returns false if the claim has changed since it was read.
@@ -230,10 +298,24 @@ impl Claim {
         self.check(access)?;
 
         let mut next = self.document().cloned().unwrap_or_else(|| Document::new(self.identity.clone()));
-        next.holders = self.other_live_holders().filter(|_| access == Access::Shared).cloned().collect();
-        next.admit(&self.identity, self.me.clone());
+        let is_from_other =
+            self.document().is_some() && !self.is_own_directory() && !self.joins_holders(access);
+        next.holders = self.other_live_holders().cloned().collect();
+        if !self.joins_holders(access) {
+            next.holders.clear();
+            next.directories.clear();
+        }
+        next.admit(&self.identity, self.me.clone(), self.directory.clone());
         next.note = note;
-        self.write(next).await
+
+        let is_acquired = self.write(next).await?;
+        if is_acquired
+            && is_from_other
+            && let Err(error) = Probation::end(&self.data)
+        {
+            tracing::warn!(%error, "cannot record that this copy has replaced its original");
+        }
+        Ok(is_acquired)
     }
 
     async fn change_if_held(&mut self, change: impl Fn(&mut Document)) -> Result<bool, ClaimError> {
@@ -264,15 +346,6 @@ impl Claim {
         self.current.as_ref().map(|(document, _)| document)
     }
 
-    /// A copy that has seen a live holder may be a rehearsal, and must not get the location just because the original
-    /// restarts. After a whole period side by side that is likely, so it waits as long as for a lost holder.
-    fn may_be_restarting(&self) -> bool {
-        let Some((first, latest)) = self.watched else { return false };
-        let grace =
-            if latest.since(first) >= RENEW_INTERVAL { EXPIRY } else { RESTART_GRACE + self.poll_interval() };
-        self.clock.now().since(latest) < grace && !self.holders().any(|holder| self.is_expired(holder))
-    }
-
     fn holders(&self) -> impl Iterator<Item = &Holder> {
         self.document().into_iter().flat_map(|found| &found.holders)
     }
@@ -297,4 +370,9 @@ impl Claim {
 /// Reads the note of the claim on `objects`, for a process that wants no claim itself.
 pub async fn read_note(objects: &Objects) -> Result<Option<Value>, ClaimError> {
     Ok(Document::read(objects).await?.map(|(document, _)| document.note))
+}
+
+/// Reads which data directories the location `objects` belongs to.
+pub async fn read_directories(objects: &Objects) -> Result<Vec<DataDir>, ClaimError> {
+    Ok(Document::read(objects).await?.map(|(document, _)| document.directories).unwrap_or_default())
 }

@@ -27,6 +27,11 @@ impl Process {
         Some(Process { scope: scope()?, pid, started: start_time(pid).ok()?? })
     }
 
+    /// False also if that cannot be known from here.
+    pub(super) fn is_alive(&self) -> bool {
+        Process::of(self.pid).as_ref() == Some(self)
+    }
+
     /// False if it runs, and also if that cannot be known from here.
     #[must_use]
     pub fn is_dead(&self) -> bool {

@@ -26,6 +26,11 @@ impl Site {
         Claim::new(objects, identity.clone(), &data, self.clock.clone()).unwrap()
     }
 
+    fn remote(&self) -> Claim {
+        let claim = self.claim(&self.first);
+        Claim { directory: claim.directory.on_another_machine(), ..claim }
+    }
+
     fn restored(&self) -> Claim {
         self.claim(&self.first.branch("").unwrap())
     }
@@ -34,42 +39,67 @@ impl Site {
 #[tokio::test]
 async fn restored_generation_waits_until_every_holder_has_released_or_expired() {
     let site = Site::new();
-    let [mut one, mut two] = [(); 2].map(|()| site.claim(&site.first));
+    let [mut one, mut two] = [(); 2].map(|()| site.remote());
     let mut restored = site.restored();
     for _ in 0..4 {
-        one.renew().await.unwrap();
-        two.renew().await.unwrap();
-        assert!(matches!(restored.renew().await, Err(ClaimError::Held { .. })));
+        one.renew(Access::Shared).await.unwrap();
+        two.renew(Access::Shared).await.unwrap();
+        assert!(matches!(restored.renew(Access::Shared).await, Err(ClaimError::Held { .. })));
         site.clock.advance(RENEW_INTERVAL);
     }
 
     one.release().await.unwrap();
-    assert!(matches!(restored.renew().await, Err(ClaimError::Held { .. })));
-    site.clock.advance(RENEW_INTERVAL);
-    restored.renew().await.unwrap();
+    assert!(matches!(restored.renew(Access::Shared).await, Err(ClaimError::Held { .. })));
+    site.clock.advance(EXPIRY);
+    restored.renew(Access::Shared).await.unwrap();
     assert!(!two.update(Value::Null).await.unwrap());
-    assert!(matches!(two.renew().await, Err(ClaimError::Superseded(_))));
+    assert!(matches!(two.renew(Access::Shared).await, Err(ClaimError::Superseded(_))));
 }
 
 #[tokio::test]
-async fn copy_that_has_seen_the_holder_gives_it_time_to_restart() {
-    for (sightings, minutes) in [(0, 0), (1, 2), (2, 10)] {
+async fn copy_does_not_replace_an_original_that_is_only_stopped() {
+    for (directory, is_restored, minutes) in [
+        ("kept", true, None),
+        ("kept", false, None),
+        ("deleted", true, Some(0)),
+        ("deleted", false, Some(0)),
+        ("remote", true, Some(10)),
+        ("remote", false, None),
+    ] {
         let site = Site::new();
-        let mut original = site.claim(&site.first);
-        let mut copy = site.restored();
-        original.renew().await.unwrap();
-        for _ in 0..sightings {
-            site.clock.advance(RENEW_INTERVAL);
-            assert!(matches!(copy.renew().await, Err(ClaimError::Held { .. })));
-        }
-
+        let mut original = if directory == "remote" { site.remote() } else { site.claim(&site.first) };
+        let mut copy = if is_restored { site.restored() } else { site.claim(&site.first) };
+        original.renew(Access::Directory).await.unwrap();
         original.release().await.unwrap();
-        for _ in 0..minutes {
-            assert!(matches!(copy.renew().await, Err(ClaimError::Held { .. })));
+        if directory == "deleted" {
+            std::fs::remove_dir_all(&original.data).unwrap();
+        }
+        Probation::begin(&copy.data, &read_directories(&copy.objects).await.unwrap()).unwrap();
+
+        for minute in 0..minutes.unwrap_or(60) {
+            assert!(copy.renew(Access::Directory).await.unwrap_err().is_refusal());
+            let may_register =
+                Probation::of(&copy.data).unwrap().may_register(Duration::from_secs(60 * minute));
+            assert_eq!(may_register, directory == "remote" && minute >= 2);
             site.clock.advance(Duration::from_secs(60));
         }
-        copy.renew().await.unwrap();
+        if minutes.is_none() {
+            request_take_over(&copy.data).unwrap();
+        }
+        copy.renew(Access::Directory).await.unwrap();
+        assert!(Probation::of(&copy.data).is_none());
+        assert!(original.renew(Access::Directory).await.unwrap_err().is_refusal());
     }
+}
+
+#[tokio::test]
+async fn processes_of_one_directory_share_the_claim() {
+    let site = Site::new();
+    let mut one = site.claim(&site.first);
+    let mut two = Claim { me: Holder::new().unwrap(), ..one.clone() };
+    one.renew(Access::Directory).await.unwrap();
+    two.renew(Access::Directory).await.unwrap();
+    assert!(one.update(Value::Null).await.unwrap());
 }
 
 #[tokio::test]
@@ -78,18 +108,18 @@ async fn superseded_sibling_needs_a_new_request_and_no_request_takes_a_foreign_l
     let [mut earlier, mut later] = [(); 2].map(|()| site.restored());
     for claim in [&mut earlier, &mut later] {
         request_take_over(&claim.data).unwrap();
-        claim.renew().await.unwrap();
+        claim.renew(Access::Shared).await.unwrap();
     }
     later.release().await.unwrap();
-    assert!(matches!(earlier.renew().await, Err(ClaimError::Superseded(_))));
+    assert!(matches!(earlier.renew(Access::Shared).await, Err(ClaimError::Superseded(_))));
 
     request_take_over(&earlier.data).unwrap();
-    earlier.renew().await.unwrap();
-    earlier.renew().await.unwrap();
+    earlier.renew(Access::Shared).await.unwrap();
+    earlier.renew(Access::Shared).await.unwrap();
 
     let mut foreign = site.claim(&Site::new().first);
     request_take_over(&foreign.data).unwrap();
-    assert!(matches!(foreign.renew().await, Err(ClaimError::Foreign(_))));
+    assert!(matches!(foreign.renew(Access::Shared).await, Err(ClaimError::Foreign(_))));
 }
 
 #[tokio::test]
@@ -98,14 +128,14 @@ async fn one_of_two_successors_gets_the_claim_of_a_dead_process() {
     let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
     let mut original = site.claim(&site.first);
     original.me.process = Process::of(child.id());
-    original.renew().await.unwrap();
+    original.renew(Access::Shared).await.unwrap();
 
+    std::fs::remove_dir_all(&original.data).unwrap();
     let [mut one, mut two] = [(); 2].map(|()| site.restored());
-    let while_alive = [one.renew().await, two.renew().await];
+    let while_alive = [one.renew(Access::Shared).await, two.renew(Access::Shared).await];
     child.kill().unwrap();
     child.wait().unwrap();
     assert!(matches!(while_alive, [Err(ClaimError::Held { .. }), Err(ClaimError::Held { .. })]));
-    site.clock.advance(2 * RESTART_GRACE);
     assert!(one.acquire(Access::Exclusive, Value::Null).await.unwrap());
     assert!(!two.acquire(Access::Exclusive, Value::Null).await.unwrap());
 }

@@ -94,6 +94,7 @@ impl Inner {
         Ok(ShardSet {
             shards: handles.collect::<Result<_, OpenError>>()?,
             placement,
+            data: self.options.data.as_path().into(),
             created: layout.created,
             identity: identity.clone().map(Arc::new),
         })

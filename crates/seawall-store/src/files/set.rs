@@ -1,5 +1,6 @@
 //! The handle of an open shard set.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use crate::installation;
@@ -12,6 +13,7 @@ use crate::shard::Shard;
 pub struct ShardSet {
     pub(super) shards: Arc<[Shard]>,
     pub(super) placement: Arc<Placement>,
+    pub(super) data: Arc<Path>,
     pub(super) created: u32,
     pub(super) identity: Option<Arc<installation::Identity>>,
 }
@@ -36,6 +38,13 @@ impl ShardSet {
     #[must_use]
     pub fn identity(&self) -> Option<&installation::Identity> {
         self.identity.as_deref()
+    }
+
+    /// The data directory of the process.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn data_dir(&self) -> &Path {
+        &self.data
     }
 
     /// The shard-key hash of `key`, which is the first column of its rows.

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use super::{DatabaseAccess, Installation, InstallationError, Record, stamp};
+use super::{DatabaseAccess, GenerationId, Installation, InstallationError, Record, stamp};
+use crate::claim::Probation;
 use crate::limits;
 use crate::sql::postgres::{self, Server};
 
@@ -28,6 +29,7 @@ impl Installation {
 
         let record = self.record()?;
         if let DatabaseAccess::Unchecked { restored_at_ms } = record.database_access {
+            self.check_original(databases, &record)?;
             let is_in_use = self.is_in_use(databases, &record, restored_at_ms)?;
             let verdict = if is_in_use { DatabaseAccess::Refused } else { DatabaseAccess::Granted };
             // The first verdict stands: a later one may have seen this directory's own processes.
@@ -42,6 +44,28 @@ impl Installation {
             return Ok(());
         }
         Err(InstallationError::DatabaseInUse { data: self.data.clone(), databases: names(databases) })
+    }
+
+    /// Refuses the database of an original that is known to exist. While that is stopped, it renews nothing.
+    fn check_original(&self, databases: &[Server], record: &Record) -> Result<(), InstallationError> {
+        let probation = Probation::of(&self.data);
+        let Some(original) = probation.as_ref().and_then(Probation::original) else { return Ok(()) };
+        for database in databases {
+            let shards = postgres::neighbours::list(database, &self.clock)?;
+            let mut generations = shards.iter().map(stamp::restored_generation);
+            if generations
+                .any(|id| id != Some(record.identity.generation().id) && !is_restored_too(record, id))
+            {
+                let data = self.data.clone();
+                let original = original.to_owned();
+                return Err(InstallationError::OriginalExists {
+                    data,
+                    original,
+                    databases: names(databases),
+                });
+            }
+        }
+        Ok(())
     }
 
     fn is_in_use(
@@ -92,10 +116,8 @@ impl Installation {
 
                 // If the database was restored too, hosts that started after this directory's restore are part of the
                 // same recovery.
-                let mut known = record.sets.values().map(|set| set.identity.generation().id);
-                let is_restored_too = generation.is_some() && known.all(|id| Some(id) != generation);
                 for process in postgres::history::registrations(&meta) {
-                    if !is_restored_too || process.started_at / 1000 < restored_at_ms {
+                    if !is_restored_too(record, generation) || process.started_at / 1000 < restored_at_ms {
                         renewals.insert(process.renewed_at);
                     }
                 }
@@ -103,6 +125,11 @@ impl Installation {
         }
         Ok(renewals)
     }
+}
+
+/// Whether a shard of `generation` was restored since the directory last used it.
+fn is_restored_too(record: &Record, generation: Option<GenerationId>) -> bool {
+    generation.is_some_and(|id| record.sets.values().all(|set| set.identity.generation().id != id))
 }
 
 pub(super) fn names(databases: &[Server]) -> String {

@@ -53,6 +53,12 @@ pub enum InstallationError {
         dir = data.display()
     )]
     DatabaseInUse { data: PathBuf, databases: String },
+    #[error(
+        "{dir} is a restored copy of {original}, which still exists; if it is meant to change the data in {databases}, \
+         run `seawall installation rejoin --data {dir}`",
+        dir = data.display()
+    )]
+    OriginalExists { data: PathBuf, original: String, databases: String },
     #[error("the data is in {databases}, which an opened backup does not connect to")]
     Isolated { databases: String },
     #[error(transparent)]

@@ -22,6 +22,7 @@ use std::{fs, io};
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
 
+use crate::claim::Probation;
 use crate::files::{create_dir_durably, sync_dir};
 use crate::layout::{Found, ShardId, Storage, Survey};
 pub use error::InstallationError;
@@ -126,14 +127,15 @@ impl Installation {
         let Some(layout) = survey.layout_or_original() else { return Ok(()) };
         let is_complete = layout.entries.iter().all(|entry| !survey.all(entry.id).is_empty());
         if is_complete && !survey.found.iter().any(Found::has_moved) {
-            self.update(|record| record.insert(set, Engine::Sqlite, layout.created, &identity))?;
+            self.update(|record| record.insert(set, Engine::Sqlite, &layout, &identity))?;
         }
         Ok(())
     }
 
-    /// Lets a restored directory use its database although other processes do.
+    /// Lets a restored directory use its database and its registry although its original may too.
     pub fn rejoin(&self) -> Result<(), InstallationError> {
-        self.update(|record| record.database_access = DatabaseAccess::Granted)
+        self.update(|record| record.database_access = DatabaseAccess::Granted)?;
+        Probation::end(&self.data).map_err(InstallationError::file(&self.data))
     }
 
     /// Records the graph that the directory's feed uses.

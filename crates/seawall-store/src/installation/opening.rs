@@ -74,7 +74,7 @@ impl<'a> Opening<'a> {
             Some(identity) => identity.clone(),
             None => self.stamp(shards)?,
         };
-        self.installation.update(|record| record.insert(self.set, self.engine, layout.created, &identity))?;
+        self.installation.update(|record| record.insert(self.set, self.engine, layout, &identity))?;
         Ok(identity)
     }
 

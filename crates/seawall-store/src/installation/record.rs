@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{GenerationId, Identity, InstallationError, Relation};
 use crate::files::sync_dir;
+use crate::layout::Layout;
 use crate::sql::schema::check_version;
 
 const FILE: &str = "installation.json";
@@ -40,6 +41,9 @@ pub struct SetRecord {
     pub engine: Engine,
     /// The count at creation. The shards themselves record what splits have added.
     pub shards: u32,
+    /// The count in PostgreSQL after splits, which may have put shards on a server that a backup does not see.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_into: Option<u32>,
     pub identity: Identity,
     /// The generations that the directory used before. Two restores of one backup have no order of their own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -117,7 +121,7 @@ impl Record {
             .ok_or_else(|| InstallationError::file(&data.join(FILE))(ErrorKind::NotFound.into()))
     }
 
-    pub(super) fn insert(&mut self, set: &str, engine: Engine, shards: u32, identity: &Identity) {
+    pub(super) fn insert(&mut self, set: &str, engine: Engine, layout: &Layout, identity: &Identity) {
         let mut replaced = Vec::new();
         if let Some(previous) = self.sets.remove(set) {
             replaced = previous.replaced;
@@ -126,7 +130,14 @@ impl Record {
                 replaced.truncate(REPLACED_MAX);
             }
         }
-        self.sets.insert(set.to_owned(), SetRecord { engine, shards, identity: identity.clone(), replaced });
+
+        let shards = layout.created;
+        let current = layout.entries.len() as u32;
+        let split_into = (engine == Engine::Postgres && current != shards).then_some(current);
+        self.sets.insert(
+            set.to_owned(),
+            SetRecord { engine, shards, split_into, identity: identity.clone(), replaced },
+        );
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use seawall_store::claim::{DataDir, Probation};
 use seawall_store::installation::{Engine, Identity, Installation, Relation};
 use seawall_store::moving::{Move, Plan, Reshard};
 use seawall_store::{Files, OpenError, Server, ShardSet};
@@ -204,6 +205,12 @@ fn identity_survives_splits_moves_and_their_rollbacks() {
     directory.move_to(url).run(keep_going).unwrap();
     directory.move_to(url).complete().unwrap();
     assert_eq!(directory.identity(Some(url)), identity);
+
+    Reshard { databases: vec![Server::parse(url, None).unwrap()], ..directory.split() }
+        .run(keep_going)
+        .unwrap();
+    assert_eq!(directory.identity(Some(url)), identity);
+    assert_eq!(directory.installation().record().unwrap().sets["test"].split_into, Some(3));
 }
 
 #[test]
@@ -310,6 +317,10 @@ fn restored_directory_stays_out_of_a_database_in_use() {
 
     // The original was killed, and has left its registration.
     let successor = original.restored_copy();
+    let stopped = Directory::new();
+    Probation::begin(successor.path(), &[DataDir::of(stopped.path()).unwrap()]).unwrap();
+    successor.assert_refused(Some(url), "which still exists");
+    drop(stopped);
     let tick = || successor.clock.advance_monotonic(Duration::from_millis(500));
     during(tick, || successor.installation().check_access(&[Server::parse(url, None).unwrap()]).unwrap());
 

@@ -78,6 +78,33 @@ fn copy_and_original_share_no_traffic_through_one_registry() {
 }
 
 #[test]
+fn copy_does_not_register_in_place_of_a_stopped_original_until_told_to() {
+    let live = Site::temporary();
+    let _registry = live.in_subdirectory("registry").start(&["registry"]);
+    let ports = || -> Vec<Value> {
+        let instances = http_get(live.registry, "/v1/health/service/links").json();
+        instances.as_array().unwrap().iter().map(|it| it["Service"]["Port"].clone()).collect()
+    };
+    let run_original = || {
+        let mut original = live.start(&["links"]);
+        eventually("only the original is registered", || ports() == [live.links.port()]);
+        original.process.terminate().unwrap();
+        assert_eq!(original.wait_exit(), Some(0));
+    };
+    run_original();
+
+    let copy = Site { registry: live.registry, ..restore(&live) };
+    let _copy = copy.up(&["links"]);
+    wait_for_cause(copy.links, "may only be stopped");
+    run_original();
+    wait_for_cause(copy.links, "may only be stopped");
+    assert!(ports().is_empty());
+
+    stdout_of(&on_data(&copy, &["installation", "take-over"]));
+    eventually("the copy is registered", || ports() == [copy.links.port()]);
+}
+
+#[test]
 fn feed_keeps_to_its_graph_until_told_otherwise() {
     let site = Site::temporary();
     let graph = site.in_subdirectory("first").up(&["graph"]);

@@ -113,6 +113,8 @@ fn directory_that_a_restore_replaced_cannot_undo_it() {
     // A copy that writes no backup takes nothing over.
     site.back_up().unwrap();
     site.data = restored;
+    assert!(site.back_up().unwrap_err().to_string().contains("only stopped"));
+    seawall_store::claim::request_take_over(&site.data).unwrap();
     site.back_up().unwrap();
     site.data = original;
     assert!(site.back_up().unwrap_err().to_string().contains("has taken it over"));

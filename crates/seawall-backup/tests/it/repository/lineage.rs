@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use seawall_backup::catalog::Target;
-use seawall_store::claim::{RENEW_INTERVAL, request_take_over};
+use seawall_store::claim::request_take_over;
 use seawall_store::installation::Installation;
 use seawall_testkit::clock::TestClock;
 use seawall_testkit::wait::{HANG, eventually_blocking};
@@ -113,7 +113,12 @@ fn clone_continues_the_backups_only_if_it_is_not_behind_or_is_told_to() {
     assert!(old.back_up().unwrap_err().to_string().contains("is behind its backups"));
     assert_eq!(site.restore(None).unwrap(), b"second");
 
-    site.cloned().archive_all(["moved"]);
+    let moved = site.cloned();
+    assert!(moved.back_up().unwrap_err().to_string().contains("only stopped"));
+    let retired = site.dir.path().join("retired");
+    fs::rename(&site.data, &retired).unwrap();
+    moved.archive_all(["moved"]);
+    fs::rename(retired, &site.data).unwrap();
     assert!(site.back_up().unwrap_err().to_string().contains("is behind its backups"));
     request_take_over(&old.data).unwrap();
     old.archive("first");
@@ -125,18 +130,12 @@ fn restored_copy_waits_for_the_original_and_then_fences_it() {
     let site = Site::new();
     let original = site.start();
     site.archive("first");
-    let clock = TestClock::new();
-    let copy = Site { clock: clock.clone(), ..site.restored() };
+    let copy = site.restored();
     let restored = copy.start();
     copy.wait_until_blocked("held");
     site.archive("still live");
 
-    // To the copy, the original now seems not to renew.
-    eventually_blocking("the copy takes over", || {
-        let is_waiting = copy.metric("blocked{source=\"data\",reason=\"held\"}") == 1.0;
-        clock.advance(RENEW_INTERVAL * u32::from(is_waiting));
-        !is_waiting
-    });
+    request_take_over(&copy.data).unwrap();
     copy.archive("new");
     site.write("old");
     restored.stop(HANG);

@@ -176,11 +176,11 @@ fn idle_hour_takes_few_requests_and_stays_restorable() {
     idle(2);
     let before = requests.load(Ordering::SeqCst);
     let early = site.clock.wall();
-    idle(12);
+    idle(8);
     let in_an_hour = requests.load(Ordering::SeqCst) - before;
     println!("{in_an_hour} requests");
-    // Half of the 60 that an installation may make; the rest is for the file stores.
-    assert!(in_an_hour <= 30, "{in_an_hour}");
+    // Three hosts may make 60, and 15 of those renew the claims on two file stores.
+    assert!(in_an_hour <= 15, "{in_an_hour}");
 
     let late = site.clock.wall();
     assert_eq!(reader.restore(Some(late)).unwrap(), b"first");

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Output;
+use std::process::{Command, Output};
 
 use seawall_drill::block_on;
 use seawall_testkit::needs;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::chat::{Member, UNLIMITED};
 use super::{PHOTO, download, path_of, stored};
 use crate::chat_server::{ChatServer, string};
-use crate::harness::{CHAT_NO_SHEDDING, Site, assert_contains, eventually, json_of, stdout_of};
+use crate::harness::{CHAT_NO_SHEDDING, Site, assert_contains, eventually, json_of, seawall, stdout_of};
 
 /// A data directory and its configuration.
 struct Host {
@@ -123,8 +123,31 @@ fn a_copy_leaves_the_bucket_alone_until_the_original_is_gone_and_then_brings_fil
     assert!(is_served(&live, &kept) && !is_stored(&deleted));
 
     drop((live, rehearsal));
+    fs::remove_dir_all(original.data()).unwrap();
     let successor = copy.start();
     eventually("the store has the copy's files", || is_served(&successor, &deleted) && !is_stored(&kept));
+}
+
+#[test]
+fn a_clone_without_backups_deletes_no_shared_file_until_it_takes_over() {
+    let files = tempfile::tempdir().unwrap();
+    let [original, clone] =
+        [(); 2].map(|()| Host::new(&[format!("chat.files.url={}", files.path().display())]));
+    let mut chat = original.start();
+    let channel = Channel::create(&chat);
+    let message = channel.send(&chat);
+    chat.up.process.terminate().unwrap();
+    chat.up.wait_exit();
+    stdout_of(&Command::new("cp").arg("-a").args([original.data(), clone.data()]).output().unwrap());
+
+    let chat = clone.start();
+    channel.delete(&chat, &message);
+    eventually("the clone is refused", || chat.up.log().contains("deleted files stay in the file store"));
+    assert!(is_served(&chat, &channel.send(&chat)));
+    assert!(is_served(&original.start(), &message));
+
+    stdout_of(&seawall(&["installation", "take-over", "--data", clone.data().to_str().unwrap()]));
+    eventually("the file is deleted", || !files.path().join(key_of(&message)).exists());
 }
 
 #[test]
