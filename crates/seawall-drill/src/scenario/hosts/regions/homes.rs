@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::super::journal::System;
 use super::super::{POLL_INTERVAL, Run, members};
-use super::{EAST, WEST};
+use super::{EAST, REGIONS, WEST};
 use crate::scenario::DrillError;
 use crate::scenario::traffic::{TIMEOUT, Traffic};
 
@@ -80,15 +80,15 @@ impl Homes {
     }
 
     /// Waits for it, and returns when it was acknowledged.
-    pub(super) async fn first_write_in_west(&self, run: &Run<'_>) -> Result<Mono, DrillError> {
+    pub(super) async fn first_write_in(&self, run: &Run<'_>, region: usize) -> Result<Mono, DrillError> {
         let deadline = run.now() + run.recovery_timeout();
         while run.now() < deadline {
-            if let Some((_, acknowledged)) = lock(&self.seen).writes[WEST].first() {
+            if let Some((_, acknowledged)) = lock(&self.seen).writes[region].first() {
                 return Ok(*acknowledged);
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(DrillError::not_serving("west took no write", run.recovery_timeout()))
+        Err(DrillError::not_serving(format!("{} took no write", REGIONS[region]), run.recovery_timeout()))
     }
 
     /// The writes that `east` took although they were sent after the first in `west`, and the time between the homes.

@@ -18,16 +18,16 @@ const RTO: Target = Target::at_most(
     "until every operation of every system succeeds",
 );
 const LOST: &str = "lost in the failover";
-const LOST_SPAN: &str = "time that the lost writes span (RPO)";
+pub(super) const LOST_SPAN: &str = "time that the lost writes span (RPO)";
 const MISSED: Target =
     Target::at_most("chat messages missed", 0.0, "messages", "each session gets every message that survived");
 const FAILBACK: Target =
     Target::informational("outage, failback", "s", "from the command until the last failure");
 const FAILED: Target = Target::informational(FAILED_REQUESTS, "requests", "the clients do not retry");
 
-const LAG_MAX: Duration = Duration::from_secs(5);
-const HOLD: &str = "failover = 'automatic'\nlag_max = '5s'\non_lag = 'hold'";
-const ALERT: &str = "failover = 'automatic'\nlag_max = '5s'\non_lag = 'alert'";
+pub(super) const LAG_MAX: Duration = Duration::from_secs(5);
+pub(super) const HOLD: &str = "failover = 'automatic'\nlag_max = '5s'\non_lag = 'hold'";
+pub(super) const ALERT: &str = "failover = 'automatic'\nlag_max = '5s'\non_lag = 'alert'";
 /// Well below the time after which Patroni gives up a synchronous standby.
 const SYNCHRONOUS_CUT: Duration = Duration::from_secs(2);
 

@@ -12,16 +12,20 @@ mod local_reads;
 pub(in crate::scenario) mod loss;
 pub(in crate::scenario) mod partition;
 mod resolver;
+pub(in crate::scenario) mod second_failure;
 mod sites;
 
 use std::time::Duration;
 
 use seawall_policy::Mono;
+use serde_json::Value as Json;
 
 pub(super) use self::sites::Sites;
 use super::cluster::Cluster;
 use super::journal::System;
-use super::{Run, measure, on_network};
+use super::setup::OPERATOR_PORT;
+use super::{POLL_INTERVAL, Run, api, measure, on_network};
+use crate::scenario::traffic::{TIMEOUT, Traffic};
 use crate::scenario::{DrillError, Repeat, RunContext, Scenario, Value};
 
 /// A layout leaves some of them idle.
@@ -112,4 +116,23 @@ async fn approve_until(
 /// The longest outage of any system in a phase.
 fn longest_outage(run: &Run<'_>, phase: usize) -> Value {
     Value::longest(System::ALL.into_iter().map(|system| run.load.journal.outage(system, &run.phases[phase])))
+}
+
+/// Returns the first `GET /v1/regions` in `region` that meets the condition.
+async fn wait_for(
+    run: &Run<'_>,
+    region: usize,
+    problem: &str,
+    is_met: impl Fn(&Json) -> bool,
+) -> Result<Json, DrillError> {
+    let mut operator = Traffic::connect(run.cluster.direct(OPERATOR_PORT).swap_remove(region));
+    let deadline = run.now() + run.recovery_timeout();
+    while run.now() < deadline {
+        let response = operator.send(api::get("/v1/regions"), TIMEOUT).await;
+        if let Some(status) = response.ok().and_then(|response| api::parse(&response).ok()).filter(&is_met) {
+            return Ok(status);
+        }
+        tokio::time::sleep(5 * POLL_INTERVAL).await;
+    }
+    Err(DrillError::not_serving(problem, run.recovery_timeout()))
 }

@@ -8,15 +8,13 @@ use std::time::Duration;
 use serde_json::Value as Json;
 use tokio::time::sleep;
 
-use super::super::setup::OPERATOR_PORT;
-use super::super::{FAILED_REQUESTS, POLL_INTERVAL, Run, api, audit};
+use super::super::{FAILED_REQUESTS, Run, audit};
 use super::at_risk::{AtRisk, REUSED};
 use super::homes::Homes;
-use super::{EAST, Layout, ThirdSite, WEST, WITNESS};
-use crate::scenario::traffic::{TIMEOUT, Traffic};
+use super::{EAST, Layout, ThirdSite, WEST, WITNESS, wait_for};
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
-const TWO_PRIMARIES: Target =
+pub(super) const TWO_PRIMARIES: Target =
     Target::at_most("two primaries at once", 0.0, "samples", "both servers are asked five times a second");
 const LATE_WRITES: Target = Target::at_most(
     "writes in the old home",
@@ -54,7 +52,7 @@ const CONTROLS: &[NegativeControl] = &[NegativeControl {
     control: Control::Without(Mechanism::Fence),
     breaks: &[TWO_PRIMARIES.name, LATE_WRITES.name],
 }];
-const TWO_SITES: Layout = Layout { is_synchronous: false, third_site: None, settings: "" };
+pub(super) const TWO_SITES: Layout = Layout { is_synchronous: false, third_site: None, settings: "" };
 
 const fn targets(first: Target, second: Target) -> [Target; 12] {
     use audit::{ACKNOWLEDGED, DUPLICATED, WRONG};
@@ -124,7 +122,8 @@ async fn witnessed(run: &mut Run<'_>, has_fence: bool) -> Result<(), DrillError>
     // Until a lease that was not renewed would have ended.
     run.wait_until_serving(3 * STALL).await;
     let seen =
-        wait_for(run, "east had no primary", |status| status["databases"][0]["primary"].is_string()).await?;
+        wait_for(run, WEST, "east had no primary", |status| status["databases"][0]["primary"].is_string())
+            .await?;
     let promotions =
         seen["databases"][0]["members"][EAST]["timeline"].as_u64().map_or(1, |timeline| timeline - 1);
     let operations = seen["operations"].as_array().map_or(0, Vec::len);
@@ -136,7 +135,7 @@ async fn witnessed(run: &mut Run<'_>, has_fence: bool) -> Result<(), DrillError>
     if !has_fence {
         approve(run).await?;
     }
-    let first = homes.first_write_in_west(run).await?;
+    let first = homes.first_write_in(run, WEST).await?;
     run.repeat.record(TAKEOVER.name, Value::seconds(Some(first.since(cut_at))));
     sleep(OVERLAP).await;
     let at_risk = AtRisk::take(run, cut_at, IN_FLIGHT).await;
@@ -152,7 +151,7 @@ async fn unwitnessed(run: &mut Run<'_>, has_fence: bool) -> Result<(), DrillErro
     run.cluster.network.partition(&[east], &[west])?;
     let homes = Homes::watch(run)?;
     let is_asked = |status: &Json| status["regions"][EAST]["awaiting_approval"].is_string();
-    wait_for(run, "west did not ask for approval", is_asked).await?;
+    wait_for(run, WEST, "west did not ask for approval", is_asked).await?;
     run.note("west asks for approval".to_owned());
     sleep((cut_at + UNAPPROVED_FOR).since(run.now())).await;
     run.repeat.record(UNAPPROVED.name, Value::Measured(f64::from(u8::from(homes.was_west_primary()))));
@@ -164,7 +163,7 @@ async fn unwitnessed(run: &mut Run<'_>, has_fence: bool) -> Result<(), DrillErro
     let at_risk = AtRisk::take(run, cut_at, IN_FLIGHT).await;
     let approved_at = run.now();
     approve(run).await?;
-    let first = homes.first_write_in_west(run).await?;
+    let first = homes.first_write_in(run, WEST).await?;
     run.repeat.record(APPROVED.name, Value::seconds(Some(first.since(approved_at))));
     sleep(OVERLAP).await;
     record_writes(run, &homes);
@@ -193,7 +192,7 @@ fn record_writes(run: &mut Run<'_>, homes: &Homes) {
 /// Waits until the old home follows the new one, and the clients are served.
 async fn finish(run: &mut Run<'_>, homes: &Homes, at_risk: AtRisk) -> Result<(), DrillError> {
     let follows = |status: &Json| status["databases"][0]["members"][EAST]["lag_bytes"].is_u64();
-    wait_for(run, "east did not follow west", follows).await?;
+    wait_for(run, WEST, "east did not follow west", follows).await?;
     run.begin("east follows west".to_owned());
     if !run.wait_until_serving(run.seconds(3, 10)).await {
         return Err(DrillError::not_serving("the clients were not served again", run.recovery_timeout()));
@@ -203,18 +202,4 @@ async fn finish(run: &mut Run<'_>, homes: &Homes, at_risk: AtRisk) -> Result<(),
     run.repeat.record(LOST.name, Value::Measured(losses.count as f64));
     run.repeat.record(REUSED.name, Value::Measured(losses.reused as f64));
     Ok(())
-}
-
-/// Returns the first `GET /v1/regions` in `west` that meets the condition.
-async fn wait_for(run: &Run<'_>, problem: &str, is_met: impl Fn(&Json) -> bool) -> Result<Json, DrillError> {
-    let mut operator = Traffic::connect(run.cluster.direct(OPERATOR_PORT).swap_remove(WEST));
-    let deadline = run.now() + run.recovery_timeout();
-    while run.now() < deadline {
-        let response = operator.send(api::get("/v1/regions"), TIMEOUT).await;
-        if let Some(status) = response.ok().and_then(|response| api::parse(&response).ok()).filter(&is_met) {
-            return Ok(status);
-        }
-        sleep(5 * POLL_INTERVAL).await;
-    }
-    Err(DrillError::not_serving(problem, run.recovery_timeout()))
 }
