@@ -7,7 +7,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
 use bytes::Bytes;
-use seawall_consensus::entry::NodeId;
+use seawall_consensus::entry::{Entry, NodeId};
 use seawall_consensus::recovery::{self, RecoveryPoint, StoppedNode};
 pub use seawall_consensus::{ReplicaError, SNAPSHOT_BYTES_MAX};
 use seawall_consensus::{SnapshotWriter, StateMachine};
@@ -125,6 +125,29 @@ pub fn delete_restored_keys(data: &Path, prefix: &str, kept: &[&str]) -> Result<
 
     let id = node.id();
     mark_restored(node, id).map(drop)
+}
+
+/// After [`finish_restore`], revokes the tokens that the stopped server in the data directory `later` has revoked.
+pub fn repeat_revocations(data: &Path, later: &Path) -> Result<(), ReplicaError> {
+    let Some(later) = open_node(&later.join(RAFT_DIR))? else { return Ok(()) };
+    let Some(mut node) = open_node(&data.join(RAFT_DIR))? else { return Ok(()) };
+    let commands = node.machine.0.revocations_in(&later.machine.0);
+    if commands.is_empty() {
+        return Ok(());
+    }
+    node.machine.execute(&commands);
+
+    let id = node.id();
+    mark_restored(node, id).map(drop)
+}
+
+/// The key that a record of the Raft log writes, if it is the write of a single key.
+#[must_use]
+pub fn key_written_by(record: Vec<u8>) -> Option<String> {
+    match decode(&Entry::decode(record.into()).ok()?.as_command()?).ok()? {
+        Command::Put { key, .. } | Command::Acquire { key, .. } => Some(key),
+        _ => None,
+    }
 }
 
 fn mark_restored(mut node: OfflineNode, id: NodeId) -> Result<BackupSummary, ReplicaError> {

@@ -6,7 +6,7 @@
 use serde::Deserialize;
 
 use super::kv::Kv;
-use super::{Effects, Machine};
+use super::{Command, Effects, Machine};
 
 /// One token per key. Every process that accepts shared tokens watches it.
 pub const TOKENS: &str = seawall_cluster::tokens::PREFIX;
@@ -108,6 +108,35 @@ impl Machine {
                 self.kv.copy_unlocked(key, entry);
             }
         }
+    }
+
+    /// The commands that revoke what `later`, a later state of this registry, has revoked, and that keep out
+    /// the hosts that it has removed. They add no access.
+    pub(crate) fn revocations_in(&self, later: &Machine) -> Vec<Command> {
+        let mut commands = Vec::new();
+        for (key, entry) in later.kv.under(TOKENS) {
+            let is_new_tombstone = key.starts_with(crate::removed::DIRECTORY) && self.kv.get(key).is_none();
+            if is_new_tombstone || (is_revoked(&later.kv, key) && !is_revoked(&self.kv, key)) {
+                commands.push(Command::Put {
+                    key: key.clone(),
+                    value: entry.value.to_vec(),
+                    flags: 0,
+                    cas: None,
+                });
+            }
+        }
+
+        // A registry that was emptied in between lacks the ACL tokens too.
+        let began = |machine: &Machine| machine.kv.get(ACL_REVISION).map(|entry| entry.created);
+        if began(self) == began(later) {
+            for (key, entry) in self.kv.under(TOKENS).filter(|(key, _)| !key.starts_with(ACL)) {
+                if TokenRecord::of(&entry.value) == TokenRecord::Acl && later.kv.get(key).is_none() {
+                    let info = format!("{ACL}token/{}", &key[TOKENS.len()..]);
+                    commands.extend([key.clone(), info].map(|key| Command::Delete { key, cas: None }));
+                }
+            }
+        }
+        commands
     }
 
     /// Whether `current` never had ACLs, or has only restored them from an earlier backup of the same registry.

@@ -1,12 +1,13 @@
 //! `seawall backup` and `seawall restore`. They work on files and the repository, with or without a running process.
 
 mod data;
-mod open;
+pub(crate) mod open;
 mod parts;
 pub(super) mod postgres;
 mod progress;
 mod replace;
 pub(crate) mod restore;
+mod revocations;
 
 use std::fs::File;
 use std::io::Write;

@@ -33,6 +33,7 @@ pub(super) fn run(config: &Config, request: &Request, data: &Path) -> Result<Res
     let result = into_empty(config, &request, &staging).and_then(|restored| {
         let own = installation.record().map_err(failed)?;
         check_fit(&own, data, &staging, &request.only)?;
+        super::revocations::repeat_from_directory(&staging, data);
 
         for system in &request.only {
             layout::mark_left_out(data, *system).map_err(|error| Failure::cannot_write(data, error))?;

@@ -6,10 +6,11 @@ use std::process::ExitCode;
 use seawall_backup::catalog::Target;
 use seawall_backup::restore::Restored;
 use seawall_backup::snapshot::CONFIG_DIR;
+use seawall_store::claim::Probation;
 
 use super::data::{failed, open};
 use super::progress::with_bar;
-use super::replace;
+use super::{replace, revocations};
 use crate::cmd::terminal::{escape, print};
 use crate::config::Config;
 use crate::exit::Failure;
@@ -51,7 +52,16 @@ pub(super) fn run(config: &Config, request: &Request, data: &Path, json: bool) -
 pub(crate) fn into_empty(config: &Config, request: &Request, data: &Path) -> Result<Restored, Failure> {
     let repository = open(config)?;
     let purpose = Purpose::Restore { takes_over: request.takes_over };
-    let finish = |dir: &Path, position: &str| finish(dir, position, config, purpose, &request.only);
+    // An opened backup accepts none of the registry's tokens.
+    let may_lack_revocations =
+        (request.target.until.is_some() || request.target.snapshot.is_some()) && !config.origin.is_isolated;
+    let finish = |dir: &Path, position: &str| {
+        let finished = finish(dir, position, config, purpose, &request.only)?;
+        if may_lack_revocations {
+            revocations::repeat_from_backups(dir, &repository);
+        }
+        Ok(finished)
+    };
     with_bar("restoring", |progress| repository.restore(&request.target, data, &finish, progress))
         .map_err(failed)
 }
@@ -65,6 +75,21 @@ pub(super) fn describe(restored: &Restored, target: &Target, data: &Path) -> Vec
     }
     lines.extend(finished.problems.iter().map(|problem| format!("problem: {problem}")));
     lines
+}
+
+fn describe_succession(data: &Path) -> String {
+    let take_over = format!("`seawall installation take-over --data {}`", data.display());
+    match Probation::of(data).as_ref().map(Probation::original) {
+        None => "This copy replaces the original when it starts.".to_owned(),
+        Some(Some(original)) => format!(
+            "The original, {original}, still exists and keeps its backups, file stores, database and registrations. \
+             To replace it, run {take_over}."
+        ),
+        Some(None) => format!(
+            "If the old machine is lost or retired, run {take_over}. Otherwise backups, and uploads to a files.url, \
+             wait 10 minutes for it, and registrations in another host's registry 2."
+        ),
+    }
 }
 
 fn next_steps(
@@ -94,15 +119,8 @@ fn next_steps(
     }
 
     if !is_in_place && !request.takes_over {
-        lines.push(
-            "This copy replaces the original when it starts. For a rehearsal, use `seawall backup open`."
-                .into(),
-        );
-        lines.push(format!(
-            "If the old machine is lost, run `seawall installation take-over --data {}`. Otherwise backups, and \
-             uploads to a files.url, wait 10 minutes for it.",
-            data.display()
-        ));
+        lines.push(describe_succession(data));
+        lines.push("For a rehearsal, use `seawall backup open`.".into());
     }
 
     let names = |left_out: bool| {
