@@ -36,7 +36,7 @@ pub mod time;
 pub mod uploads;
 pub mod verify;
 
-pub use archiver::Archiver;
+pub use archiver::{Archiver, Hooks};
 pub use config::Config;
 pub use error::Error;
 pub use metrics::Metrics;

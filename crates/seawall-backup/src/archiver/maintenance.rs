@@ -98,8 +98,13 @@ fn verify_if_due(
         return Ok(());
     }
     let scratch = context.data.join(STATE_DIR).join(SCRATCH_DIR);
-    let result =
-        repository.verify(&Target::default(), Extent::Target, &scratch, &*context.finish, &|_, _| ())?;
+    let result = repository.verify(
+        &Target::default(),
+        Extent::Target,
+        &scratch,
+        &*context.hooks.finish,
+        &|_, _| (),
+    )?;
     metrics.verify_problems.set(result.problems.len() as i64);
     // An idle directory would otherwise keep a damaged snapshot for a day.
     context.needs_snapshot.fetch_or(result.restored.is_none(), Ordering::Relaxed);

@@ -33,6 +33,7 @@ use seawall_net::host::chain;
 use seawall_net::tasks::panic_text;
 use seawall_policy::Clock;
 
+use crate::capture::CanWait;
 use crate::metrics::SourceMetrics;
 use crate::ownership::{Term, Writer};
 use crate::restore::FinishFn;
@@ -47,7 +48,14 @@ const RESTART_PAUSE_MAX: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LOCK_FILE: &str = "lock";
 
-type ConfigFiles = dyn Fn() -> Vec<PathBuf> + Send + Sync;
+/// What only the systems know, which this crate cannot import.
+pub struct Hooks {
+    /// Lists the files to add to a snapshot.
+    pub config_files: Box<dyn Fn() -> Vec<PathBuf> + Send + Sync>,
+    /// Checks a test restore.
+    pub finish: Box<FinishFn>,
+    pub can_wait: CanWait,
+}
 
 /// The handle of the archiving threads.
 pub struct Archiver {
@@ -60,8 +68,7 @@ pub struct Archiver {
 struct Context {
     config: Config,
     data: PathBuf,
-    config_files: Box<ConfigFiles>,
-    finish: Box<FinishFn>,
+    hooks: Hooks,
     clock: Arc<dyn Clock>,
     stop: Arc<Stop>,
     uploads: Uploads,
@@ -73,13 +80,10 @@ struct Context {
 
 impl Archiver {
     /// Starts archiving `data`, as soon as no other process does. Failures are logged, counted and retried.
-    ///
-    /// `config_files` lists the files to add to a snapshot, and `finish` checks a test restore.
     pub fn start(
         config: Config,
         data: PathBuf,
-        config_files: Box<ConfigFiles>,
-        finish: Box<FinishFn>,
+        hooks: Hooks,
         clock: Arc<dyn Clock>,
         metrics: Metrics,
         uploads: Uploads,
@@ -92,8 +96,7 @@ impl Archiver {
         let context = Arc::new(Context {
             config,
             data,
-            config_files,
-            finish,
+            hooks,
             clock,
             stop: stop.clone(),
             uploads,

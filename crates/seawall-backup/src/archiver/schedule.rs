@@ -39,7 +39,10 @@ impl Contents {
             let modified = file.metadata().and_then(|metadata| metadata.modified()).ok();
             (file, modified)
         };
-        Contents { checkpoint, config_files: (context.config_files)().into_iter().map(with_time).collect() }
+        Contents {
+            checkpoint,
+            config_files: (context.hooks.config_files)().into_iter().map(with_time).collect(),
+        }
     }
 }
 

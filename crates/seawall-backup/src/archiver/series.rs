@@ -124,6 +124,7 @@ impl Shared {
         mut reading: Reading,
     ) -> Result<End, Error> {
         let context = &self.context;
+        capture.defer(context.hooks.can_wait);
         let mut spool = Spool::new(context.data.join(STATE_DIR), self.metrics.spooled_bytes.clone());
         let mut schedule = Schedule::after(context, last.number);
         let mut tick = context.clock.now();
@@ -190,7 +191,7 @@ impl Shared {
         checkpoint: Checkpoint,
     ) -> impl FnOnce() -> Result<(), Error> + Send + use<> {
         let placement = Placement { elapsed_ms: self.term.elapsed_ms(&*self.context.clock), follows: None };
-        let config_files = (self.context.config_files)();
+        let config_files = (self.context.hooks.config_files)();
         let repository = self.repository.clone();
         let metrics = self.metrics.clone();
         let newest = self.newest_manifest.clone();

@@ -15,6 +15,7 @@ use seawall_store::archive::{Follower, Position, ReadError, descriptors, is_in_w
 
 use super::CaptureError;
 use super::background::{Background, Databases};
+use super::deferred::Deferred;
 use super::listing::{self, Lister, Listing, Stamp};
 use super::outgoing::Outgoing;
 use super::plain::{self, Plain};
@@ -67,6 +68,7 @@ pub(super) struct Checkpoints {
     listing: Listing,
     /// The append-only files. Holding them open keeps their inode numbers from being reused.
     logs: BTreeMap<String, Plain>,
+    pub(super) deferred: Deferred,
 }
 
 impl Checkpoints {
@@ -76,6 +78,7 @@ impl Checkpoints {
             lister: Lister::default(),
             listing: Listing::new(),
             logs: BTreeMap::new(),
+            deferred: Deferred::default(),
         }
     }
 
@@ -122,7 +125,9 @@ impl Checkpoints {
         self.follow(&listing, &mut databases)?;
         let followers = &mut databases.followers;
         let plains = self.open_plain_files(&listing, followers, wants_all)?;
-        let mut has_changes = wants_all || !plains.is_empty() || listing.keys().ne(self.listing.keys());
+        let mut has_changes = wants_all
+            || listing.keys().ne(self.listing.keys())
+            || plains.iter().any(|(name, plain)| !self.can_wait(name, &listing[name], plain));
         for (name, (_, follower)) in &*followers {
             has_changes |= self.at(name, follower.has_changes())?;
         }
@@ -160,7 +165,13 @@ impl Checkpoints {
             all.extend(wants_all.then(|| update(0)));
         }
         (self.listing, self.logs) = (listing, logs);
+        self.deferred.on_checkpoint();
         Ok(Checkpoint { time, changes, all })
+    }
+
+    fn can_wait(&mut self, name: &str, stamp: &Stamp, plain: &Plain) -> bool {
+        let is_same_file = self.listing.get(name).is_some_and(|before| before.is_same_file(stamp));
+        is_same_file && self.logs.get(name).is_some_and(|sent| self.deferred.covers(name, plain, sent.len))
     }
 
     /// Makes the followers match the databases in `listing`.

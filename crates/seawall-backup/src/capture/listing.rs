@@ -76,7 +76,7 @@ fn is_excluded(path: &str) -> bool {
             let is_temporary_format =
                 name.strip_prefix("format.").is_some_and(|pid| pid.parse::<u32>().is_ok());
             // Uploaded files have a backup of their own.
-            let directories = [uploads::DIRECTORY, "forgotten", "lost+found"];
+            let directories = [uploads::DIRECTORY, "forgotten", "witness", "lost+found"];
             name.starts_with("seawall.pid") || is_temporary_format || directories.contains(&name)
         }
         "registry" => name.ends_with(".new"),

@@ -13,6 +13,7 @@
 
 mod background;
 mod checkpoint;
+mod deferred;
 mod listing;
 mod outgoing;
 mod plain;
@@ -27,6 +28,7 @@ use seawall_store::archive::ReadError;
 use crate::sink::Sink;
 use background::Background;
 use checkpoint::{Checkpoint, Checkpoints, Update};
+pub use deferred::CanWait;
 
 /// Follows the changes to a data directory. All methods block.
 ///
@@ -117,6 +119,11 @@ impl Capture {
             capture.checkpoints.take(&capture.background, &*capture.clock, true)?;
         let snapshot = Snapshot { time, files: all, _background: capture.background.clone() };
         Ok((capture, snapshot))
+    }
+
+    /// From now on, the log records that `can_wait` accepts are written only with another change.
+    pub fn defer(&mut self, can_wait: CanWait) {
+        self.checkpoints.deferred.can_wait = Some(can_wait);
     }
 
     /// Takes a checkpoint, writes the changes since the previous one (nothing, if there are none), and returns its

@@ -79,7 +79,7 @@ impl Plain {
     }
 
     /// Replaces `buffer` with as many bytes as a sink takes at once, or fewer at the end.
-    fn read(&self, from: u64, buffer: &mut Vec<u8>) -> io::Result<()> {
+    pub(super) fn read(&self, from: u64, buffer: &mut Vec<u8>) -> io::Result<()> {
         buffer.resize((self.len - from).min(WRITE_MAX as u64) as usize, 0);
         let (wanted, mut filled) = (buffer.len(), 0);
         match &self.content {

@@ -1,6 +1,6 @@
 //! Connects the backup crate to the systems, which it cannot import.
 
-mod coverage;
+pub(crate) mod coverage;
 pub(crate) mod finish;
 pub(crate) mod layout;
 
@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use seawall_backup::pgbackrest::Scheduler;
 use seawall_backup::verify::Extent;
-use seawall_backup::{Archiver, Metrics};
+use seawall_backup::{Archiver, Hooks, Metrics};
 use seawall_net::host::chain;
+use seawall_operator::regions::topology::PATRONI_NAMESPACE;
 use seawall_policy::Clock;
+use seawall_store::claim::Probation;
 use tokio::sync::watch;
 
 use crate::cmd::store::SETS;
@@ -50,9 +52,29 @@ pub(super) fn start(
         finished.problems.extend(coverage::moved_away(finished.in_postgres.keys().copied(), &config));
         Ok(finished)
     });
-    let archiver =
-        Archiver::start(section, data.to_owned(), files, finish, clock.clone(), metrics.clone(), uploads);
+    let hooks = Hooks { config_files: files, finish, can_wait: is_patroni_position };
+    let archiver = Archiver::start(section, data.to_owned(), hooks, clock.clone(), metrics.clone(), uploads);
     archiver.map(Some).map_err(|error| chain(&error))
+}
+
+/// Each Patroni member publishes its WAL position every second, and does so again after a restore.
+fn is_patroni_position(record: Vec<u8>) -> bool {
+    let Some(key) = seawall_registry::recovery::key_written_by(record) else { return false };
+    let parts: Vec<&str> = key.split('/').collect();
+    let [PATRONI_NAMESPACE, _scope, rest @ ..] = &parts[..] else { return false };
+    matches!(rest, ["members", _] | ["status"] | ["optime", "leader"])
+}
+
+/// Lets a restored directory's systems register at once if they use the registry of this process.
+pub(super) fn note_own_registry(data: &Path, systems: &[super::System], config: &Config) {
+    let port = format!(":{}", config.registry.listen.port());
+    let is_own = systems.contains(&super::System::Registry)
+        && config.discovery.registry.iter().any(|address| address.ends_with(&port));
+    if let Some(probation) = Probation::of(data).filter(|_| is_own)
+        && let Err(error) = probation.note_own_registry()
+    {
+        tracing::warn!(%error, "cannot record that this copy has a registry of its own");
+    }
 }
 
 /// Starts the backups of this host's PostgreSQL, if it has one.

@@ -60,6 +60,8 @@ use bytes::Bytes;
 
 pub use disk::{Directory, Disk, MemoryDisk};
 pub use error::{Damaged, Error, OpenError};
+#[doc(hidden)]
+pub use segment::peek_record;
 
 use crate::limits;
 use disk::File;

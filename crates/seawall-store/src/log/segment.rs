@@ -88,6 +88,17 @@ pub(super) fn encode_record(
     header[..4].copy_from_slice(&checksum.to_le_bytes());
 }
 
+/// The body and the length of the record that `bytes` start with, for a reader that follows a file as it grows.
+/// `None` unless it is complete and intact.
+#[must_use]
+pub fn peek_record(bytes: &[u8]) -> Option<(Vec<u8>, usize)> {
+    let header = bytes.get(..UNIT).filter(|header| header[4..8] == RECORD_MAGIC)?;
+    let len = u32_at(header, 8) as usize;
+    let padded = bytes[UNIT..].get(..len.next_multiple_of(UNIT))?;
+    let body = padded[..len].iter().map(|byte| byte ^ BODY_MASK);
+    (crc32c::crc32c(padded) == u32_at(header, 12)).then(|| (body.collect(), UNIT + padded.len()))
+}
+
 /// Also covers the record's position, so that data from another file or offset is never mistaken for it.
 fn header_checksum(header: &[u8], sequence: u64, offset: u64) -> u32 {
     let checksum = crc32c::crc32c(&header[4..UNIT]);

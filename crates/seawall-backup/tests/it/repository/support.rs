@@ -7,7 +7,7 @@ use seawall_backup::restore::Finished;
 use seawall_backup::snapshot::Source;
 use seawall_backup::uploads::Uploads;
 use seawall_backup::verify::Extent;
-use seawall_backup::{Archiver, Config, Error, Metrics, Repository};
+use seawall_backup::{Archiver, Config, Error, Hooks, Metrics, Repository};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
 use seawall_policy::{Clock, Rng, Wall};
@@ -57,16 +57,8 @@ impl Site {
     pub(crate) fn start(&self) -> Archiver {
         let (config, data, clock) = (self.config.clone(), self.data.clone(), self.clock.clone());
         let uploads = Uploads::new(&config, &data, Vec::new(), None, clock.clone());
-        Archiver::start(
-            config,
-            data,
-            Box::new(Vec::new),
-            Box::new(accept),
-            clock,
-            self.metrics.clone(),
-            uploads,
-        )
-        .unwrap()
+        let hooks = Hooks { config_files: Box::new(Vec::new), finish: Box::new(accept), can_wait: |_| false };
+        Archiver::start(config, data, hooks, clock, self.metrics.clone(), uploads).unwrap()
     }
 
     pub(crate) fn back_up(&self) -> Result<seawall_backup::catalog::Manifest, Error> {
