@@ -193,7 +193,7 @@ fn find_corruption(dir: &Path, set: &str) -> Result<Option<String>, FinishError>
 
 fn recorded_shards(record: Option<&Record>, set: &str, engine: Engine) -> Option<usize> {
     let recorded = record?.sets.get(set)?;
-    (recorded.engine == engine).then_some(recorded.shards as usize)
+    (recorded.engine == engine).then_some(recorded.split_into.unwrap_or(recorded.shards) as usize)
 }
 
 /// The files decide where there is no record yet, and while a move is half done.

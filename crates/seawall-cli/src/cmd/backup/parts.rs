@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use clap::ValueEnum;
+use seawall_store::Server;
 
 use super::postgres;
 use crate::config::Config;
@@ -24,6 +25,8 @@ pub(super) struct Parts {
     /// Without `--only`, which acknowledges that the other part is left out.
     is_for_all: bool,
     names_database: bool,
+    /// The distinct host lists in `store.url`.
+    servers: BTreeSet<String>,
     json: bool,
 }
 
@@ -46,6 +49,7 @@ impl Parts {
             postgres: only.map_or(config.backup.postgres.is_enabled(), |part| part == Part::Postgres),
             is_for_all: only.is_none(),
             names_database: !config.store.url.is_empty() || !config.links.analytics.database.is_empty(),
+            servers: servers(config),
             json,
         }
     }
@@ -60,6 +64,14 @@ impl Parts {
             return Err(Failure::Failed(format!(
                 "this server's backup lacks shards of {missing}. If another server has them, verify each with --only \
                  postgres, and the rest with --only data"
+            )));
+        }
+        // A test restore has counted the shards, and so knows better.
+        if self.is_for_all && self.postgres && coverage.restored.is_none() && self.servers.len() > 1 {
+            return Err(Failure::Failed(format!(
+                "this covers only one of the servers in store.url ({}). Run it on each with --only postgres, and for \
+                 the rest with --only data",
+                Vec::from_iter(self.servers.clone()).join("; ")
             )));
         }
         Ok(if self.is_database_left_out(&coverage) { ExitCode::FAILURE } else { code })
@@ -89,6 +101,12 @@ impl Parts {
     }
 }
 
+fn servers(config: &Config) -> BTreeSet<String> {
+    // Not `config::databases`: PostgreSQL's user may be unable to read the password.
+    let names = config.store.url.iter().filter_map(|url| Some(Server::parse(url, None).ok()?.to_string()));
+    names.filter_map(|name| Some(name.rsplit_once('/')?.0.to_owned())).collect()
+}
+
 impl Coverage {
     /// The sets of which the test restore of PostgreSQL had too few shards.
     fn missing_sets(&self) -> Vec<&'static str> {
@@ -101,6 +119,17 @@ impl Coverage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn backup_of_one_server_does_not_pass_for_two() {
+        for (second, is_covered) in [("postgres://u@one/b", true), ("postgres://u@two/a", false)] {
+            let mut config = Config::default();
+            config.store.url = vec!["postgres://u@one/a".into(), second.into()];
+            let parts = Parts { postgres: true, ..Parts::new(&config, None, false) };
+            let succeed = |_: &mut Coverage| Ok(ExitCode::SUCCESS);
+            assert_eq!(parts.protect(&succeed, &succeed).is_ok(), is_covered);
+        }
+    }
 
     #[test]
     fn shards_on_another_server_are_not_covered() {

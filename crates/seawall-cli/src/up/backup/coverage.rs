@@ -46,10 +46,14 @@ fn problems(data: &Path, config: &Config) -> Vec<String> {
 
     let mut problems = moved_away(in_postgres.map(|(name, _)| name.as_str()), config);
     problems.extend(layout::describe_left_out(data));
-    problems.extend(
-        sets.iter().filter_map(|(name, set)| missing_shard(data, name, set)).map(|error| chain(&error)),
-    );
+    problems.extend(missing_shards(data));
     problems
+}
+
+/// Describes the SQLite shards that `data` has lost.
+pub(crate) fn missing_shards(data: &Path) -> Vec<String> {
+    let sets = Record::read(data).ok().flatten().map(|record| record.sets).unwrap_or_default();
+    sets.iter().filter_map(|(name, set)| missing_shard(data, name, set)).map(|error| chain(&error)).collect()
 }
 
 /// Refuses a missing shard of `systems` before the archiver can make that state the newest backup.
@@ -59,7 +63,7 @@ pub(super) fn require_shards(data: &Path, systems: &[System]) -> Result<(), Inst
     systems.iter().find_map(missing).map_or(Ok(()), Err)
 }
 
-/// A process keeps using a file that was deleted, so nothing else notices.
+/// A process keeps reading a file that was deleted, and notices only when it writes.
 fn missing_shard(data: &Path, name: &str, set: &SetRecord) -> Option<InstallationError> {
     let mut files = shard_files(data, name).ok()?;
     files.retain(|(_, path)| !path.metadata().is_ok_and(|file| file.len() == 0));
