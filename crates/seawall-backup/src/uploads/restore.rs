@@ -1,11 +1,13 @@
 //! Puts files back into a file store, and checks that it could be done.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fs;
+use std::sync::Mutex;
 
 use seawall_net::host::chain;
-use seawall_store::installation::Installation;
+use seawall_store::installation::{Engine, Installation, Record};
 use seawall_store::objects::Location;
-use seawall_store::uploads::{FileRow, Inventory, MARKER_CONTENTS, Shards, claim_location};
+use seawall_store::uploads::{FileRow, Inventory, MARKER_CONTENTS, MARKER_PREFIX, Shards, claim_location};
 
 use super::pool::{Index, Pool, file_id};
 use super::session::{Directory, Session, for_each, optional};
@@ -65,14 +67,38 @@ impl Uploads {
         Ok(report)
     }
 
-    /// Puts back the files whose rows a restore has brought back. Leaves a store without its marker alone, except in a
-    /// restored data directory: with the rows in PostgreSQL, its restore could not know the files.
+    /// Whether a restore may have left the data directory without the files of `system`: with the rows in PostgreSQL, it
+    /// could not know them.
+    #[must_use]
+    pub fn needs_refill(&self, system: &str) -> bool {
+        let Some(FileStore { location: Location::Directory(path), is_shared: false, .. }) =
+            self.store(system)
+        else {
+            return false;
+        };
+        let Ok(Some(record)) = Record::read(&self.data) else { return false };
+        let is_marker = |entry: fs::DirEntry| entry.file_name().to_string_lossy().starts_with(MARKER_PREFIX);
+        record.identity.is_restored()
+            && record.sets.get(system).is_some_and(|set| set.engine == Engine::Postgres)
+            && !fs::read_dir(path).is_ok_and(|entries| entries.flatten().any(is_marker))
+    }
+
+    /// Completes such a restore. It writes only to the data directory, and so needs no claim.
+    pub fn refill(&self, system: &str) -> Result<Report, Error> {
+        // The system's start and the archiver would otherwise download every file twice.
+        static RUNNING: Mutex<()> = Mutex::new(());
+        let _running = crate::lock(&RUNNING);
+        self.restore(system, false)
+    }
+
+    /// Puts back the files whose rows a restore has brought back. Leaves any other store without its marker alone.
     pub(super) fn complete(&self, system: &str) -> Result<Report, Error> {
-        let Some(found) = Comparison::new(self, system)? else { return Ok(Report::default()) };
-        if !found.has_marker() {
-            let is_own = !found.store.is_shared && Installation::open(&self.data)?.identity()?.is_restored();
-            return if is_own { self.repair(system, false) } else { Ok(Report::default()) };
+        if self.needs_refill(system) {
+            return self.refill(system);
         }
+        let Some(found) = Comparison::new(self, system)?.filter(Comparison::has_marker) else {
+            return Ok(Report::default());
+        };
         if !found.absent().iter().any(|file| file.is_in_use) {
             return Ok(Report::default());
         }

@@ -2,6 +2,7 @@
 
 use std::path::{Path, absolute};
 use std::sync::Arc;
+use std::time::Duration;
 
 use seawall_backup::restore::STAGING_DIR;
 use seawall_backup::uploads::{Copier, FileStore, Uploads};
@@ -9,10 +10,15 @@ use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
 use seawall_store::objects::Location;
 use seawall_store::uploads::Shards;
+use tokio::sync::oneshot;
 
 use super::System;
+use super::backup::finish::upload_problems;
 use super::data::Storage;
 use crate::config::{self, Config};
+
+/// How long a system's start waits for its files. It then serves everything else while they arrive.
+const REFILL_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The files of the shards in `data`, or in `store.url` if that is set.
 pub(crate) fn of(config: &Config, data: &Path) -> Result<Uploads, String> {
@@ -53,6 +59,21 @@ pub(super) fn start_copier(
         storage.for_system(system).upload_backup().get_or_init(|| copier.clone());
     }
     Ok(Some(copier))
+}
+
+/// Puts back the files that a restore could not know. After a failure, the archiver tries again.
+pub(super) async fn refill(uploads: Uploads, system: &'static str) {
+    let (running, ended) = oneshot::channel::<()>();
+    let work = move || {
+        let _running = running;
+        for problem in upload_problems(uploads.refill(system)) {
+            tracing::error!(system, problem, "cannot restore all uploaded files");
+        }
+    };
+    // Not in the blocking pool, for which the runtime's shutdown would wait.
+    if std::thread::Builder::new().name("files-refill".to_owned()).spawn(work).is_ok() {
+        drop(tokio::time::timeout(REFILL_WAIT_MAX, ended).await);
+    }
 }
 
 fn stores(config: &Config, data: &Path) -> Vec<FileStore> {

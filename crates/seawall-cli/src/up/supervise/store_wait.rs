@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::Method;
+use seawall_backup::uploads::Uploads;
 use seawall_net::access::Requirement;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::host::{Endpoint, Fault, Host, State, chain};
@@ -26,7 +27,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::config::Config;
-use crate::up::System;
+use crate::up::{System, uploads};
 
 /// An ordinary open is over sooner, and connections wait for the system in the kernel's queue.
 const SERVE_AFTER: Duration = Duration::from_secs(2);
@@ -46,6 +47,8 @@ pub(super) struct SystemStore {
     listener: ListenerConfig,
     /// The key and the purpose with which the system binds that port.
     port: (&'static str, Purpose),
+    /// `None` without backups.
+    uploads: Option<Uploads>,
 }
 
 impl SystemStore {
@@ -75,7 +78,9 @@ impl SystemStore {
             System::Links => (links.spread, links.link_files(files)),
             _ => (Spread::Ranges, files.clone()),
         };
-        Some(SystemStore { system, files, set, spread, shards, listener: listener.clone(), port })
+        let uploads =
+            config.backup.is_enabled().then(|| uploads::of(config, files.data_dir()).ok()).flatten();
+        Some(SystemStore { system, files, set, spread, shards, listener: listener.clone(), port, uploads })
     }
 
     /// Returns the shards once they are open. Calls `on_waiting` if the port is serving and an attempt has failed.
@@ -135,7 +140,14 @@ impl SystemStore {
         let system = self.system.name();
         loop {
             match self.open().await? {
-                Ok(set) => return Ok(set),
+                Ok(set) => {
+                    if let Some(uploads) =
+                        self.uploads.as_ref().filter(|uploads| uploads.needs_refill(system))
+                    {
+                        uploads::refill(uploads.clone(), system).await;
+                    }
+                    return Ok(set);
+                }
                 Err(error) if error.is_transient() => {
                     let waiting = State::Starting(intern(format!("waiting for the store: {error}")));
                     if state.send_replace(waiting.clone()) != waiting {

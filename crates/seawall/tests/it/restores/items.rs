@@ -132,9 +132,7 @@ impl Item {
 
         assert!(response.text().contains(&self.text), "{self:?} is now {}", response.text());
         if self.kind == Kind::Attachment {
-            // With PostgreSQL, the files return after the start.
             let url = &response.json()["attachments"][0]["url"];
-            eventually("the file store is usable", || download(addr, url).status != 503);
             assert_eq!(download(addr, url).text(), self.text);
         }
         true
@@ -161,9 +159,13 @@ fn send(addr: SocketAddr, method: &str, path: &str, user: &str, content_type: &s
     let mut headers = vec![content_type];
     headers.extend((!user.is_empty()).then_some(authorization.as_str()));
 
-    let mut last = None;
+    let mut last: Option<Response> = None;
     eventually(&format!("{method} {path} is served"), || {
-        !matches!(last.insert(request(addr, method, path, "localhost", &headers, body)).status, 429 | 503)
+        let response = request(addr, method, path, "localhost", &headers, body);
+        if response.status == 503 && last.is_none() {
+            println!("{method} {path}: {}", response.text());
+        }
+        !matches!(last.insert(response).status, 429 | 503)
     });
     last.unwrap()
 }

@@ -35,12 +35,17 @@ fn third_short_sequence_equals_the_model() {
     walk::run(2, 0);
 }
 
+/// `SEAWALL_SEED` may name several, separated by commas.
+fn chosen_seeds() -> Vec<u64> {
+    let Ok(list) = std::env::var("SEAWALL_SEED") else { return (0..SEEDS).collect() };
+    list.split(',').map(|seed| seed.parse().unwrap()).collect()
+}
+
 #[test]
 #[ignore = "cargo xtask verify restores"]
 fn long_sequences_equal_the_model() {
     needs!(POSTGRES, FAKETIME);
-    let chosen = std::env::var("SEAWALL_SEED").ok().map(|seed| seed.parse::<u64>().unwrap());
-    let seeds = Mutex::new(chosen.map_or(0..SEEDS, |seed| seed..seed + 1));
+    let seeds = Mutex::new(chosen_seeds().into_iter());
     let next_seed = || seeds.lock().unwrap().next();
 
     let failed = Mutex::new(Vec::new());
