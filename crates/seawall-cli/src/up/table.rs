@@ -6,19 +6,22 @@ use seawall_net::host::Endpoint;
 use serde_json::json;
 
 use super::System;
+use crate::cmd::backup::open;
+use crate::config::Config;
 
-pub(super) fn print(ready: &BTreeMap<System, Vec<Endpoint>>, json: bool) {
+pub(super) fn print(ready: &BTreeMap<System, Vec<Endpoint>>, config: &Config, json: bool) {
+    let hint = |system, endpoint: &Endpoint| {
+        if config.origin.is_isolated { open::hint(system, endpoint, config) } else { endpoint.try_it.clone() }
+    };
     if json {
         let rows: Vec<_> = rows(ready)
-            .map(|(system, e)| json!({"system": system.name(), "what": e.what, "address": e.addr, "try": e.try_it}))
+            .map(|(system, e)| json!({"system": system.name(), "what": e.what, "address": e.addr, "try": hint(system, e)}))
             .collect();
         println!("{}", json!({ "ready": rows }));
         return;
     }
     let rows: Vec<[String; 4]> = rows(ready)
-        .map(|(system, e)| {
-            [system.name().to_owned(), e.what.to_owned(), e.addr.to_string(), e.try_it.clone()]
-        })
+        .map(|(system, e)| [system.name().to_owned(), e.what.to_owned(), e.addr.to_string(), hint(system, e)])
         .collect();
     let header = ["system", "serves", "address", "try"].map(str::to_owned);
     let width = |column: usize| rows.iter().chain([&header]).map(|r| r[column].len()).max().unwrap_or(0);

@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 use seawall_backup::catalog::Target;
 use seawall_backup::restore::Restored;
+use seawall_net::host::Endpoint;
 use seawall_rig::fault::process::free_ports;
 use serde_json::json;
 
@@ -63,6 +64,22 @@ pub(super) fn run(
 
     let systems = systems_with_data(&data, &restored)?;
     Up::with_config(config, systems, data, json).run()
+}
+
+/// What to try at an endpoint of the copy. A system's own hint may write, or lack the token.
+pub(crate) fn hint(system: System, endpoint: &Endpoint, config: &Config) -> String {
+    let addr = endpoint.addr;
+    let token_file = config.exposure.token_file.display().to_string().replace('\'', r"'\''");
+    let command = match system {
+        System::Graph if addr == config.graph.resp_listen => {
+            return format!("REDISCLI_AUTH=$(cat '{token_file}') redis-cli -p {} PING", addr.port());
+        }
+        System::Registry => "registry services",
+        System::Links => "links ls",
+        System::Graph => "graph schema show",
+        _ => return format!("open http://{addr}/ in a browser"),
+    };
+    format!("seawall {command} --addr {addr} --token-file '{token_file}'")
 }
 
 /// The defaults, and from `live` the keys that decide how the stored data is read and who may see it.

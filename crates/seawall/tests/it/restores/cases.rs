@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::fixture::{Fixture, assert_refused, text_of};
 use super::items::{FEED_USER, Kind, call, field, ok};
 use crate::compat::log_in;
-use crate::harness::{Site, assert_contains, eventually, http_get, json_of, seawall, stdout_of};
+use crate::harness::{Site, assert_contains, binary, eventually, http_get, json_of, seawall, stdout_of};
 
 #[test]
 fn fixture_fills_every_table_and_restores_whole() {
@@ -66,7 +66,7 @@ fn deleted_shard_is_reported_and_a_refused_start_takes_no_backup() {
 
 #[test]
 fn opened_copy_keeps_expired_messages_and_contacts_nothing() {
-    needs!(FAKETIME);
+    needs!(FAKETIME, REDIS);
     let mut fixture = Fixture::new();
     let retention = format!("/api/admin/guilds/{}/retention", fixture.author.guild);
     ok(call(fixture.site.chat, "PUT", &retention, "", &json!({"days": 1})));
@@ -107,6 +107,17 @@ fn opened_copy_keeps_expired_messages_and_contacts_nothing() {
     ] {
         assert!(matches!(http_get(addr, path).status, 401 | 403), "{path}");
         ok(call(addr, "GET", path, &copy.operator, &Value::Null));
+    }
+    let table: Value = serde_json::from_str(copy.up.output().lines().nth(1).unwrap()).unwrap();
+    for row in table["ready"].as_array().unwrap() {
+        let hint = field(row, "try");
+        if hint.starts_with("open ") {
+            assert!(http_get(field(row, "address").parse().unwrap(), "/").status < 400, "{hint}");
+        } else {
+            let script = format!("seawall() {{ \"$0\" \"$@\"; }}; {hint}");
+            let output = stdout_of(&Command::new("sh").args(["-c", &script]).arg(binary()).output().unwrap());
+            assert!(!hint.ends_with("PING") || output.trim() == "PONG", "{hint}: {output}");
+        }
     }
     let private = "/api/v10/channels/1587591984606875649/messages";
     assert_eq!(call(site.chat, "GET", private, &fixture.author.token, &Value::Null).status, 404);
