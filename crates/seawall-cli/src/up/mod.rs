@@ -12,12 +12,14 @@
 mod advertise;
 pub(crate) mod backup;
 mod data;
+mod facts;
 mod launch;
 mod limits;
 mod logging;
 mod main_pid;
 mod node;
 mod own_registry;
+mod reserve;
 mod shortcut;
 mod supervise;
 mod system;
@@ -122,6 +124,8 @@ impl Up {
         }
         data::prepare(&self.data).map_err(Failure::Failed)?;
         let _lock = backup::layout::lock_to_run(&self.data, &systems).map_err(Failure::Failed)?;
+        reserve::keep(&self.data);
+        backup::note_own_registry(&self.data, &systems, &config);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let seed = data::random_seed().map_err(Failure::Failed)?;
         let discovery = data::discovery(&config, &self.data).map_err(Failure::Failed)?;
@@ -159,6 +163,7 @@ impl Up {
             .build()
             .map_err(|e| Failure::Failed(format!("cannot start a runtime: {e}")))?;
         let live_config = watch::Sender::new(Arc::new(config));
+        facts::start(&self.data, &shared, live_config.subscribe()).map_err(Failure::Failed)?;
         let scheduler =
             backup::schedule_postgres(&live_config.borrow(), &shared.clock, &shared.backup_metrics);
         let _scheduler = scheduler.map_err(Failure::Failed)?;
@@ -255,7 +260,7 @@ impl Up {
                         if first && ready.len() == systems.len() {
                             shared.listeners.close_unclaimed();
                             pid_file.iter().for_each(PidFile::write);
-                            table::print(&ready, self.json);
+                            table::print(&ready, &config, self.json);
                             predecessor.take().map_or_else(|| main_pid::notify(std::process::id()), Predecessor::take_over);
                         }
                     }

@@ -45,6 +45,15 @@ impl Client {
         self.send(self.method, &self.write_path, &self.body.to_string())
     }
 
+    fn assert_reads(&self) {
+        let response = self.send("GET", &self.read_path, "");
+        assert!(
+            response.status == 200 && response.text().contains("kept"),
+            "{}: {response:?}",
+            self.read_path
+        );
+    }
+
     /// Writes, and from then on reads the item that the response names in `field`.
     fn with_item(self, field: &str) -> Client {
         let id = string(&self.write().json()[field]);
@@ -59,13 +68,14 @@ fn every_system_serves_reads_and_resumes_writes() {
     let disk = Disk::mount(&site.dir).unwrap();
     std::os::unix::fs::symlink(disk.path(), site.dir.join("data")).unwrap();
     let no_shedding = ["feed", "graph", "links"].map(|system| format!("--set={system}.shed.steps=[{{}}]"));
-    let up = site.up_all(&[&CHAT_NO_SHEDDING[1..], &no_shedding.each_ref().map(String::as_str)].concat());
+    let args = [&CHAT_NO_SHEDDING[1..], &no_shedding.each_ref().map(String::as_str)].concat();
+    let up = site.up_all(&args);
 
     let chat = ChatServer { addr: site.chat, up };
     let alice = chat.user("alice");
     let (guild, channel) = chat.guild("Guild", "alice");
     let messages = format!("/api/v10/channels/{channel}/messages");
-    let feed = FeedFixture { site: site.clone(), up: chat.up };
+    let mut feed = FeedFixture { site: site.clone(), up: chat.up };
     let ada = format!("Bearer {}", feed.create_user("ada").token);
     let code = site.shorten("https://example.org/");
 
@@ -98,14 +108,7 @@ fn every_system_serves_reads_and_resumes_writes() {
     for client in &clients {
         eventually(&format!("{} fails", client.write_path), || client.write().status >= 500);
     }
-    for client in &clients {
-        let response = client.send("GET", &client.read_path, "");
-        assert!(
-            response.status == 200 && response.text().contains("kept"),
-            "{}: {response:?}",
-            client.read_path
-        );
-    }
+    clients.iter().for_each(Client::assert_reads);
     assert!(hits() > 0);
     assert!(site.follow(&code).is_some());
     assert_eq!(http_get(site.operator, "/-/ready").status, 200);
@@ -116,4 +119,13 @@ fn every_system_serves_reads_and_resumes_writes() {
     }
     eventually("search catches up", || hits() > 2);
     assert!(!feed.up.log().contains("system failed"), "{}", feed.up.log());
+
+    // A clean stop deletes the write-ahead logs, so the next start needs space for them.
+    for _ in 0..2 {
+        feed.up.process.terminate().unwrap();
+        feed.up.wait_exit();
+        disk.fill().unwrap();
+        feed.up = site.up_all(&args);
+        clients.iter().for_each(Client::assert_reads);
+    }
 }
