@@ -63,6 +63,27 @@ fn file_changes_reach_a_running_server() {
     assert_eq!(listed[2], json!({"name": "second", "scopes": ["links:read"], "revoked": true}));
 }
 
+#[test]
+fn token_is_refused_after_its_expiry_and_frees_its_name() {
+    let shared = Shared::new();
+    let _registry = shared.start_registry();
+    let _links = shared.start_links();
+    let create =
+        |name, time| shared.token("admin", &["create", name, "--scope", "links:read", "--expires-at", time]);
+    assert_exit(&create("past", "2020-01-01"), 2, &["not in the future"]);
+
+    let brief = trimmed_stdout(&create("brief", "1s"));
+    let lasting = trimmed_stdout(&create("lasting", "2999-01-01T00:00:00Z"));
+    eventually("the lasting token works", || list_links(&shared.site, &lasting).0 == 200);
+    eventually("the brief token is refused", || list_links(&shared.site, &brief).0 == 401);
+    assert!(list_links(&shared.site, &brief).1.contains("`brief` expired at"));
+
+    let listed = trimmed_stdout(&shared.token("admin", &["list"]));
+    assert!(listed.contains("expired  links:read") && listed.contains("(until 2999-01-01T"), "{listed}");
+    assert_exit(&create("lasting", "90d"), 1, &["lasting exists"]);
+    assert_exit(&create("brief", "90d"), 0, &[]);
+}
+
 /// A token file like the one that `cluster init` gives every host. Each secret is in a file named after its token.
 struct Shared {
     site: Site,
@@ -160,6 +181,65 @@ fn registry_shares_tokens_and_revocations_which_outlast_it() {
     let mut links = shared.start_links();
     links.wait_ready(&[site.links]);
     assert_eq!((list_links(site, &ci).0, list_links(site, &old).0), (200, 401));
+}
+
+#[test]
+fn restore_of_an_earlier_moment_keeps_later_revocations() {
+    let shared = Shared::new();
+    let call = |method, path: &str, secret: &str| {
+        let header = format!("Authorization: Bearer {}", secret.trim());
+        let body: &[u8] = if method == "PUT" { b"{}" } else { b"" };
+        request(shared.site.registry, method, &format!("/v1/acl/{path}"), "localhost", &[&header], body)
+    };
+    let [url, data] = ["backups", "first-host/data"].map(|name| shared.path(name));
+    let on_data = |args: &[&str]| {
+        json_lines_of(&seawall(&[args, &["--url", &url, "--data", &data, "--json"]].concat()))
+    };
+    let valid_names = || -> Vec<_> {
+        let listed = json_lines_of(&shared.token("admin", &["list", "--json"]));
+        listed.iter().filter(|row| row["revoked"] == false).map(|row| row["name"].clone()).collect()
+    };
+
+    let registry = shared.start_registry();
+    let admin = shared.secret("admin");
+    let [kept, deleted] = [(); 2].map(|()| call("PUT", "token", &admin).json()["AccessorID"].clone());
+    let snapshot = on_data(&["backup", "run"])[0]["id"].as_str().unwrap().to_owned();
+    assert_eq!(call("DELETE", &format!("token/{}", deleted.as_str().unwrap()), &admin).status, 200);
+    assert_exit(&shared.token("admin", &["revoke", "old"]), 0, &[]);
+    let mut expected = valid_names();
+    assert!(expected.contains(&kept));
+    assert_exit(&shared.token("admin", &["create", "later", "--scope", "all:admin"]), 0, &[]);
+    on_data(&["backup", "run"]);
+    drop(registry);
+
+    fs::remove_dir_all(&data).unwrap();
+    on_data(&["restore", "--snapshot", &snapshot]);
+    let registry = shared.start_registry();
+    assert_eq!(valid_names(), expected);
+
+    // Only the directory knows of this one.
+    assert_exit(&shared.token("admin", &["revoke", "second"]), 0, &[]);
+    expected.retain(|name| name != "second");
+    drop(registry);
+    on_data(&["restore", "--snapshot", &snapshot, "--only", "registry"]);
+    let _registry = shared.start_registry();
+    assert_eq!(valid_names(), expected);
+}
+
+#[test]
+fn imported_tokens_work_and_undo_no_revocation() {
+    let shared = Shared::new();
+    let _processes = [shared.start_registry(), shared.start_links()];
+    let laptop = shared.path("laptop");
+    let secret =
+        trimmed_stdout(&seawall(&["token", "create", "admin", "--scope", "links:read", "--file", &laptop]));
+
+    let import = || json_lines_of(&shared.token("admin", &["import", &laptop, "--json"]));
+    let name = import()[0]["name"].as_str().unwrap().to_owned();
+    eventually("the token is accepted", || list_links(&shared.site, &secret).0 == 200);
+    assert_exit(&shared.token("admin", &["revoke", &name]), 0, &[]);
+    assert!(import().is_empty());
+    wait_until_revoked(&shared.site, &secret, &name);
 }
 
 #[test]

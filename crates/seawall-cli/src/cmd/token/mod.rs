@@ -1,4 +1,4 @@
-//! `seawall token create|list|revoke`, on a token file or on a cluster's registry.
+//! `seawall token create|import|list|revoke`, on a token file or on a cluster's registry.
 
 mod file;
 mod registry;
@@ -8,10 +8,12 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use seawall_net::access::{Scope, Token};
-use serde_json::json;
+use seawall_policy::Wall;
+use serde_json::{Value, json};
 
 use super::http::ServerArgs;
 use super::terminal::{self, escape};
+use super::time::{TimeArg, ZoneArg};
 use crate::cli::ConfigSource;
 use crate::exit::Failure;
 
@@ -54,6 +56,17 @@ enum Verb {
         /// where KIND is key, service, node or event
         #[arg(long, value_name = "SCOPE", required = true)]
         scope: Vec<Scope>,
+        /// When it stops working: a date or time, or a period from now such as 90d (default: never)
+        #[arg(long, value_name = "TIME")]
+        expires_at: Option<TimeArg>,
+        #[command(flatten)]
+        zone: ZoneArg,
+    },
+    /// Add the tokens of another token file, such as that of a machine that moves into a cluster
+    Import {
+        /// The token file; only hashes are copied, and a name that is taken gets a suffix
+        #[arg(value_name = "FILE")]
+        from: PathBuf,
     },
     /// List the tokens' names and scopes
     List,
@@ -73,6 +86,11 @@ trait Store {
 }
 
 pub(crate) fn run(args: TokenArgs) -> Result<ExitCode, Failure> {
+    // First, because each open file locks its directory.
+    let imported = match &args.verb {
+        Verb::Import { from } => file::FileStore::open(from, false)?.list()?,
+        _ => Vec::new(),
+    };
     let mut store: Box<dyn Store + '_> = match &args.file {
         Some(path) => Box::new(file::FileStore::open(path, matches!(args.verb, Verb::Create { .. }))?),
         None => Box::new(registry::RegistryStore::open(&args.remote, &args.source, args.all_datacenters)?),
@@ -82,17 +100,20 @@ pub(crate) fn run(args: TokenArgs) -> Result<ExitCode, Failure> {
         tokens.iter().filter(|token| token.name == name && !token.revoked).cloned().collect()
     };
     match args.verb {
-        Verb::Create { name, scope } => {
-            if !valid_named(&name).is_empty() {
+        Verb::Create { name, scope, expires_at, zone } => {
+            if valid_named(&name).iter().any(|token| token.expired_at().is_none()) {
                 return Err(Failure::Failed(format!(
                     "a token named {name} exists; revoke it or choose another name"
                 )));
             }
-            let (secret, token) = Token::generate(&name, scope).map_err(Failure::internal)?;
+            let (secret, mut token) = Token::generate(&name, scope).map_err(Failure::internal)?;
+            token.expires_ms = expires_at.map(|at| future_ms(at, &zone)).transpose()?;
             store.put(&token)?;
-            let created = json!({"name": name, "scopes": token.scopes, "token": secret});
+            let mut created = describe(&token);
+            created["token"] = secret.clone().into();
             terminal::print(args.json, &created, || secret.clone())?;
         }
+        Verb::Import { .. } => print_list(&import(&mut *store, &tokens, imported)?, args.json)?,
         Verb::List => print_list(&tokens, args.json)?,
         Verb::Revoke { name } => {
             if tokens.iter().all(|token| token.name != name) {
@@ -111,16 +132,53 @@ pub(crate) fn run(args: TokenArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the tokens that it has added or revoked. A known token gains nothing.
+fn import(store: &mut dyn Store, known: &[Token], mut tokens: Vec<Token>) -> Result<Vec<Token>, Failure> {
+    // Of several records of one token, a revoked one counts.
+    tokens.sort_by_key(|token| (token.sha256.clone(), !token.revoked));
+    tokens.dedup_by(|a, b| a.sha256 == b.sha256);
+    tokens.retain(|new| !known.iter().any(|old| old.sha256 == new.sha256 && (old.revoked || !new.revoked)));
+
+    for token in &mut tokens {
+        // Revoking it by name must not revoke the other one.
+        if known.iter().any(|old| old.name == token.name && old.sha256 != token.sha256) {
+            token.name = format!("{}-{:.8}", token.name, token.sha256);
+        }
+        store.put(token)?;
+    }
+    Ok(tokens)
+}
+
+fn future_ms(time: TimeArg, zone: &ZoneArg) -> Result<i64, Failure> {
+    let now = zone.now()?;
+    let at = time.timestamp(&now)?;
+    if at <= now.timestamp() {
+        return Err(Failure::Usage(format!("--expires-at: {at:.0} is not in the future")));
+    }
+    Ok(at.as_millisecond())
+}
+
+fn describe(token: &Token) -> Value {
+    let mut fields = json!({"name": token.name, "scopes": token.scopes});
+    if let Some(at) = token.expires_ms {
+        fields["expires_at"] = Wall(at).to_string().into();
+    }
+    fields
+}
+
 fn print_list(tokens: &[Token], as_json: bool) -> Result<(), Failure> {
     let width = tokens.iter().map(|token| token.name.len()).fold("name".len(), usize::max);
     if !as_json {
         terminal::print_line(&format!("{:width$}  {:7}  scopes", "name", "state"))?;
     }
-    for Token { name, scopes, revoked, .. } in tokens {
-        terminal::print(as_json, &json!({"name": name, "scopes": scopes, "revoked": revoked}), || {
+    for token @ Token { name, scopes, revoked, .. } in tokens {
+        let mut fields = describe(token);
+        fields["revoked"] = (*revoked).into();
+        terminal::print(as_json, &fields, || {
             let scopes: Vec<String> = scopes.iter().map(Scope::to_string).collect();
-            let state = if *revoked { "revoked" } else { "valid" };
-            escape(&format!("{name:width$}  {state:7}  {}", scopes.join(" ")))
+            let state = if *revoked { "revoked" } else { token.expired_at().map_or("valid", |_| "expired") };
+            let until = token.expires_ms.map(|at| format!("  (until {})", Wall(at))).unwrap_or_default();
+            escape(&format!("{name:width$}  {state:7}  {}{until}", scopes.join(" ")))
         })?;
     }
     Ok(())
