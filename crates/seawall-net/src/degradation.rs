@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::routing::get;
-use axum::{Extension, Json, Router};
+use axum::{Json, Router};
 use seawall_policy::degradation::{Core, UnknownLevel};
 use seawall_policy::{Clock, Mono};
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,6 @@ use utoipa::ToSchema;
 use crate::body;
 use crate::host::Host;
 use crate::problem::Problem;
-use crate::server::Uncounted;
 
 /// The endpoint's path.
 pub const PATH: &str = "/-/degradation";
@@ -145,8 +144,8 @@ pub fn router(controller: Box<dyn Controller>, host: &Host) -> Router {
         .with_state(Arc::new(Endpoint { controller, clock: host.clock.clone() }))
 }
 
-async fn report(State(endpoint): State<Arc<Endpoint>>) -> (Extension<Uncounted>, Json<Report>) {
-    (Extension(Uncounted), Json(summarize(&*endpoint.controller)))
+async fn report(State(endpoint): State<Arc<Endpoint>>) -> Json<Report> {
+    Json(summarize(&*endpoint.controller))
 }
 
 async fn pin(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Result<Json<Report>, Problem> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::access::{Network, Tokens};
+use crate::facts::Facts;
 use crate::tls::NodeTls;
 use crate::trace::Tracer;
 use crate::transport::Connector;
@@ -39,6 +40,8 @@ pub struct Node {
     pub tracer: Option<Tracer>,
     /// The process serves a copy of a backup: it refuses users' writes, and sends nothing to outside services.
     pub is_isolated: bool,
+    /// What `/-/facts` reports.
+    pub facts: Facts,
 }
 
 /// How one service is discovered. `None` means the setting of the whole process.
@@ -68,6 +71,7 @@ impl Default for Node {
             services: BTreeMap::new(),
             tracer: None,
             is_isolated: false,
+            facts: Facts::default(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The operational endpoints of every system: `/-/healthy`, `/-/ready` and `/metrics`.
+//! The operational endpoints of every system: `/-/healthy`, `/-/ready`, `/-/facts` and `/metrics`.
 
 use std::sync::Arc;
 
@@ -6,10 +6,12 @@ use axum::body::Body;
 use axum::response::IntoResponse;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use seawall_policy::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::access::{TokenError, Tokens};
+use crate::facts::{self, Facts};
 use crate::host::{Host, Record, RestartHistory, State};
 use crate::problem::Problem;
 use crate::tasks::Tasks;
@@ -59,6 +61,8 @@ pub struct Ops {
     tasks: Tasks,
     tls: Option<Arc<NodeTls>>,
     tokens: Arc<Tokens>,
+    facts: Facts,
+    clock: Arc<dyn Clock>,
     check: Option<Check>,
 }
 
@@ -75,6 +79,8 @@ impl Ops {
             tasks: tasks.clone(),
             tls: host.node().tls.clone(),
             tokens: host.node().tokens.clone(),
+            facts: host.node().facts.clone(),
+            clock: host.clock.clone(),
             check: None,
         }
     }
@@ -109,6 +115,9 @@ impl Ops {
         let response = match path {
             "/-/healthy" => text_response(StatusCode::OK, "text/plain; charset=utf-8", "ok\n".to_owned()),
             "/-/ready" => self.ready(),
+            facts::PATH => {
+                text_response(StatusCode::OK, "application/json", self.facts.encode(self.clock.wall()))
+            }
             "/metrics" => self.metrics(wants_openmetrics()),
             _ => return None,
         };

@@ -41,7 +41,7 @@ impl Requirement {
         match path {
             "/-/healthy" => Some(Requirement::Public),
             "/-/ready" => Some(Requirement::Readiness),
-            "/metrics" => Some(Requirement::Level(Level::Metrics)),
+            "/metrics" | crate::facts::PATH => Some(Requirement::Level(Level::Metrics)),
             _ => None,
         }
     }

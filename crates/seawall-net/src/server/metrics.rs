@@ -11,11 +11,6 @@ use crate::telemetry::{Counter, Histogram, Scope};
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Untimed;
 
-/// A response extension that excludes the request from all metrics: operational endpoints. Probes would look like
-/// traffic on an idle port, and like errors on one that is not ready.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Uncounted;
-
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ClassLabel {
     class: &'static str,

@@ -63,7 +63,6 @@ use guard::{Guard, Verdict};
 use handoff::{HandoffStream, Socket};
 use handshake::Remote;
 pub use metrics::RequestMetrics;
-pub(crate) use metrics::Uncounted;
 use metrics::Untimed;
 use pace::Pacer;
 use parse_errors::ParseErrorStream;
@@ -313,19 +312,26 @@ impl<E: Exchange> Port<E> {
         let start = self.clock.now();
         let span =
             self.node.tracer.as_ref().map_or_else(Span::default, |tracer| self.start_span(tracer, request));
+        let is_counted = !self.is_operational(request.uri().path());
         let dispatching = pin!(self.dispatch(request, start, remote, upgrade));
         let mut response = match span.run(dispatching).await {
             Ok(response) => response,
             Err(problem) => problem.into_response(),
         };
         span.set_http_status(Kind::Server, response.status());
-        if response.extensions().get::<Uncounted>().is_none() {
+        if is_counted {
             let is_timed = response.extensions().get::<Untimed>().is_none();
             self.metrics.record(response.status(), is_timed.then(|| self.clock.now().since(start)));
         }
         // Keep a backend's own `Server` header.
         response.headers_mut().entry(SERVER).or_insert(HeaderValue::from_static("seawall"));
         response
+    }
+
+    /// Probes are left out of the request metrics, even if they are refused: they would look like traffic on an idle
+    /// port, and like errors on one that is not ready.
+    fn is_operational(&self, path: &str) -> bool {
+        path == crate::degradation::PATH || (self.server.ops.is_some() && Requirement::of_ops(path).is_some())
     }
 
     /// Inert for the operational endpoints, whose probes would outnumber the real traces.
@@ -368,10 +374,9 @@ impl<E: Exchange> Port<E> {
             |response| if is_summary { summarize_readiness(response, exchange.system()) } else { response };
         // The operational endpoints stay available when everything else is shed.
         let ops = self.server.ops.as_ref();
-        if let Some(mut response) =
+        if let Some(response) =
             ops.and_then(|o| o.handle_request(request.method(), request.uri().path(), request.headers()))
         {
-            response.extensions_mut().insert(Uncounted);
             return Ok(redact(response));
         }
         let controls = head::Controls::of(request.headers());
