@@ -10,6 +10,7 @@ use seawall_net::telemetry::Counter;
 use seawall_policy::{Clock, Mono, Wall};
 use serde::Deserialize;
 
+use super::record::Outcome;
 use super::setup::State;
 use super::{Error, PgBackRest, Sets, Target};
 use crate::time::before;
@@ -22,6 +23,8 @@ const SOURCE: &str = "postgres";
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The longest time before a failed verification, which is expensive, is repeated.
 const VERIFY_RETRY_MAX: Duration = Duration::from_secs(3600);
+/// How long archiving may fail or lag before it is recorded as stalled. As for the alert `SeawallBackupBehind`.
+const STALL_MAX: Duration = Duration::from_secs(300);
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The handle of the scheduling threads. Dropping it interrupts their programs and waits for them.
@@ -86,6 +89,7 @@ impl Context {
     }
 
     fn monitor(&self) {
+        let mut succeeded_at = self.clock.now();
         loop {
             if let Err(error) = self.update_metrics() {
                 report(
@@ -93,6 +97,13 @@ impl Context {
                     &self.metrics.of(SOURCE).archive_failures,
                     "PostgreSQL is not being backed up",
                 );
+                if self.clock.now().since(succeeded_at) > STALL_MAX
+                    && let Ok(backups) = self.open()
+                {
+                    backups.record(Outcome::Stalled, None);
+                }
+            } else {
+                succeeded_at = self.clock.now();
             }
             if !self.sleep() {
                 return;
@@ -126,6 +137,8 @@ impl Context {
             FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'";
         for Backlog { since_ms, bytes } in server.query("postgres", sql)? {
             metrics.spooled_bytes.set(bytes);
+            let is_current = is_within(Wall(since_ms), self.clock.wall(), STALL_MAX);
+            backups.record(if is_current { Outcome::Archiving } else { Outcome::Stalled }, Some(&info));
             // A segment is closed at most `archive_timeout` after its first commit.
             if !info.backups.is_empty() {
                 metrics.archived.set(before(Wall(since_ms), self.config.postgres.archive_timeout));

@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use serde::Deserialize;
 
 use super::process::POLL_INTERVAL;
+use super::record::Outcome;
 use super::server::Server;
 use super::{Error, PgBackRest, Stage};
 
@@ -99,6 +100,7 @@ impl PgBackRest {
         if takes_over {
             self.record_take_over(state.timeline)?;
         }
+        self.record(Outcome::Archiving, Some(&self.info()?));
         Ok(Setup::Archiving)
     }
 

@@ -63,6 +63,9 @@ impl PgBackRest {
                 tracing::warn!(error = %chain(&error), "cannot record the verification in the repository");
             }
         }
+        if matches!(target, Target::Latest) {
+            self.record_verification(!result.problems.is_empty());
+        }
         Ok(result)
     }
 
