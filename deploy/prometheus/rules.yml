@@ -348,7 +348,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a certificate expires in {{ $value | humanizeDuration }}"
-          action: "Run `seawall cluster renew`, replace the certificate's files, or find the reason for the failed ACME renewal in the log. See docs/troubleshooting.md#certificate-errors"
+          action: "Run `seawall cluster rotate ca`, replace the certificate's files, or find the reason for the failed ACME renewal in the log. See docs/troubleshooting.md#certificate-errors"
 
       - alert: SeawallCertificateExpiry
         expr: |
@@ -357,7 +357,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a certificate expires in {{ $value | humanizeDuration }}"
-          action: "Run `seawall cluster renew`, replace the certificate's files, or find the reason for the failed ACME renewal in the log. See docs/troubleshooting.md#certificate-errors"
+          action: "Run `seawall cluster rotate ca`, replace the certificate's files, or find the reason for the failed ACME renewal in the log. See docs/troubleshooting.md#certificate-errors"
 
       - alert: SeawallBackupBehind
         expr: |

@@ -546,6 +546,22 @@ tests:
           - {labels: '{alertname="SeawallRegionOperationFailed", instance="b"}', value: 1}
           - {labels: '{alertname="SeawallRegionFailoverUnavailable", instance="b"}', value: 1}
 
+  - name: health findings
+    interval: 1m
+    input_series:
+      - {series: 'seawall_operator_findings{instance="a", code="database-standby", level="no redundancy"}', values: '1x20'}
+      - {series: 'seawall_operator_findings{instance="b", code="database-standby", level="no redundancy"}', values: '1x20'}
+      - {series: 'seawall_operator_findings{instance="a", code="database-one-copy", level="data at risk"}', values: '0x13 1x6'}
+      # A restart, and a finding with an alert of its own.
+      - {series: 'seawall_operator_findings{instance="a", code="database-no-primary", level="failing"}', values: '0x17 1x2'}
+      - {series: 'seawall_operator_findings{instance="a", code="instance-down", level="failing"}', values: '1x20'}
+    promql_expr_test:
+      - expr: count by (alertname, code, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="SeawallHealth", code="database-standby", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallHealth", code="database-one-copy", severity="critical"}', value: 1}
+
   - name: the operator
     interval: 1m
     input_series:

@@ -35,9 +35,13 @@ enum Noun {
     /// Show the status of each system, on every host of the cluster
     #[command(
         after_help = "Exits 1 if a system does not respond or is neither ready nor a standby, if a registry \
-                      cluster has a failed member or no leader, or if configured backups are not being taken."
+                      cluster has a failed member or no leader, or if data is at risk, as when configured backups are not \
+                      being taken."
     )]
     Status(cmd::status::StatusArgs),
+    /// List what is wrong or unknown, each with its remedy
+    #[command(after_help = "Exits 1 on any finding that operator.ignore_findings does not list.")]
+    Doctor(cmd::status::doctor::DoctorArgs),
     /// List alerts, or export them and the dashboards for Prometheus and Grafana
     Alerts(cmd::alerts::AlertsArgs),
     /// Generate the configuration, certificates and tokens for several machines
@@ -170,6 +174,7 @@ impl Cli {
         match self.noun {
             Noun::Up(up) => up.run(),
             Noun::Status(args) => cmd::status::run(&args),
+            Noun::Doctor(args) => cmd::status::doctor::run(&args),
             Noun::Alerts(args) => cmd::alerts::run(args),
             Noun::Token(args) => cmd::token::run(args),
             Noun::Cluster(verb) => cmd::cluster::run(verb),

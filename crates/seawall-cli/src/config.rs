@@ -5,6 +5,7 @@
 //! with [`Config::default`]. `config explain` prints those comments, so they are the reference.
 
 mod advice;
+pub(crate) mod compare;
 mod environment;
 pub(crate) mod examples;
 mod layout;
@@ -30,8 +31,8 @@ use self::environment::Environment;
 use self::node::{ExposureSection, Tls};
 pub(crate) use self::sections::{Log, LogFormat, Store, Up};
 use self::source::Source;
-pub(crate) use self::table::insert;
-use self::table::{apply_override, from_table, key_errors, parse, take_section};
+use self::table::{apply_override, from_table, key_errors, take_section};
+pub(crate) use self::table::{insert, parse};
 use crate::exit::Failure;
 use crate::up::System;
 
@@ -82,7 +83,7 @@ pub(crate) struct Config {
 /// Where a configuration came from. It is no setting, so it does not make two configurations differ.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Origin {
-    file: Option<PathBuf>,
+    pub(crate) file: Option<PathBuf>,
     /// Whether the file, the environment or an override sets `discovery.registry`.
     pub(crate) sets_registry: bool,
     /// The same for any key in `[operator]`. A configuration without one may be older than the operator, and must not
@@ -130,6 +131,11 @@ impl Config {
         Config::load_checked(Some(file), &Environment::default(), &[], |config| {
             config.check_start(&System::ALL)
         })
+    }
+
+    /// Like [`Config::load_for_other_host`], but the files that it names need not exist on this machine.
+    pub(crate) fn load_without_environment(file: &Path) -> Result<Config, Failure> {
+        Config::load_checked(Some(file), &Environment::default(), &[], |config| config.check(&System::ALL))
     }
 
     /// The configuration file and the files that it names, for a backup. The keys to the backups are left out.

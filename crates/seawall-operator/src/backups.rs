@@ -14,7 +14,7 @@ const PROBLEMS: [(&str, &str, &str); 7] = [
     (
         "blocked",
         ",reason=\"held\"",
-        "waiting for the installation that holds the backup location; stop it, or run `seawall installation take-over`",
+        "waiting for the installation that holds the backup location; to replace it, run `seawall installation take-over`",
     ),
     ("blocked", ",reason=\"superseded\"", "a restored copy has taken the backup location over, see the log"),
     ("blocked", ",reason=\"stale\"", "this data directory is older than its backups, see the log"),
@@ -40,13 +40,9 @@ pub struct Backups {
 impl Backups {
     /// From the text of `/metrics`.
     pub fn from_metrics(host: &str, page: &str, now: Wall) -> Vec<Backups> {
-        let value =
-            |series: &str| page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
-        Backups::from_series(host, now, &value)
-    }
-
-    /// `value` looks up one of the host's series by its name and labels.
-    pub(crate) fn from_series(host: &str, now: Wall, value: &dyn Fn(&str) -> Option<u64>) -> Vec<Backups> {
+        let value = |series: &str| {
+            page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse::<u64>().ok())
+        };
         let of_source = |source| {
             let timestamp =
                 |name| value(&format!("seawall_backup_{name}_timestamp_seconds{{source=\"{source}\"}}"));
@@ -71,11 +67,7 @@ impl Backups {
         let ago = |seconds| format!("{} ago", duration::format(Duration::from_secs(seconds)));
         let [archived, verified] =
             [self.archived_age, self.verified_age].map(|age| age.map_or("never".into(), ago));
-        let advice = self.problem.map(|problem| format!("; {problem}")).unwrap_or_default();
-        format!(
-            "backups ({}) on {}: archived {archived}, verified {verified}{advice}",
-            self.source, self.host
-        )
+        format!("backups ({}) on {}: archived {archived}, verified {verified}", self.source, self.host)
     }
 }
 

@@ -9,6 +9,7 @@ use seawall_policy::duration;
 use serde::{Deserialize, Serialize};
 
 use crate::collect::external::Job;
+use crate::health::checks;
 
 const JOBS_MAX: usize = 64;
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -29,10 +30,15 @@ pub struct Config {
     /// How long a lost instance is shown as down, if neither the configuration nor the registry lists it.
     #[serde(with = "duration")]
     pub forget_after: Duration,
+    /// Findings that the user accepts, each as `CODE` or `CODE:SUBJECT`.
+    pub ignore_findings: Vec<String>,
     /// The cluster's `regions.toml`. Empty without regions.
     pub regions_file: PathBuf,
     /// The region in which this operator runs.
     pub region: String,
+    /// `registry.cluster.key_file`, from which the key of the console's sessions is derived.
+    #[serde(skip)]
+    pub shared_key_file: PathBuf,
     /// Users' own targets.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub scrape: Vec<Job>,
@@ -57,8 +63,10 @@ impl Default for Config {
             probe_interval: Duration::from_secs(1),
             scrape_interval: Duration::from_secs(5),
             forget_after: Duration::from_secs(24 * 3600),
+            ignore_findings: Vec::new(),
             regions_file: PathBuf::new(),
             region: String::new(),
+            shared_key_file: PathBuf::new(),
             scrape: Vec::new(),
             series: Default::default(),
             alerts: Default::default(),
@@ -79,6 +87,8 @@ impl Config {
                 problems.push(format!("operator.{key}_interval: use 100ms to 1m"));
             }
         }
+        let refusals = self.ignore_findings.iter().filter_map(|entry| checks::refuse_ignoring(entry));
+        problems.extend(refusals.map(|reason| format!("operator.ignore_findings: {reason}")));
         if self.regions_file.as_os_str().is_empty() != self.region.is_empty() {
             problems.push("operator.region: set both it and operator.regions_file, or neither".into());
         }

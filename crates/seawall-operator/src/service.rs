@@ -6,6 +6,7 @@ use seawall_net::host::Host;
 use tokio::sync::watch;
 
 use crate::collect::Cluster;
+use crate::health::monitor::Monitor;
 use crate::lease::Lease;
 use crate::peers::Peers;
 use crate::records::Records;
@@ -18,6 +19,7 @@ pub struct Context {
     pub tsdb: Arc<Tsdb>,
     /// Replaced every second, and at once when an instance's health changes.
     pub cluster: watch::Receiver<Arc<Cluster>>,
+    pub health: Arc<Monitor>,
     pub peers: Peers,
     pub lease: Lease,
     pub records: Records,

@@ -1,6 +1,7 @@
 //! What a configuration says about the cluster, for the operator and `seawall status`.
 
-use seawall_operator::collect::{Layout, Listener};
+use seawall_operator::collect::{Layout, Listener, registers};
+use seawall_store::Server;
 
 use super::{Config, preflight};
 use crate::up::System;
@@ -13,13 +14,23 @@ impl Config {
             addr: system.ops_addr(self),
             is_required: required.contains(system),
         };
+        let has_shards = systems.iter().any(|system| registers(system.name()));
         Layout {
+            databases: if has_shards && !self.origin.is_isolated { self.all_databases() } else { Vec::new() },
             listeners: systems.iter().map(listener).collect(),
             advertise: self.up.advertise.clone(),
             registries: self.discovery.registry.clone(),
             are_hosts_alike: self.registry.listen.ip().is_unspecified(),
             has_tls: self.tls.files().is_some(),
         }
+    }
+
+    /// Those of `store.url` and of the analytics. An unreadable password file fails each connection.
+    pub(crate) fn all_databases(&self) -> Vec<Server> {
+        let of_store = self.store.databases(None).unwrap_or_default().into_iter();
+        let of_store = of_store.map(|server| server.with_password_file(&self.store.password_file));
+        let analytics = &self.links.analytics;
+        of_store.chain(analytics.server().ok().flatten().filter(|_| analytics.enabled)).collect()
     }
 
     /// The key of another system's listener that has the operator's port.

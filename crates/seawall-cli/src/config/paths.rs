@@ -41,7 +41,7 @@ pub(super) fn resolve(table: &mut Table, file: &Path) -> Result<(), String> {
 }
 
 /// The files that a configuration reads.
-pub(super) fn files(mut table: Table) -> Vec<PathBuf> {
+pub(crate) fn files(mut table: Table) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for (key, value) in &mut table {
         visit(value, &[key], &mut |text, key| match key {
@@ -57,7 +57,7 @@ pub(super) fn files(mut table: Table) -> Vec<PathBuf> {
     files
 }
 
-fn names_input_file(key: &[&str]) -> bool {
+pub(super) fn names_input_file(key: &[&str]) -> bool {
     match key {
         // Header and parameter names are the user's, and may look like the keys below.
         ["balancer", "route", ..] => false,

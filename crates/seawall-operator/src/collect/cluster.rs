@@ -84,6 +84,34 @@ impl Cluster {
 }
 
 impl Instance {
+    /// Whether it serves through another process.
+    pub fn is_standby(&self) -> bool {
+        self.health != Health::Down && self.state.starts_with("standby")
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.health.is_serving() && !self.is_standby()
+    }
+
+    pub fn is_up(&self) -> bool {
+        self.health.is_serving() || self.is_standby()
+    }
+
+    /// Whether it has been probed, and is not up.
+    pub fn has_failed(&self) -> bool {
+        self.health != Health::Unknown && !self.is_up()
+    }
+
+    /// Whether it responds with more than a verdict.
+    pub fn shows_details(&self) -> bool {
+        self.health != Health::Down && self.version.is_some()
+    }
+
+    /// `host` is a name or an IP address.
+    pub fn is_on(&self, host: &str) -> bool {
+        self.host == host || self.addr.is_some_and(|addr| host.parse() == Ok(addr.ip()))
+    }
+
     /// The highest active degradation level, if it is known; 0 is normal operation.
     pub fn degradation_level(&self) -> Option<u8> {
         self.degradation.as_ref().map(|report| report.level)
@@ -116,6 +144,10 @@ impl Health {
 }
 
 impl Member {
+    pub fn is_on(&self, host: &str) -> bool {
+        self.host == host || self.name == host
+    }
+
     pub fn role(&self) -> &'static str {
         match self {
             Member { alive: false, .. } => "failed",

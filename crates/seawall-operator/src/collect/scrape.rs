@@ -93,5 +93,8 @@ fn scrape<'a>(context: &'a Context, instance: &'a Instance) -> Scrape<'a> {
         }
         peers::success(context.peers.call(instance, Method::GET, "/metrics", Bytes::new()).await?)
     };
-    (labels, request.boxed())
+    let record = move |page: &Result<Bytes, String>| {
+        context.health.record_metrics(instance, page.as_deref().ok(), context.host.clock.wall());
+    };
+    (labels, request.inspect(record).boxed())
 }

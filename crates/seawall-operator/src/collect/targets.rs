@@ -28,6 +28,8 @@ pub struct Layout {
     /// Whether the registry is bound to all interfaces.
     pub are_hosts_alike: bool,
     pub has_tls: bool,
+    /// The databases of those systems.
+    pub databases: Vec<seawall_store::Server>,
 }
 
 /// The configured address of a system's `/-/ready`.

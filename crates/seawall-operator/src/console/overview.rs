@@ -11,10 +11,10 @@ use super::page::Page;
 use super::series::{self, PERIODS, Panel};
 use super::topology::{self, Topology};
 use super::view::{self, Badge, Tone};
-use super::{alerts, storage};
+use super::{alerts, health};
 use crate::collect::{Health, Instance};
 
-/// Further problems are only counted; the hosts show them all.
+/// Further problems are only counted; the Health and Alerts pages show them all.
 const PROBLEMS_MAX: usize = 8;
 
 #[derive(Template)]
@@ -62,7 +62,7 @@ pub(super) fn show(page: &Page) -> Response {
     let panels = page.cluster.instances_of("balancer").take(1).flat_map(|_| series::traffic("balancer"));
     let content = Overview {
         page,
-        problems: problems(page, &hosts),
+        problems: problems(page),
         topology: Topology::new(page),
         systems: topology::running(&page.cluster).map(system).collect(),
         charts: panels.map(|panel| series.chart(&panel, page.period(), page.now)).collect(),
@@ -95,42 +95,15 @@ fn hosts(page: &Page) -> Vec<HostCard<'_>> {
     hosts
 }
 
-/// The worst first. A host that is down counts once.
-fn problems(page: &Page, hosts: &[HostCard<'_>]) -> Vec<Finding> {
-    let mut found = Vec::new();
-    let mut add = |badge, subject: String, detail: &str, path: &str| {
-        found.push(Finding { badge, subject, detail: detail.to_owned(), path: path.to_owned() });
-    };
-    if let Some(error) = &page.cluster.error {
-        add(Tone::Unknown.badge("unknown"), "Instances may be missing".into(), error, "registry");
-    }
-    for HostCard { name, badge, instances } in hosts {
-        if badge.tone == Tone::Bad && instances.len() > 1 {
-            let detail = format!("none of its {} instances responds", instances.len());
-            add(badge.clone(), format!("Host {name}"), &detail, &format!("systems/{}", instances[0].system));
-            continue;
-        }
-        for Instance { system, address, health, state, .. } in instances.iter().copied() {
-            if *health != Health::Ready {
-                add(
-                    view::health(health),
-                    format!("{system} at {address}"),
-                    state,
-                    &format!("systems/{system}"),
-                );
-            }
-        }
-    }
-    for backups in storage::backups(page) {
-        let Some(problem) = backups.problem else { continue };
-        let subject = format!("Backups of {} on {}", backups.source, backups.host);
-        add(
-            Tone::Bad.badge(if backups.is_behind { "behind" } else { "failing" }),
-            subject,
-            problem,
-            "storage",
-        );
-    }
+/// The worst first.
+fn problems(page: &Page) -> Vec<Finding> {
+    let assessment = page.console.context.health.assess(&page.observation());
+    let mut found = Vec::from_iter(assessment.findings.into_iter().map(|finding| Finding {
+        badge: health::badge(&finding.level),
+        subject: finding.check.code.to_owned(),
+        detail: finding.message,
+        path: "health".to_owned(),
+    }));
     found.extend(alerts::findings(page));
     found.sort_by_key(|finding| Reverse(finding.badge.tone));
     found

@@ -9,13 +9,14 @@ use axum::response::Response;
 use http::StatusCode;
 use http::request::Parts;
 use seawall_net::access::{Level, Resource, Scope, Token};
-use seawall_net::page::{Escaped, Form, Layout, Session};
+use seawall_net::page::{Credential, Escaped, Form, Layout, Login, Session};
 use seawall_net::problem::Problem;
 use seawall_policy::Wall;
 use serde_json::Value;
 
 use super::{ASSETS, Console, NAVIGATION, SITE, view};
 use crate::collect::{Cluster, Health, Instance};
+use crate::health::Observation;
 
 /// Holds a token and the URL of the next page.
 const FORM_MAX: usize = 32 << 10;
@@ -26,6 +27,7 @@ pub(super) struct Page {
     pub(super) console: Arc<Console>,
     pub(super) head: Parts,
     pub(super) query: Form,
+    pub(super) login: Arc<Login>,
     pub(super) session: Session,
     /// `None` if the browser must sign in.
     pub(super) user: Option<Arc<Token>>,
@@ -35,14 +37,19 @@ pub(super) struct Page {
 
 impl Page {
     pub(super) fn new(console: Arc<Console>, head: Parts) -> Result<Page, Problem> {
-        let session = console.login.session(&head)?;
+        let login = console.login.borrow().clone();
+        let session = login.session(&head)?;
         let user = match session.credential() {
-            Some(credential) => console.login.token(credential),
-            None => console.login.is_open_to(&head).then(|| local_user(&console)),
+            Some(secret) => login.token(&Credential::of(secret.as_str())),
+            None => login.is_open_to(&head).then(|| local_user(&console)),
         };
         let query = Form::parse(head.uri.query().unwrap_or_default().as_bytes())?;
         let (cluster, now) = (console.context.cluster.borrow().clone(), console.context.host.clock.wall());
-        Ok(Page { console, head, query, session, user, cluster, now })
+        Ok(Page { console, head, query, login, session, user, cluster, now })
+    }
+
+    pub(super) fn observation(&self) -> Observation {
+        self.console.context.health.observation(self.cluster.clone(), self.now)
     }
 
     pub(super) fn user_name(&self) -> &str {

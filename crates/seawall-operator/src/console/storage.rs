@@ -65,25 +65,12 @@ pub(super) async fn show(page: &Arc<Page>) -> Result<Response, Problem> {
             charts: panels.map(chart),
             stale: labels(page, "seawall_links_shards_behind > 0", "instance").into_iter().collect(),
             ownerships,
-            backups: backups(page),
+            backups: page.observation().backups().into_iter().cloned().collect(),
             silent: labels(page, "max by (host) (up) == 0", "host"),
         };
         page.live("Storage", &content)
     })
     .await
-}
-
-pub(super) fn backups(page: &Page) -> Vec<Backups> {
-    let of_host = |host: String| {
-        Backups::from_series(&host, page.now, &|selector| {
-            let samples = page.console.series.samples(selector, page.now).into_iter();
-            samples
-                .filter(|sample| sample.labels.get("host") == Some(&host))
-                .map(|sample| sample.value as u64)
-                .max()
-        })
-    };
-    labels(page, "seawall_backup_archived_timestamp_seconds", "host").into_iter().flat_map(of_host).collect()
 }
 
 fn labels(page: &Page, query: &str, label: &str) -> BTreeSet<String> {

@@ -13,9 +13,11 @@ const SERVERS: &str = "/v1/catalog/service/consul?stale";
 
 /// Asks the first registry in `rows` that is ready. Empty if there is nothing to change.
 pub(super) async fn advice(client: &PeerClient, rows: &[Row], token: Option<&HeaderValue>) -> Vec<String> {
-    for row in rows.iter().filter(|row| row.target.system == System::Registry.name() && row.is_active()) {
-        let Ok(addr) = &row.target.addr else { continue };
-        let token = token.filter(|_| row.target.is_trusted);
+    for row in
+        rows.iter().filter(|row| row.instance.system == System::Registry.name() && row.instance.is_active())
+    {
+        let Some(addr) = &row.instance.addr else { continue };
+        let token = token.filter(|_| row.instance.is_trusted);
         if let Ok(response) = client.call(*addr, (Method::GET, SERVERS), token, Bytes::new()).await
             && let Ok(servers) = serde_json::from_slice::<Vec<Value>>(response.body())
         {

@@ -1,45 +1,47 @@
-//! Judges and prints the responses.
+//! Prints an observation and its findings.
 
 use clap::ValueEnum;
 use seawall_net::ops::Ready;
-use seawall_operator::collect::{Catalog, Readiness, Target, registers};
+use seawall_operator::collect::{Catalog, Health, Instance, Readiness, Target};
+use seawall_operator::health::checks::Exit;
+use seawall_operator::health::database::Database;
+use seawall_operator::health::{Assessment, Finding, Observation};
 use serde_json::{Value, json};
 
-use crate::cmd::terminal::{self, escape};
+use crate::cmd::terminal::escape;
 use crate::up::System;
-use seawall_operator::backups::Backups;
 
 pub(super) struct Report {
     pub(super) rows: Vec<Row>,
-    /// `None` if only the configured addresses were queried.
-    pub(super) catalog: Option<Catalog>,
+    pub(super) seen: Observation,
+    pub(super) assessment: Assessment,
     /// Lines about settings to change. They do not make the cluster unhealthy.
     pub(super) advice: Vec<String>,
 }
 
 pub(super) struct Row {
-    pub(super) target: Target,
-    pub(super) result: Result<Readiness, String>,
-    pub(super) backups: Vec<Backups>,
-    pub(super) is_file_store_blocked: bool,
+    pub(super) instance: Instance,
+    result: Result<Readiness, String>,
 }
 
 impl Row {
-    /// Empty without a response.
-    fn state(&self) -> &str {
-        self.result.as_ref().map_or("", Readiness::state)
-    }
-
-    fn is_standby(&self) -> bool {
-        self.state().starts_with("standby")
-    }
-
-    pub(super) fn is_active(&self) -> bool {
-        self.result.as_ref().is_ok_and(Readiness::is_ready) && !self.is_standby()
-    }
-
-    fn is_healthy(&self) -> bool {
-        self.is_active() || self.is_standby()
+    pub(super) fn new(target: &Target, result: Result<Readiness, String>, catalog: &Catalog) -> Row {
+        let instance = Instance {
+            system: target.system,
+            host: target.host.clone(),
+            address: target.address(),
+            addr: target.addr.clone().ok(),
+            health: result.as_ref().map_or(Health::Down, Readiness::health),
+            state: result.as_ref().map_or_else(|error| error.as_str(), Readiness::state).to_owned(),
+            version: match &result {
+                Ok(Readiness::Detailed(ready)) => Some(ready.version.clone()),
+                _ => None,
+            },
+            is_passing: target.is_passing(catalog),
+            is_trusted: target.is_trusted,
+            ..Instance::default()
+        };
+        Row { instance, result }
     }
 
     /// Its version, restarts and state.
@@ -56,12 +58,12 @@ impl Row {
     }
 
     fn json(&self) -> Value {
-        let Target { system, host, .. } = &self.target;
+        let Instance { system, host, address, .. } = &self.instance;
         let mut row = json!({
             "system": system,
             "host": host,
-            "address": self.target.address(),
-            "healthy": self.is_healthy(),
+            "address": address,
+            "healthy": self.instance.is_up(),
             "answers": self.result.is_ok(),
         });
         match &self.result {
@@ -74,93 +76,75 @@ impl Row {
 
 impl Report {
     pub(super) fn is_healthy(&self) -> bool {
-        self.rows.iter().all(Row::is_healthy)
-            && self.problems().is_empty()
-            && !self.backups().iter().any(|backups| backups.problem.is_some())
+        !self.assessment.findings.iter().any(Finding::fails_status)
     }
 
-    /// One for each host and source, although every system of a process reports it.
-    fn backups(&self) -> Vec<&Backups> {
-        let mut all: Vec<&Backups> = self.rows.iter().flat_map(|row| &row.backups).collect();
-        all.sort();
-        all.dedup_by_key(|backups| (backups.host.clone(), backups.source));
-        all
+    pub(super) fn has_no_findings(&self) -> bool {
+        self.assessment.findings.is_empty()
     }
 
-    /// The catalog, unless everything is on one machine.
-    fn cluster(&self) -> Option<&Catalog> {
-        let has_several_hosts = self.rows.iter().any(|row| row.target.host != self.rows[0].target.host);
-        self.catalog.as_ref().filter(|c| has_several_hosts || c.members.len() > 1 || c.error.is_some())
-    }
-
-    fn rows_of(&self, system: System) -> impl Iterator<Item = &Row> {
-        self.rows.iter().filter(move |row| row.target.system == system.name())
-    }
-
-    /// What is wrong that no single row shows.
-    fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::new();
-        for Row { target, .. } in self.rows.iter().filter(|row| row.is_file_store_blocked) {
-            problems.push(format!(
-                "{} on {}: the file store is lost, or another copy holds it; see the log, `seawall files restore` and \
-                 `seawall installation take-over`",
-                target.system, target.host
-            ));
-        }
-
-        let Some(catalog) = self.cluster() else { return problems };
-        if let Some(error) = &catalog.error {
-            problems.push(format!("cannot read the registry, so instances may be missing: {error}"));
-        } else if self.rows_of(System::Registry).next().is_some() {
-            problems.extend(catalog.leader().is_none().then(|| "the registry has no leader".to_owned()));
-            let failed = catalog.members.iter().filter(|member| !member.alive);
-            problems.extend(failed.map(|member| format!("the registry member {} has failed", member.name)));
-        }
-        for Row { target, .. } in
-            self.rows.iter().filter(|row| row.is_active() && registers(row.target.system))
-        {
-            if catalog.error.is_none() && target.is_passing(catalog) != Some(true) {
-                let (system, host) = (target.system, &target.host);
-                problems.push(format!(
-                    "{system} on {host} is not passing in the registry, so balancers do not use it"
-                ));
-            }
-        }
-        for system in System::ALL {
-            if self.rows_of(system).any(Row::is_standby) && !self.rows_of(system).any(Row::is_active) {
-                problems.push(format!("{} has standbys but no active instance", system.name()));
-            }
-            // A balancer with an empty pool is still ready, which would end `--wait` before it can serve.
-            let empty = format!("pool {} has no backends", system.name());
-            let is_behind =
-                |row: &&Row| row.state().contains(&empty) && self.rows_of(system).any(Row::is_active);
-            problems.extend(self.rows_of(System::Balancer).filter(is_behind).map(
-                |Row { target, .. }| {
-                    format!("the balancer on {} has not discovered {}", target.host, system.name())
-                },
-            ));
-        }
-        problems
-    }
-
-    pub(super) fn json(&self) -> String {
-        terminal::json(&json!({
-            "healthy": self.is_healthy(),
-            "problems": self.problems(),
+    pub(super) fn json(&self, is_healthy: bool) -> Value {
+        let Assessment { verdict, findings, ignored } = &self.assessment;
+        let problems =
+            findings.iter().filter(|finding| finding.fails_status() && finding.check.exit != Exit::Always);
+        json!({
+            "healthy": is_healthy,
+            "verdict": verdict.as_str(),
+            "findings": findings,
+            "ignored": ignored,
+            "problems": problems.map(|finding| &finding.message).collect::<Vec<_>>(),
             "advice": self.advice,
-            "backups": self.backups(),
-            "members": self.catalog.as_ref().map_or(&[][..], |catalog| &catalog.members),
+            "backups": self.seen.backups(),
+            "databases": self.seen.databases.iter().map(Database::to_json).collect::<Vec<_>>(),
+            "members": self.seen.cluster.members,
+            "quorum": self.seen.quorum(),
             "systems": self.rows.iter().map(Row::json).collect::<Vec<_>>(),
-        }))
+        })
     }
 
     pub(super) fn text(&self) -> String {
-        let mut lines =
-            self.cluster().map_or_else(|| self.machine_lines(), |catalog| self.cluster_lines(catalog));
-        lines.extend(self.problems().iter().map(|problem| escape(problem)));
-        lines.extend(self.backups().iter().map(|backups| escape(&backups.line())));
-        lines.extend(self.advice.iter().map(|line| escape(line)));
-        lines.join("\n")
+        let mut paragraphs =
+            vec![if self.seen.is_cluster() { self.cluster_lines() } else { self.machine_lines() }];
+        paragraphs.extend(self.seen.databases.iter().map(database_lines));
+        paragraphs.push(self.backup_lines());
+        paragraphs.push(self.advice.iter().map(|line| escape(line)).collect());
+        paragraphs.push(self.finding_lines());
+
+        paragraphs.retain(|lines| !lines.is_empty());
+        paragraphs.join(&String::new()).join("\n")
+    }
+
+    /// Ends with the verdict. Findings of one kind share their remedy.
+    pub(super) fn finding_lines(&self) -> Vec<String> {
+        let Assessment { verdict, findings, ignored } = &self.assessment;
+        let mut lines = Vec::new();
+        for alike in findings.chunk_by(|a, b| a.check == b.check) {
+            for Finding { check, level, message, .. } in alike {
+                lines.push(format!("{}: {} [{}]", level.as_str(), escape(message), check.code));
+            }
+            lines.push(format!("  {}", alike[0].check.remedy));
+        }
+
+        let count = match findings.len() {
+            0 => "no findings".to_owned(),
+            1 => "1 finding".to_owned(),
+            count => format!("{count} findings"),
+        };
+        let ignored = if ignored.is_empty() { String::new() } else { format!(", {} ignored", ignored.len()) };
+        lines.push(format!("health: {} ({count}{ignored})", verdict.as_str()));
+        lines
+    }
+
+    fn backup_lines(&self) -> Vec<String> {
+        let mut lines = Vec::from_iter(self.seen.backups().iter().map(|backups| backups.line()));
+        if lines.is_empty() && self.seen.processes().any(|(_, process)| process.lacks_backups) {
+            lines.push("backups (data): none, because backup.url is not set".to_owned());
+        }
+        for database in &self.seen.databases {
+            let state = database.describe_backups();
+            lines.extend(state.map(|state| format!("backups (postgres) of {}: {state}", database.name)));
+        }
+        lines.iter().map(|line| escape(line)).collect()
     }
 
     fn machine_lines(&self) -> Vec<String> {
@@ -169,28 +153,45 @@ impl Report {
         };
         let rows = self.rows.iter().map(|row| {
             let [_, restarts, state] = row.columns();
-            line(row.target.system, &row.target.address(), &restarts, &state)
+            line(row.instance.system, &row.instance.address, &restarts, &state)
         });
         [line("system", "address", "restarts", "state")].into_iter().chain(rows).collect()
     }
 
-    fn cluster_lines(&self, catalog: &Catalog) -> Vec<String> {
+    fn cluster_lines(&self) -> Vec<String> {
+        let members = &self.seen.cluster.members;
         let mut rows: Vec<&Row> = self.rows.iter().collect();
-        rows.sort_by_key(|row| (&row.target.host, System::from_str(row.target.system, false).ok()));
-        let cells = rows.iter().map(|row @ Row { target, .. }| {
+        rows.sort_by_key(|row| (&row.instance.host, System::from_str(row.instance.system, false).ok()));
+        let cells = rows.iter().map(|row @ Row { instance, .. }| {
             let [version, restarts, state] = row.columns();
-            [escape(&target.host), target.system.into(), escape(&target.address()), version, restarts, state]
+            [
+                escape(&instance.host),
+                instance.system.into(),
+                escape(&instance.address),
+                version,
+                restarts,
+                state,
+            ]
         });
         let mut lines = table(["host", "system", "address", "version", "restarts", "state"], cells);
-        if !catalog.members.is_empty() {
-            let cells = catalog.members.iter().map(|m| [&m.name, &m.address, m.role()].map(escape));
+        if !members.is_empty() {
+            let cells = members.iter().map(|m| [&m.name, &m.address, m.role()].map(escape));
             lines.push(String::new());
             lines.extend(table(["registry member", "address", "role"], cells));
         }
-        let healthy = rows.iter().filter(|row| row.is_healthy()).count();
+        let healthy = rows.iter().filter(|row| row.instance.is_up()).count();
         lines.push(format!("\n{healthy} of {} instances are healthy", rows.len()));
+        lines.extend(self.seen.quorum().map(|quorum| format!("in the registry, {quorum}")));
         lines
     }
+}
+
+fn database_lines(database: &Database) -> Vec<String> {
+    let cells = database.servers.iter().map(|server| {
+        let [role, lag] = database.columns(server);
+        [escape(&server.address()), role, lag]
+    });
+    table(["database server", "role", "lag"], cells)
 }
 
 fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> Vec<String> {

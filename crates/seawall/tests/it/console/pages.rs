@@ -33,6 +33,7 @@ fn every_page_fits_stays_live_and_shows_users_text_as_text() {
     registry_shows_users_text(&window, &site);
     for (path, selector, text) in [
         ("/systems/graph", "#degradation", "normal"),
+        ("/health", "#hosts", "GiB"),
         ("/balancers", ".backends", "closed"),
         ("/storage", "#owners", "256 ranges"),
         ("/storage", "#backups", "current"),
@@ -133,6 +134,7 @@ fn silent_process_is_shown_without_a_reload(window: &Window<'_>, site: &Site, li
     check(window, "overview-down");
     for (path, selector, text) in [
         ("/systems/links", "#instances", "Last responded"),
+        ("/health", "#findings", "instance-down"),
         ("/alerts", "tbody", SCRIPT),
         ("/balancers", "h2", "links"),
     ] {

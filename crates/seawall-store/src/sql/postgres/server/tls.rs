@@ -4,12 +4,12 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
-use seawall_net::tls::{ClientOptions, database_client_config, server_end_point};
+use seawall_net::tls::{ClientOptions, Validity, database_client_config, server_end_point};
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect};
@@ -115,17 +115,25 @@ pub(super) fn is_local(address: IpAddr) -> bool {
     address.to_canonical().is_loopback()
 }
 
+/// A server's certificate chain, once it is known.
+pub(super) type Presented = Arc<OnceLock<Vec<Validity>>>;
+
 /// Performs the handshake of one connection attempt, if the driver asks for it.
 #[derive(Clone, Default)]
 pub(super) struct Connector {
     /// `None` for an attempt without TLS.
     target: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     has_started: Arc<AtomicBool>,
+    presented: Option<Presented>,
 }
 
 impl Connector {
-    pub(super) fn new(config: ClientConfig, name: ServerName<'static>) -> Connector {
-        Connector { target: Some((Arc::new(config), name)), has_started: Arc::default() }
+    pub(super) fn new(
+        config: ClientConfig,
+        name: ServerName<'static>,
+        presented: Option<Presented>,
+    ) -> Connector {
+        Connector { target: Some((Arc::new(config), name)), has_started: Arc::default(), presented }
     }
 
     /// Whether the server agreed to TLS.
@@ -153,7 +161,12 @@ impl TlsConnect<Socket> for Connector {
         self.has_started.store(true, Ordering::Relaxed);
         Box::pin(async move {
             let (config, name) = self.target.ok_or(io::ErrorKind::Unsupported)?;
-            Ok(TlsStream(Box::new(TlsConnector::from(config).connect(name, socket).await?)))
+            let stream = TlsConnector::from(config).connect(name, socket).await?;
+            if let Some(presented) = self.presented {
+                let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+                presented.get_or_init(|| chain.iter().filter_map(|der| Validity::of(der)).collect());
+            }
+            Ok(TlsStream(Box::new(stream)))
         })
     }
 }

@@ -1,0 +1,99 @@
+//! Gathers what this process serves at `/-/facts`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use seawall_net::facts::Facts;
+use seawall_operator::collect::registers;
+use seawall_operator::health::facts::{Disk, Process};
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::System;
+use super::backup::coverage;
+use super::supervise::Shared;
+use crate::config::Config;
+use crate::config::compare::Settings;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+struct Gatherer {
+    data: PathBuf,
+    started: Settings,
+    live_config: watch::Receiver<Arc<Config>>,
+    file_problems: watch::Receiver<Vec<String>>,
+    process: Process,
+    facts: Facts,
+}
+
+/// Publishes the facts, and keeps them current on a thread of their own, because a failing disk may block it.
+pub(super) fn start(
+    data: &Path,
+    shared: &Shared,
+    live_config: watch::Receiver<Arc<Config>>,
+) -> Result<(), String> {
+    let config = live_config.borrow().clone();
+    let started = Settings::of(&config);
+    let mut gatherer = Gatherer {
+        data: data.to_owned(),
+        process: Process { settings: started.digests(&started), ..describe(&config, &shared.systems) },
+        started,
+        live_config,
+        file_problems: shared.file_problems.subscribe(),
+        facts: shared.listeners.node().facts.clone(),
+    };
+    gatherer.publish();
+
+    let thread = thread::Builder::new().name("facts".to_owned()).spawn(move || gatherer.run());
+    thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+}
+
+fn describe(config: &Config, systems: &[System]) -> Process {
+    let has_shards = systems.iter().any(|system| registers(system.name()));
+    let uses_postgres = has_shards && !config.store.url.is_empty();
+    let has_local_data = systems.contains(&System::Registry) || (has_shards && !uses_postgres);
+    Process {
+        systems: systems
+            .iter()
+            .map(|system| (system.name().to_owned(), system.ops_addr(config).port()))
+            .collect(),
+        uses_postgres,
+        lacks_backups: has_local_data && !config.backup.is_enabled(),
+        ..Process::default()
+    }
+}
+
+impl Gatherer {
+    fn run(mut self) {
+        while let Ok(is_reloaded) = self.live_config.has_changed() {
+            if is_reloaded {
+                self.compare_settings();
+            }
+            self.publish();
+            thread::sleep(INTERVAL);
+        }
+    }
+
+    fn compare_settings(&mut self) {
+        let reloaded = Settings::of(&self.live_config.borrow_and_update());
+        self.process.settings = self.started.digests(&reloaded);
+        self.process.pending_restart = self.started.pending_restart(&reloaded);
+        if !self.process.pending_restart.is_empty() {
+            tracing::warn!(keys = self.process.pending_restart.join(", "), "changed keys need a restart");
+        }
+    }
+
+    fn publish(&mut self) {
+        self.process.is_file_rejected = !self.file_problems.borrow().is_empty();
+        if !self.process.uses_postgres {
+            self.process.missing_shards = coverage::missing_shards(&self.data);
+        }
+        self.process.disk = rustix::fs::statvfs(&self.data).ok().map(|disk| Disk {
+            free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+            total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+        });
+        self.facts.publish(json!(self.process));
+    }
+}

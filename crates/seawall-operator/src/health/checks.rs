@@ -1,0 +1,107 @@
+//! Each kind of finding. docs/operations/health.md lists the same codes.
+
+use serde::Serialize;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct Check {
+    pub code: &'static str,
+    pub remedy: &'static str,
+    #[serde(skip)]
+    pub exit: Exit,
+}
+
+/// When `seawall status` fails on a finding. Upgrade scripts wait for that command, so a new check is `IfDataAtRisk`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Exit {
+    Always,
+    /// Always, and its JSON lists the message under `problems`.
+    AsProblem,
+    IfDataAtRisk,
+}
+
+macro_rules! checks {
+    ($($name:ident = $code:literal, $exit:ident, $remedy:literal;)*) => {
+        $(pub const $name: Check = Check { code: $code, remedy: $remedy, exit: Exit::$exit };)*
+        pub const ALL: &[Check] = &[$($name),*];
+    };
+}
+
+checks! {
+    INSTANCE_DOWN = "instance-down", Always,
+        "Start `seawall up` there, or read its log. For a host that is lost, run `seawall cluster replace OLD \
+         NEW`.";
+    INSTANCE_DEGRADED = "instance-degraded", IfDataAtRisk,
+        "Repair the cause that it names. See docs/troubleshooting.md.";
+    INSTANCE_UNKNOWN = "instance-unknown", IfDataAtRisk,
+        "Wait for the first probe, or use a token with the scope `all:metrics`.";
+    INSTANCE_NOT_ROUTED = "instance-not-routed", AsProblem,
+        "Check `discovery.registry` and `discovery.token_file` on that host, and read its log.";
+    NO_ACTIVE_INSTANCE = "no-active-instance", AsProblem,
+        "Check that its instances reach the database, and that not all are `follower_only`.";
+    FILE_STORE_BLOCKED = "file-store-blocked", AsProblem,
+        "Read the log, then run `seawall files restore` or `seawall installation take-over`.";
+    SHARD_MISSING = "shard-missing", AsProblem,
+        "Put the file back, or restore a backup. See docs/storage/restore.md.";
+    REGISTRY_UNREADABLE = "registry-unreadable", AsProblem,
+        "Start a registry, or correct `discovery.registry` and `discovery.token_file`.";
+    REGISTRY_NO_LEADER = "registry-no-leader", AsProblem,
+        "Start a majority of its servers. See docs/troubleshooting.md#the-registry-has-no-leader.";
+    REGISTRY_MEMBER_FAILED = "registry-member-failed", AsProblem,
+        "Start it. If it is lost, run `seawall cluster replace OLD NEW` or `seawall cluster remove HOST`.";
+    REGISTRY_QUORUM = "registry-quorum", IfDataAtRisk,
+        "Stop no other host. Start the missing voters, or add one with `seawall cluster add HOST`.";
+    DATABASE_UNKNOWN = "database-unknown", IfDataAtRisk,
+        "Pass the hosts' configuration with `--config`, on a machine that reaches PostgreSQL.";
+    DATABASE_NO_PRIMARY = "database-no-primary", IfDataAtRisk,
+        "Start PostgreSQL or promote a standby. With Patroni, `patronictl list` and its log say what it waits \
+         for.";
+    DATABASE_TWO_PRIMARIES = "database-two-primaries", IfDataAtRisk,
+        "Stop the server with the older timeline and keep its files, then rebuild it as a standby.";
+    DATABASE_ONE_COPY = "database-one-copy", IfDataAtRisk,
+        "Start a standby. With synchronous replication, commits wait until then.";
+    DATABASE_STANDBY = "database-standby", IfDataAtRisk,
+        "Start it, and check its log, disk and network. If it cannot catch up, run `patronictl reinit`.";
+    DATABASE_WRITES_HELD = "database-writes-held", IfDataAtRisk,
+        "Run `seawall region status`, and repair the link to that region or its standbys.";
+    BACKUP_FAILING = "backup-failing", Always,
+        "Read that host's log, and run `seawall backup verify` there. See docs/troubleshooting.md#backups-fail.";
+    BACKUP_OFF = "backup-off", IfDataAtRisk,
+        "Set `backup.url`. See docs/storage/backup.md.";
+    POSTGRES_BACKUP_UNKNOWN = "postgres-backup-unknown", IfDataAtRisk,
+        "Run `seawall backup schedule` on each database host; `seawall cluster apply` installs it. If something \
+         else takes the backups, add this code to `operator.ignore_findings`.";
+    POSTGRES_BACKUP_FAILING = "postgres-backup-failing", IfDataAtRisk,
+        "On the primary, run `seawall backup setup`, then `seawall backup run` and `seawall backup verify` with \
+         `--only postgres`.";
+    POSTGRES_BACKUP_OVERDUE = "postgres-backup-overdue", IfDataAtRisk,
+        "Check that `seawall backup schedule` runs on the primary, and read its log.";
+    HOST_UNKNOWN = "host-unknown", IfDataAtRisk,
+        "Upgrade the host if it runs 0.2.0 or older. Otherwise use a token with the scope `all:metrics`.";
+    CLOCK_OFFSET = "clock-offset", IfDataAtRisk,
+        "Synchronise its clock, for example with `timedatectl set-ntp true`.";
+    DISK_SPACE = "disk-space", IfDataAtRisk,
+        "Free some space, or enlarge the volume. See docs/storage/retention.md.";
+    CERTIFICATE_EXPIRY = "certificate-expiry", IfDataAtRisk,
+        "Run `seawall cluster rotate ca`, replace a certificate of your own, or find the failed ACME renewal in \
+         the log.";
+    DATABASE_CERTIFICATE = "database-certificate", IfDataAtRisk,
+        "Check `systemctl status seawall-renew` there, run `seawall cluster rotate ca`, or replace a certificate \
+         of your own.";
+    VERSIONS_DIFFER = "versions-differ", IfDataAtRisk,
+        "Finish the upgrade with `seawall cluster apply`.";
+    SETTINGS_DIFFER = "settings-differ", IfDataAtRisk,
+        "Compare `seawall config explain KEY` on those hosts. Set the key in `settings.toml`, and run `seawall \
+         cluster apply`.";
+    SETTINGS_NOT_APPLIED = "settings-not-applied", IfDataAtRisk,
+        "Run `seawall config check` there, then restart the process.";
+}
+
+/// Why `entry`, which should be `CODE` or `CODE:SUBJECT`, cannot be ignored.
+pub(crate) fn refuse_ignoring(entry: &str) -> Option<String> {
+    let code = entry.split_once(':').map_or(entry, |(code, _)| code);
+    match ALL.iter().find(|check| check.code == code) {
+        Some(check) if check.exit == Exit::IfDataAtRisk => None,
+        Some(_) => Some(format!("{code} cannot be ignored; remove it")),
+        None => Some(format!("unknown code {code:?}; `seawall doctor` shows each finding's code")),
+    }
+}

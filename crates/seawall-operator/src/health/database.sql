@@ -1,0 +1,19 @@
+-- Needs no privilege. Times are milliseconds since 1970, and positions are bytes of WAL.
+SELECT json_build_object(
+    'is_standby', standby,
+    'now', (date_part('epoch', clock_timestamp()) * 1000)::int8,
+    'started', (date_part('epoch', pg_postmaster_start_time()) * 1000)::int8,
+    'position', (CASE WHEN standby THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END - '0/0')::int8,
+    'last_replayed', (date_part('epoch', pg_last_xact_replay_timestamp()) * 1000)::int8,
+    'is_receiving', EXISTS (SELECT FROM pg_stat_wal_receiver),
+    'senders', (SELECT count(*) FROM pg_stat_replication),
+    'name', coalesce(current_setting('seawall.standby_name', true), current_setting('cluster_name')),
+    'synchronous_names', current_setting('synchronous_standby_names'),
+    'is_archiving', current_setting('archive_mode') <> 'off'
+        AND NOT EXISTS (SELECT FROM pg_settings WHERE name = 'archive_command' AND setting = ''),
+    'archived', (date_part('epoch', last_archived_time) * 1000)::int8,
+    'archive_failed', (date_part('epoch', last_failed_time) * 1000)::int8,
+    'backup_record', (SELECT left(shobj_description(oid, 'pg_authid'), 4096) FROM pg_roles
+        WHERE rolname = 'seawall_backup_status')
+)::text
+FROM pg_is_in_recovery() AS standby, pg_stat_archiver
