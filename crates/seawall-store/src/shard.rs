@@ -530,6 +530,15 @@ impl Shard {
         self.core().file.is_some()
     }
 
+    /// Whether both shards are in one PostgreSQL database, or were both opened from files.
+    #[must_use]
+    pub fn shares_database(&self, other: &Shard) -> bool {
+        match (&self.running.watcher, &other.running.watcher) {
+            (CommitWatcher::Database(own), CommitWatcher::Database(other)) => own.shares_monitor(other),
+            _ => self.is_local() && other.is_local(),
+        }
+    }
+
     /// The shard's index in its set, from 0.
     #[must_use]
     pub fn index(&self) -> u32 {

@@ -207,6 +207,41 @@ async fn missing_process_does_not_matter_after_a_synchronous_promotion() {
     assert!(survives_a_missing_process("s1").await);
 }
 
+/// The history after a power cut of the process and the server, which then starts as a standby with these further
+/// settings and is promoted, as Patroni does.
+async fn history_after_power_cut(settings: &str) -> u64 {
+    let mut server = Cluster::start_new(&[]).await.unwrap();
+    let run = |server: &Cluster, sql: &str| server.psql(sql.as_bytes()).unwrap();
+    run(
+        &server,
+        "CREATE ROLE app LOGIN; CREATE DATABASE app OWNER app; ALTER ROLE app SET seawall.standby_name = 'db1';",
+    );
+    let address = VirtualAddress::to(&server);
+    let e = Engine::on(Some(address.url()), 1);
+    e.commit(increment(1)).await;
+    eventually("the evidence is saved", async || e.data().join("witness/test_0").exists()).await;
+
+    address.switch(None);
+    run(&server, settings);
+    std::fs::write(format!("{}/standby.signal", run(&server, "SHOW data_directory").trim()), "").unwrap();
+    server.crash().await.unwrap();
+    server.start().await.unwrap();
+    server.promote();
+    e.open(Some(&url(&[server.address()])), TABLES).unwrap().get(0).history()
+}
+
+#[tokio::test]
+async fn power_cut_keeps_the_history_although_the_timeline_rises() {
+    needs!(POSTGRES);
+    assert_eq!(history_after_power_cut("").await, 0);
+}
+
+#[tokio::test]
+async fn recovery_to_a_point_in_time_is_not_taken_for_a_power_cut() {
+    needs!(POSTGRES);
+    assert_ne!(history_after_power_cut("ALTER SYSTEM SET recovery_target_time = '2100-01-01'").await, 0);
+}
+
 #[tokio::test]
 async fn late_process_behind_a_pooler_finds_its_loss_under_reused_positions() {
     needs!(PGBOUNCER);

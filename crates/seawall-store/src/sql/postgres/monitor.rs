@@ -80,6 +80,10 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
+    pub(crate) fn shares_monitor(&self, other: &Watch) -> bool {
+        Arc::ptr_eq(&self.monitor, &other.monitor)
+    }
+
     pub(crate) fn poll_now(&self) {
         self.monitor.raise(&self.monitor.is_poll_due);
     }
@@ -109,6 +113,11 @@ impl Drop for Watch {
 }
 
 impl Monitor {
+    /// The shards that it watches, by schema.
+    pub(super) fn cores(&self) -> Vec<(String, Arc<Core>)> {
+        self.shards().iter().map(|shard| (shard.schema.clone(), shard.core.clone())).collect()
+    }
+
     pub(super) fn start(self: &Arc<Monitor>, pool: &Arc<Pool>) -> io::Result<()> {
         let poller = Poller {
             monitor: self.clone(),

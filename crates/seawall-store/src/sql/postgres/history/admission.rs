@@ -5,7 +5,8 @@ use seawall_policy::Mono;
 
 use super::identity::{Contact, Contacts, Identity};
 use super::record::{COMMITS, FORKS, LINEAGE, Lineage, Mark, PROCESS, Record, SCHEMA};
-use super::verdict::{Candidate, Seen, Verdict, decide};
+use super::saved::Saved;
+use super::verdict::{Candidate, Seen, Verdict, decide, decide_after_restart};
 use super::witness::{ADMISSION_STAMP, Admitted, Stamp};
 use crate::sql::postgres::session::{Call, CommitOutcome, Session, call, call_no_args};
 use crate::sql::postgres::transaction::{Abort, BEGIN, ROLLBACK};
@@ -31,6 +32,12 @@ const NAMES: Sql = Sql {
                   (SELECT substring(setting FROM 'application_name *= *''?([^ '']+)') FROM pg_settings
                    WHERE name = 'primary_conninfo')
            FROM pg_database WHERE datname = current_database()",
+};
+
+/// Has a row if the server was recovered to a point in time. It may then lack commits, whatever its name.
+const RECOVERY_TARGET: Sql = Sql {
+    name: "find a recovery target",
+    text: "SELECT name FROM pg_settings WHERE name ~ '^recovery_target(_(time|lsn|xid|name))?$' AND setting <> ''",
 };
 
 /// A new primary may have no standby yet, and reads must not wait for one. If the next promotion loses this
@@ -69,6 +76,8 @@ pub(super) fn identify(
 pub(super) enum Applicant<'a> {
     /// A process that opens the shard, or follows it here from a file.
     New,
+    /// A process that opens the shard, with what an earlier one on its host has seen.
+    Restarted(&'a Saved),
     /// A process that has used the shard on another server.
     Running(&'a Seen),
     /// A process that may yet refuse the shard, and is therefore not registered.
@@ -110,9 +119,9 @@ fn transact(
     deadline: Mono,
 ) -> Result<Option<Option<Admission>>, Abort> {
     let primary = contact.server;
-    let calls = [&BEGIN, &LOCK, &READ_META, &ADMISSION_STAMP, &NAMES].map(call_no_args);
+    let calls = [&BEGIN, &LOCK, &READ_META, &ADMISSION_STAMP, &NAMES, &RECOVERY_TARGET].map(call_no_args);
     let results = session.run_all(&calls, deadline)?;
-    let [_, _, meta, stamp, names] = &results[..] else { unreachable!("one result per statement") };
+    let [_, _, meta, stamp, names, target] = &results[..] else { unreachable!("one result per statement") };
     let (Some(stamp), Some(names)) = (stamp.rows.first().and_then(Stamp::parse), names.rows.first()) else {
         return Err(super::missing_row());
     };
@@ -124,11 +133,15 @@ fn transact(
     let mut record = Record::new(ShardMeta::from_rows(&meta.rows), schema, stamp.mark.position);
     let lineage =
         Lineage { system: primary.system, timeline: primary.timeline, database: names.int(0).unwrap_or(0) };
+    let own_name = names.text(2).unwrap_or_default();
     let names: Vec<&str> = (2..names.values().len()).filter_map(|column| names.text(column).ok()).collect();
     let is_overdue = primary.now - contact.since >= limits::VOUCH_TIME_MAX.as_micros() as i64;
-    let candidate = Candidate { lineage, names: &names, is_overdue };
+    let candidate =
+        Candidate { lineage, own_name, names: &names, is_restored: !target.rows.is_empty(), is_overdue };
     let verdict = match applicant {
         Applicant::New | Applicant::Visitor => decide(&record, &candidate, contact.process, None),
+        Applicant::Restarted(saved) => decide_after_restart(&record, &candidate, saved)
+            .unwrap_or_else(|| decide(&record, &candidate, contact.process, None)),
         Applicant::Running(seen) => decide(&record, &candidate, contact.process, Some(seen)),
         Applicant::Operator => Verdict::NewHistory("an operator has declared a restore"),
     };
@@ -173,12 +186,18 @@ fn transact(
         calls.extend([set(LINEAGE, lineage.to_string()), set(COMMITS, format!("{commits} {position}"))]);
         calls.extend(record.lineage.map(|_| call_no_args(&NOTIFY)));
     }
-    if matches!(applicant, Applicant::New | Applicant::Running(_)) {
+    if matches!(applicant, Applicant::New | Applicant::Restarted(_) | Applicant::Running(_)) {
         calls.push(set(&own_entry, primary.now.to_string()));
     }
     session.run_all(&calls, deadline)?;
     let synchronous = stamp.synchronous.unwrap_or_default().to_owned();
-    let seen = Seen { history: record.history, lineage, mark: record.mark, synchronous };
+    let seen = Seen {
+        history: record.history,
+        lineage,
+        mark: record.mark,
+        synchronous,
+        primary: own_name.to_owned(),
+    };
     let admitted = Admitted { source: stamp.source, process: contact.process, seen, is_closed: false };
     Ok(Some(Some(Admission { admitted, has_started_history: matches!(verdict, Verdict::NewHistory(_)) })))
 }

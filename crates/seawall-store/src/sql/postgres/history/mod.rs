@@ -4,18 +4,19 @@
 //! forked. So no process uses a server before it is *admitted*: a shard records the lineage (cluster, timeline and
 //! database) that its history was last confirmed on, and on another lineage the history continues only if
 //!
-//! - the server was a standby that every commit waited for, or
+//! - the server was the primary, or a standby that every commit waited for, or
 //! - every process registered in the shard vouches that the server has all the commits that it has seen.
 //!
 //! Otherwise, such as when a registered process has died, the first process to find out starts a new history. The
 //! end of each lineage is recorded, so a process that arrives late can still find what it misses.
 //!
 //! `identity` tells servers apart, `witness` tracks what the process has seen, `record` is what the shard stores,
-//! `verdict` decides, and `admission` is the transaction around it.
+//! `saved` outlasts the process, `verdict` decides, and `admission` is the transaction around it.
 
 mod admission;
 mod identity;
 mod record;
+pub(super) mod saved;
 mod verdict;
 mod witness;
 
@@ -52,6 +53,8 @@ pub(crate) fn open(
     databases: &Databases,
 ) -> Result<(u64, Witness), OpenError> {
     let Databases { clock, contacts, .. } = databases;
+    let saved = saved::load(&databases.witness_dir, &location.schema);
+    let applicant = saved.as_ref().map_or(Applicant::New, Applicant::Restarted);
     // Clients are waiting if the set is opened again, and a login for each shard would add to their pause.
     let pooled = || {
         let (database, deadline) =
@@ -60,12 +63,11 @@ pub(crate) fn open(
         session.use_schema(&location.schema);
         let contact = admission::identify(&mut session, contacts, name, deadline).ok()?;
         let admission =
-            admission::attempt(&mut session, &contact, &location.schema, Applicant::New, deadline).ok()?;
+            admission::attempt(&mut session, &contact, &location.schema, applicant, deadline).ok()?;
         session.release();
         admission
     };
-    let admission =
-        pooled().map_or_else(|| admit_once(location, clock, contacts, name, Applicant::New), Ok)?;
+    let admission = pooled().map_or_else(|| admit_once(location, clock, contacts, name, applicant), Ok)?;
     databases.metrics.history_changes.inc_by(admission.has_started_history.into());
     let (history, witness) = (admission.admitted.seen.history, Witness::default());
     witness.open(admission.admitted);

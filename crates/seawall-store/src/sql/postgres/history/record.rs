@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::history;
 use crate::sql::schema::ShardMeta;
 
@@ -21,7 +23,7 @@ pub(super) const PROCESS: &str = "server_process_";
 const FORKS_MAX: usize = 8;
 
 /// A database on one timeline of one cluster. Within a lineage, commits are never lost.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lineage {
     /// The system identifier, the timeline and the database's OID. Each is 0 where the server does not tell.
     pub(super) system: i64,
@@ -56,7 +58,7 @@ impl fmt::Display for Lineage {
 
 /// A point in a shard's commits. The position alone would miss claims and leases, which take none; the count alone
 /// would miss the commits of older builds.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Mark {
     pub(super) position: i64,
     pub(super) commits: i64,

@@ -1,22 +1,46 @@
 //! Decides whether a shard's history continues on a server. No I/O.
 
+use serde::{Deserialize, Serialize};
+
 use super::record::{Lineage, Mark, Record};
+use super::saved::Saved;
 
 /// What a process has seen of a shard, on the server that it used last.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Seen {
     pub(super) history: u64,
     pub(super) lineage: Lineage,
     pub(super) mark: Mark,
     /// That server's `synchronous_standby_names`; empty if commits did not wait for standbys.
     pub(super) synchronous: String,
+    /// That server's `seawall.standby_name`; empty without one.
+    pub(super) primary: String,
+}
+
+impl Seen {
+    pub(super) fn names_a_server(&self) -> bool {
+        !self.synchronous.is_empty() || !self.primary.is_empty()
+    }
+
+    /// Whether `server` had every commit of the lineage `previous` when it was promoted.
+    fn has_successor(&self, server: &Candidate<'_>, previous: Lineage) -> bool {
+        let is_same_server = !self.primary.is_empty() && self.primary == server.own_name;
+        !server.is_restored
+            && self.lineage.matches(previous)
+            && server.lineage.follows(previous)
+            && (is_same_server || is_waited_for(&self.synchronous, server.names))
+    }
 }
 
 /// The server that a process is about to use.
 pub(super) struct Candidate<'a> {
     pub(super) lineage: Lineage,
+    /// Its `seawall.standby_name`. Servers may share their other names.
+    pub(super) own_name: &'a str,
     /// The names that it may have had as a standby.
     pub(super) names: &'a [&'a str],
+    /// It was recovered to a point in time.
+    pub(super) is_restored: bool,
     /// The other processes have had their time to vouch.
     pub(super) is_overdue: bool,
 }
@@ -53,12 +77,7 @@ pub(super) fn decide(record: &Record, server: &Candidate<'_>, process: i64, seen
     // A process that was not registered at the time may not have been watching.
     let own_entry = record.processes.iter().find(|(id, _)| *id == process);
     let witness = seen.filter(|_| own_entry.is_some());
-    let was_synchronous = witness.is_some_and(|seen| {
-        seen.lineage.matches(previous)
-            && server.lineage.follows(previous)
-            && is_waited_for(&seen.synchronous, server.names)
-    });
-    if was_synchronous {
+    if witness.is_some_and(|seen| seen.has_successor(server, previous)) {
         return Verdict::Continue;
     }
     if record.has_older_writer {
@@ -79,6 +98,29 @@ pub(super) fn decide(record: &Record, server: &Candidate<'_>, process: i64, seen
     } else {
         Verdict::Wait
     }
+}
+
+/// What follows from the evidence that an earlier process has saved, if anything. It lacks that process's last seconds,
+/// so it cannot vouch.
+pub(super) fn decide_after_restart(
+    record: &Record,
+    server: &Candidate<'_>,
+    saved: &Saved,
+) -> Option<Verdict> {
+    let Saved { process, seen } = saved;
+    if seen.history != record.history {
+        return None;
+    }
+    let (_, kept) = record.lineages().find(|(lineage, _)| lineage.matches(seen.lineage))?;
+    if !kept.includes(seen.mark) {
+        return Some(Verdict::NewHistory(
+            "an earlier process on this host has seen commits that the server lacks",
+        ));
+    }
+
+    // If others went on without it, the synchronous standby may have changed since.
+    let was_watching = record.processes.is_empty() || record.processes.iter().any(|(id, _)| id == process);
+    (was_watching && seen.has_successor(server, record.lineage?)).then_some(Verdict::Continue)
 }
 
 fn has_all_of(record: &Record, seen: &Seen) -> bool {
@@ -127,6 +169,7 @@ mod tests {
     struct Case {
         record: Record,
         seen: Option<Seen>,
+        saved: Option<Saved>,
         server: Lineage,
         is_overdue: bool,
     }
@@ -145,13 +188,21 @@ mod tests {
                 has_older_writer: false,
                 processes,
             },
-            seen: Some(Seen { history, lineage, mark, synchronous: String::new() }),
+            seen: Some(Seen { history, lineage, mark, synchronous: String::new(), primary: "p".to_owned() }),
+            saved: None,
             server: timeline(2),
             is_overdue: false,
         };
         change(&mut case);
-        let server = Candidate { lineage: case.server, names: &["", "s1"], is_overdue: case.is_overdue };
-        match decide(&case.record, &server, ME, case.seen.as_ref()) {
+        let server = Candidate {
+            lineage: case.server,
+            own_name: "s1",
+            names: &["", "s1"],
+            is_restored: false,
+            is_overdue: case.is_overdue,
+        };
+        let by_saved = case.saved.and_then(|saved| decide_after_restart(&case.record, &server, &saved));
+        match by_saved.unwrap_or_else(|| decide(&case.record, &server, ME, case.seen.as_ref())) {
             Verdict::NewHistory(_) => NEW,
             other => other,
         }
@@ -196,6 +247,46 @@ mod tests {
         assert_eq!(synchronous(|c| c.server = timeline(3)), Verdict::Vouch);
         assert_eq!(synchronous(|c| c.record.processes = vec![(2, None)]), Verdict::Wait);
         assert_eq!(synchronous(|c| seen(c).mark.commits += 1), NEW);
+    }
+
+    #[test]
+    fn former_primary_continues_the_history_unless_it_was_restored_in_place() {
+        for (lost, expected) in [(0, Verdict::Continue), (1, NEW)] {
+            let found = verdict(|c| {
+                seen(c).primary = "s1".to_owned();
+                seen(c).mark.commits += lost;
+            });
+            assert_eq!(found, expected);
+        }
+    }
+
+    #[test]
+    fn saved_evidence_continues_the_history_only_on_a_server_that_had_every_commit() {
+        type Change = fn(&mut Case);
+        let cases: [(&str, &str, Change, Verdict); 11] = [
+            ("s1", "", |_| {}, Verdict::Continue),
+            ("p", "s1", |_| {}, Verdict::Continue),
+            ("p", "s1", |c| c.record.processes.clear(), Verdict::Continue),
+            ("p", "s2", |_| {}, NEW),
+            ("s1", "", |c| seen(c).mark.commits += 1, NEW),
+            ("s1", "", |c| seen(c).history = 5, NEW),
+            ("s1", "", |c| c.server = timeline(3), NEW),
+            ("s1", "", |c| c.server = timeline(1), Verdict::Confirmed),
+            ("s1", "", |c| (c.server, c.record.mark) = (timeline(1), mark(9, 19)), NEW),
+            ("s1", "", |c| c.record.processes = vec![(3, None)], NEW),
+            ("s1", "", |c| c.record.lineage = Some(timeline(2)), Verdict::Confirmed),
+        ];
+        for (index, (primary, synchronous, change, expected)) in cases.into_iter().enumerate() {
+            let found = verdict(|c| {
+                c.is_overdue = true;
+                c.record.processes = vec![(2, None), (3, None)];
+                seen(c).primary = primary.to_owned();
+                seen(c).synchronous = synchronous.to_owned();
+                change(c);
+                c.saved = c.seen.take().map(|seen| Saved { process: 2, seen });
+            });
+            assert_eq!(found, expected, "case {index}");
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::identity::started_sql;
 use super::record::{Lineage, Mark};
+use super::saved::Saved;
 use super::verdict::Seen;
 use crate::history;
 use crate::types::{Position, Sql};
@@ -194,6 +195,10 @@ impl Witness {
     /// The admitted server, and the name under which the process is registered there.
     pub(super) fn registration(&self) -> Option<(Source, i64)> {
         self.lock().open().map(|admitted| (admitted.source, admitted.process))
+    }
+
+    pub(super) fn to_saved(&self) -> Option<Saved> {
+        self.lock().open().map(|admitted| Saved { process: admitted.process, seen: admitted.seen.clone() })
     }
 
     /// Stops accepting results from the admitted server, and returns what was seen there.
