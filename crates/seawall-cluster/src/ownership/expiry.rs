@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use seawall_policy::{Mono, Wall};
 
-use super::table::Snapshot;
+use super::clock;
+use super::table::{Snapshot, stamped_at};
 use crate::lease::{Core, Row};
 
 #[derive(Default)]
@@ -22,6 +23,8 @@ struct Peer {
     /// When it was last seen to write.
     seen_alive_at: Option<Mono>,
     revoked_at: Option<Mono>,
+    /// Of its wall clock. It is too low by the age of the renewal that it was taken from.
+    clock_offset: Option<i64>,
 }
 
 impl Expiries {
@@ -32,17 +35,22 @@ impl Expiries {
         let leader = snapshot.single_leader.iter().map(|(leader, at)| (&leader.holder, Some(at.0)));
         let mut known = std::mem::take(&mut self.peers);
         for (holder, renewal) in members.chain(leader).filter(|(holder, _)| *holder != own_holder) {
+            let clock_offset = renewal.and_then(stamped_at).map(|wall| clock::offset(wall, now));
             let mut peer = known.remove(holder).unwrap_or_else(|| Peer {
                 core: Core::new(own_holder.to_owned(), String::new()),
                 renewal,
                 seen_alive_at: self.has_observed.then_some(now),
                 revoked_at: None,
+                clock_offset,
             });
             if has_stalled {
                 peer.core.restart_wait(now);
             }
             peer.core.observe(renewal.map(|n| Row { holder, address: "", renewed_at: Wall(n) }), now);
             if renewal.is_some() && renewal != peer.renewal {
+                // A renewal that a stall has delayed does not show that the clock went back.
+                peer.clock_offset =
+                    if has_stalled { peer.clock_offset.max(clock_offset) } else { clock_offset };
                 peer.seen_alive_at = Some(now);
             }
             peer.revoked_at = renewal.is_none().then(|| peer.revoked_at.unwrap_or(now));
@@ -66,6 +74,13 @@ impl Expiries {
 
     pub(super) fn last_renewal(&self, holder: &str) -> Option<Mono> {
         self.peers.get(holder)?.seen_alive_at
+    }
+
+    /// The offsets of the other processes' clocks. `None` while one differs from `own` and may just be long dead.
+    pub(super) fn clock_offsets(&self, own: i64) -> Option<Vec<i64>> {
+        let known =
+            self.peers.values().filter_map(|peer| Some((peer.clock_offset?, peer.seen_alive_at.is_some())));
+        known.map(|(offset, is_alive)| (is_alive || clock::agree(offset, own)).then_some(offset)).collect()
     }
 
     /// When the next decision is due.

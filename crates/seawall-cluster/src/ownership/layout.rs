@@ -50,6 +50,14 @@ pub struct Member {
     pub(super) homes: Vec<(usize, usize)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) region: Option<String>,
+    /// Its host loses many packets.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_lossy: bool,
+    /// See `merge`.
+    #[serde(default)]
+    pub(super) proposed_division: u64,
+    #[serde(default)]
+    pub(super) adopted_division: u64,
 }
 
 impl Member {
@@ -136,7 +144,7 @@ impl Layout {
     }
 
     /// Adds a member and returns its number, or `None` if there is no room. It inherits the ranges of `replaced`, which
-    /// must have stopped serving them.
+    /// must have stopped serving them. A member that has a number keeps it, and is refused while another has that.
     pub(super) fn join(&mut self, mut member: Member, replaced: Option<u32>) -> Option<u32> {
         let replaced = replaced.and_then(|number| self.member(number)).map(|old| (old.number, old.is_placed));
         if replaced.is_none() && self.members.len() >= RANGES {
@@ -144,7 +152,12 @@ impl Layout {
         }
         let is_free =
             |n: &u32| self.members.iter().all(|m| m.number % NUMBERS_DISTINCT != n % NUMBERS_DISTINCT);
-        let number = (self.last_number + 1..).find(is_free)?;
+        let is_taken = |n: u32| self.member(n).is_some() && replaced.is_none_or(|(old, _)| old != n);
+        let number = match member.number {
+            NO_MEMBER => (self.last_number + 1..).find(is_free)?,
+            own if is_taken(own) => return None,
+            own => own,
+        };
         (self.last_number, member.number, member.is_placed) = (number, number, member.is_healthy);
         if let Some((old, was_placed)) = replaced {
             member.is_placed |= was_placed;
@@ -186,6 +199,14 @@ impl Layout {
         let rank = |a: &Member| (self.members.iter().filter(|b| is_cut(a, b)).count(), a.number);
         let loses_to = |other: &Member| own.is_follower_only || rank(other) < rank(own);
         self.members.iter().any(|other| other.is_placed && is_cut(own, other) && loses_to(other))
+    }
+
+    /// Whether most members that can own ranges in `own`'s region lose no packets. Otherwise the network is at fault.
+    pub(super) fn is_loss_exceptional(&self, own: &Member) -> bool {
+        let is_peer = |m: &&Member| m.holder != own.holder && m.region == own.region && !m.is_follower_only;
+        let peers = self.members.iter().filter(is_peer);
+        let lossy = peers.clone().filter(|member| member.is_lossy).count();
+        peers.count() - lossy > lossy + 1
     }
 
     fn rebalance(&mut self) {
@@ -318,6 +339,17 @@ mod tests {
         assert_eq!(targets(&layout), [vec![2, 4, 5], vec![4, 5]]);
         layout.update(Member { homes: vec![(0, 63)], ..layout.member(2).unwrap().clone() });
         assert_eq!(targets(&layout), [vec![2], vec![4, 5]]);
+    }
+
+    #[test]
+    fn only_a_minority_steps_down_for_packet_loss() {
+        for (others, lossy, expected) in
+            [(1, 0, false), (2, 0, true), (2, 1, false), (4, 1, true), (4, 2, false)]
+        {
+            let members = (0..others).map(|i| Member { is_lossy: i < lossy, ..Member::default() }).collect();
+            let own = Member { holder: "own".to_owned(), ..Member::default() };
+            assert_eq!(Layout { members, ..Layout::default() }.is_loss_exceptional(&own), expected);
+        }
     }
 
     #[test]

@@ -1,21 +1,28 @@
-//! The loop that renews this process's lease and makes its changes to the layout. There is no coordinator: any member
-//! revokes an expired lease, and each decides only for itself whether it is on the ring.
+//! The loop that renews this process's lease in one database and makes its changes to that layout. There is no coordinator:
+//! any member revokes an expired lease, and each decides only for itself whether it is on the ring.
 //!
 //! An idle member costs one transaction a second, which renews the lease and reads the layout.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_net::access::Suspension;
 use seawall_net::host::chain;
 use seawall_net::tasks::Tasks;
 use seawall_policy::Mono;
 use seawall_store::ShardSet;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::databases::{Databases, FIRST};
 use super::expiry::Expiries;
 use super::layout::Layout;
+use super::merge::{Merge, Observed};
 use super::table::{Snapshot, Table, TableError};
-use super::view::Slot;
+use super::term::OwnLease;
+use super::terms::Terms;
+use super::view::{RangeState, Slot};
 use super::{Member, Ownership, Range, Resignation};
 use crate::lease::{POLL_INTERVAL, RENEW, TTL, VALIDITY};
 
@@ -32,7 +39,10 @@ const WRITES_MAX: usize = 8;
 pub(super) struct Membership {
     system: &'static str,
     ownership: Ownership,
+    databases: Arc<Databases>,
+    database: usize,
     table: Table,
+    refreshes: watch::Receiver<()>,
     set: ShardSet,
     tasks: Tasks,
     /// This process as it would join.
@@ -48,27 +58,28 @@ pub(super) struct Membership {
     last_read: (Mono, Mono),
     step_down_since: Option<Mono>,
     has_stalled: bool,
-    is_failing: bool,
     /// The failpoint `no-fencing`.
-    pub(super) ignores_expiry: bool,
+    ignores_expiry: bool,
 }
 
 impl Membership {
     pub(super) fn new(
-        system: &'static str,
-        ownership: Ownership,
+        terms: &Terms,
+        database: usize,
         table: Table,
-        set: ShardSet,
         candidate: Member,
         tasks: Tasks,
     ) -> Membership {
         let takeover_delay =
             if table.shard.is_local() { super::read_lease::TAKEOVER_DELAY } else { Duration::ZERO };
         Membership {
-            system,
-            ownership,
+            system: terms.system,
+            ownership: terms.ownership.clone(),
+            databases: terms.databases.clone(),
+            database,
             table,
-            set,
+            refreshes: terms.ownership.0.refresh.subscribe(),
+            set: terms.set.clone(),
             tasks,
             candidate,
             expiries: Expiries::default(),
@@ -79,8 +90,7 @@ impl Membership {
             last_read: (Mono(0), Mono(0)),
             step_down_since: None,
             has_stalled: false,
-            is_failing: false,
-            ignores_expiry: false,
+            ignores_expiry: terms.skips_fencing,
         }
     }
 
@@ -88,9 +98,10 @@ impl Membership {
     pub(super) async fn run(&mut self) {
         let (mut commits, mut is_stopping) = (self.table.shard.changed(), false);
         loop {
+            let pause = self.next_poll.since(self.now()).max(POLL_GAP);
             let woken = async {
                 sleep(POLL_GAP).await;
-                self.ownership.0.refresh.notified().await;
+                _ = self.refreshes.changed().await;
             };
             // Any commit may be a change of the layout.
             let committed = async {
@@ -101,7 +112,7 @@ impl Membership {
                 _ = self.tasks.stopping(), if !is_stopping => is_stopping = true,
                 () = woken => {}
                 Ok(()) = committed => {}
-                () = sleep(self.next_poll.since(self.now()).max(POLL_GAP)) => {}
+                () = sleep(pause) => {}
             }
             commits.mark_unchanged();
             self.poll().await;
@@ -110,23 +121,36 @@ impl Membership {
 
     pub(super) async fn poll(&mut self) {
         let result = self.try_poll().await;
-        let was_failing = std::mem::replace(&mut self.is_failing, result.is_err());
+        let has_changed =
+            set_contains(&mut self.ownership.0.health().failing_in, self.database, result.is_err());
         if let Err(error) = result {
-            if !was_failing {
-                tracing::warn!(system = self.system, error = chain(&error), "cannot read or renew the lease");
+            if has_changed {
+                let shard = self.table.shard.index();
+                tracing::warn!(
+                    system = self.system,
+                    shard,
+                    error = chain(&error),
+                    "cannot read or renew the lease"
+                );
             }
             self.next_poll = self.now() + POLL_INTERVAL;
         }
-        // The lease expires if it could not be deleted.
-        let has_left = self.is_failing || self.ownership.view().own.is_none();
-        if has_left && self.ownership.has_resigned() {
+        if self.ownership.has_resigned() && self.has_left_everywhere() {
             self.ownership.advance(Resignation::Done);
         }
     }
 
+    /// A lease that could not be deleted expires.
+    fn has_left_everywhere(&self) -> bool {
+        let view = self.ownership.view();
+        let health = self.ownership.0.health();
+        let mut databases = view.observed.iter().enumerate();
+        databases.all(|(database, observed)| observed.own.is_none() || health.failing_in.contains(&database))
+    }
+
     async fn try_poll(&mut self) -> Result<(), TableError> {
-        let (started_at, is_member) = (self.now(), self.ownership.view().own.is_some());
-        let renewed = match is_member && started_at >= self.next_renewal {
+        let started_at = self.now();
+        let renewed = match self.is_member() && started_at >= self.next_renewal {
             true => self.table.renew(&self.candidate.holder).await,
             false => Ok(None),
         };
@@ -150,8 +174,7 @@ impl Membership {
             };
             self.observe(&snapshot, sent_at);
         }
-        let is_member = self.ownership.view().own.is_some();
-        let routine = if is_member { self.next_renewal } else { started_at + RENEW };
+        let routine = if self.is_member() { self.next_renewal } else { started_at + RENEW };
         let is_moving = Range::all().any(|range| snapshot.layout.is_moving(range));
         let soon = (is_moving || !self.expiries.are_all_alive()).then(|| self.now() + POLL_GAP * 5);
         self.next_poll =
@@ -162,11 +185,7 @@ impl Membership {
     /// The holder counts from before it sent the renewal.
     fn renewed(&mut self, sent_at: Mono) {
         self.next_renewal = sent_at + RENEW;
-        self.ownership.0.lease.hold_until(if self.ignores_expiry {
-            Mono(u64::MAX)
-        } else {
-            sent_at + VALIDITY
-        });
+        self.lease().hold_until(if self.ignores_expiry { Mono(u64::MAX) } else { sent_at + VALIDITY });
     }
 
     /// Makes the next change that `seen` calls for, if any, and returns the result of the write.
@@ -192,8 +211,11 @@ impl Membership {
         seen.layout.members.iter().filter(is_gone).for_each(|member| layout.remove(member.number));
         match own {
             Some(own) if has_resigned && !self.is_serving() => layout.remove(own.number),
-            Some(own) => self.update(own.number, &mut layout),
-            None => return self.join(seen, layout).await,
+            Some(own) if self.given_number().is_none_or(|number| number == own.number) => {
+                self.update(own.number, &mut layout);
+                self.release(own.number, &seen.layout, &mut layout);
+            }
+            _ => return self.join(seen, layout).await,
         }
         if layout == seen.layout {
             return Ok(None);
@@ -208,8 +230,10 @@ impl Membership {
     ) -> Result<Option<Option<Snapshot>>, TableError> {
         let is_earlier_self = |m: &&Member| m.holder == self.candidate.holder || self.is_predecessor(m);
         let replaced = layout.members.iter().find(is_earlier_self).map(|member| member.number);
-        let is_healthy = self.ownership.0.health().is_healthy && !self.tasks.is_stopping();
-        let joiner = Member { is_healthy, homes: self.homes(), ..self.candidate.clone() };
+        let Some(number) = self.given_number().or((self.database == FIRST).then_some(0)) else {
+            return Ok(None);
+        };
+        let joiner = Member { number, ..self.describe(&layout) };
         let Some(number) = layout.join(joiner, replaced) else { return Ok(None) };
         let sent_at = self.now();
         let written = self.table.swap(seen, &layout, layout.member(number)).await?;
@@ -219,26 +243,56 @@ impl Membership {
         Ok(Some(written))
     }
 
-    /// Updates this member's entry, and releases the moving ranges that it no longer serves.
+    /// The number that the first database gave this process, which it takes in the others.
+    fn given_number(&self) -> Option<u32> {
+        self.ownership.view().own.as_ref().map(|own| own.number).filter(|_| self.database != FIRST)
+    }
+
+    /// This process as it would join now. Its entry is rebuilt from this, because an older release drops what it does not
+    /// know.
+    fn describe(&self, layout: &Layout) -> Member {
+        // The registry refuses a host that was removed from the cluster.
+        let is_refused = self.ownership.0.tokens.suspension() == Some(Suspension::Refused);
+        let is_unfit = is_refused || self.tasks.is_stopping() || self.ownership.lacks_database();
+        let adopted_division = self.ownership.view().division;
+        let homes = self.homes();
+
+        let health = self.ownership.0.health();
+        let is_slowest = health.is_lossy && layout.is_loss_exceptional(&self.candidate);
+        Member {
+            is_healthy: health.is_healthy && !is_unfit && !is_slowest,
+            is_lossy: health.is_lossy,
+            proposed_division: self.databases.division,
+            adopted_division,
+            homes,
+            ..self.candidate.clone()
+        }
+    }
+
+    /// Updates this member's entry.
     fn update(&mut self, number: u32, layout: &mut Layout) {
-        let Some(mut own) = layout.member(number).cloned() else { return };
+        let was_placed = layout.member(number).is_some_and(|own| own.is_placed);
+        let mut own = Member { number, ..self.describe(layout) };
         let last_renewal = |other| self.expiries.last_renewal(&layout.member(other)?.holder);
         own.unreachable = self.ownership.0.links.unreachable(last_renewal);
-        let is_leaving = self.tasks.is_stopping();
-        own.is_healthy = self.ownership.0.health().is_healthy && !layout.is_isolated(number) && !is_leaving;
+        own.is_healthy &= !layout.is_isolated(number);
+
         let has_successor = layout.members.iter().any(|m| m.number != number && m.is_placed && m.is_healthy);
         let should_step_down = !own.is_healthy && has_successor;
         self.step_down_since = should_step_down.then(|| self.step_down_since.unwrap_or(self.now()));
-        let is_due = |since| is_leaving || self.now().since(since) >= STEP_DOWN_AFTER;
-        own.is_placed = own.is_healthy || own.is_placed && !self.step_down_since.is_some_and(is_due);
-        // Again each time, because an older release drops what it does not know.
-        (own.is_follower_only, own.homes) = (self.candidate.is_follower_only, self.homes());
-        own.region.clone_from(&self.candidate.region);
-        own.is_placed &= !own.is_follower_only;
+        let is_due = |since| self.tasks.is_stopping() || self.now().since(since) >= STEP_DOWN_AFTER;
+        let steps_down = self.step_down_since.is_some_and(is_due);
+        set_contains(&mut self.ownership.0.health().stepped_down_in, self.database, steps_down);
+
+        own.is_placed = !own.is_follower_only && (own.is_healthy || was_placed && !steps_down);
         layout.update(own);
+    }
+
+    /// Releases the ranges that were `seen` to be moving, and so cannot begin, once they are no longer served.
+    fn release(&self, number: u32, seen: &Layout, layout: &mut Layout) {
         let view = self.ownership.view();
         for (range, state) in Range::all().zip(&view.ranges) {
-            if layout.owner(range) == number && !state.is_wanted && matches!(state.slot, Slot::Idle) {
+            if layout.owner(range) == number && seen.is_moving(range) && !self.serves(state) {
                 layout.release(range);
             }
         }
@@ -268,41 +322,60 @@ impl Membership {
         if self.ignores_expiry && own.is_none() && self.is_serving() {
             return;
         }
-        let shared = &self.ownership.0;
         let members = Vec::from_iter(members().map(|member| Arc::new(self.candidate.view_of(member))));
-        let has_resigned = self.ownership.has_resigned();
-        let find = |number: u32| members.iter().find(|member| member.number == number).cloned();
-        let is_modified = shared.view.send_if_modified(|view| {
-            if view.own.as_ref().is_some_and(|known| Some(known.number) != own) {
-                shared.lease.give_up();
-                view.terms().for_each(|term| term.end());
-                if !has_resigned {
+        self.publish(Observed {
+            layout: snapshot.layout.clone(),
+            own: members.iter().find(|member| Some(member.number) == own).cloned(),
+            members,
+            is_isolated: own.is_some_and(|own| snapshot.layout.is_isolated(own)),
+            current_until: asked_at + TTL,
+        });
+
+        // Only the first database lists the processes of every release.
+        let mut health = self.ownership.0.health();
+        let lists_all = self.database == FIRST || health.failing_in.contains(&FIRST);
+        health.has_seen_peers |= lists_all && self.expiries.are_all_alive();
+    }
+
+    fn publish(&self, observed: Observed) {
+        let merge = Merge {
+            databases: &self.databases,
+            database: self.database,
+            holder: &self.candidate.holder,
+            has_resigned: self.ownership.has_resigned(),
+            is_clock_checked: self.check_clock(),
+            now: self.now(),
+        };
+        let is_modified = self.ownership.0.view.send_if_modified(|view| {
+            if view.observed[self.database].own.is_some() && observed.own.is_none() {
+                self.lease().give_up();
+                let lost =
+                    view.terms().filter(|term| view.ranges[term.range().index()].database == self.database);
+                lost.for_each(|term| term.end());
+                if !merge.has_resigned {
                     tracing::warn!(system = self.system, "lease revoked by another process");
                 }
             }
-            let new_own = own.and_then(find);
-            let mut is_modified = view.members != members || view.own != new_own;
-            (view.own, view.members) = (new_own, members.clone());
-            for (range, state) in Range::all().zip(&mut view.ranges) {
-                let (number, is_moving) = (snapshot.layout.owner(range), snapshot.layout.is_moving(range));
-                let is_wanted = own == Some(number) && !is_moving && !has_resigned;
-                let owner =
-                    find(number).filter(|owner| own.is_some() || owner.holder != self.candidate.holder);
-                let known =
-                    (state.owner.as_ref().map(|owner| owner.number), state.is_moving, state.is_wanted);
-                is_modified |= known != (owner.as_ref().map(|owner| owner.number), is_moving, is_wanted);
-                (state.owner, state.is_moving, state.is_wanted) = (owner, is_moving, is_wanted);
-            }
-            is_modified
+            view.observed[self.database] = Arc::new(observed);
+            merge.apply(view)
         });
         if is_modified {
-            shared.lease.terms_changed.notify_one();
+            self.lease().terms_changed.notify_one();
         }
-        let mut health = shared.health();
-        health.confirmed_until = asked_at + TTL;
-        health.has_seen_peers |= self.expiries.are_all_alive();
-        health.is_isolated = own.is_some_and(|own| snapshot.layout.is_isolated(own));
-        health.is_full = own.is_none() && members.len() >= super::RANGES;
+    }
+
+    /// Updates the cluster's time. Returns false while it is open whether this host's clock is wrong.
+    fn check_clock(&self) -> bool {
+        let clock = &self.ownership.0.cluster_clock;
+        self.expiries.clock_offsets(clock.own_offset()).map(|offsets| clock.vote(offsets)).is_some()
+    }
+
+    fn lease(&self) -> &OwnLease {
+        &self.databases.all[self.database].lease
+    }
+
+    fn is_member(&self) -> bool {
+        self.ownership.view().observed[self.database].own.is_some()
     }
 
     /// This process in the layout, if it still has its lease.
@@ -316,10 +389,20 @@ impl Membership {
     }
 
     fn is_serving(&self) -> bool {
-        self.ownership.view().ranges.iter().any(|state| state.is_wanted || !matches!(state.slot, Slot::Idle))
+        self.ownership.view().ranges.iter().any(|state| self.serves(state))
+    }
+
+    /// Whether the range is served, or about to be, under this database's lease.
+    fn serves(&self, state: &RangeState) -> bool {
+        state.database == self.database && (state.is_wanted || !matches!(state.slot, Slot::Idle))
     }
 
     fn now(&self) -> Mono {
         self.table.clock.now()
     }
+}
+
+/// Adds or removes `database`, and returns whether that changed the set.
+fn set_contains(set: &mut BTreeSet<usize>, database: usize, is_contained: bool) -> bool {
+    if is_contained { set.insert(database) } else { set.remove(&database) }
 }

@@ -6,40 +6,49 @@
 //!                              requests: route, call, forward
 //! ```
 //!
-//! Each process holds one [lease](crate::lease) in the store. The live processes are placed on a ring with bounded
+//! Each process holds one [lease](crate::lease) in each database. The live processes are placed on a ring with bounded
 //! load, and a join, a drain or a failure moves only the share that must move (`layout`). The lease decides who owns a
-//! range. An epoch, which each [`Term`] claims on every storage shard, decides whose writes commit.
+//! range. An epoch, which each [`Term`] claims on the storage shards, decides whose writes commit.
 //!
 //! The registry takes no part: ownership needs only the store, without which an owner could not work anyway. So
 //! the processes of all regions share one layout, in which a range prefers those in the home of its shard.
 
 mod call;
+mod clock;
+mod databases;
 mod expiry;
 pub mod forward;
 mod layout;
 mod links;
 mod membership;
+mod merge;
+mod packet_loss;
 mod range;
 mod read_lease;
+mod readiness;
 mod start;
 mod table;
 mod term;
 mod terms;
 mod view;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
+use seawall_net::access::Tokens;
 use seawall_net::client::Client;
 use seawall_net::host::{Fault, Host};
 use seawall_net::ops::Condition;
-use seawall_policy::Mono;
 use seawall_policy::placement::hash;
-use tokio::sync::{Notify, watch};
+use seawall_policy::{Clock, Mono};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub use self::call::CallError;
+use self::clock::ClusterClock;
+use self::databases::Databases;
 pub use self::layout::{Member, NUMBERS_DISTINCT};
 use self::links::Links;
 pub use self::range::{RANGES, Range};
@@ -70,14 +79,20 @@ pub enum Route {
 pub struct Ownership(Arc<Shared>);
 
 struct Shared {
+    /// In the first database.
     lease: Arc<OwnLease>,
+    /// Set at the start.
+    databases: OnceLock<Arc<Databases>>,
+    cluster_clock: Arc<ClusterClock>,
+    tokens: Arc<Tokens>,
     key: String,
     client: Client,
     view: watch::Sender<View>,
+    /// Never held while `view` is being locked.
     health: Mutex<Health>,
     links: Links,
-    /// Wakes the membership loop.
-    refresh: Notify,
+    /// Wakes the membership loops.
+    refresh: watch::Sender<()>,
     resignation: watch::Sender<Resignation>,
 }
 
@@ -85,11 +100,12 @@ struct Shared {
 struct Health {
     /// What the system reports.
     is_healthy: bool,
-    /// Until when the view counts as current.
-    confirmed_until: Mono,
+    is_lossy: bool,
     has_seen_peers: bool,
-    is_isolated: bool,
-    is_full: bool,
+    /// The databases whose last poll failed.
+    failing_in: BTreeSet<usize>,
+    /// The databases in which this process has left the ring for a healthier one.
+    stepped_down_in: BTreeSet<usize>,
     cannot_claim: bool,
     /// The shard set is outdated, so this incarnation learns of no further owner.
     is_retired: bool,
@@ -103,6 +119,14 @@ enum Resignation {
 }
 
 impl Shared {
+    fn lease_in(&self, database: usize) -> &Arc<OwnLease> {
+        self.databases.get().map_or(&self.lease, |databases| &databases.all[database].lease)
+    }
+
+    fn leases(&self) -> impl Iterator<Item = &Arc<OwnLease>> {
+        self.databases.get().into_iter().flat_map(|databases| &databases.all).map(|database| &database.lease)
+    }
+
     fn health(&self) -> MutexGuard<'_, Health> {
         self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -116,12 +140,15 @@ impl Ownership {
     pub fn new(host: &Host) -> Result<Ownership, Fault> {
         Ok(Ownership(Arc::new(Shared {
             lease: Arc::new(OwnLease::new(host.clock.clone())),
+            databases: OnceLock::new(),
+            cluster_clock: Arc::new(ClusterClock::new(host.clock.clone())),
+            tokens: host.node().tokens.clone(),
             key: seawall_net::random::hex_id()?,
             client: Client::for_peers(host),
             view: watch::Sender::new(View::new()),
             health: Mutex::new(Health { is_healthy: true, ..Health::default() }),
             links: Links::default(),
-            refresh: Notify::new(),
+            refresh: watch::Sender::new(()),
             resignation: watch::Sender::new(Resignation::None),
         })))
     }
@@ -138,14 +165,26 @@ impl Ownership {
         self.0.view.subscribe()
     }
 
-    /// Whether this process holds an unexpired lease. Cheap enough for every cache hit.
+    /// Whether this process holds an unexpired lease in every database. Cheap enough for every cache hit.
     #[inline]
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.0.lease.is_held()
+        self.0.databases.get().is_some_and(|databases| databases.all.iter().all(|it| it.lease.is_held()))
     }
 
-    /// When this process's lease ends or ended; `None` while it has none.
+    /// Whether it holds one in any database.
+    #[must_use]
+    pub fn is_held_anywhere(&self) -> bool {
+        self.0.leases().any(|lease| lease.is_held())
+    }
+
+    /// The host's clock, except that a wall time more than 5 s from that of most members is replaced by theirs.
+    #[must_use]
+    pub fn clock(&self) -> Arc<dyn Clock> {
+        self.0.cluster_clock.clone()
+    }
+
+    /// When this process's lease in the first database ends or ended; `None` while it has none.
     #[must_use]
     pub fn held_until(&self) -> Option<Mono> {
         self.0.lease.until()
@@ -175,7 +214,7 @@ impl Ownership {
     pub async fn locate(&self, range: Range, deadline: Mono) -> Option<Route> {
         loop {
             let route = self.route(range);
-            if route.is_some() || !self.before_retry(deadline).await {
+            if route.is_some() || self.is_unavailable(range) || !self.before_retry(deadline).await {
                 return route;
             }
         }
@@ -208,7 +247,7 @@ impl Ownership {
 
     /// Reads the layout now instead of at the next interval.
     pub fn refresh(&self) {
-        self.0.refresh.notify_one();
+        self.0.refresh.send_replace(());
     }
 
     /// Reports whether this process could do an owner's work. If not, it hands its ranges to members that could, and
@@ -217,29 +256,6 @@ impl Ownership {
         if std::mem::replace(&mut self.0.health().is_healthy, is_healthy) != is_healthy {
             self.refresh();
         }
-    }
-
-    /// Why the view cannot be relied on at this instant. The process is not ready while there is a reason.
-    #[must_use]
-    pub fn problem(&self) -> Option<&'static str> {
-        let is_member = self.view().own.is_some();
-        let (health, is_held) = (self.0.health(), self.is_held());
-        let problems = [
-            (is_member && !is_held, "cannot renew the lease in the store"),
-            (!is_held && self.0.lease.clock.coarse() >= health.confirmed_until, "cannot reach the store"),
-            (!health.has_seen_peers, "waiting for another process to renew its lease, or for it to expire"),
-            (health.cannot_claim, "cannot claim the ranges in the store"),
-            (health.is_isolated, "cannot reach the other processes"),
-            (health.is_full, "256 processes share the store already"),
-        ];
-        let problem = problems.into_iter().find_map(|(is_present, problem)| is_present.then_some(problem));
-        drop(health);
-        let is_unowned = !is_member && !self.has_resigned() && self.view().members.is_empty();
-        let has_only_followers =
-            is_member && self.view().members.iter().all(|member| member.is_follower_only);
-        let problem =
-            problem.or(has_only_followers.then_some("waiting for a process that is not follower_only"));
-        problem.or(is_unowned.then_some("cannot write the lease to the store"))
     }
 
     /// [`Ownership::problem`], for `/-/ready`.

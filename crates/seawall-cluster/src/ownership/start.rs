@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use seawall_net::host::{Fault, Host};
 use seawall_store::ShardSet;
 use tokio::time::sleep;
 
+use super::databases::{Databases, FIRST};
 use super::membership::Membership;
 use super::table::Table;
 use super::terms::Terms;
-use super::{Member, Ownership, Resignation, Statements, Term, links, read_lease};
+use super::{Member, Ownership, Resignation, Statements, Term, links, packet_loss, read_lease};
 
 /// How long before the end of the shutdown grace period a process that is still draining resigns; at most a quarter
 /// of that period.
@@ -91,21 +92,24 @@ async fn start(
     let (key, region) = (ownership.0.key.clone(), set.get(0).region().map(str::to_owned));
     let candidate =
         Member { holder: holder.clone(), address, key, is_follower_only, region, ..Member::default() };
-    let table = Table { shard: set.get(0).clone(), statements, clock: host.clock.clone() };
     // The previous incarnation saw them a moment ago, and the process should stay ready.
     ownership.0.health().has_seen_peers = crate::relay::is_relaying(system);
-    let mut membership =
-        Membership::new(system, ownership.clone(), table.clone(), set.clone(), candidate, host.tasks.clone());
+
+    let databases =
+        ownership.0.databases.get_or_init(|| Arc::new(Databases::new(&set, &ownership.0.lease))).clone();
+    ownership.0.view.send_modify(|view| view.observed.resize(databases.all.len(), Arc::default()));
+    let table_on = |shard| Table { shard: set.get(shard).clone(), statements, clock: host.clock.clone() };
+    let tables = Vec::from_iter(databases.all.iter().map(|database| table_on(database.shard)));
+    let table = tables[FIRST].clone();
+
     let skips_fencing = host.plants.has("no-fencing");
-    membership.ignores_expiry = skips_fencing;
     let begun = host.metrics.counter("range_terms", "Times this process began to serve a range");
-    let terms = Terms { system, ownership: ownership.clone(), set, hooks, begun, skips_fencing };
-    membership.poll().await;
-    // A slow start must not cost the lease.
-    tokio::select! {
-        _ = terms.step() => {}
-        () = membership.run() => {}
-    }
+    let terms = Terms { system, ownership: ownership.clone(), set, databases, hooks, begun, skips_fencing };
+    let membership =
+        |(database, table)| Membership::new(&terms, database, table, candidate.clone(), host.tasks.clone());
+    let mut memberships = Vec::from_iter(tables.into_iter().enumerate().map(membership));
+    join(&mut memberships, &terms).await;
+
     host.tasks.clone().critical("ownership", async move {
         let extending = async {
             if table.shard.is_local() {
@@ -118,18 +122,43 @@ async fn start(
             ownership.resign().await;
         };
         let (probing, reporting) = (links::keep_probing(&ownership), keep_reporting(&ownership, &host));
+        let measuring = packet_loss::keep_measuring(&ownership, &candidate, &host);
+        let owning = async { tokio::join!(run_all(&mut memberships), terms.run(), terms.keep_completing()) };
         tokio::select! {
             biased;
             _ = terms.set.until_outdated() => {}
-            _ = async { tokio::join!(membership.run(), terms.run(), extending, resigning, probing, reporting) } => {}
+            _ = async { tokio::join!(owning, extending, resigning, probing, measuring, reporting) } => {}
         }
         // The lease stays, so that the next incarnation of this process inherits the ranges.
         ownership.0.health().is_retired = true;
-        ownership.0.lease.give_up();
+        ownership.0.leases().for_each(|lease| lease.give_up());
         terms.end_all();
         ownership.advance(Resignation::Done);
     });
     Ok(())
+}
+
+/// Takes the leases and begins the first terms. A slow step must not cost a lease that is already held.
+async fn join(memberships: &mut [Membership], terms: &Terms) {
+    let (first, others) = memberships.split_at_mut(1);
+    first[FIRST].poll().await;
+    let rest = async {
+        join_all(others.iter_mut().map(Membership::poll)).await;
+        tokio::select! {
+            _ = terms.step() => {}
+            () = run_all(others) => {}
+        }
+    };
+    tokio::select! {
+        () = rest => {}
+        () = run_all(first) => {}
+    }
+}
+
+/// Never returns.
+async fn run_all(memberships: &mut [Membership]) {
+    join_all(memberships.iter_mut().map(Membership::run)).await;
+    std::future::pending().await
 }
 
 /// Updates the gauges and publishes expiries, also while the other loops wait for a silent store. Never returns.

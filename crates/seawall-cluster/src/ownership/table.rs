@@ -1,10 +1,11 @@
-//! Stores the layout and the leases on the first shard. `hk` is the shard-key hash.
+//! Stores the layout and the leases on the first shard of a database. `hk` is the shard-key hash.
 //!
 //! The layout lives in the row that holds the leader's lease in releases without ranges, and every renewal renews that
 //! lease too. So in a rolling upgrade either one such leader owns everything or the members do, never both.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use seawall_policy::{Clock, Wall};
@@ -85,7 +86,7 @@ const GRANT: Sql = Sql {
 };
 const RENEW: Sql = Sql {
     name: "renew a lease",
-    text: "UPDATE cluster_leases SET renewals = renewals + 1 WHERE hk = $1 AND holder = $2",
+    text: "UPDATE cluster_leases SET renewals = $3 WHERE hk = $1 AND holder = $2",
 };
 const REVOKE: Sql = Sql {
     name: "revoke an expired lease",
@@ -109,6 +110,19 @@ pub(super) enum TableError {
     Invalid,
 }
 
+/// What a renewal stores: the holder's wall time, and a counter so that it differs from earlier ones whatever the clock
+/// does. It is negative, unlike the counts of release 0.2.0, which only tests it for equality.
+fn stamp(wall: Wall) -> i64 {
+    static COUNTER: AtomicU16 = AtomicU16::new(0);
+    !(wall.0.clamp(0, i64::MAX >> u16::BITS) << u16::BITS
+        | i64::from(COUNTER.fetch_add(1, Ordering::Relaxed)))
+}
+
+/// The wall time in a [`stamp`].
+pub(super) fn stamped_at(stamp: i64) -> Option<Wall> {
+    (stamp < 0).then_some(Wall(!stamp >> u16::BITS))
+}
+
 /// Both tables at one instant.
 #[derive(Default)]
 pub(super) struct Snapshot {
@@ -116,7 +130,7 @@ pub(super) struct Snapshot {
     has_layout: bool,
     /// Empty while there is a single leader.
     pub(super) layout: Layout,
-    /// The renewal count of each lease, by holder.
+    /// The [`stamp`] of each lease, by holder. Release 0.2.0 stores a count.
     pub(super) leases: BTreeMap<String, i64>,
     /// The leader of a release without ranges, and its last renewal.
     pub(super) single_leader: Option<(Member, Wall)>,
@@ -165,7 +179,12 @@ impl Table {
         // Without expectations the store needs one round trip, and does not keep the shard locked between regions.
         let expect = if self.shard.is_home() { Expect::Rows(1) } else { Expect::Any };
         let touch = self.op(&self.statements.touch, expect, [MEMBERS.into(), self.clock.wall().0.into()]);
-        let renewed = self.write(vec![touch, self.op(&RENEW, expect, [holder.into()])], false).await?;
+        let renewed = self
+            .write(
+                vec![touch, self.op(&RENEW, expect, [holder.into(), stamp(self.clock.wall()).into()])],
+                false,
+            )
+            .await?;
         Ok(renewed.filter(|snapshot| snapshot.leases.contains_key(holder)))
     }
 
@@ -200,8 +219,7 @@ impl Table {
         }
         let removed = seen.leases.keys().filter(|holder| layout.members.iter().all(|m| m.holder != **holder));
         ops.extend(removed.map(|holder| self.op(&DELETE, Expect::Any, [holder.as_str().into()])));
-        // A count that no earlier lease of the holder reached, so that a late revocation cannot match.
-        let grant = |m: &Member| [m.holder.as_str().into(), (i64::from(m.number) << 32).into()];
+        let grant = |m: &Member| [m.holder.as_str().into(), stamp(self.clock.wall()).into()];
         ops.extend(joiner.map(|member| self.op(&GRANT, Expect::Any, grant(member))));
         self.write(ops, true).await
     }

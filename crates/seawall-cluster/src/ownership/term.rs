@@ -12,19 +12,36 @@ use seawall_store::{Epoch, OwnerEpoch};
 use tokio::sync::{Notify, watch};
 
 use super::Range;
+use super::databases::Database;
 
-/// This process's lease, which all its terms share.
+/// No claim returns it, so a write with it is fenced.
+const UNCLAIMED: Epoch = Epoch(i64::MAX.unsigned_abs());
+/// Added to the epochs of a database other than the first, so that they exceed those from before it decided its ranges.
+const DIVIDED_EPOCHS: u64 = 1 << 32;
+
+/// This process's lease in one database, which its terms for that database's ranges share.
 pub(super) struct OwnLease {
     pub(super) clock: Arc<dyn Clock>,
     /// 0 while the process has none.
     until: AtomicU64,
+    /// How often it was given up.
+    losses: AtomicU64,
     /// Wakes the loop that begins and ends terms.
-    pub(super) terms_changed: Notify,
+    pub(super) terms_changed: Arc<Notify>,
 }
 
 impl OwnLease {
     pub(super) fn new(clock: Arc<dyn Clock>) -> OwnLease {
-        OwnLease { clock, until: AtomicU64::new(0), terms_changed: Notify::new() }
+        OwnLease { clock, until: AtomicU64::new(0), losses: AtomicU64::new(0), terms_changed: Arc::default() }
+    }
+
+    /// The lease for another database.
+    pub(super) fn sibling(&self) -> OwnLease {
+        OwnLease { terms_changed: self.terms_changed.clone(), ..OwnLease::new(self.clock.clone()) }
+    }
+
+    pub(super) fn losses(&self) -> u64 {
+        self.losses.load(Ordering::Acquire)
     }
 
     #[inline]
@@ -48,6 +65,7 @@ impl OwnLease {
 
     pub(super) fn give_up(&self) {
         self.until.store(0, Ordering::Release);
+        self.losses.fetch_add(1, Ordering::AcqRel);
     }
 }
 
@@ -57,8 +75,10 @@ pub struct Term {
     range: Range,
     member: u32,
     scope: String,
-    /// One for each storage shard.
-    epochs: Vec<Epoch>,
+    /// One for each storage shard; `None` if it was away.
+    epochs: Vec<Option<Epoch>>,
+    /// The shard that stores the lease.
+    lease_shard: u32,
     lease: Arc<OwnLease>,
     in_flight: AtomicUsize,
     is_closing: AtomicBool,
@@ -71,11 +91,22 @@ impl Term {
         range: Range,
         member: u32,
         scope: String,
-        epochs: Vec<Epoch>,
-        lease: Arc<OwnLease>,
+        epochs: Vec<Option<Epoch>>,
+        database: &Database,
     ) -> Term {
         let (in_flight, is_closing, has_ended, ended) = Default::default();
-        Term { range, member, scope, epochs, lease, in_flight, is_closing, has_ended, ended }
+        Term {
+            range,
+            member,
+            scope,
+            epochs,
+            lease_shard: database.shard,
+            lease: database.lease.clone(),
+            in_flight,
+            is_closing,
+            has_ended,
+            ended,
+        }
     }
 
     /// The range.
@@ -90,10 +121,18 @@ impl Term {
         self.member
     }
 
-    /// The term's epoch on the first shard. It increases with every term of the range, within a history.
+    /// The term's epoch on the shard of its lease. It increases with every term of the range, within a history.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
-        self.epochs[0]
+        let base = if self.lease_shard == 0 { 0 } else { DIVIDED_EPOCHS };
+        Epoch(base + self.epochs[self.lease_shard as usize].unwrap_or_default().0)
+    }
+
+    /// Whether the term can write to `shard`. It begins without another range's shard that is away, and a new term
+    /// replaces it once that is back.
+    #[must_use]
+    pub fn has_claimed(&self, shard: u32) -> bool {
+        self.epochs.get(shard as usize).is_some_and(Option::is_some)
     }
 
     /// The fencing token for a write to any storage shard on behalf of this range.
@@ -102,7 +141,7 @@ impl Term {
     /// If there is no such shard.
     #[must_use]
     pub fn fence(&self, shard: u32) -> OwnerEpoch {
-        OwnerEpoch { scope: self.scope.clone(), epoch: self.epochs[shard as usize] }
+        OwnerEpoch { scope: self.scope.clone(), epoch: self.epochs[shard as usize].unwrap_or(UNCLAIMED) }
     }
 
     /// Whether no other process can own the range at this instant. Cheap enough for every cache hit.
@@ -139,6 +178,10 @@ impl Term {
         self.in_flight.fetch_add(1, Ordering::SeqCst);
         let permit = Permit(self.clone());
         (!self.is_closing.load(Ordering::SeqCst) && self.is_held()).then_some(permit)
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::SeqCst)
     }
 
     /// Stops admitting, and returns whether all permits have been dropped.

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use super::databases::UNDIVIDED;
+use super::merge::Observed;
 use super::{Member, RANGES, Range, Term};
 
 /// The members, the owner of each range, and this process's terms.
@@ -12,11 +14,17 @@ pub struct View {
     pub(super) own: Option<Arc<Member>>,
     pub(super) members: Vec<Arc<Member>>,
     pub(super) ranges: Vec<RangeState>,
+    /// One for each database.
+    pub(super) observed: Vec<Arc<Observed>>,
+    /// The division of the ranges among the databases that this process has adopted.
+    pub(super) division: u64,
 }
 
 #[derive(Clone, Default)]
 pub(super) struct RangeState {
     pub(super) owner: Option<Arc<Member>>,
+    /// The database whose layout decides it.
+    pub(super) database: usize,
     pub(super) is_moving: bool,
     /// This process owns the range and is to keep it.
     pub(super) is_wanted: bool,
@@ -34,7 +42,13 @@ pub(super) enum Slot {
 
 impl View {
     pub(super) fn new() -> View {
-        View { own: None, members: Vec::new(), ranges: vec![RangeState::default(); RANGES] }
+        View {
+            own: None,
+            members: Vec::new(),
+            ranges: vec![RangeState::default(); RANGES],
+            observed: vec![Arc::default()],
+            division: UNDIVIDED,
+        }
     }
 
     /// This process, while it is a member.
@@ -85,7 +99,8 @@ impl View {
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let is_settled = |(range, state): (Range, &RangeState)| {
-            state.owner.is_some() && !state.is_moving && state.is_wanted == self.term(range).is_some()
+            let is_own = state.owner.as_ref().map(|owner| self.is_own(owner));
+            !state.is_moving && is_own == Some(self.term(range).is_some())
         };
         Range::all().zip(&self.ranges).all(is_settled)
     }
@@ -102,6 +117,7 @@ impl View {
                 "region": member.region,
                 "is_self": self.is_own(member),
                 "is_healthy": member.is_healthy || member.is_single_leader(),
+                "is_lossy": member.is_lossy,
                 "cannot_reach": Vec::from_iter(self.members.iter().filter(is_unreachable).map(|other| other.addr(0))),
                 "ranges": Vec::from_iter(Range::all().filter(is_owner).map(Range::index)),
             })

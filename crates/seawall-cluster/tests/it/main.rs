@@ -5,3 +5,4 @@ mod failover;
 mod forward;
 mod ownership;
 mod registries;
+mod second_failures;

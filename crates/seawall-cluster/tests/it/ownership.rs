@@ -37,7 +37,7 @@ const STEP: Duration = Duration::from_millis(250);
 
 pub(crate) struct Store {
     data: TempDir,
-    url: Option<String>,
+    urls: Vec<String>,
     pub(crate) clock: Arc<ManualClock>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Process {
     pub(crate) ownership: Ownership,
     pub(crate) host: Host,
     counts: Arc<Counts>,
-    set: ShardSet,
+    pub(crate) set: ShardSet,
     runtime: Option<Runtime>,
 }
 
@@ -92,28 +92,35 @@ impl Process {
 
 impl Store {
     pub(crate) fn new(url: Option<String>) -> Store {
-        Store { data: tempfile::tempdir().unwrap(), url, clock: ManualClock::new() }
+        Store::on_databases(Vec::from_iter(url))
     }
 
-    fn open(&self) -> ShardSet {
-        let (data, clock) = (self.data.path().to_owned(), self.clock.clone());
-        let options = Options { data, clock, seed: 1, plants: Failpoints::default() };
-        let files = match &self.url {
-            None => Files::new(options),
-            Some(url) => {
-                let no_registry = Box::new(|_: &_, _: Option<&_>, _| Err("no registry".to_owned()));
-                Files::on_servers(options, vec![Server::parse(url, None).unwrap()], no_registry)
-            }
+    pub(crate) fn on_databases(urls: Vec<String>) -> Store {
+        Store { data: tempfile::tempdir().unwrap(), urls, clock: ManualClock::new() }
+    }
+
+    fn open(&self, clock: Arc<dyn Clock>) -> ShardSet {
+        let options =
+            Options { data: self.data.path().to_owned(), clock, seed: 1, plants: Failpoints::default() };
+        let servers = Vec::from_iter(self.urls.iter().map(|url| Server::parse(url, None).unwrap()));
+        let files = if servers.is_empty() {
+            Files::new(options)
+        } else {
+            Files::on_servers(options, servers, Box::new(|_: &_, map: Option<&_>, _| Ok(map.cloned())))
         };
         std::thread::spawn(move || files.open("test", 2, SCHEMA).unwrap()).join().unwrap()
     }
 
     pub(crate) async fn join(&self, address: &str) -> Process {
+        self.join_with(address, self.clock.clone()).await
+    }
+
+    pub(crate) async fn join_with(&self, address: &str, clock: Arc<dyn Clock>) -> Process {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let host = Host { clock: self.clock.clone(), ..seawall_testkit::host_on("test", runtime.handle()) };
+        let host = Host { clock: clock.clone(), ..seawall_testkit::host_on("test", runtime.handle()) };
         let (ownership, counts, set) =
-            (Ownership::new(&host).unwrap(), Arc::<Counts>::default(), self.open());
+            (Ownership::new(&host).unwrap(), Arc::<Counts>::default(), self.open(clock));
         let settings = Settings::new("test", &set, ownership_table!("leader"), address.to_owned());
         runtime.spawn(ownership.start(settings, counts.clone(), &host)).await.unwrap().unwrap();
         Process { ownership, host, counts, set, runtime: Some(runtime) }
@@ -123,12 +130,7 @@ impl Store {
     /// spare. Checks at every step that no range has two owners.
     pub(crate) async fn run_until(&self, live: &[&Process], mut condition: impl FnMut() -> bool) {
         let mut is_done = || {
-            let held = |process: &&Process| Vec::from_iter(process.ownership.view().terms().cloned());
-            let terms: Vec<_> = live.iter().flat_map(held).collect();
-            let mut ranges =
-                Vec::from_iter(terms.iter().filter(|term| term.is_held()).map(|term| term.range()));
-            ranges.sort();
-            assert!(ranges.windows(2).all(|pair| pair[0] != pair[1]), "a range has two owners");
+            assert_single_owners(live);
             condition()
         };
         eventually("the condition", async || {
@@ -159,7 +161,7 @@ impl Store {
         self.run_until(live, || live.iter().all(is_settled) && owned() == RANGES).await;
     }
 
-    async fn write(
+    pub(crate) async fn write(
         &self,
         set: &ShardSet,
         shard: u32,
@@ -172,6 +174,14 @@ impl Store {
             .write(Batch { hk, key: None, owned, ops, tell: Vec::new() }, self.clock.now() + HANG)
             .await
     }
+}
+
+pub(crate) fn assert_single_owners(live: &[&Process]) {
+    let held = |process: &&Process| Vec::from_iter(process.ownership.view().terms().cloned());
+    let terms: Vec<_> = live.iter().flat_map(held).collect();
+    let mut ranges = Vec::from_iter(terms.iter().filter(|term| term.is_held()).map(|term| term.range()));
+    ranges.sort();
+    assert!(ranges.windows(2).all(|pair| pair[0] != pair[1]), "a range has two owners");
 }
 
 pub(crate) fn bind() -> Bound {
@@ -286,6 +296,15 @@ async fn unhealthy_member_hands_over_only_to_a_healthy_one() {
 }
 
 #[tokio::test]
+async fn member_that_the_registry_refuses_gives_up_its_ranges() {
+    let store = Store::new(None);
+    let (a, b) = (store.join("a").await, store.join("b").await);
+    store.settle(&[&a, &b]).await;
+    a.host.node().tokens.suspend(seawall_net::access::Suspension::Refused);
+    store.run_until(&[&a, &b], || b.ranges().len() == RANGES).await;
+}
+
+#[tokio::test]
 async fn member_that_reaches_the_store_but_not_its_peers_gives_up_its_ranges() {
     let store = Store::new(None);
     // Nothing accepts on it.
@@ -311,7 +330,7 @@ async fn leader_of_a_release_without_ranges_owns_everything_until_its_lease_expi
                ON CONFLICT (hk) DO UPDATE SET holder = 'old', renewed_at = leader.renewed_at + 1",
     };
     let store = Store::new(None);
-    let set = store.open();
+    let set = store.open(store.clock.clone());
     let old_epoch = set.get(1).claim("test").await.unwrap();
     drop(store.write(&set, 0, None, &LEAD).await);
     let a = store.join("a").await;

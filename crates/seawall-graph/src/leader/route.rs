@@ -10,6 +10,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::Position;
 use tokio::time::{sleep, timeout};
 
+use super::writes::write_error;
 use super::{FillResponse, Leader};
 use crate::call::{GraphError, Idempotency, Key, Placement, Version, Write, WriteRequest};
 use crate::id::Id;
@@ -17,6 +18,7 @@ use crate::message::{Changeset, FillRequest, KeyState};
 use crate::metrics::WriteOutcome;
 use crate::peer::{Request, Response};
 use crate::schema::Schema;
+use crate::storage::StorageError;
 use crate::storage::{IdPair, shard_for_key};
 
 /// How long a miss waits for the leader. A fill takes milliseconds, and the store is the alternative.
@@ -185,6 +187,9 @@ impl Leader {
             };
             match result {
                 Ok(response) => return Ok(response),
+                Err(GraphError::Standby) if self.ownership.is_unavailable(range) => {
+                    break write_error(self.storage.set.of(range.bounds().0).index(), StorageError::ReadOnly);
+                }
                 Err(GraphError::Standby) if self.ownership.before_retry(deadline.at).await => {}
                 Err(error) => break error,
             }

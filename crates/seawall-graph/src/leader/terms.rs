@@ -51,7 +51,7 @@ impl Leader {
     }
 
     pub(super) fn is_leader(&self) -> bool {
-        self.ranges.load(Ordering::Acquire) > 0 && self.ownership.is_held()
+        self.ranges.load(Ordering::Acquire) > 0 && self.ownership.is_held_anywhere()
     }
 
     pub(super) fn leads_all(&self) -> bool {
@@ -76,12 +76,19 @@ impl Leader {
     }
 
     async fn prepare_ranges(&self, terms: &[Arc<Term>]) -> Result<(), GraphError> {
-        self.await_schema().await?;
+        let is_claimed = |shard| terms.iter().all(|term| term.has_claimed(shard));
+        // The schema cannot change while its shard is away for all processes, and new terms begin when it is back.
+        if is_claimed(0) || self.ownership.is_held() {
+            self.await_schema().await?;
+        }
         let mut by_range = [None; RANGES];
         terms.iter().for_each(|term| by_range[term.range().index()] = Some(&**term));
         let term_of = |hk| by_range[Range::of(hk).index()];
-        let merged =
-            self.storage.merged_intents().await.map_err(|error| GraphError::Internal(chain(&error)))?;
+        let merged = self
+            .storage
+            .merged_intents(is_claimed)
+            .await
+            .map_err(|error| GraphError::Internal(chain(&error)))?;
         let deadline = Deadline::after(self.clock.now(), INTENT_AGE);
         let mut repairs = Vec::new();
         for intent in &merged {

@@ -65,9 +65,15 @@ impl Storage {
 
     /// The interrupted writes whose ids a rollback has put on one shard. Complete them before the first write of a term:
     /// writes of such a pair take no lock and look for no intent, so a later repair would undo them.
-    pub(crate) async fn merged_intents(&self) -> Result<Vec<Intent>, StorageError> {
+    pub(crate) async fn merged_intents(
+        &self,
+        is_wanted: impl Fn(u32) -> bool,
+    ) -> Result<Vec<Intent>, StorageError> {
         let mut merged = Vec::new();
-        for shard in self.set.iter().filter(|shard| shard.history() != 0).map(|shard| shard.index()) {
+        for shard in 0..self.set.len() {
+            if self.set.get(shard).history() == 0 || !is_wanted(shard) {
+                continue;
+            }
             let intents = self.intents(shard, Wall(i64::MAX), ROWS_MAX).await?;
             merged.extend(intents.into_iter().filter(|intent| self.pair(&intent.planned).is_none()));
         }

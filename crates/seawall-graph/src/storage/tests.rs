@@ -197,7 +197,7 @@ async fn intent_of_a_merged_pair_is_completed_once() {
         drop(old.storage.commit(shard, old.deadline(), false, build).await);
 
         let fixture = Fixture::open(old._dir, 1).await;
-        for intent in fixture.storage.merged_intents().await.unwrap() {
+        for intent in fixture.storage.merged_intents(|_| true).await.unwrap() {
             fixture.storage.repair(&fixture.epochs, &intent, fixture.deadline()).await.unwrap();
         }
         assert_eq!((fixture.time(id1, A, id2, B).await, fixture.intents().await), (Some(7), 0));

@@ -106,7 +106,10 @@ impl Forwarder {
             held = held.or_else(|| self.held.try_acquire().ok());
             let may_retry =
                 held.is_some() && payload.is_replayable() && (is_idempotent || !is_outcome_unknown);
-            if !may_retry || !self.ownership.before_retry(deadline.at).await {
+            if !may_retry
+                || self.ownership.is_unavailable(range)
+                || !self.ownership.before_retry(deadline.at).await
+            {
                 break;
             }
         }
