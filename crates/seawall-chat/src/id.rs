@@ -24,6 +24,11 @@ const INCREMENT_BITS: u32 = 12;
 const OWNER_BITS: u32 = 10;
 /// Bits below the time.
 const TIME_SHIFT: u32 = INCREMENT_BITS + OWNER_BITS;
+/// Bits of the increment that count. The others name one of the generator's sequences.
+const COUNT_BITS: u32 = 8;
+const SEQUENCES: usize = 1 << (INCREMENT_BITS - COUNT_BITS);
+/// A sequence stays in use while it is at most 10 s ahead, which covers the difference between two owners' clocks.
+const LEAD_MAX: u64 = 10_000 << TIME_SHIFT;
 
 /// The id of a user, guild, message or other object. A decimal string in JSON, because JavaScript integers
 /// have only 53 bits; a number is accepted too.
@@ -51,44 +56,51 @@ impl Id {
     }
 }
 
-/// Generates ids for one process. They increase monotonically, even when the clock steps back.
+/// Generates ids for one process.
+///
+/// A single increasing sequence would carry one id from the future, or one wrong reading of the clock, into every
+/// guild. So there are several, which each increase and share no id. Half follow the clock, and a fresh one takes over
+/// when it steps back. The other half serve the guilds whose ids are already ahead.
 #[derive(Debug)]
 pub struct IdGenerator {
     owner: u64,
-    last: u64,
+    last: [u64; SEQUENCES],
 }
 
 impl IdGenerator {
     /// A generator whose ids carry the low bits of `worker`.
     #[must_use]
     pub fn new(worker: u64) -> IdGenerator {
-        IdGenerator { owner: (worker % (1 << OWNER_BITS)) << INCREMENT_BITS, last: 0 }
+        IdGenerator { owner: (worker % (1 << OWNER_BITS)) << INCREMENT_BITS, last: [0; SEQUENCES] }
     }
 
-    /// Changes the worker field. The ids keep increasing.
+    /// Changes the worker field.
     pub fn set_worker(&mut self, worker: u64) {
         self.owner = IdGenerator::new(worker).owner;
     }
 
-    /// Makes all further ids greater than `id`, which an earlier owner with a faster clock may have
-    /// generated.
-    pub fn advance_past(&mut self, id: Id) {
-        self.last = self.last.max(id.0);
+    /// A new id that is greater than `previous`, and otherwise near `wall`. After 256 in one millisecond it borrows from
+    /// the next.
+    pub fn next_after(&mut self, previous: Id, wall: Wall) -> Id {
+        let now = Id::at(wall).0;
+        let sequence = self.choose(previous.0, now);
+        let tag = self.owner | (sequence as u64) << COUNT_BITS;
+
+        let floor = self.last[sequence].max(previous.0);
+        let first_of_millisecond = floor >> TIME_SHIFT << TIME_SHIFT | tag;
+        let has_room = (floor + 1) >> COUNT_BITS == first_of_millisecond >> COUNT_BITS;
+        let successor = if has_room { floor + 1 } else { first_of_millisecond + (1 << TIME_SHIFT) };
+        self.last[sequence] = if now | tag > floor { now | tag } else { successor };
+        Id(self.last[sequence])
     }
 
-    /// The next id. After 4,096 in one millisecond it borrows from the next.
-    pub fn next(&mut self, wall: Wall) -> Id {
-        let from_clock = Id::at(wall).0 | self.owner;
-        let next = if from_clock > self.last { from_clock } else { self.successor() };
-        self.last = next;
-        Id(next)
-    }
-
-    fn successor(&self) -> u64 {
-        let next = self.last + 1;
-        let is_ours = next >> INCREMENT_BITS == self.last >> INCREMENT_BITS
-            && next & (((1 << OWNER_BITS) - 1) << INCREMENT_BITS) == self.owner;
-        if is_ours { next } else { ((self.last >> TIME_SHIFT) + 1) << TIME_SHIFT | self.owner }
+    /// The nearest sequence, and if possible one that is not too far ahead.
+    fn choose(&self, previous: u64, now: u64) -> usize {
+        let half = SEQUENCES / 2;
+        let candidates = if previous.saturating_sub(now) > LEAD_MAX { half..SEQUENCES } else { 0..half };
+        let wanted = previous.max(now);
+        let rank = |last: u64| (last.saturating_sub(wanted) > LEAD_MAX, last.abs_diff(wanted));
+        candidates.min_by_key(|sequence| rank(self.last[*sequence])).unwrap_or(0)
     }
 }
 
@@ -151,15 +163,15 @@ mod tests {
 
     #[test]
     fn id_contains_its_creation_time() {
-        assert_eq!(IdGenerator::new(3).next(wall(41_944_705_796)).time(), wall(41_944_705_796));
+        assert_eq!(IdGenerator::new(3).next_after(Id(0), wall(41_944_705_796)).time(), wall(41_944_705_796));
     }
 
     #[test]
     fn ids_increase_despite_clock_steps_and_increment_overflow() {
         let mut generator = IdGenerator::new(1023);
-        let mut last = generator.next(wall(5000));
+        let mut last = generator.next_after(Id(0), wall(5000));
         for ms in std::iter::repeat_n(5000, 10_000).chain([1, 4999, 5001, 9000]) {
-            let next = generator.next(wall(ms));
+            let next = generator.next_after(Id(0), wall(ms));
             assert!(next > last, "{next} after {last}");
             assert_eq!(next.0 >> INCREMENT_BITS & 1023, 1023);
             last = next;
@@ -170,11 +182,40 @@ mod tests {
     fn successive_owners_generate_distinct_ids() {
         let mut first = IdGenerator::new(1);
         let mut second = IdGenerator::new(2);
-        let ids = (0..5000).map(|_| first.next(wall(7))).collect::<Vec<_>>();
-        second.advance_past(ids[4999]);
+        let ids = (0..5000).map(|_| first.next_after(Id(0), wall(7))).collect::<Vec<_>>();
         for _ in 0..5000 {
-            let id = second.next(wall(7));
+            let id = second.next_after(ids[4999], wall(7));
             assert!(id > ids[4999]);
+        }
+    }
+
+    const DAY: u64 = 86_400_000;
+
+    #[test]
+    fn id_from_the_future_affects_only_its_own_guild() {
+        let mut generator = IdGenerator::new(1);
+        let mut ahead = generator.next_after(Id(0), wall(2 * DAY));
+        let mut other = Id(0);
+        for ms in DAY..DAY + 100 {
+            let previous = ahead;
+            ahead = generator.next_after(previous, wall(ms));
+            other = generator.next_after(other, wall(ms));
+            assert!(ahead > previous);
+            assert_eq!(other.time(), wall(ms));
+        }
+    }
+
+    #[test]
+    fn ids_are_unique_and_ordered_in_each_guild_whatever_the_clock_does() {
+        let mut generator = IdGenerator::new(1);
+        let mut guilds = [Id(0); 23];
+        let mut issued = std::collections::HashSet::new();
+        for step in 0..20_000_u64 {
+            let random = seawall_policy::placement::hash::of(&step.to_le_bytes());
+            let newest = &mut guilds[random as usize % 23];
+            let previous = if step % 3 == 0 { Id(0) } else { *newest };
+            *newest = generator.next_after(previous, wall((random >> 32) % (step / 500 + 2) * DAY));
+            assert!(*newest > previous && issued.insert(*newest), "step {step}");
         }
     }
 

@@ -141,6 +141,8 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         hub.share_identify_limit(limits.clone());
     }
     let coordinator = limits.routes();
+    // Ids carry this time, and handlers compare it with them.
+    let clock = parts.owner.ownership().clock();
     let api = Arc::new(Api {
         storage: parts.storage.clone(),
         owner: parts.owner,
@@ -154,7 +156,7 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         gateway_url: parts.gateway_url,
         identify_max: parts.identify_max,
         body_max: parts.body_max,
-        clock: host.clock.clone(),
+        clock,
         tokens: TokenCache::new(parts.storage),
         limits,
         rate_limited: host.metrics.counter("rest_rate_limited", "REST requests rejected by a rate limit"),

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use seawall_net::trace::Scoped;
 use seawall_policy::Mono;
@@ -45,6 +46,8 @@ pub(super) struct GuildActor {
     pub(super) last_posted: HashMap<(Id, Id), Mono>,
     /// For a DM: whether it is open for both users.
     pub(super) is_direct_open: bool,
+    /// New ids exceed it, so that messages stay in order whatever any owner's clock did.
+    newest_id: AtomicU64,
 }
 
 impl GuildActor {
@@ -120,7 +123,6 @@ impl GuildActor {
             }
             ActorState::Direct(channel) => channel.last_message_id,
         };
-        term.advance_ids_past(newest.unwrap_or_default());
         Ok(Some(GuildActor {
             shard: term.storage.shard_of(target.hk),
             term: term.clone(),
@@ -129,6 +131,7 @@ impl GuildActor {
             pipeline: Pipeline::new(),
             last_posted: HashMap::new(),
             is_direct_open: false,
+            newest_id: AtomicU64::new(newest.unwrap_or_default().0),
         }))
     }
 
@@ -196,7 +199,11 @@ impl GuildActor {
 
     /// Runs a decision with the current time.
     pub(super) fn decide<T>(&self, requester: Option<Id>, decide: impl FnOnce(&mut Context<'_>) -> T) -> T {
-        let ids = &mut || self.term.next_id();
+        let ids = &mut || {
+            let id = self.term.next_id_after(Id(self.newest_id.load(Ordering::Relaxed)));
+            self.newest_id.store(id.0, Ordering::Relaxed);
+            id
+        };
         decide(&mut Context { requester, now: self.term.clock.wall(), limits: &self.term.limits, ids })
     }
 

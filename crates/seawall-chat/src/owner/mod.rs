@@ -129,7 +129,7 @@ pub(crate) async fn join(
             storage,
             ownership: ownership.clone(),
             terms: terms.clone(),
-            clock: host.clock.clone(),
+            clock: ownership.clock(),
             tasks: host.tasks.clone(),
             http: Http::for_peers(host),
             seed: host.seed,

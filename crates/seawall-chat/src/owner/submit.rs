@@ -73,6 +73,11 @@ impl Client {
                     actor_losses += 1;
                 }
                 AttemptError::Retry => conflicts += 1,
+                AttemptError::NotOwner
+                    if !is_outcome_unknown && self.0.ownership.is_unavailable(actor_key.range()) =>
+                {
+                    return Err(ApiError::Overloaded);
+                }
                 AttemptError::NotOwner => {}
             }
             if actor_losses >= ACTOR_LOSSES_MAX {

@@ -93,14 +93,13 @@ impl OwnershipTerm {
         drop(lost.wait_for(|lost| *lost).await);
     }
 
-    /// A new id, greater than any that this process has generated or seen.
+    /// A new id, for an object that is not ordered by it.
     pub(super) fn next_id(&self) -> Id {
-        self.id_generator().next(self.clock.wall())
+        self.next_id_after(Id(0))
     }
 
-    /// Keeps new ids above `id`, since an earlier owner's clock may have been faster.
-    pub(super) fn advance_ids_past(&self, id: Id) {
-        self.id_generator().advance_past(id);
+    pub(super) fn next_id_after(&self, previous: Id) -> Id {
+        self.id_generator().next_after(previous, self.clock.wall())
     }
 
     /// Random bytes from the operating system.

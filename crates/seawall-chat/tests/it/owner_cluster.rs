@@ -9,6 +9,7 @@ use seawall_chat::id::Id;
 use seawall_chat::owner::limits::Limits;
 use seawall_chat::owner::{FeedItem, Interest, Subscription};
 use seawall_chat::storage::{ChannelLocation, Page, hk_user};
+use seawall_policy::Clock;
 use seawall_store::Position;
 use seawall_testkit::http::{encode, request};
 use seawall_testkit::wait::{HANG, eventually};
@@ -45,7 +46,8 @@ async fn commands_run_on_the_guilds_owner_and_ids_increase_when_it_changes() {
     let [a, b] = start(data.path()).await;
     let ada = a.user("ada").await;
     let (_, channel) = a.own_guild(ada).await;
-    a.clock.advance_wall(Duration::from_secs(60));
+    // Within the tolerance, so that it is not corrected.
+    a.clock.advance_wall(Duration::from_secs(3));
     let (before, mut sent) = (commands(&a), Vec::new());
     for _ in 0..5 {
         sent.push(b.send(ada, channel, "by a fast clock").await.unwrap());
@@ -56,6 +58,47 @@ async fn commands_run_on_the_guilds_owner_and_ids_increase_when_it_changes() {
     assert!(sent.is_sorted_by(|a, b| a < b), "{sent:?}");
     let worker = |id: Id| id.0 >> 12 & 1023;
     assert_ne!(worker(sent[0]), worker(sent[5]));
+}
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// By how many days, rounded, the time in `id` is ahead of the clock of `process`.
+fn days_ahead(id: Id, process: &Process) -> i64 {
+    ((id.time().0 - process.clock.wall().0) as f64 / DAY.as_millis() as f64).round() as i64
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn owner_whose_clock_steps_takes_the_time_of_the_others() {
+    let data = tempdir().unwrap();
+    let [a, b, _c] = start(data.path()).await;
+    let ada = a.user("ada").await;
+    let (_, channel) = a.own_guild(ada).await;
+
+    a.clock.advance_wall(DAY);
+    assert_eq!(days_ahead(b.send(ada, channel, "ahead").await.unwrap(), &b), 0);
+    a.clock.rewind_wall(2 * DAY);
+    assert_eq!(days_ahead(a.own_guild(ada).await.0, &b), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn id_from_the_future_stays_in_its_guild_also_after_a_restart() {
+    let data = tempdir().unwrap();
+    let mut process = Process::start(data.path()).await;
+    let ada = process.user("ada").await;
+    let (_, affected) = process.guild(ada, "affected").await;
+    let (_, other) = process.guild(ada, "other").await;
+    process.clock.advance_wall(DAY);
+    let mut newest = process.send(ada, affected, "tomorrow").await.unwrap();
+    process.clock.rewind_wall(DAY);
+    assert_eq!(days_ahead(newest, &process), 1);
+
+    for _ in 0..2 {
+        let next = process.send(ada, affected, "later").await.unwrap();
+        assert!(next > std::mem::replace(&mut newest, next));
+        assert_eq!(days_ahead(process.send(ada, other, "today").await.unwrap(), &process), 0);
+        process.client.release().await;
+        process = Process::start(data.path()).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
