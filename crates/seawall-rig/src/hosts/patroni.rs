@@ -44,6 +44,8 @@ pub struct Patroni {
     host: Host,
     /// The parent of a process namespace, which ends with it.
     process: Process,
+    /// A directory of release 0.2.0 has none.
+    _relay: Option<Process>,
 }
 
 impl Patroni {
@@ -56,15 +58,16 @@ impl Patroni {
     }
 
     /// Copies the files in `config` to the host, and starts Patroni there without waiting for it. It finds the data
-    /// of an earlier start.
-    pub fn start(host: &Host, config: &Path) -> Result<Patroni, RigError> {
+    /// of an earlier start. `seawall` is the binary that runs its relay to the registry.
+    pub fn start(host: &Host, config: &Path, seawall: &Path) -> Result<Patroni, RigError> {
         let (uid, gid) = system_user()?;
         let mut command = boot(host, config)?;
         command.arg(SETPRIV.find()?);
         // PATRONI_* and PG* variables would override the configuration.
         command.args([&format!("--reuid={uid}"), &format!("--regid={gid}"), "--clear-groups", "--reset-env"]);
         command.args(["/bin/sh", "-c", START]).arg(PATRONI.find()?);
-        Ok(Patroni { host: host.clone(), process: spawn("patroni", &command, host.dir())? })
+        let relay = start_relay(host, seawall)?;
+        Ok(Patroni { host: host.clone(), process: spawn("patroni", &command, host.dir())?, _relay: relay })
     }
 
     /// Starts `program` as root in place of Patroni, with the files that Patroni would see.
@@ -134,6 +137,14 @@ fn boot(host: &Host, config: &Path) -> Result<Command, RigError> {
     command.args(["--ipc", "--pid", "--mount-proc", "--kill-child", "/bin/sh", "-c", BOOT]);
     command.arg(MOUNT.find()?).arg(host.dir()).arg(format!("{uid}:{gid}"));
     Ok(command)
+}
+
+fn start_relay(host: &Host, seawall: &Path) -> Result<Option<Process>, RigError> {
+    let registries = host.dir().join("patroni/registries");
+    let mut command = host.command(seawall);
+    command.args(["cluster", "relay", "--registries-file"]).arg(&registries);
+    command.arg("--ca-file").arg(registries.with_file_name("ca.pem"));
+    registries.exists().then(|| spawn("relay", &command, host.dir())).transpose()
 }
 
 fn children(pid: u32) -> Vec<u32> {

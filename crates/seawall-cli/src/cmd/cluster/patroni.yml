@@ -3,9 +3,9 @@ scope: {scope}
 namespace: /{namespace}/
 name: "{host}"
 
-# {about_registry}
+# seawall-relay.service, which passes each connection to a ready server in the file `registries`.
 consul:
-  url: "https://{registry}"
+  url: "https://127.0.0.1:8520"
   cacert: /etc/patroni/ca.pem
   verify: true
   token: "{token}"

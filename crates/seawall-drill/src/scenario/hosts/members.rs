@@ -25,7 +25,7 @@ pub(super) struct Members {
 
 impl Members {
     pub(super) fn start(setup: &Setup, hosts: &[Host]) -> Result<Members, DrillError> {
-        let all = hosts.iter().map(|host| Patroni::start(host, &setup.patroni_dir(host)));
+        let all = hosts.iter().map(|host| Patroni::start(host, &setup.patroni_dir(host), &setup.binary));
         let endpoints = hosts.iter().map(|host| setup.patroni_api(host)).collect();
         Ok(Members { all: all.collect::<Result<_, _>>()?, endpoints })
     }
@@ -33,7 +33,7 @@ impl Members {
     /// Starts a member whose host was killed.
     pub(super) fn restart(&mut self, setup: &Setup, member: usize) -> Result<(), DrillError> {
         let host = self.all[member].host().clone();
-        self.all[member] = Patroni::start(&host, &setup.patroni_dir(&host))?;
+        self.all[member] = Patroni::start(&host, &setup.patroni_dir(&host), &setup.binary)?;
         Ok(())
     }
 
