@@ -18,7 +18,8 @@ const BYTES_MAX: usize = 512 * 1024;
 const PROBLEMS_MAX: usize = 20;
 const DIFF_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-const NEEDS_RESTART: [&str; 6] = ["workers", "admin", "in_flight_max", "shed", "config_key", "anycast"];
+/// The keys of `[balancer]` that a reload leaves as they are.
+pub const NEEDS_RESTART: [&str; 6] = ["workers", "admin", "in_flight_max", "shed", "config_key", "anycast"];
 /// The access log would append to any file, and ticket keys from a file of known content protect nothing. A kernel
 /// L4 service could divert any port of the machine.
 const FILE_ONLY: [&str; 3] = ["access_log", "ticket_key_file", "kernel_l4"];

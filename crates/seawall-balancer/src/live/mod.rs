@@ -23,6 +23,6 @@ mod versions;
 
 pub(crate) use self::controller::Controller;
 pub(crate) use self::directory::Directory;
-pub use self::document::{diff, render};
+pub use self::document::{NEEDS_RESTART, diff, render};
 pub(crate) use self::operations::Operations;
 pub(crate) use self::overrides::Overrides;

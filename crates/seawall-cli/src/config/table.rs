@@ -6,7 +6,7 @@ use super::{Config, advice, policies, renamed};
 use crate::exit::Failure;
 
 /// Parses TOML. A syntax error is reported as a single problem with its line number.
-pub(super) fn parse(text: &str, name: &str) -> Result<Table, Failure> {
+pub(crate) fn parse(text: &str, name: &str) -> Result<Table, Failure> {
     text.parse().map_err(|e: toml::de::Error| {
         let before = e.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         let line = before.matches('\n').count() + 1;

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use seawall_operator::regions::topology::Topology;
 
+use super::apply::settings;
 use super::authority::{Authority, CA_CERTIFICATE};
 use super::database::Databases;
 use super::directory::{self, ADMIN_TOKEN, Manifest, Staging};
 use super::new_cluster::NewCluster;
-use super::{Validity, host, names, patroni, prometheus, regions};
+use super::{Validity, names, patroni, prometheus, regions};
 use crate::exit::Failure;
 
 #[derive(Args)]
@@ -92,7 +93,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     let expiry = written?;
     databases.warnings.iter().for_each(|warning| eprintln!("seawall: warning: {warning}"));
     match &topology {
-        Some(topology) => regions::print_next_steps(topology, &args.out, args.backup_url.is_some()),
+        Some(topology) => regions::print_next_steps(topology, &args.out),
         None => print_next_steps(args),
     }
     if args.files_url.is_none() && (topology.is_some() || args.hosts.len() > 1) {
@@ -105,7 +106,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
         "The console is at https://operator.{domain}:8443/.\n\
          Clients trust {ca}, and {token} has every scope.\n\
          Keep {dir} private and backed up: it holds the CA's key.\n\
-         Before {expiry}, run: seawall cluster renew --dir {dir}",
+         Certificates renew themselves. Before {expiry}, run: seawall cluster rotate ca --dir {dir}",
         domain = args.domain,
         ca = args.out.join(CA_CERTIFICATE).display(),
         token = args.out.join(ADMIN_TOKEN).display(),
@@ -114,22 +115,29 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the date on which the certificates expire.
+/// Returns the date on which the CA expires.
 fn write(args: &InitArgs, topology: Option<&Topology>, databases: &mut Databases) -> Result<String, Failure> {
     let staging = Staging::new(&args.out)?;
     let root = staging.path();
-    let authority = Authority::create(root, args.validity.days)?;
+    let authority = Authority::create(root, args.validity.lifetime())?;
     let (hosts, patroni) =
         topology.map_or_else(|| (args.hosts.clone(), args.patroni.clone()), regions::all_hosts);
-    let manifest = Manifest { domain: args.domain.clone(), hosts, patroni, regions: topology.is_some() };
+    let manifest = Manifest {
+        domain: args.domain.clone(),
+        hosts,
+        patroni,
+        regions: topology.is_some(),
+        removed: Vec::new(),
+    };
     manifest.write(root)?;
+    directory::write(&root.join(settings::FILE), settings::TEMPLATE)?;
     let mut cluster = NewCluster::new(root, &authority, &manifest, args)?;
     let config = if let Some(topology) = topology {
         regions::write(&mut cluster, topology, databases)?
     } else {
         if !args.patroni.is_empty() {
-            let token = patroni::write(&cluster, databases)?;
-            cluster.tokens += &token.to_line();
+            let tokens = patroni::write(&cluster, databases)?;
+            cluster.tokens += &tokens;
         }
         cluster.write_hosts(&manifest.hosts, databases, &|_, _| Ok(()))?
     };
@@ -150,37 +158,19 @@ fn shared_url(flag: &str, text: &str) -> Result<toml::Value, Failure> {
     is_valid.then(|| text.into()).ok_or(Failure::Usage(advice))
 }
 
-fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, .. }: &InitArgs) {
+fn print_next_steps(InitArgs { hosts, out, domain, .. }: &InitArgs) {
     super::warn_if_even(hosts.len());
     let public = names::PUBLIC.map(|system| format!("{system}.{domain}")).join(", ");
     println!("Wrote {} for {}.\n", out.display(), hosts.join(", "));
-    if !patroni.is_empty() {
-        println!(
-            "On each of {}, copy {} to /etc/patroni, owned by postgres, and start Patroni.\n\
-             It creates the database once Seawall's hosts are up.",
-            patroni.join(", "),
-            out.join(patroni::DIRECTORY).join("HOST").display(),
-        );
-        if backup_url.is_some() {
-            println!(
-                "Then run there, or WAL fills the disk: seawall backup setup --config /etc/patroni/backup.toml"
-            );
-        }
-        println!();
-    }
-    print_start_steps(out, "HOST", &hosts[0]);
-    println!("4. Point these names at the hosts, which serve them on port 8443:\n     {public}\n");
+    print_first_step(out);
+    println!("2. Point these names at the hosts, which serve them on port 8443:\n     {public}\n");
 }
 
-/// How to start `host`, and to check the result with the configuration of `any_host`.
-pub(super) fn print_start_steps(dir: &Path, host: &str, any_host: &str) {
+pub(super) fn print_first_step(dir: &Path) {
     println!(
-        "1. Copy {} to /etc/seawall on {host}.\n\
-         2. Start it there, with the seawall.service in that directory or with:\n     \
-              seawall up --config /etc/seawall/seawall.toml --data /var/lib/seawall\n\
-         3. Check the cluster:\n     \
-              seawall status --config {}",
-        dir.join(host).display(),
-        dir.join(any_host).join(host::CONFIG).display(),
+        "1. Put any settings of your own into {}, and install the hosts over ssh:\n     \
+         seawall cluster apply --dir {}",
+        dir.join(settings::FILE).display(),
+        dir.display(),
     );
 }

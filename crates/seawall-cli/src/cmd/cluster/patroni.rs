@@ -1,32 +1,31 @@
 //! The directories of the database hosts, on which Patroni runs PostgreSQL with the cluster's registry as its Consul.
 
+use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use seawall_net::access::Token;
 use seawall_net::resolve::with_port;
-use seawall_operator::regions::topology::PATRONI_NAMESPACE;
 use seawall_operator::regions::topology::names::MEMBER_LEN_MAX;
+use seawall_operator::regions::topology::{PATRONI_NAMESPACE, Topology};
 use toml::Table;
 
 use super::authority::{Authority, CA_CERTIFICATE};
 use super::database::Databases;
 use super::directory::{self, Manifest};
 use super::new_cluster::NewCluster;
-use super::{host, names};
+use super::{host, names, relay};
 use crate::config::Config;
 use crate::exit::Failure;
 
 const TEMPLATE: &str = include_str!("patroni.yml");
 const BOOTSTRAP: &str = include_str!("bootstrap.yml");
 const FAILOVER: &str = include_str!("failover.yml");
-pub(super) const ONE_REGISTRY: &str =
-    "Seawall's registry. Patroni takes one address; failsafe_mode covers the loss of that host.";
 
 /// In the operator's directory: the parent of the database hosts' directories, and `USER:PASSWORD` for the REST API.
 pub(super) const DIRECTORY: &str = "patroni";
-const CREDENTIALS: &str = "patroni.credentials";
+pub(super) const CREDENTIALS: &str = "patroni.credentials";
 pub(super) const CERTIFICATE: &str = "server.pem";
 /// The database hosts, one per line, for `seawall cluster restore`.
 pub(super) const MEMBERS: &str = "members";
@@ -38,7 +37,7 @@ const API_USER: &str = "patroni";
 /// Enough for nine hosts with the default `store.connections_max`.
 const CONNECTIONS_MIN: usize = 200;
 /// A primary, and two standbys so that one is left to confirm commits after a failover.
-const HOSTS_MIN: usize = 3;
+pub(super) const HOSTS_MIN: usize = 3;
 
 /// What `seawall backup setup` expects of a server, and the way back from the archive for a standby that fell behind.
 const ARCHIVE: &str = r#"        archive_mode: "on"
@@ -109,8 +108,10 @@ pub(super) struct Patroni<'a> {
     password: String,
     /// The placeholders that are the same in every file.
     values: Vec<(&'static str, String)>,
-    /// The stored form of their registry token.
-    pub(super) token: Token,
+    /// Each host's registry token.
+    secrets: BTreeMap<&'a str, String>,
+    /// Their lines of `tokens.jsonl`.
+    pub(super) tokens: String,
 }
 
 /// One PostgreSQL server and its Patroni.
@@ -121,8 +122,6 @@ pub(super) struct Server<'a> {
     pub(super) data_name: &'a str,
     pub(super) port: u16,
     pub(super) api_port: u16,
-    /// `HOST:PORT`, and a comment on that choice.
-    pub(super) registry: (String, &'a str),
     /// `None` for a server that may not create its cluster. Otherwise the text for `bootstrap.dcs`, and further lines
     /// for its `postgresql.parameters`.
     pub(super) bootstrap: Option<(&'a str, &'a str)>,
@@ -133,22 +132,24 @@ pub(super) struct Server<'a> {
 }
 
 impl<'a> Patroni<'a> {
-    /// Creates the secrets, for a cluster that has `seawall_hosts` and whose scopes start with `scope_prefix`.
-    pub(super) fn new(
-        cluster: &NewCluster<'a>,
-        seawall_hosts: usize,
-        scope_prefix: &str,
-    ) -> Result<Patroni<'a>, Failure> {
-        let NewCluster { root, authority, args, .. } = *cluster;
-        let scope = format!("registry:write:key:{PATRONI_NAMESPACE}/{scope_prefix}");
-        let (secret, token) = host::new_token("patroni", &[&scope])?;
+    /// Creates the secrets.
+    pub(super) fn new(cluster: &NewCluster<'a>) -> Result<Patroni<'a>, Failure> {
+        let NewCluster { root, authority, manifest, args, .. } = *cluster;
+        let mut secrets = BTreeMap::new();
+        let mut tokens = String::new();
+        for host in &manifest.patroni {
+            let (secret, token) = new_token(host, manifest.regions)?;
+            secrets.insert(host.as_str(), secret);
+            tokens += &token.to_line();
+        }
+
         let api_password = super::random_hex()?;
         directory::write(&root.join(CREDENTIALS), format!("{API_USER}:{api_password}\n"))?;
         // One host's share is left for operators, backups and upgrades.
-        let connections = CONNECTIONS_MIN.max((seawall_hosts + 1) * Config::default().store.connections_max);
+        let connections =
+            CONNECTIONS_MIN.max((pools(manifest) + 1) * Config::default().store.connections_max);
         let values = vec![
             ("namespace", PATRONI_NAMESPACE.to_owned()),
-            ("token", secret),
             ("api_user", API_USER.to_owned()),
             ("api_password", api_password),
             ("connections", connections.to_string()),
@@ -157,7 +158,16 @@ impl<'a> Patroni<'a> {
             ("rewind_password", super::random_hex()?),
         ];
         let (bin_dir, backup_url) = (args.postgres_bin_dir.as_str(), args.backup_url.as_deref());
-        Ok(Patroni { root, authority, bin_dir, backup_url, password: super::random_hex()?, values, token })
+        Ok(Patroni {
+            root,
+            authority,
+            bin_dir,
+            backup_url,
+            password: super::random_hex()?,
+            values,
+            secrets,
+            tokens,
+        })
     }
 
     /// Points `databases` at one database for each of `ports`, on all of `hosts`.
@@ -216,9 +226,8 @@ impl<'a> Patroni<'a> {
                 ("port", port.to_string()),
                 ("data_dir", data_dir.clone()),
                 ("host", host.into()),
-                ("registry", server.registry.0.clone()),
-                ("about_registry", server.registry.1.into()),
-                ("any_address", if host.parse::<Ipv6Addr>().is_ok() { "[::]" } else { "0.0.0.0" }.into()),
+                ("token", self.secrets[host].clone()),
+                ("any_address", any_address(host).into()),
                 ("api_address", with_port(host, api_port)),
                 ("address", with_port(host, port)),
             ],
@@ -226,46 +235,77 @@ impl<'a> Patroni<'a> {
         let dir = self.root.join(DIRECTORY).join(host);
         directory::write(&dir.join(config), fill(&own, &self.values))?;
         let Some(url) = self.backup_url else { return Ok(()) };
-        let mut table = Table::new();
+        let mut table = backup_keys(data_name, &data_dir)?;
         host::set(&mut table, "backup.url", url)?;
-        host::set(&mut table, "backup.host", format!("{DIRECTORY}-{}", host::plain_name(host)))?;
-        host::set(&mut table, "backup.postgres.data_dir", data_dir)?;
-        if data_name != SCOPE {
-            host::set(&mut table, "backup.postgres.stanza", data_name)?;
-            host::set(&mut table, "backup.postgres.work_dir", work_dir)?;
-        }
-        let text = toml::to_string(&table).map_err(Failure::internal)?;
-        directory::write(&dir.join(backup), format!("# `seawall backup` on {host}.\n\n{text}"))
+        write_backup_config(&dir.join(backup), table, host)
     }
 }
 
-/// Writes the directories of a cluster without regions, points `databases` at them, and returns their registry token.
-pub(super) fn write(cluster: &NewCluster<'_>, databases: &mut Databases) -> Result<Token, Failure> {
+/// `[backup.postgres]` for the server with this stanza.
+pub(super) fn backup_keys(stanza: &str, data_dir: &str) -> Result<Table, Failure> {
+    let mut table = Table::new();
+    host::set(&mut table, "backup.postgres.data_dir", data_dir)?;
+    if stanza != SCOPE {
+        host::set(&mut table, "backup.postgres.stanza", stanza)?;
+        host::set(&mut table, "backup.postgres.work_dir", format!("/var/lib/pgbackrest/{stanza}"))?;
+    }
+    Ok(table)
+}
+
+/// Writes the directories of a cluster without regions, points `databases` at them, and returns their tokens' lines.
+pub(super) fn write(cluster: &NewCluster<'_>, databases: &mut Databases) -> Result<String, Failure> {
     let Manifest { hosts: registries, patroni: hosts, .. } = cluster.manifest;
-    let patroni = Patroni::new(cluster, registries.len(), &format!("{SCOPE}/"))?;
+    let patroni = Patroni::new(cluster)?;
     patroni.add_to(databases, hosts, &[PORT])?;
-    for (index, host) in hosts.iter().enumerate() {
-        let registry =
-            with_port(registry_for(host, index, registries), Config::default().registry.listen.port());
-        directory::write(&patroni.write_host(host)?.join(MEMBERS), hosts.join("\n") + "\n")?;
+    for host in hosts {
+        let dir = patroni.write_host(host)?;
+        directory::write(&dir.join(MEMBERS), hosts.join("\n") + "\n")?;
+        relay::write_files(&dir, host, registries, Config::default().registry.listen.port())?;
         patroni.write_server(&Server {
             host,
             scope: SCOPE,
             data_name: SCOPE,
             port: PORT,
             api_port: API_PORT,
-            registry: (registry, ONE_REGISTRY),
             bootstrap: Some((FAILOVER, "")),
             replica_methods: "",
             files: ["config.yml", "backup.toml"],
         })?;
     }
-    Ok(patroni.token)
+    Ok(patroni.tokens)
 }
 
-/// A host that has a registry uses its own, so that no other host's loss cuts it off. The others take them in turn.
-pub(super) fn registry_for<'a>(host: &'a str, index: usize, registries: &'a [String]) -> &'a str {
-    if registries.iter().any(|own| own == host) { host } else { &registries[index % registries.len()] }
+/// Returns a database host's registry token and its stored form.
+pub(super) fn new_token(name: &str, has_regions: bool) -> Result<(String, Token), Failure> {
+    let scopes = if has_regions { String::new() } else { format!("{SCOPE}/") };
+    host::new_token(&token_name(name), &[&format!("registry:write:key:{PATRONI_NAMESPACE}/{scopes}")])
+}
+
+pub(super) fn token_name(name: &str) -> String {
+    format!("patroni-{}", host::plain_name(name))
+}
+
+/// The names of a host's Patroni configurations, in the order of the databases.
+pub(super) fn config_files(topology: Option<&Topology>) -> Vec<String> {
+    let Some(topology) = topology else { return vec!["config.yml".to_owned()] };
+    topology.databases().iter().map(|database| format!("{}.yml", database.name)).collect()
+}
+
+/// How many times `store.connections_max` the hosts can open to a primary. Regions add a quarter: beside its pool, each
+/// process then has connections for standby reads and to measure the lag.
+pub(super) fn pools(manifest: &Manifest) -> usize {
+    let hosts = manifest.hosts.len();
+    if manifest.regions { hosts + hosts.div_ceil(4) } else { hosts }
+}
+
+pub(super) fn any_address(host: &str) -> &'static str {
+    if host.parse::<Ipv6Addr>().is_ok() { "[::]" } else { "0.0.0.0" }
+}
+
+pub(super) fn write_backup_config(file: &Path, mut table: Table, name: &str) -> Result<(), Failure> {
+    host::set(&mut table, "backup.host", format!("{DIRECTORY}-{}", host::plain_name(name)))?;
+    let text = toml::to_string(&table).map_err(Failure::internal)?;
+    directory::write(file, format!("# `seawall backup` on {name}.\n\n{text}"))
 }
 
 pub(super) fn fill(template: &str, values: &[(&str, String)]) -> String {
@@ -277,6 +317,7 @@ pub(super) fn fill(template: &str, values: &[(&str, String)]) -> String {
 pub(super) fn write_certificate(root: &Path, name: &str, authority: &Authority) -> Result<PathBuf, Failure> {
     let dir = root.join(DIRECTORY).join(name);
     directory::create(&dir)?;
+    directory::write_public(&dir.join(super::renewer::UNIT_NAME), super::renewer::UNIT)?;
     let certificate = authority.issue(name, vec![name.to_owned()], &[ServerAuth])?;
     directory::write(&dir.join(CERTIFICATE), certificate).map(|()| dir)
 }

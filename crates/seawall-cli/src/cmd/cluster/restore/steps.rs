@@ -22,21 +22,24 @@ pub(super) fn next(roles: &Roles, args: &RestoreArgs) -> Vec<String> {
         );
     }
 
-    let database_unit = if roles.patroni.is_empty() { "postgresql" } else { "patroni" };
-    let units = [roles.database.as_ref().map(|_| database_unit), roles.seawall.as_ref().map(|_| "seawall")];
-    let units = Vec::from_iter(units.into_iter().flatten()).join(" ");
-    add("Start all hosts, in any order. On this one:", &[format!("systemctl enable --now {units}")]);
+    if roles.database.is_some() && roles.patroni.is_empty() {
+        add("Start PostgreSQL:", &["systemctl enable --now postgresql".to_owned()]);
+    }
+    add("Start all hosts, from the cluster's directory:", &["seawall cluster apply".to_owned()]);
 
     if let Some(role) = &roles.database {
         let file = role.file.display();
         let flag = if args.take_over { " --take-over" } else { "" };
         add(
-            "PostgreSQL archives from its start. Test that, and start the service that schedules its backups:",
-            &[
-                format!("seawall backup setup{flag} --config {file}"),
-                format!("seawall backup schedule --config {file}"),
-            ],
+            "PostgreSQL archives from its start. Test that:",
+            &[format!("seawall backup setup{flag} --config {file}")],
         );
+        if roles.patroni.is_empty() {
+            add(
+                "Start the service that schedules its backups:",
+                &[format!("seawall backup schedule --config {file}")],
+            );
+        }
     }
 
     if let Some(role) = &roles.seawall {

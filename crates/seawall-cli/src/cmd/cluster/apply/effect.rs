@@ -1,0 +1,93 @@
+//! What a running unit needs for a changed file to take effect. Whatever is not known to reload, restarts.
+
+use seawall_balancer::live::NEEDS_RESTART;
+
+use super::difference::{Change, Line};
+use super::role::{Purpose, Role, UNIT_DIR, Unit};
+use crate::cmd::cluster::authority::CA_CERTIFICATE;
+use crate::cmd::cluster::{host, patroni};
+
+const RELOADED: [&str; 10] = [
+    CA_CERTIFICATE,
+    host::NODE_CERTIFICATE,
+    host::BALANCER_CERTIFICATE,
+    host::TOKENS,
+    host::OWN_TOKEN,
+    "federation.token",
+    "raft.key",
+    "ticket.key",
+    "postgres.password",
+    "redis.password",
+];
+
+/// Each includes the ones before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Action {
+    Enable,
+    Reload,
+    Restart,
+    /// Of a unit that is not running.
+    Start,
+}
+
+impl Action {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Action::Enable => "enable",
+            Action::Reload => "reload",
+            Action::Restart => "restart",
+            Action::Start => "start",
+        }
+    }
+}
+
+pub(super) fn of(change: &Change<'_>, unit: &Unit, role: &Role) -> Option<Action> {
+    if change.path.starts_with(&format!("{UNIT_DIR}/{}", unit.name)) {
+        return by_line(change, |_| false);
+    }
+    let name = change.name();
+    match &unit.purpose {
+        Purpose::Seawall if name == host::CONFIG => by_line(change, |line| seawall_reloads(&line.key)),
+        Purpose::Seawall if RELOADED.contains(&name) => Some(Action::Reload),
+        Purpose::Seawall => {
+            let keys = keys_naming(name, role, &role.kind.config());
+            keys.iter().map(|key| reload_if(seawall_reloads(key))).max()
+        }
+        Purpose::Patroni(config) if change.path == config => by_line(change, patroni_reloads),
+        Purpose::Patroni(_) if name == "env.conf" => Some(Action::Restart),
+        Purpose::Patroni(_) => (name == patroni::CERTIFICATE).then_some(Action::Reload),
+        Purpose::Backup { config, .. } => {
+            (change.path == config || !keys_naming(name, role, config).is_empty()).then_some(Action::Restart)
+        }
+        Purpose::Helper => None,
+    }
+}
+
+fn reload_if(suffices: bool) -> Action {
+    if suffices { Action::Reload } else { Action::Restart }
+}
+
+fn by_line(change: &Change<'_>, reloads: fn(&Line) -> bool) -> Option<Action> {
+    let Some(lines) = change.lines() else { return Some(Action::Restart) };
+    lines.iter().map(|line| reload_if(reloads(line))).max()
+}
+
+/// The keys of the file `config` whose values mention the file `name`.
+fn keys_naming(name: &str, role: &Role, config: &str) -> Vec<String> {
+    let text = role.files.get(config).and_then(|file| str::from_utf8(file).ok());
+    let values = text.and_then(super::difference::flatten).unwrap_or_default();
+    values.into_iter().filter(|(_, value)| value.contains(name)).map(|(key, _)| key).collect()
+}
+
+fn seawall_reloads(key: &str) -> bool {
+    match Vec::from_iter(key.split(['.', '[']))[..] {
+        ["balancer", name, ..] => !NEEDS_RESTART.contains(&name),
+        ["store", "lag", ..] | ["registry", "federation", "datacenters", ..] => true,
+        _ => false,
+    }
+}
+
+fn patroni_reloads(line: &Line) -> bool {
+    let is_access_rule = line.value.starts_with("- host") || line.value.starts_with("- local");
+    is_access_rule || ["token", "username", "password"].contains(&line.key.as_str())
+}

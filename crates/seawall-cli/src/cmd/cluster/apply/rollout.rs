@@ -1,0 +1,158 @@
+//! Carries the steps out on prepared hosts, gated on health.
+
+use std::time::Duration;
+
+use super::effect::Action;
+use super::plan::Step;
+use super::role::{Kind, UNIT_DIR};
+use super::ssh::{Script, Ssh, on_each};
+use super::survey::{self, Record};
+use super::{backups, report, switchover};
+use crate::cmd::cluster::host::TOKENS;
+use crate::exit::Failure;
+
+/// How often a wait for health looks whether a unit has failed, which ends it.
+const UNIT_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
+pub(super) struct Rollout<'a> {
+    pub(super) ssh: &'a Ssh,
+    /// The hosts of this run, which are known to respond.
+    pub(super) hosts: Vec<&'a str>,
+    /// Of each wait for health.
+    pub(super) timeout: Duration,
+    pub(super) is_forced: bool,
+    pub(super) starts_units: bool,
+}
+
+impl Rollout<'_> {
+    pub(super) fn run(&self, mut steps: Vec<&Step<'_>>) -> Result<(), Failure> {
+        steps.sort_by_key(|step| step.order());
+        if !self.starts_units {
+            return steps.iter().try_for_each(|step| self.install(step));
+        }
+
+        // New hosts can become healthy only together, and add the redundancy that a restart needs.
+        let (in_turn, together): (Vec<&Step<'_>>, Vec<_>) =
+            steps.iter().partition(|step| step.needs_own_turn() && !self.is_forced);
+        if together.iter().any(|step| step.is_joining()) {
+            in_turn.iter().try_for_each(|step| self.install_tokens(step))?;
+        }
+        together.iter().try_for_each(|step| self.install(step))?;
+        on_each(&together, |step| self.confirm(step))?;
+
+        for step in in_turn {
+            if step.interrupts() {
+                self.make_way(step)?;
+            }
+            self.install(step)?;
+            self.confirm(step)?;
+        }
+        backups::set_up(self.ssh, &steps)
+    }
+
+    /// Waits until the cluster can do without the role, and moves its primaries away.
+    fn make_way(&self, step: &Step<'_>) -> Result<(), Failure> {
+        let host = &step.host.name;
+        let role = step.role.kind.name();
+        let refusal = |reasons| {
+            Failure::Failed(format!(
+                "{role} on {host} cannot restart safely; --force restarts it anyway\n{reasons}"
+            ))
+        };
+        report(host, &format!("waiting until {role} may stop"));
+        self.ask(step, "--may-stop", self.timeout).map_err(refusal)?;
+
+        for server in step.role.servers.iter().filter(|server| step.has_action(&server.unit, Action::Restart))
+        {
+            if survey::is_primary(self.ssh, host, &server.data_dir)? {
+                switchover::run(self.ssh, step.host, server).map_err(refusal)?;
+                self.ask(step, "--is-back", self.timeout).map_err(refusal)?;
+                self.ask(step, "--may-stop", self.timeout).map_err(refusal)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A host that was added offline cannot become healthy until the others accept its token.
+    fn install_tokens(&self, step: &Step<'_>) -> Result<(), Failure> {
+        let Some(change) = step.changes.iter().find(|change| change.name() == TOKENS) else { return Ok(()) };
+        let mut script = self.ssh.locked();
+        script.call(&["extend_record", step.role.kind.name(), &lines(&step.interim_record())]);
+        script.call(&["install_file", change.path]);
+        self.ssh.run(&step.host.name, &script).map(drop)
+    }
+
+    fn install(&self, step: &Step<'_>) -> Result<(), Failure> {
+        let kind = step.role.kind;
+        let mut script = self.ssh.locked();
+        for (unit, action) in &step.actions {
+            script.call(&["set_pending", &unit.name, action.name()]);
+        }
+        script.call(&["begin", kind.name(), kind.dir(), kind.owner(), &lines(&step.interim_record())]);
+        for change in &step.changes {
+            script.call(&[if change.new.is_some() { "install_file" } else { "delete_file" }, change.path]);
+        }
+        if step.changes.iter().any(|change| change.path.starts_with(UNIT_DIR)) {
+            script.call(&["systemctl", "daemon-reload"]);
+        }
+        script.call(&["commit", kind.name(), &lines(&step.record())]);
+
+        for (unit, action) in step.actions.iter().filter(|(unit, _)| self.starts_units && !unit.is_backup()) {
+            report(&step.host.name, &format!("{} {}", action.name(), unit.name));
+            script.call(&["act", &unit.name, action.name()]);
+        }
+        self.ssh.run(&step.host.name, &script).map(drop)
+    }
+
+    fn confirm(&self, step: &Step<'_>) -> Result<(), Failure> {
+        let host = &step.host.name;
+        let role = step.role.kind.name();
+        self.wait_until_back(step)
+            .map_err(|reasons| Failure::Failed(format!("{role} on {host} is not healthy\n{reasons}")))?;
+
+        let mut script = self.ssh.locked();
+        script.call(&["confirm", role]);
+        self.ssh.run(host, &script)?;
+        report(host, &format!("{role} is healthy"));
+        Ok(())
+    }
+
+    fn wait_until_back(&self, step: &Step<'_>) -> Result<(), Failure> {
+        let mut check_units = Script::default();
+        for unit in step.role.units.iter().filter(|unit| !unit.is_backup()) {
+            check_units.call(&["require_active", &unit.name]);
+        }
+
+        let mut left = self.timeout;
+        loop {
+            let health = self.ask(step, "--is-back", left.min(UNIT_CHECK_INTERVAL));
+            self.ssh.run(&step.host.name, &check_units)?;
+            left = left.saturating_sub(UNIT_CHECK_INTERVAL);
+            if health.is_ok() || left.is_zero() {
+                return health;
+            }
+        }
+    }
+
+    /// Runs `seawall doctor` inside the cluster, whose ports may be closed to this machine.
+    fn ask(&self, step: &Step<'_>, question: &str, wait: Duration) -> Result<(), Failure> {
+        let host = &step.host.name;
+        let wait = seawall_policy::duration::format(wait);
+        let ask = |observer: &str, version, config: &str, part| {
+            self.ssh
+                .call(observer, &["ask", version, config, question, host, "--only", part, "--wait", &wait])
+        };
+        if step.role.kind != Kind::Database {
+            return ask(host, "installed", &step.role.kind.config(), "seawall").map(drop);
+        }
+
+        let observers = step.host.observers.iter();
+        let observer = observers.min_by_key(|name| (*name != host, !self.hosts.contains(&name.as_str())));
+        // Until the observer's own turn, only its staged configuration names a new database host.
+        ask(observer.unwrap_or(host), "staged", &Kind::Seawall.config(), "database").map(drop)
+    }
+}
+
+fn lines(record: &Record) -> String {
+    record.iter().map(|(path, digest)| format!("{digest} {path}\n")).collect()
+}

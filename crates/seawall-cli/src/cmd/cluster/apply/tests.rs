@@ -1,0 +1,220 @@
+//! Plans for directories that `cluster init` wrote. The scenario `deployment` runs them on real hosts.
+
+use std::fs;
+
+use clap::Parser;
+use tempfile::TempDir;
+
+use super::effect::Action;
+use super::survey::{UnitState, digest};
+use super::*;
+use crate::cmd::cluster::init::{self, InitArgs};
+
+const CONFIG: &str = "/etc/seawall/seawall.toml";
+const PATRONI: &str = "patroni/a.test/config.yml";
+
+#[derive(Parser)]
+struct Init {
+    #[command(flatten)]
+    args: InitArgs,
+}
+
+struct Cluster(TempDir);
+
+impl Cluster {
+    fn new(args: &str) -> Cluster {
+        let dir = tempfile::tempdir().unwrap();
+        let fixed = ["init", "--domain", "example.test", "--out", dir.path().to_str().unwrap()];
+        init::run(&Init::parse_from(fixed.into_iter().chain(args.split(' '))).args).unwrap();
+        Cluster(dir)
+    }
+
+    fn with_backups() -> Cluster {
+        Cluster::new("--patroni a.test,b.test,c.test --backup-url /srv/backups a.test")
+    }
+
+    fn hosts(&self) -> Result<Vec<Host>, Failure> {
+        render::hosts(self.0.path(), &Manifest::read(self.0.path())?)
+    }
+
+    fn first_host(&self) -> Host {
+        self.hosts().unwrap().remove(0)
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        fs::write(self.0.path().join(file), text).unwrap();
+    }
+
+    /// The first host while `file` has `new` in place of `old`.
+    fn with_edit(&self, file: &str, old: &str, new: &str) -> Host {
+        let text = fs::read_to_string(self.0.path().join(file)).unwrap();
+        assert!(text.contains(old), "{file} lacks {old}");
+        self.write(file, &text.replacen(old, new, 1));
+        let host = self.first_host();
+        self.write(file, &text);
+        host
+    }
+}
+
+/// The state of `host` after a complete run.
+fn installed(host: &Host) -> Survey {
+    let mut found = Survey { revision: "known".into(), ..Survey::default() };
+    for role in &host.roles {
+        role.files.iter().for_each(|(path, file)| put(&mut found, path, file));
+        let record = role.files.iter().map(|(path, file)| (path.clone(), digest(file)));
+        found.records.insert(role.kind.name().into(), record.collect());
+        let running = UnitState { is_active: true, is_enabled: true, ..UnitState::default() };
+        found.units.extend(role.units.iter().map(|unit| (unit.name.clone(), running)));
+    }
+    found
+}
+
+fn put(found: &mut Survey, path: &str, contents: &[u8]) {
+    found.digests.insert(path.into(), digest(contents));
+    if [".toml", ".yml", ".service"].iter().any(|suffix| path.ends_with(suffix)) {
+        found.texts.insert(path.into(), contents.into());
+    }
+}
+
+fn actions(host: &Host, found: &Survey) -> String {
+    let plan = Plan::new(host, found, None);
+    let actions = plan.steps.iter().flat_map(|step| &step.actions);
+    Vec::from_iter(actions.map(|(unit, action)| format!("{} {}", action.name(), unit.name)))
+        .join(", ")
+        .replace(".service", "")
+}
+
+fn conflicts(host: &Host, found: &Survey) -> String {
+    Plan::new(host, found, None)
+        .conflicts(&History { revisions: vec!["known".into()], ..History::default() })
+        .concat()
+}
+
+#[test]
+fn a_unit_restarts_only_if_a_reload_does_not_suffice() {
+    let cluster = Cluster::with_backups();
+    let found = installed(&cluster.first_host());
+    assert!(Plan::new(&cluster.first_host(), &found, None).steps.is_empty());
+    for (file, old, new, expected) in [
+        (settings::FILE, "", "feed.sign_up = 'closed'\n", "restart seawall"),
+        (settings::FILE, "", "[[balancer.route]]\nhost = 'shop.test'\nservice = 'shop'\n", "reload seawall"),
+        (settings::FILE, "", "balancer.workers = 3\n", "restart seawall"),
+        (settings::FILE, "", "backup.snapshot_every = '2h'\n", "restart seawall, restart seawall-backup"),
+        ("a.test/seawall.toml", "", "# A comment.\n", ""),
+        ("a.test/seawall.service", "RestartSec=1s", "RestartSec=2s", "restart seawall"),
+        ("a.test/raft.key", "", "0", "reload seawall"),
+        (PATRONI, "token: \"", "token: \"0", "reload patroni"),
+        (PATRONI, "ttl: 20", "ttl: 30", ""),
+        (PATRONI, "    ssl: ", "    shared_buffers: 1GB\n    ssl: ", "restart patroni"),
+    ] {
+        let host = cluster.with_edit(file, old, new);
+        assert_eq!(actions(&host, &found), expected, "{file}: {new}");
+        assert_eq!(conflicts(&host, &found), "");
+    }
+}
+
+#[test]
+fn only_changes_from_elsewhere_are_conflicts() {
+    let cluster = Cluster::with_backups();
+    let old = cluster.first_host();
+    let new = cluster.with_edit(settings::FILE, "", "feed.sign_up = 'closed'\n");
+
+    let mut found = installed(&old);
+    put(&mut found, "/etc/patroni/server.pem", b"renewed on the host");
+    assert!(Plan::new(&old, &found, None).steps.is_empty());
+    let reissued = cluster.with_edit("patroni/a.test/server.pem", "", "\n");
+    assert_eq!(actions(&reissued, &found) + &conflicts(&reissued, &found), "reload patroni");
+
+    found.revision = "other".into();
+    assert_eq!(conflicts(&old, &found), "");
+    assert!(conflicts(&new, &found).contains("another copy"));
+
+    let by_hand = Survey { revision: NO_REVISION.into(), records: Default::default(), ..installed(&old) };
+    for mut found in [installed(&old), by_hand] {
+        assert_eq!(conflicts(&new, &found), "");
+        put(&mut found, CONFIG, b"log.level = 'debug'");
+        assert!(conflicts(&new, &found).contains("seawall.toml was changed on the host"));
+    }
+}
+
+#[test]
+fn an_interrupted_change_can_be_finished_or_undone() {
+    let cluster = Cluster::with_backups();
+    let old = cluster.first_host();
+    let new = cluster.with_edit(settings::FILE, "", "feed.sign_up = 'closed'\n");
+    let interim = Plan::new(&new, &installed(&old), None).steps[0].interim_record();
+    for mut found in [installed(&old), installed(&new)] {
+        found.records.insert("seawall".into(), interim.clone());
+        found.units.get_mut("seawall.service").unwrap().pending = Some(Action::Restart);
+        for wanted in [&old, &new] {
+            assert_eq!(actions(wanted, &found) + &conflicts(wanted, &found), "restart seawall");
+        }
+    }
+}
+
+#[test]
+fn differences_show_no_secret() {
+    let cluster = Cluster::with_backups();
+    let found = installed(&cluster.first_host());
+    cluster.write("a.test/host.token", "s3cret");
+    let route = "[[balancer.route]]\nservice = 'shop'\nheaders = { x-shop = 's3cret' }";
+    cluster.write(settings::FILE, &format!("links.redis.url = 'redis://:s3cret@r.test'\n{route}"));
+    let host = cluster.with_edit(PATRONI, "password: \"", "password: \"s3cret");
+
+    let text = Plan::new(&host, &found, None).describe().join("\n");
+    for part in ["service = \"shop\"", "+ password = (hidden)", "change /etc/seawall/host.token"] {
+        assert!(text.contains(part), "{part} in {text}");
+    }
+    assert!(!text.contains("s3cret") && !text.contains("- balancer.route"), "{text}");
+}
+
+#[test]
+fn bad_settings_are_refused_before_any_connection() {
+    let cluster = Cluster::with_backups();
+    for (text, part) in [
+        ("feed.sign_upp = 'closed'", "sign_upp"),
+        ("[feed", "settings.toml:1"),
+        ("up.advertise = 'x'", "set it in each HOST/seawall.toml"),
+        ("backup.identity_file = 'ca.key'", "cannot be sent"),
+        ("backup.identity_file = '../key'", "cannot be sent"),
+        ("backup.identity_file = 'absent'", "absent"),
+    ] {
+        cluster.write(settings::FILE, text);
+        let error = cluster.hosts().err().unwrap().to_string();
+        assert!(error.contains(part) && !error.contains(".new-"), "{error}");
+    }
+}
+
+#[test]
+fn backups_can_be_turned_on_later() {
+    let cluster = Cluster::new("--patroni a.test,b.test,c.test a.test");
+    let found = installed(&cluster.first_host());
+    cluster.write("passphrase", "words");
+    cluster.write(settings::FILE, "[backup]\nurl = '/srv/100% b'\npostgres.passphrase_file = 'passphrase'");
+
+    let host = cluster.first_host();
+    assert_eq!(actions(&host, &found), "restart seawall, restart patroni, start seawall-backup");
+    assert_eq!(host.roles[1].files["/etc/patroni/passphrase"], b"words");
+    let drop_in = &host.roles[0].files["/etc/systemd/system/seawall.service.d/directories.conf"];
+    assert!(drop_in.ends_with(b"ReadWritePaths=\"-/srv/100%% b\"\n"));
+}
+
+#[test]
+fn regions_get_a_global_registry_and_units_for_each_database() {
+    let region = |name| {
+        format!(
+            "[[region]]\nname = '{name}'\nshare = 1\nhosts = ['{name}.test']\ndatabases = ['{name}.test']\n"
+        )
+    };
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, region("us") + &region("eu") + "[witness]\nhost = 'witness.test'").unwrap();
+    let hosts =
+        Cluster::new(&format!("--backup-url /srv/b --regions {}", file.path().display())).hosts().unwrap();
+
+    assert_eq!(hosts[0].observers, ["eu.test"]);
+    assert_eq!(
+        actions(&hosts[0], &Survey::default()).replace("start ", ""),
+        "seawall, seawall-relay, seawall-renew, patroni@us, seawall-backup-us, patroni@eu, seawall-backup-eu, seawall-global"
+    );
+    assert_eq!(actions(&hosts[2], &Survey::default()), "start seawall-global");
+}
