@@ -1,4 +1,4 @@
-//! Linters and type checkers for JavaScript and Python.
+//! Linters and type checkers for JavaScript, Python and shell.
 //!
 //! Every file is linted, and every file outside a `tests` directory is also type-checked, unless
 //! `.config/lint-exempt.txt` lists it. The tools are installed in the cache on first use, so a tree
@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use seawall_needs::Need;
-use seawall_needs::catalog::{JAVASCRIPT_LINTERS, PYTHON_LINTERS};
+use seawall_needs::catalog::{JAVASCRIPT_LINTERS, PYTHON_LINTERS, SHELLCHECK};
 
 use crate::run::{self, Failure};
 use crate::tidy::tree::Tree;
@@ -28,10 +28,10 @@ export default [
 struct Language {
     name: &'static str,
     extensions: &'static [&'static str],
-    /// At exact versions, so that a new release of a tool cannot fail an unchanged tree.
+    /// At exact versions or Debian's, so that a new release of a tool cannot fail an unchanged tree.
     tools: &'static Need,
     lint: Tool,
-    type_check: Tool,
+    type_check: Option<Tool>,
     /// For the negative control: a clean file, one that only the linter rejects, one that only the type checker does.
     samples: [&'static str; 3],
 }
@@ -45,7 +45,7 @@ const LANGUAGES: &[Language] = &[
         extensions: &[".js", ".mjs", ".cjs"],
         tools: JAVASCRIPT_LINTERS,
         lint: eslint,
-        type_check: tsc,
+        type_check: Some(tsc),
         samples: [
             "export const title = document.title;\n",
             "const unused = 1;\nexport {};\n",
@@ -57,8 +57,16 @@ const LANGUAGES: &[Language] = &[
         extensions: &[".py"],
         tools: PYTHON_LINTERS,
         lint: ruff,
-        type_check: mypy,
+        type_check: Some(mypy),
         samples: ["COUNT: int = 1\n", "import os\n", "COUNT: int = \"one\"\n"],
+    },
+    Language {
+        name: "shell",
+        extensions: &[".sh"],
+        tools: SHELLCHECK,
+        lint: shellcheck,
+        type_check: None,
+        samples: ["#!/bin/sh\nls \"$1\"\n", "#!/bin/sh\nls $1\n", "#!/bin/sh\n"],
     },
 ];
 
@@ -89,7 +97,7 @@ pub(crate) fn negative_control() -> Result<(), Failure> {
         for (name, text, expected) in [
             ("clean", clean, true),
             ("lint_error", lint_error, false),
-            ("type_error", type_error, false),
+            ("type_error", type_error, language.type_check.is_none()),
             ("tests/lint_error", lint_error, false),
             ("tests/type_error", type_error, true),
         ] {
@@ -119,7 +127,10 @@ impl Language {
         let is_source = |path: &&str| !path.split('/').any(|part| part == "tests");
         let sources: Vec<&str> = files.iter().copied().filter(is_source).collect();
         let linted = (self.lint)(&tools, root, files)?;
-        let typed = sources.is_empty() || (self.type_check)(&tools, root, &sources)?;
+        let typed = match self.type_check {
+            Some(type_check) if !sources.is_empty() => type_check(&tools, root, &sources)?,
+            _ => true,
+        };
         Ok(linted && typed)
     }
 }
@@ -158,6 +169,10 @@ fn tsc_findings<'a>(output: &'a str, files: &[&str]) -> Vec<&'a str> {
 
 fn ruff(tools: &Path, root: &Path, files: &[&str]) -> Result<bool, Failure> {
     passes(run::command(tools.join("bin/ruff")).args(["check", "--no-cache"]), root, files)
+}
+
+fn shellcheck(_: &Path, root: &Path, files: &[&str]) -> Result<bool, Failure> {
+    passes(run::command("shellcheck").arg("--norc"), root, files)
 }
 
 fn mypy(tools: &Path, root: &Path, files: &[&str]) -> Result<bool, Failure> {
