@@ -139,7 +139,8 @@ fn parse(entries: &[KeyValue]) -> Vec<Token> {
             .inspect_err(|_| tracing::warn!(key, "ignoring a key that holds no token"))
             .ok()
     };
-    // The registry keeps its ACL policies in a directory below the prefix.
-    let is_record = |key: &str| !key.strip_prefix(PREFIX).is_some_and(|rest| rest.starts_with("acl/"));
+    // The registry keeps its ACL policies and the tombstones of removed hosts in directories below the prefix.
+    let is_other = |rest: &str| rest.starts_with("acl/") || rest.starts_with("removed/");
+    let is_record = |key: &str| !key.strip_prefix(PREFIX).is_some_and(is_other);
     entries.iter().filter(|entry| is_record(&entry.key)).filter_map(token).collect()
 }

@@ -38,6 +38,7 @@ pub mod metrics;
 pub mod preservation;
 mod queries;
 pub mod recovery;
+pub mod removed;
 mod restored;
 pub mod result;
 pub mod servers;

@@ -211,6 +211,10 @@ impl StateMachine for RaftStateMachine {
         self.state.machine().log_index()
     }
 
+    fn is_removed(&self, address: &str) -> bool {
+        self.state.machine().key(&crate::removed::server_key(address)).is_some()
+    }
+
     fn skip_to(&mut self, index: u64) {
         let mut machine = self.state.machine().clone();
         machine.skip_to(index);

@@ -243,8 +243,15 @@ impl<M: StateMachine> RaftThread<M> {
 
     fn handle_input(&mut self, now: Mono, input: Input<M::Reply>) -> Result<()> {
         match input {
-            Input::Peer(PeerEvent::Message { from, message }) => self.replica.receive(now, from, message)?,
+            Input::Peer(PeerEvent::Message { from, message }) => {
+                if self.admits(from, &message) {
+                    self.replica.receive(now, from, message)?;
+                }
+            }
             Input::Peer(PeerEvent::Connected { address, hello, queue }) => {
+                if self.replica.machine().is_removed(&hello.address) {
+                    tracing::warn!(node = hello.name, "refusing a registry peer that was removed; stop it");
+                }
                 self.queues.open(hello.id, queue);
                 // Forget the peer's previous address.
                 self.peer_info.retain(|_, info| info.id != hello.id || info.address == hello.address);
@@ -291,6 +298,27 @@ impl<M: StateMachine> RaftThread<M> {
             }
         }
         Ok(())
+    }
+
+    /// False if a removed node asks for a vote, for the log, or to execute a request.
+    ///
+    /// Elections and replication pass: this node may be too far behind to know that the sender was added again.
+    fn admits(&self, from: NodeId, message: &Message) -> bool {
+        if self.replica.core().members().contains(from) {
+            return true;
+        }
+
+        let machine = self.replica.machine();
+        match message {
+            Message::Request { request: Request::AddVoter(member), .. } => {
+                !machine.is_removed(&member.address)
+            }
+            // Without a connection to the sender its address is unknown, but no response reaches it either.
+            Message::Request { .. } | Message::Follow { .. } => {
+                self.peer_info.values().any(|info| info.id == from && !machine.is_removed(&info.address))
+            }
+            _ => true,
+        }
     }
 
     fn dispatch_calls(&mut self) {

@@ -78,6 +78,12 @@ pub trait StateMachine: Send + 'static {
     /// Advances the index after disaster recovery. Clients that hold an earlier index must be sent the full
     /// state.
     fn skip_to(&mut self, index: u64);
+
+    /// Whether the node with this advertised address has a tombstone. Unless it is still a voter, it then gets neither
+    /// the log nor a vote.
+    fn is_removed(&self, _address: &str) -> bool {
+        false
+    }
 }
 
 /// Sends messages to other nodes. It may lose or delay them, but must never duplicate a [`Message::Request`],

@@ -10,7 +10,7 @@ use super::{CatalogGrowth, OWN_CHECK, OWN_SERVICE, Registry, RegistryError, Resu
 use crate::machine::transaction::{Operation, ReadOp, Record, TransactionResult, WriteOp};
 use crate::machine::{Command, Reply, Session, SessionSpec, Shared};
 use crate::servers::RESERVED_KEYS_LEVEL;
-use crate::uuid;
+use crate::{removed, uuid};
 
 impl Registry {
     /// Creates a session and returns its id.
@@ -74,6 +74,7 @@ impl Registry {
     /// [`RegistryError::Invalid`] if the session does not exist.
     pub async fn acquire(&self, key: String, value: Vec<u8>, flags: u64, session: String) -> Result<bool> {
         self.check_kv_capacity([(key.as_str(), value.len())])?;
+        removed::check_lock(&self.state.machine(), &key, &value)?;
         lock_result(self.lock_at_leader(Command::Acquire { key, value, flags, session }).await?)
     }
 

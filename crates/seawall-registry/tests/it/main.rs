@@ -26,6 +26,7 @@ mod locks;
 mod nodes;
 mod preservation;
 mod queries;
+mod removed;
 mod reserved;
 mod response_format;
 mod restored;
