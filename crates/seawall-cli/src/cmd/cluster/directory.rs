@@ -16,7 +16,7 @@ pub(super) const ADMIN_TOKEN: &str = "admin.token";
 pub(super) const METRICS_TOKEN: &str = "metrics.token";
 const MANIFEST: &str = "cluster.toml";
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Manifest {
     pub(super) domain: String,
@@ -28,6 +28,9 @@ pub(super) struct Manifest {
     /// Whether `regions.toml` divides the hosts into regions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) regions: bool,
+    /// The hosts that were removed and not added again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) removed: Vec<String>,
 }
 
 impl Manifest {
@@ -37,7 +40,7 @@ impl Manifest {
         let text = fs::read_to_string(&file).map_err(|error| {
             invalid(&format!("{error}; pass the directory that `seawall cluster init` wrote as --dir"))
         })?;
-        let Manifest { domain, hosts, patroni, regions } =
+        let Manifest { domain, hosts, patroni, regions, removed } =
             toml::from_str(&text).map_err(|error| invalid(error.message()))?;
         let domain = names::domain(&domain).map_err(|error| invalid(&format!("domain: {error}")))?;
         let canonical = |key: &str, hosts: &[String]| {
@@ -48,7 +51,7 @@ impl Manifest {
         if hosts.is_empty() {
             Err(invalid("it lists no host"))
         } else {
-            Ok(Manifest { domain, hosts, patroni, regions })
+            Ok(Manifest { domain, hosts, patroni, regions, removed: canonical("removed", &removed)? })
         }
     }
 
@@ -61,7 +64,7 @@ impl Manifest {
         let text = toml::to_string(self).map_err(Failure::internal)?;
         write(
             &dir.join(MANIFEST),
-            format!("# Read by `seawall cluster add` and `seawall cluster renew`.\n{text}"),
+            format!("# Change it with `seawall cluster add`, `remove` and `replace`.\n{text}"),
         )
     }
 }
@@ -108,7 +111,11 @@ impl Staging {
 }
 
 fn merge(from: &Path, to: &Path) -> std::io::Result<()> {
-    for entry in fs::read_dir(from)?.collect::<Result<Vec<_>, _>>()? {
+    let mut entries = fs::read_dir(from)?.collect::<Result<Vec<_>, _>>()?;
+    // The lists of hosts go last, so that a command which was interrupted before can be repeated.
+    entries
+        .sort_by_key(|entry| [topology::FILE, MANIFEST].iter().position(|last| entry.file_name() == *last));
+    for entry in entries {
         let target = to.join(entry.file_name());
         if target.is_dir() { merge(&entry.path(), &target)? } else { fs::rename(entry.path(), target)? }
     }

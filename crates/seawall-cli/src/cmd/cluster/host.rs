@@ -48,7 +48,11 @@ pub(super) fn write_token(file: &Path, name: &str, scopes: &[&str]) -> Result<To
 
 pub(super) fn write_own_token(dir: &Path, host: &str, has_regions: bool) -> Result<Token, Failure> {
     let scopes: Vec<_> = SCOPES.into_iter().chain(has_regions.then_some(REGION_SCOPE)).collect();
-    write_token(&dir.join(OWN_TOKEN), &format!("host-{}", plain_name(host)), &scopes)
+    write_token(&dir.join(OWN_TOKEN), &token_name(host), &scopes)
+}
+
+pub(super) fn token_name(host: &str) -> String {
+    format!("host-{}", plain_name(host))
 }
 
 /// `host` without the colons of an IPv6 address, for the names of tokens and backups.
@@ -101,7 +105,8 @@ pub(super) fn write_config(
     Config::load_for_other_host(&dir.join(CONFIG))
 }
 
-fn own_keys(shared: &Table, host: &str, hosts: &[String]) -> Vec<(&'static str, Value)> {
+/// Those whose values are lists name the other hosts.
+pub(super) fn own_keys(shared: &Table, host: &str, hosts: &[String]) -> Vec<(&'static str, Value)> {
     let get = |key: &str| {
         let (section, rest) = key.split_once('.')?;
         rest.split('.').try_fold(shared.get(section)?, |value, name| value.get(name))
@@ -122,10 +127,11 @@ fn own_keys(shared: &Table, host: &str, hosts: &[String]) -> Vec<(&'static str, 
         ("registry.cluster.address", with_port(host, raft).into()),
         ("registry.cluster.join", others().map(|host| with_port(host, raft)).collect::<Vec<_>>().into()),
     ];
-    if get("balancer.pool.registry").is_some() {
+    // Only in a directory from release 0.2.0.
+    if get("balancer.pool.registry.backends").is_some() {
         keys.push(("balancer.pool.registry.backends", registries.into()));
     }
-    if get("balancer.pool.operator").is_some() {
+    if get("balancer.pool.operator.backends").is_some() {
         let port = port("operator.listen", Config::default().operator.listener.listen);
         let operators: Vec<_> = hosts.iter().map(|host| with_port(host, port)).collect();
         keys.push(("balancer.pool.operator.backends", operators.into()));
@@ -148,6 +154,18 @@ fn listen_on_ipv6(key: &str, value: &mut Value) {
         }
         _ => {}
     }
+}
+
+pub(super) fn get_mut<'a>(table: &'a mut Table, key: &str) -> Option<&'a mut Value> {
+    let mut names = key.split('.');
+    let section = table.get_mut(names.next()?)?;
+    names.try_fold(section, |value, name| value.get_mut(name))
+}
+
+/// Returns the value that the key had.
+pub(super) fn unset(table: &mut Table, key: &str) -> Option<Value> {
+    let (section, name) = key.rsplit_once('.')?;
+    get_mut(table, section)?.as_table_mut()?.remove(name)
 }
 
 pub(super) fn set(table: &mut Table, key: &str, value: impl Into<Value>) -> Result<(), Failure> {

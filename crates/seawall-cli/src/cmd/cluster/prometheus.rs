@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::exit::Failure;
 use crate::up::System;
 
-const FILE: &str = "prometheus.yml";
+pub(super) const FILE: &str = "prometheus.yml";
 
 /// `config` gives the ports of all `hosts`.
 pub(super) fn write(
@@ -21,7 +21,7 @@ pub(super) fn write(
     topology: Option<&Topology>,
 ) -> Result<(), Failure> {
     let mut text = format!(
-        "# `seawall cluster add` rewrites this file. Copy it with {CA_CERTIFICATE} and {METRICS_TOKEN}. Use it as\n\
+        "# `seawall cluster` rewrites this file. Copy it with {CA_CERTIFICATE} and {METRICS_TOKEN}. Use it as\n\
          # Prometheus's configuration, or from version 2.43 list it under scrape_config_files.\n\
          scrape_configs:\n  \
            - job_name: seawall\n    \

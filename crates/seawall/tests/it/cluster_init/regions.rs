@@ -118,7 +118,7 @@ fn only_the_home_region_can_create_a_primary_and_it_needs_the_lease() {
     let operator = Operator::with_regions(THREE);
     let home = operator.patroni("192.0.2.12/us.yml");
     let dcs = &home["bootstrap"]["dcs"];
-    assert_eq!(home["consul"]["url"], "https://192.0.2.12:8510");
+    assert!(operator.files()["out/patroni/192.0.2.12/registries"].starts_with("192.0.2.12:8510\n"));
     assert_eq!((&dcs["failsafe_mode"], &dcs["synchronous_node_count"]), (&json!(false), &json!(2)));
     assert!(dcs["standby_cluster"].is_null());
     let seconds = |key: &str| dcs[key].as_u64().unwrap();
@@ -135,7 +135,7 @@ fn only_the_home_region_can_create_a_primary_and_it_needs_the_lease() {
     let two = Operator::with_regions(TWO);
     assert!(!two.path("out/global").exists());
     let standby = two.patroni("198.51.100.11/us.yml");
-    assert_eq!(standby["consul"]["url"], "https://198.51.100.1:8500");
+    assert!(two.files()["out/patroni/198.51.100.11/registries"].starts_with("198.51.100.1:8500\n"));
     assert_eq!(standby["bootstrap"]["dcs"]["failsafe_mode"], true);
 }
 
@@ -151,9 +151,9 @@ fn a_host_joins_one_region_and_the_witness_is_renewed() {
         assert_exit(&operator.seawall(args), 2, &[part]);
     }
     for host in ["198.51.100.2", "198.51.100.3"] {
-        let output =
-            stdout_of(&operator.seawall(&format!("cluster add --offline --dir out --region eu {host}")));
-        assert_contains(&output, &["balancer.pool.region-eu.backends"]);
+        stdout_of(&operator.seawall(&format!("cluster add --offline --dir out --region eu {host}")));
+        let pool = &operator.config("192.0.2.1")["balancer"]["pool"]["region-eu"];
+        assert_contains(&pool["backends"].to_string(), &[host]);
     }
     let (added, before) = (operator.config("198.51.100.3"), operator.files());
     assert_eq!(added["registry"]["cluster"]["join"], json!(["198.51.100.1:8300", "198.51.100.2:8300"]));

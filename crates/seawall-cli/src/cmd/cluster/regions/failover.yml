@@ -8,9 +8,9 @@
     failsafe_mode: {failsafe}
     # In a standby cluster these apply once it is promoted. Across regions, the count is more than any region has
     # standbys, so that one of them is remote. Strict mode needs two servers to remain after a loss.
-    synchronous_mode: {synchronous}
-    synchronous_node_count: {count}
-    synchronous_mode_strict: {strict}
+    synchronous_mode: {synchronous_mode}
+    synchronous_node_count: {synchronous_node_count}
+    synchronous_mode_strict: {synchronous_mode_strict}
     # Lag is no reason to leave the cluster without a leader.
     maximum_lag_on_failover: 1073741824
     # A crashed server gets this many seconds to recover in place before a standby takes over.

@@ -11,20 +11,19 @@ use toml::{Table, Value};
 use crate::cmd::cluster::{host, names};
 use crate::exit::Failure;
 
-pub(super) const DELEGATION: &str = "delegation.zone";
+pub(in crate::cmd::cluster) const DELEGATION: &str = "delegation.zone";
 
-pub(super) fn is_name_server(topology: &Topology, host: &str) -> bool {
+pub(in crate::cmd::cluster) fn is_name_server(topology: &Topology, host: &str) -> bool {
     topology.name_servers().iter().any(|server| server.host == host)
 }
 
-pub(super) fn pool_name(region: &Region) -> String {
+fn pool_name(region: &Region) -> String {
     format!("region-{}", region.name)
 }
 
 pub(super) fn add(config: &mut Table, topology: &Topology, domain: &str) -> Result<(), Failure> {
     let mut regions = Vec::new();
     for region in &topology.regions {
-        let pool = pool_name(region);
         let backends: Vec<_> = region.hosts.iter().map(|host| with_port(host, BALANCER_PORT)).collect();
         let links = format!("links.{domain}");
         // The probe passes through the balancer to links, which is ready while it reaches any primary. It carries no data, and
@@ -35,21 +34,15 @@ pub(super) fn add(config: &mut Table, topology: &Topology, domain: &str) -> Resu
             ("probe", table([("path", "/-/ready".into()), ("host", links.as_str().into())])),
             ("tls", table([("server_name", links.into()), ("insecure_skip_verify", true.into())])),
         ]);
-        host::set(config, &format!("balancer.pool.{pool}"), checks)?;
-        regions.push(table([
-            ("name", region.name.as_str().into()),
-            ("pool", pool.into()),
-            ("networks", region.networks.clone().into()),
-            ("addresses", region.addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().into()),
-        ]));
+        host::set(config, &pool_key(region), checks)?;
+        regions.push(entry(region));
     }
-    let servers: Vec<String> = servers(topology, domain).into_iter().map(|(name, _)| name).collect();
     let zone = |system| {
         let name = format!("{system}.{domain}");
         table([
             ("name", name.as_str().into()),
             ("geo_names", vec![name].into()),
-            ("nameservers", servers.clone().into()),
+            ("nameservers", server_names(topology, domain)),
         ])
     };
     host::set(config, "balancer.geodns.listen", vec!["0.0.0.0:53"])?;
@@ -64,13 +57,81 @@ fn table<const N: usize>(entries: [(&str, Value); N]) -> Value {
     Value::Table(entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
 }
 
-/// Takes out the section and the pools that [`add`] wrote.
-pub(super) fn remove(config: &mut Table, topology: &Topology) {
-    let Some(Value::Table(balancer)) = config.get_mut("balancer") else { return };
-    balancer.remove("geodns");
-    if let Some(Value::Table(pools)) = balancer.get_mut("pool") {
-        pools.retain(|name, _| topology.regions.iter().all(|region| pool_name(region) != name));
+/// The section and the pools that [`add`] writes.
+fn keys(topology: &Topology) -> impl Iterator<Item = String> {
+    topology.regions.iter().map(pool_key).chain(["balancer.geodns".to_owned()])
+}
+
+fn pool_key(region: &Region) -> String {
+    format!("balancer.pool.{}", pool_name(region))
+}
+
+pub(in crate::cmd::cluster) fn remove(config: &mut Table, topology: &Topology) -> Result<(), Failure> {
+    keys(topology).for_each(|key| drop(host::unset(config, &key)));
+    host::set(config, "exposure.insecure", false)
+}
+
+/// Makes a host a name server like the one whose configuration is `from`.
+pub(in crate::cmd::cluster) fn copy(
+    mut from: Table,
+    to: &mut Table,
+    topology: &Topology,
+) -> Result<(), Failure> {
+    for key in keys(topology).chain(["exposure.insecure".to_owned()]) {
+        if let Some(value) = host::unset(&mut from, &key) {
+            host::set(to, &key, value)?;
+        }
     }
+    Ok(())
+}
+
+/// Adapts a name server to new hosts and regions. The operator's changes stay, such as another port for the balancers.
+pub(in crate::cmd::cluster) fn follow(
+    config: &mut Table,
+    old: &Topology,
+    new: &Topology,
+    domain: &str,
+) -> Result<(), Failure> {
+    let Some(pool) = host::get_mut(config, &pool_key(&old.regions[0])).cloned() else { return Ok(()) };
+    let first = pool.get("backends").and_then(|backends| backends.get(0)?.as_str());
+    let port = first.and_then(|address| address.rsplit(':').next()?.parse().ok()).unwrap_or(BALANCER_PORT);
+
+    for region in &new.regions {
+        let before = old.region(&region.name);
+        if before.is_none() {
+            host::set(config, &pool_key(region), pool.clone())?;
+            if let Some(Value::Array(entries)) = host::get_mut(config, "balancer.geodns.region") {
+                entries
+                    .retain(|entry| entry.get("name").and_then(Value::as_str) != Some(region.name.as_str()));
+                entries.push(entry(region));
+            }
+        }
+        if before.is_none_or(|before| before.hosts != region.hosts) {
+            let backends: Vec<_> = region.hosts.iter().map(|host| with_port(host, port)).collect();
+            host::set(config, &format!("{}.backends", pool_key(region)), backends)?;
+        }
+    }
+
+    let zones = host::get_mut(config, "balancer.geodns.zone").and_then(Value::as_array_mut);
+    for list in zones.into_iter().flatten().filter_map(|zone| zone.get_mut("nameservers")) {
+        if *list == server_names(old, domain) {
+            *list = server_names(new, domain);
+        }
+    }
+    Ok(())
+}
+
+fn entry(region: &Region) -> Value {
+    table([
+        ("name", region.name.as_str().into()),
+        ("pool", pool_name(region).into()),
+        ("networks", region.networks.clone().into()),
+        ("addresses", region.addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().into()),
+    ])
+}
+
+fn server_names(topology: &Topology, domain: &str) -> Value {
+    Value::Array(servers(topology, domain).into_iter().map(|(name, _)| name.into()).collect())
 }
 
 /// Each name server's name and host. One that is known by an address or a short name gets a name in `domain`.

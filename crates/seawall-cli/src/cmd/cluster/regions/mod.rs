@@ -1,6 +1,6 @@
 //! A cluster of several regions, from `regions.toml`.
 
-mod geodns;
+pub(super) mod geodns;
 mod global;
 mod patroni;
 mod steps;
@@ -9,21 +9,20 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use seawall_net::access::Network;
-use seawall_operator::regions::topology::{
-    self, Dcs, GLOBAL_REGISTRY_PORT, OnLag, REGISTRY_PORT, Region, Topology,
-};
+use seawall_operator::regions::topology::{self, Dcs, OnLag, Region, Topology};
 use toml::{Table, Value};
 
 pub(super) use self::global::DIRECTORY as GLOBAL_DIRECTORY;
-pub(super) use self::steps::{print_next_steps, print_steps_for_added_host};
+pub(super) use self::patroni::{standby_settings, synchronous_settings, write_relay};
+pub(super) use self::steps::{print_next_steps, warnings};
 use super::database::Databases;
-use super::directory::{self, Manifest, Staging};
+use super::directory::{self, Manifest};
 use super::new_cluster::NewCluster;
 use super::{host, names};
 use crate::config::Config;
 use crate::exit::Failure;
 
-const FEDERATION_TOKEN: &str = "federation.token";
+pub(super) const FEDERATION_TOKEN: &str = "federation.token";
 /// Each system starts with as many shards as the shares need, and every shard costs each process memory and polling.
 const SHARDS_MAX: u32 = 64;
 
@@ -35,6 +34,27 @@ pub(super) fn read(file: &Path, domain: &str) -> Result<Topology, Failure> {
     let topology = Topology::parse(&text).map_err(located)?;
     let problems = problems(&topology, domain);
     if problems.is_empty() { Ok(topology) } else { Err(located(problems)) }
+}
+
+/// Reads a file that holds one `[[region]]` and nothing else.
+pub(super) fn read_one(file: &Path) -> Result<Region, Failure> {
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct File {
+        region: Vec<Region>,
+    }
+
+    let invalid = |problem: &str| Failure::Config(vec![format!("{}: {problem}", file.display())]);
+    // The error's own display quotes the line, which may hold a password.
+    let parsed: File = toml::from_str(&directory::read(file)?).map_err(|error| invalid(error.message()))?;
+    let [region] = <[Region; 1]>::try_from(parsed.region).map_err(|_| invalid("list only the new region"))?;
+    Ok(region)
+}
+
+/// Validates a topology that a command has changed.
+pub(super) fn check(topology: &mut Topology, domain: &str) -> Result<(), Failure> {
+    let problems = topology.validate().err().unwrap_or_else(|| problems(topology, domain));
+    if problems.is_empty() { Ok(()) } else { Err(Failure::Usage(problems.join("; "))) }
 }
 
 /// What this command requires beyond a valid topology.
@@ -77,15 +97,6 @@ pub(super) fn all_hosts(topology: &Topology) -> (Vec<String>, Vec<String>) {
     (regions().flat_map(|r| r.hosts.clone()).collect(), regions().flat_map(|r| r.databases.clone()).collect())
 }
 
-/// The hosts and the HTTP port of each registry cluster.
-pub(super) fn registries(topology: &Topology) -> Vec<(Vec<String>, u16)> {
-    let mut all: Vec<_> =
-        topology.regions.iter().map(|region| (region.hosts.clone(), REGISTRY_PORT)).collect();
-    let members: Vec<_> = topology.global_members().into_iter().map(|member| member.host).collect();
-    all.extend((!members.is_empty()).then_some((members, GLOBAL_REGISTRY_PORT)));
-    all
-}
-
 /// Writes everything below the cluster's root but Prometheus's file. Returns one host's configuration.
 pub(super) fn write(
     cluster: &mut NewCluster<'_>,
@@ -93,9 +104,9 @@ pub(super) fn write(
     databases: &mut Databases,
 ) -> Result<Config, Failure> {
     let domain = &cluster.manifest.domain;
-    let patroni_token = patroni::write(cluster, topology, databases)?;
+    let patroni_tokens = patroni::write(cluster, topology, databases)?;
     let (secret, token) = host::new_token("federation", &["registry:read"])?;
-    cluster.tokens += &(patroni_token.to_line() + &token.to_line());
+    cluster.tokens += &(patroni_tokens + &token.to_line());
     databases.files.insert(FEDERATION_TOKEN.into(), (secret + "\n").into());
     write_copies(cluster.root, topology, cluster.manifest)?;
     global::write(cluster, topology)?;
@@ -113,7 +124,7 @@ pub(super) fn write(
 }
 
 /// Writes the topology for the operator's directory and for each host, and the records that follow from it.
-fn write_copies(root: &Path, topology: &Topology, manifest: &Manifest) -> Result<(), Failure> {
+pub(super) fn write_copies(root: &Path, topology: &Topology, manifest: &Manifest) -> Result<(), Failure> {
     let text = toml::to_string(topology).map_err(Failure::internal)?;
     let text = format!(
         "# The hosts' files were generated from these values, and do not follow a change here.\n{text}"
@@ -125,7 +136,7 @@ fn write_copies(root: &Path, topology: &Topology, manifest: &Manifest) -> Result
 }
 
 /// Links and chat share the region's server.
-fn add_redis(databases: &mut Databases, region: &Region) -> Result<(), String> {
+pub(super) fn add_redis(databases: &mut Databases, region: &Region) -> Result<(), String> {
     let Some(url) = &region.redis else { return Ok(()) };
     databases.add_redis(url, None)?;
     for (from, to) in
@@ -147,7 +158,7 @@ fn shares(topology: &Topology) -> Vec<u32> {
 }
 
 /// What the hosts of `region` add to the configuration of a cluster without regions.
-fn keys(topology: &Topology, region: &Region) -> Vec<(&'static str, Value)> {
+pub(super) fn keys(topology: &Topology, region: &Region) -> Vec<(&'static str, Value)> {
     let by_region = |value: &dyn Fn(&Region) -> Vec<String>| -> Value {
         topology
             .regions
@@ -187,39 +198,4 @@ fn keys(topology: &Topology, region: &Region) -> Vec<(&'static str, Value)> {
         );
     }
     keys
-}
-
-/// The topology with `host` in `region`, and that region's hosts.
-pub(super) fn with_host(
-    topology: &Topology,
-    region: Option<&str>,
-    host: &str,
-    domain: &str,
-) -> Result<(Topology, Vec<String>), Failure> {
-    let mut new = topology.clone();
-    let Some(region) = new.regions.iter_mut().find(|own| Some(own.name.as_str()) == region) else {
-        let names: Vec<&str> = topology.regions.iter().map(|region| region.name.as_str()).collect();
-        return Err(Failure::Usage(format!("pass --region with one of {}", names.join(", "))));
-    };
-    region.hosts.push(host.to_owned());
-    let hosts = region.hosts.clone();
-    let problems = new.validate().err().unwrap_or_else(|| problems(&new, domain));
-    if problems.is_empty() { Ok((new, hosts)) } else { Err(Failure::Usage(problems.join("; "))) }
-}
-
-/// Writes the new topology, and adapts `config`, that of the first host in the region, to the added `host`.
-pub(super) fn write_for_added_host(
-    staging: &Staging,
-    topology: &Topology,
-    manifest: &Manifest,
-    host: &str,
-    config: &mut Table,
-) -> Result<(), Failure> {
-    manifest.hosts.iter().try_for_each(|host| staging.directory(host).map(drop))?;
-    write_copies(staging.path(), topology, manifest)?;
-    if geodns::is_name_server(topology, host) {
-        return Ok(());
-    }
-    geodns::remove(config, topology);
-    host::set(config, "exposure.insecure", false)
 }

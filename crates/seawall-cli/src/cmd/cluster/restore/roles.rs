@@ -118,7 +118,7 @@ impl Role {
         tokens
             .iter()
             .flat_map(|line| serde_json::from_str::<Token>(line))
-            .any(|token| token.name == "patroni")
+            .any(|token| token.name == "patroni" || token.name.starts_with("patroni-"))
     }
 
     /// A database host then has a `backup-REGION.toml` for each home.
