@@ -27,4 +27,5 @@ pub(crate) mod scale;
 pub(crate) mod status;
 pub(crate) mod store;
 mod terminal;
+mod time;
 pub(crate) mod token;

@@ -5,9 +5,11 @@ use std::fmt::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest};
+use seawall_policy::{Clock, Wall};
 use serde::{Deserialize, Serialize};
 
 use super::{Level, Resource, Scope};
+use crate::clock::SystemClock;
 use crate::host::Fault;
 
 /// Starts every generated token, so that secret scanners can recognise one.
@@ -27,13 +29,23 @@ pub struct Token {
     /// A revoked token is kept, so that its holder is told why it is refused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revoked: bool,
+    /// When the token stops working, in milliseconds since 1970. Release 0.2.0 cannot read such a record, so it never
+    /// accepts the token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<i64>,
 }
 
 impl Token {
     /// The stored form of `secret`.
     #[must_use]
     pub fn new(name: &str, secret: &str, scopes: Vec<Scope>) -> Token {
-        Token { name: name.to_owned(), sha256: hash(secret.as_bytes()), scopes, revoked: false }
+        Token {
+            name: name.to_owned(),
+            sha256: hash(secret.as_bytes()),
+            scopes,
+            revoked: false,
+            expires_ms: None,
+        }
     }
 
     /// Creates a random secret and returns it with its stored form.
@@ -50,6 +62,12 @@ impl Token {
     #[must_use]
     pub fn allows(&self, system: &str, level: Level, resource: Resource<'_>) -> bool {
         self.scopes.iter().any(|scope| scope.allows(system, level, resource))
+    }
+
+    /// When the token expired, if it has by this machine's clock.
+    #[must_use]
+    pub fn expired_at(&self) -> Option<Wall> {
+        self.expires_ms.map(Wall).filter(|at| *at <= SystemClock::new().wall())
     }
 
     /// The token as a line of a token file, with its line end.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use seawall_policy::Wall;
 
 use super::token::hash;
 use super::{Token, TokenFile};
@@ -26,6 +27,9 @@ pub enum TokenError {
     /// The token with this name was revoked.
     #[error("the token `{0}` has been revoked")]
     Revoked(String),
+    /// The token with this name expired at this time.
+    #[error("the token `{0}` expired at {1}")]
+    Expired(String, Wall),
     /// The process cannot tell which tokens are revoked, so it accepts none. Registry clients recognise the message.
     #[error("this server accepts no token, because {0}")]
     Suspended(Suspension),
@@ -146,7 +150,7 @@ impl Tokens {
     /// Finds the token that has this secret.
     ///
     /// # Errors
-    /// There is none, or it is revoked.
+    /// There is none, or it is revoked or expired.
     pub fn authenticate(&self, secret: &[u8]) -> Result<Arc<Token>, TokenError> {
         self.find(&hash(secret))
     }
@@ -174,7 +178,7 @@ impl Tokens {
     /// so that a revocation reaches it.
     ///
     /// # Errors
-    /// The token has been removed or revoked.
+    /// The token has been removed or revoked, or has expired.
     pub fn refresh(&self, token: &Token) -> Result<Arc<Token>, TokenError> {
         self.find(&token.sha256)
     }
@@ -202,7 +206,10 @@ impl Tokens {
         match self.by_hash.load().get(sha256) {
             None => Err(TokenError::Unknown),
             Some(token) if token.revoked => Err(TokenError::Revoked(token.name.clone())),
-            Some(token) => Ok(token.clone()),
+            Some(token) => match token.expired_at() {
+                Some(at) => Err(TokenError::Expired(token.name.clone(), at)),
+                None => Ok(token.clone()),
+            },
         }
     }
 

@@ -35,10 +35,12 @@ const SESSION_SECONDS: u64 = 12 * 3600;
 const FLASH_SECONDS: u64 = 60;
 /// Keeps the cookie under the 4,096 bytes that browsers store.
 const FLASH_CHARS_MAX: usize = 500;
+/// The same for a secret.
+const SECRET_BYTES_MAX: usize = 2048;
 const SESSION: &str = "session";
 const FLASH: &str = "flash";
 
-/// The SHA-256 of a token or key. Not `Debug`.
+/// The SHA-256 of a token or key, or [the secret itself](Credential::unhashed). Not `Debug`.
 #[derive(Clone)]
 pub struct Credential(String);
 
@@ -49,7 +51,14 @@ impl Credential {
         Credential(Token::new("", secret, Vec::new()).sha256)
     }
 
-    /// In lower-case hexadecimal. With it and the system's secret a session can be forged, so a system that stores
+    /// Keeps the secret itself, for a site whose cookie key is stored beside the hashes: a session then cannot be forged
+    /// from the two. `None` if the secret is too long for a cookie.
+    #[must_use]
+    pub fn unhashed(secret: &str) -> Option<Credential> {
+        (secret.len() <= SECRET_BYTES_MAX).then(|| Credential(secret.to_owned()))
+    }
+
+    /// A hash is in lower-case hexadecimal. With it and the system's secret a session can be forged, so a system that stores
     /// both must store a hash of this instead.
     #[must_use]
     pub fn as_str(&self) -> &str {
@@ -61,6 +70,8 @@ impl Credential {
 pub struct Login {
     site: Site,
     key: LessSafeKey,
+    /// These only open cookies.
+    other_keys: Vec<LessSafeKey>,
     clock: Arc<dyn Clock>,
     listeners: Listeners,
     is_loopback_port: bool,
@@ -82,13 +93,22 @@ impl Login {
     /// `secret` must be the same in all of the system's processes. `listen` is the port's address.
     #[must_use]
     pub fn new(site: Site, secret: &[u8], listen: SocketAddr, host: &Host) -> Arc<Login> {
-        let secret = Salt::new(HKDF_SHA256, b"seawall page cookies").extract(secret);
-        let Ok(key) = secret.expand(&[], &CHACHA20_POLY1305).map(UnboundKey::from) else {
-            unreachable!("HKDF yields up to 8,160 bytes")
-        };
+        Login::rotating(site, secret, &[], listen, host)
+    }
+
+    /// As [`Login::new`], but also reads the cookies of processes that use one of `others`.
+    #[must_use]
+    pub fn rotating(
+        site: Site,
+        secret: &[u8],
+        others: &[&[u8]],
+        listen: SocketAddr,
+        host: &Host,
+    ) -> Arc<Login> {
         Arc::new(Login {
             site,
-            key: LessSafeKey::new(key),
+            key: cookie_key(secret),
+            other_keys: others.iter().copied().map(cookie_key).collect(),
             clock: host.clock.clone(),
             listeners: host.listeners.clone(),
             is_loopback_port: listen.ip().is_loopback(),
@@ -122,8 +142,7 @@ impl Login {
     /// The process's token with this hash, unless it is revoked. The caller checks its scopes.
     #[must_use]
     pub fn token(&self, credential: &Credential) -> Option<Arc<Token>> {
-        let wanted =
-            Token { name: String::new(), sha256: credential.0.clone(), scopes: Vec::new(), revoked: false };
+        let wanted = Token { sha256: credential.0.clone(), ..Token::new("", "", Vec::new()) };
         self.listeners.node().tokens.refresh(&wanted).ok()
     }
 
@@ -188,10 +207,13 @@ impl Login {
     }
 
     fn open(&self, kind: &str, value: &[u8]) -> Option<String> {
+        std::iter::once(&self.key).chain(&self.other_keys).find_map(|key| self.open_with(key, kind, value))
+    }
+
+    fn open_with(&self, key: &LessSafeKey, kind: &str, value: &[u8]) -> Option<String> {
         let mut bytes = URL_SAFE_NO_PAD.decode(value).ok()?;
         let (nonce, sealed) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
-        let clear =
-            self.key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(kind), sealed).ok()?;
+        let clear = key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(kind), sealed).ok()?;
         let (expiry, content) = str::from_utf8(clear).ok()?.split_once(' ')?;
         (self.now() < expiry.parse::<u64>().ok()?).then(|| content.to_owned())
     }
@@ -289,6 +311,14 @@ impl Session {
             headers.append(SET_COOKIE, cookie);
         }
     }
+}
+
+fn cookie_key(secret: &[u8]) -> LessSafeKey {
+    let secret = Salt::new(HKDF_SHA256, b"seawall page cookies").extract(secret);
+    let Ok(key) = secret.expand(&[], &CHACHA20_POLY1305).map(UnboundKey::from) else {
+        unreachable!("HKDF yields up to 8,160 bytes")
+    };
+    LessSafeKey::new(key)
 }
 
 fn internal(fault: Fault) -> Problem {

@@ -183,8 +183,10 @@ impl<E: Exchange> Check<'_, E> {
         }
         let Err(denial) = self.token_for(level) else { return Ok(Verdict::Allowed) };
         // Where reads are open, clients know `operators_only` as the code for a missing or unknown token.
-        let has_own_cause =
-            matches!(denial.token_error, Some(TokenError::Revoked(_) | TokenError::Suspended(_)));
+        let has_own_cause = matches!(
+            denial.token_error,
+            Some(TokenError::Revoked(_) | TokenError::Expired(..) | TokenError::Suspended(_))
+        );
         let is_refused_write = self.guard.is_api && !self.allows_anonymous(Level::Write);
         if denial.lacks_scope() || has_own_cause || is_refused_write || (has_tokens && !self.anonymous_reads)
         {

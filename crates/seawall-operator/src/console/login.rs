@@ -3,7 +3,7 @@
 use askama::Template;
 use axum::response::Response;
 use http::StatusCode;
-use seawall_net::access::{Level, Resource};
+use seawall_net::access::{Level, Resource, TokenError};
 use seawall_net::host::Host;
 use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::page::{Credential, Form, redirect, sentence};
@@ -34,26 +34,32 @@ pub(super) fn attempts(host: &Host) -> RateLimitLayer {
 /// Sends the browser to the login page, and from there back here.
 pub(super) fn demand(page: &Page) -> Response {
     let here = page.head.uri.path_and_query().filter(|_| page.head.method.is_safe());
-    redirect(&page.console.login.url(here.map_or(HOME, |here| here.as_str())))
+    redirect(&page.login.url(here.map_or(HOME, |here| here.as_str())))
 }
 
 pub(super) fn show(page: &Page) -> Response {
     match page.query.text("next") {
-        next if page.user.is_some() => redirect(page.console.login.safe_next(next)),
+        next if page.user.is_some() => redirect(page.login.safe_next(next)),
         next => render(page, next, None),
     }
 }
 
 pub(super) fn sign_in(page: &Page, form: &Form) -> Result<Response, Problem> {
-    let (login, credential, next) =
-        (&page.console.login, Credential::of(form.text("token")), form.text("next"));
-    let error = match login.token(&credential) {
-        Some(token) if token.allows("operator", Level::Read, Resource::Whole) => {
+    let secret = form.text("token");
+    let next = form.text("next");
+    // Every host, also a removed one, has the cookies' key and the tokens' hashes.
+    let Some(credential) = Credential::unhashed(secret) else {
+        return Ok(render(page, next, Some(sentence("this token is too long for a browser's session"))));
+    };
+
+    let error = match page.console.context.host.node().tokens.authenticate(secret.as_bytes()) {
+        Ok(token) if token.allows("operator", Level::Read, Resource::Whole) => {
             tracing::info!(user = token.name, "signed in to the console");
-            return page.session.replace(Some(credential), login.safe_next(next));
+            return page.session.replace(Some(credential), page.login.safe_next(next));
         }
-        Some(token) => token.lacks("operator:read").message,
-        None => "this token is unknown or has been revoked".to_owned(),
+        Ok(token) => token.lacks("operator:read").message,
+        Err(TokenError::Unknown) => "this token is unknown or has been revoked".to_owned(),
+        Err(error) => error.to_string(),
     };
     Ok(render(page, next, Some(sentence(&error))))
 }
@@ -61,9 +67,5 @@ pub(super) fn sign_in(page: &Page, form: &Form) -> Result<Response, Problem> {
 fn render(page: &Page, next: &str, error: Option<String>) -> Response {
     let status = if error.is_some() { StatusCode::UNAUTHORIZED } else { StatusCode::OK };
     let has_tokens = !page.console.context.host.node().tokens.is_empty();
-    page.render(
-        status,
-        "Sign in",
-        &LoginPage { page, next: page.console.login.safe_next(next), error, has_tokens },
-    )
+    page.render(status, "Sign in", &LoginPage { page, next: page.login.safe_next(next), error, has_tokens })
 }

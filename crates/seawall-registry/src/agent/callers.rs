@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use seawall_net::access::{Grant, Scope, Token};
+use seawall_net::access::{Grant, Scope, Token, TokenError};
 use seawall_net::exchange::InlineResponse;
-use seawall_policy::Mono;
+use seawall_policy::{Mono, Wall};
 use serde::{Deserialize, Serialize};
 
 use super::Agent;
@@ -45,6 +45,8 @@ struct Rights {
     scopes: Vec<Scope>,
     /// What they allow every request from this agent, whatever its token.
     anonymous: Option<Scope>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_ms: Option<i64>,
 }
 
 impl Rights {
@@ -98,6 +100,13 @@ impl Agent {
             Err(_) => self.upstream.away_error(),
         };
         self.last_known(secret).ok_or(unavailable)
+    }
+
+    /// The refusal of a token whose remembered expiry has passed, which holds while the servers are away too.
+    pub(super) fn expiry(&self, secret: &Secret) -> Option<TokenError> {
+        let rights = self.remembered(secret)?;
+        let at = Wall(rights.expires_ms?);
+        (at <= self.local.wall()).then_some(TokenError::Expired(rights.name, at))
     }
 
     /// Learns the rights of the agent's own token, and with them what needs no token, before an outage.
@@ -183,7 +192,7 @@ impl Agent {
         let own = self.upstream.token();
         let scopes = if *secret == own { Vec::from_iter(scope("write")) } else { self.owned(secret) };
         let anonymous = self.remembered(&own).and_then(|rights| rights.anonymous);
-        Rights { name: "unconfirmed".to_owned(), scopes, anonymous }.into_token()
+        Rights { name: "unconfirmed".to_owned(), scopes, anonymous, expires_ms: None }.into_token()
     }
 
     /// The scopes for the services that were registered with this token.

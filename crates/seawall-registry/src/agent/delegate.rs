@@ -79,8 +79,11 @@ impl Agent {
             None => self.upstream.token().filter(|_| grant.token().is_none() && is_local(head)),
         };
         // The port does not look at the token of a read that it allows anonymously, but the cache would serve it.
-        match token.as_ref().map(|token| self.tokens.authenticate(token.as_bytes())) {
-            Some(Err(error @ TokenError::Revoked(_))) => {
+        let authenticate = |secret: &str| {
+            self.expiry(&token).map_or_else(|| self.tokens.authenticate(secret.as_bytes()), Err)
+        };
+        match token.as_deref().map(authenticate) {
+            Some(Err(error @ (TokenError::Revoked(_) | TokenError::Expired(..)))) => {
                 Err(ApiError::new(StatusCode::FORBIDDEN, format!("ACL not found: {error}")))
             }
             Some(Err(error @ TokenError::Suspended(_))) if !self.tokens.is_sync_request(&head.headers) => {

@@ -94,7 +94,7 @@ impl Api {
             }
             Call::Caller => {
                 let rights =
-                    access.token.map(|token| serde_json::json!({"Name": token.name, "Scopes": token.scopes}));
+                    access.token.map(|token| serde_json::json!({"Name": token.name, "Scopes": token.scopes, "ExpiresMs": token.expires_ms}));
                 // The headers tell an agent whether this server has a leader.
                 return Ok(self.read_headers(json_of(&rights, pretty), INDEX_EMPTY, "stale"));
             }

@@ -7,10 +7,10 @@ use http::Method;
 use seawall_links::keys::{self, CreateKey, IssuedKey, Key, KeyLevel, KeyList, KeyState, RotateKey};
 
 use super::client::{Call, get};
-use super::time::{TimeArg, ZoneArg};
 use crate::cmd::confirm::Confirm;
 use crate::cmd::http::{ApiClient, encode_segment, response_error};
 use crate::cmd::terminal::{self, escape};
+use crate::cmd::time::{TimeArg, ZoneArg};
 use crate::exit::Failure;
 
 const PATH: &str = "/api/v1/keys";

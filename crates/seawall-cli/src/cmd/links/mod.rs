@@ -14,7 +14,6 @@ mod rule;
 mod shorten;
 mod show;
 mod stats;
-mod time;
 mod webhooks;
 
 use std::process::ExitCode;

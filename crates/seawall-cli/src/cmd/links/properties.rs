@@ -6,7 +6,7 @@ use seawall_links::link::Rule;
 
 use super::password::PasswordArgs;
 use super::rule;
-use super::time::{TimeArg, ZoneArg};
+use crate::cmd::time::{TimeArg, ZoneArg};
 use crate::exit::Failure;
 
 #[derive(Args)]

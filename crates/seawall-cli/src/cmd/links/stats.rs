@@ -9,10 +9,10 @@ use seawall_links::analytics::{Count, Interval, Point, Stats};
 
 use super::client::{Call, with_query};
 use super::name::LinkName;
-use super::time::{TimeArg, ZoneArg};
 use crate::cmd::confirm::Confirm;
 use crate::cmd::http::{ApiClient, decode, response_error};
 use crate::cmd::terminal::{self, escape, table};
+use crate::cmd::time::{TimeArg, ZoneArg};
 use crate::exit::Failure;
 
 /// Rows in the table of referrers, of countries and so on. JSON and CSV have all.

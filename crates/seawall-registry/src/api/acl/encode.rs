@@ -24,7 +24,7 @@ pub(super) fn token(store: &Store, token: &Token) -> Value {
     let service =
         |service: &Identity| json!({"ServiceName": service.name, "Datacenters": service.datacenters});
     let node = |node: &Identity| json!({"NodeName": node.name, "Datacenter": node.datacenters.first()});
-    let fields = json!({
+    let mut fields = json!({
         "AccessorID": accessor,
         "SecretID": HIDDEN,
         "Description": info.description,
@@ -34,6 +34,9 @@ pub(super) fn token(store: &Store, token: &Token) -> Value {
         "Local": info.local,
         "CreateTime": Wall(info.created_ms).to_string(),
     });
+    if let Some(at) = token.expires_ms {
+        fields["ExpirationTime"] = Wall(at).to_string().into();
+    }
     finish(fields, store.indexes(&store::info_key(token)).or_else(|| store.indexes(&token.sha256)))
 }
 

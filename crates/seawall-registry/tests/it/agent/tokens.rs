@@ -178,3 +178,22 @@ async fn any_token_works_without_the_servers_if_they_need_none() {
 
     assert_eq!(agent.call("PUT", "/v1/agent/service/register", WEB, r#"{"Name":"web"}"#).await.status, 200);
 }
+
+#[tokio::test]
+async fn token_expires_while_the_servers_are_away() {
+    use seawall_policy::Clock;
+
+    let server = Process::start(closed(), None).await;
+    let agent = agent_of(&server, Node::default()).await;
+    let register = async || agent.call("PUT", "/v1/agent/service/register", WEB, r#"{"Name": "web"}"#).await;
+    eventually("the token is used before it expires", async || {
+        let mut file = tokens(false);
+        file.tokens[1].expires_ms = Some(seawall_net::clock::SystemClock::new().wall().0 + 3000);
+        server.listeners.node().tokens.set_file(file);
+        register().await.status == 200
+    })
+    .await;
+
+    server.stop().await;
+    eventually("the token is refused", async || register().await.status == 403).await;
+}

@@ -98,6 +98,28 @@ fn scopes_and_csrf_token_decide_what_a_session_reads_and_changes() {
     eventually("the open page ends with its token", || window.texts("h1") == ["Sign in"]);
 }
 
+#[test]
+fn session_holds_on_every_operator_that_accepts_its_raft_key() {
+    let old = "a".repeat(64);
+    let new = "b".repeat(64);
+    let sites = [Site::temporary(), Site::temporary()];
+    let set_keys = |site: &Site, keys: &str| std::fs::write(site.dir.join("raft.key"), keys).unwrap();
+    let _ups = sites.each_ref().map(|site| {
+        set_keys(site, &old);
+        let key = format!("registry.cluster.key_file={}", site.dir.join("raft.key").display());
+        let mut up = site.up(&["operator", "--set", &write_tokens(site, &[ADMIN]), "--set", &key]);
+        up.wait_ready(&[site.operator]);
+        up
+    });
+
+    let moved = Browser { site: &sites[1], ..Browser::signed_in(&sites[0], ADMIN) };
+    assert_eq!(moved.get("/alerts").status, 200);
+    set_keys(&sites[1], &new);
+    eventually("the session ends with its key", || moved.get("/alerts").status == 303);
+    set_keys(&sites[1], &format!("{new}\nalso {old}\n"));
+    eventually("it holds while the keys overlap", || moved.get("/alerts").status == 200);
+}
+
 fn reads_follow_scopes(site: &Site) {
     let admin = &["Authorization: Bearer all:admin"];
     for key in ["app/open/a", "app/private", "private/b", "seawall/tokens/private"] {

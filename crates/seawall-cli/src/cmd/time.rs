@@ -45,8 +45,13 @@ impl FromStr for TimeArg {
 }
 
 impl TimeArg {
-    /// The time in RFC 3339. A date means its start, and a period lies after `now`.
+    /// [`TimeArg::timestamp`] in RFC 3339.
     pub(super) fn resolve(self, now: &ZonedDateTime) -> Result<String, Failure> {
+        Ok(self.timestamp(now)?.to_string())
+    }
+
+    /// A date means its start, and a period lies after `now`.
+    pub(super) fn timestamp(self, now: &ZonedDateTime) -> Result<Timestamp, Failure> {
         let zone = now.time_zone();
         let at = match self {
             TimeArg::Exact(at) => Ok(at),
@@ -54,8 +59,7 @@ impl TimeArg {
             TimeArg::Local(time) => zone.to_timestamp(time),
             TimeArg::Period(period) => now.checked_add(period).map(|at| at.timestamp()),
         };
-        at.map(|at| at.to_string())
-            .map_err(|_| Failure::Usage("the time is not in the years 1970 to 9999".to_owned()))
+        at.map_err(|_| Failure::Usage("the time is not in the years 1970 to 9999".to_owned()))
     }
 }
 
