@@ -146,7 +146,7 @@ pub enum Mechanism {
     Reload,
     /// A mistake in the balancer's configuration passes validation.
     Validation,
-    /// The operator stops the old balancer before starting the new one.
+    /// The operator stops the old balancer before starting the new one, or restarts all hosts at once.
     Handover,
     /// Only BGP's hold timer detects a silent anycast node.
     Bfd,

@@ -33,6 +33,9 @@ pub(super) enum Step {
 
 impl Step {
     pub(super) fn selected(options: &Options) -> &'static [Step] {
+        if options.without.contains(&Mechanism::Handover) {
+            return &[Step::Upgrade];
+        }
         if options.without.contains(&Mechanism::Revocation) {
             return &[Step::Upgrade, Step::Rotate];
         }
@@ -71,16 +74,23 @@ impl Step {
 async fn upgrade(run: &Lifecycle<'_>) -> Result<(), DrillError> {
     const INSTALLED: &str = "/usr/local/bin/seawall";
     let binary = &run.ctx.options.binary;
-    run.site.cluster(&["apply", "--binary", &binary.to_string_lossy()]).await?;
+    let path = binary.to_string_lossy();
+    let mut command = vec!["apply", "--binary", &path];
+    command.extend(run.ctx.options.without.contains(&Mechanism::Handover).then_some("--force"));
+    run.site.cluster(&command).await?;
 
     let expected = fs::read(binary).map_err(DrillError::setup("read the binary"))?;
-    let is_running = format!("test /proc/$(systemctl show --value -p MainPID seawall)/exe -ef {INSTALLED}");
+    let is_running = format!(
+        "for unit in seawall seawall-backup seawall-relay seawall-renew; do
+            test /proc/$(systemctl show --value -p MainPID $unit)/exe -ef {INSTALLED}
+        done"
+    );
     for name in &run.site.members {
         let machine = run.site.machine(name);
         let is_installed = fs::read(machine.path(INSTALLED)).is_ok_and(|found| found == expected);
         require(
             is_installed && machine.run(&is_running).is_ok(),
-            format!("{name} does not run the new binary"),
+            format!("a unit on {name} does not run the new binary"),
         )?;
     }
     Ok(())

@@ -65,7 +65,7 @@ database-password) postgres seawall "$(head -n 1 "$copy/$owner/postgres.password
 replication-password) postgres "$(patroni_value replication username)" "$(patroni_value replication password)" replication=true ;;
 rewind-password) postgres "$(patroni_value rewind username)" "$(patroni_value rewind password)" dbname=postgres ;;
 certificate)
-    tls 8500 -cert "$copy/$owner/node.pem" -cert_chain "$copy/$owner/node.pem" |
+    tls 8500 -quiet -cert "$copy/$owner/node.pem" -cert_chain "$copy/$owner/node.pem" |
         judge '^HTTP/1.1 ' 'alert (unknown ca|decrypt error|bad certificate)'
     ;;
 session-ticket)
