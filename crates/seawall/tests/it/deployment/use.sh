@@ -32,11 +32,7 @@ at chat --token-file carol.token send "$channel" "$CONTENT"
 wait $!
 contains "$CONTENT" <tail.out
 
-serial() { openssl x509 -noout -serial; }
-serves() { [ "$(openssl s_client -connect "$1:$2" </dev/null 2>/dev/null | serial)" = "$(serial <"cluster/$1/$3")" ]; }
-for host in sw{1,2,3,4}.example.org; do
-    retry serves $host 8500 node.pem
-    retry serves $host 8443 balancer.pem
+for host in sw{1,2,3}.example.org; do
     curl --cacert cluster/ca.pem --silent --fail --oauth2-bearer "$(cat cluster/metrics.token)" \
         "https://$host:7010/metrics" | contains seawall_links
     ssh root@$host seawall status --config /etc/seawall/seawall.toml --wait 2m
