@@ -14,7 +14,8 @@ BEGIN
     IF NOT FOUND THEN
         CREATE ROLE seawall_backup_status NOLOGIN;
     END IF;
-    merged := coalesce(stored, '{}') || '{fields}'::jsonb;
+    merged := coalesce(stored, '{}') || '{fields}'::jsonb
+        || jsonb_build_object('server_started', (date_part('epoch', pg_postmaster_start_time()) * 1000)::int8);
     IF merged IS DISTINCT FROM stored THEN
         EXECUTE format('COMMENT ON ROLE seawall_backup_status IS %L', merged);
     END IF;

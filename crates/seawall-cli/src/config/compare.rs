@@ -2,23 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use seawall_balancer::live::NEEDS_RESTART;
 use seawall_net::auth::redact;
 use seawall_policy::placement::hash;
 use toml::{Table, Value};
 
 use super::{Config, paths};
 
-/// What a reload applies, or what matters only at a first start. The balancer reports its own exceptions, and named
-/// policies are compared where they are used.
-const RELOADED: &[&str] = &[
-    "balancer",
-    "store.lag",
-    "registry.federation",
-    "registry.cluster.join",
-    "policy",
-    "degradation",
-    "ladder",
-];
+/// What a reload applies, or what matters only at a first start. Named policies are compared where they are used.
+const RELOADED: &[&str] =
+    &["store.lag", "registry.federation", "registry.cluster.join", "policy", "degradation", "ladder"];
 
 /// Keys and sections that describe one host or its role.
 const PER_HOST: &[&str] = &[
@@ -72,7 +65,7 @@ impl Settings {
     /// The keys that differ in `reloaded`, and apply only at the next start.
     pub(crate) fn pending_restart(&self, reloaded: &Settings) -> Vec<String> {
         let keys: BTreeSet<&String> = self.0.keys().chain(reloaded.0.keys()).collect();
-        let is_pending = |key: &&String| !is_in(key, RELOADED) && self.0.get(*key) != reloaded.0.get(*key);
+        let is_pending = |key: &&String| !is_reloaded(key) && self.0.get(*key) != reloaded.0.get(*key);
         keys.into_iter().filter(is_pending).cloned().collect()
     }
 
@@ -80,8 +73,8 @@ impl Settings {
     /// are left out, and 16 bits are too few to confirm a guess at another secret, such as a webhook's URL.
     pub(crate) fn digests(&self, reloaded: &Settings) -> BTreeMap<String, u16> {
         let default = Settings::of(&Config::default());
-        let kept = self.0.iter().filter(|(key, _)| !is_in(key, RELOADED));
-        let applied = reloaded.0.iter().filter(|(key, _)| is_in(key, RELOADED));
+        let kept = self.0.iter().filter(|(key, _)| !is_reloaded(key));
+        let applied = reloaded.0.iter().filter(|(key, _)| is_reloaded(key));
 
         let mut digests = BTreeMap::new();
         for (key, value) in kept.chain(applied).filter(|(key, _)| !is_in(key, PER_HOST)) {
@@ -93,6 +86,10 @@ impl Settings {
         }
         digests
     }
+}
+
+fn is_reloaded(key: &str) -> bool {
+    key.strip_prefix("balancer.").map_or(is_in(key, RELOADED), |key| !is_in(key, &NEEDS_RESTART))
 }
 
 fn is_in(key: &str, sections: &[&str]) -> bool {
@@ -162,8 +159,8 @@ mod tests {
     #[test]
     fn reload_changes_the_digests_only_of_what_it_applies() {
         let started = settings("");
-        let reloaded = settings("feed.len=100 store.lag.max=5s");
-        assert_eq!(started.pending_restart(&reloaded), ["feed.len"]);
+        let reloaded = settings("balancer.in_flight_max=9 feed.len=100 store.lag.max=5s");
+        assert_eq!(started.pending_restart(&reloaded), ["balancer.in_flight_max", "feed.len"]);
         assert_eq!(Vec::from_iter(started.digests(&reloaded).into_keys()), ["store.lag.max"]);
     }
 }

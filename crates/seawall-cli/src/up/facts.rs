@@ -8,6 +8,7 @@ use std::time::Duration;
 use seawall_net::facts::Facts;
 use seawall_operator::collect::registers;
 use seawall_operator::health::facts::{Disk, Process};
+use seawall_policy::Clock;
 use serde_json::json;
 use tokio::sync::watch;
 
@@ -26,6 +27,7 @@ struct Gatherer {
     file_problems: watch::Receiver<Vec<String>>,
     process: Process,
     facts: Facts,
+    clock: Arc<dyn Clock>,
 }
 
 /// Publishes the facts, and keeps them current on a thread of their own, because a failing disk may block it.
@@ -43,6 +45,7 @@ pub(super) fn start(
         live_config,
         file_problems: shared.file_problems.subscribe(),
         facts: shared.listeners.node().facts.clone(),
+        clock: shared.clock.clone(),
     };
     gatherer.publish();
 
@@ -94,6 +97,7 @@ impl Gatherer {
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
             total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
         });
+        self.process.gathered_ms = self.clock.wall().0;
         self.facts.publish(json!(self.process));
     }
 }

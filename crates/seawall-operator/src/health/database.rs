@@ -45,7 +45,7 @@ pub struct Reading {
     /// When the primary made the last commit that this server has replayed.
     pub last_replayed: Option<i64>,
     pub is_receiving: bool,
-    /// Replication connections to this server.
+    /// Standbys that are connected to this server.
     pub senders: usize,
     /// Its name in a primary's `synchronous_names`.
     pub name: String,
@@ -72,7 +72,8 @@ pub struct BackupRecord {
     pub verify_every: i64,
     pub has_verify_failed: bool,
     pub is_stalled: bool,
-    /// Of the primary's data directory.
+    /// The [`Reading::started`] of the server that `disk` describes, which may have been an earlier primary.
+    pub server_started: i64,
     pub disk: Option<Disk>,
 }
 
@@ -194,7 +195,13 @@ pub fn survey<'a>(
     Box::pin(join_all(databases.iter().map(|database| survey_one(database, clock))))
 }
 
+/// The servers are not read at the same instant, so a switchover in between looks like two primaries, once.
 async fn survey_one(database: &seawall_store::Server, clock: &dyn Clock) -> Database {
+    let first = read_servers(database, clock).await;
+    if first.primaries().len() > 1 { read_servers(database, clock).await } else { first }
+}
+
+async fn read_servers(database: &seawall_store::Server, clock: &dyn Clock) -> Database {
     let addresses = database.host_addresses();
     let opened = join_all((0..addresses.len()).map(|index| open(database, index, clock))).await;
     let results = join_all(opened.into_iter().map(|opened| finish(opened, clock))).await;
@@ -216,8 +223,7 @@ async fn finish(opened: Opened, clock: &dyn Clock) -> Result<Reading, String> {
     let (mut session, mut reading) = opened?;
     if reading.is_standby {
         sleep(TRANSIT).await;
-        // If it was promoted meanwhile, the earlier reading of the old primary would make it a second one.
-        reading = Some(read(&mut session, clock).await?).filter(|later| later.is_standby).unwrap_or(reading);
+        reading = read(&mut session, clock).await?;
     }
     drop(timeout(TIMEOUT, session.close()).await);
     Ok(reading)

@@ -6,7 +6,8 @@ SELECT json_build_object(
     'position', (CASE WHEN standby THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END - '0/0')::int8,
     'last_replayed', (date_part('epoch', pg_last_xact_replay_timestamp()) * 1000)::int8,
     'is_receiving', EXISTS (SELECT FROM pg_stat_wal_receiver),
-    'senders', (SELECT count(*) FROM pg_stat_replication),
+    'senders', (SELECT count(*) FROM pg_stat_replication WHERE application_name NOT IN ('pg_basebackup', 'pg_receivewal')
+        AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND active_pid = pid)),
     'name', coalesce(current_setting('seawall.standby_name', true), current_setting('cluster_name')),
     'synchronous_names', current_setting('synchronous_standby_names'),
     'is_archiving', current_setting('archive_mode') <> 'off'

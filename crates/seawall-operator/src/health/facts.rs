@@ -16,11 +16,15 @@ use crate::peers::{self, PeerClient};
 const CONCURRENT_MAX: usize = 32;
 /// Enough for several thousand pools.
 const BODY_MAX: usize = 256 << 10;
+/// In milliseconds. A process gathers its facts every second, unless its disk blocks it.
+const AGE_MAX: i64 = 30_000;
 
 /// What one process says about itself.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Process {
+    /// When it gathered the rest, by its own clock.
+    pub gathered_ms: i64,
     /// The configured port of each of its systems.
     pub systems: BTreeMap<String, u16>,
     /// Of the data directory. `None` if it cannot be examined.
@@ -122,6 +126,10 @@ impl Reader<'_> {
         if body.len() > BODY_MAX {
             return Err(format!("its facts are larger than {BODY_MAX} bytes"));
         }
-        serde_json::from_slice(&body).map_err(|_| "it reports no facts".to_owned())
+        let response: Response = serde_json::from_slice(&body).map_err(|_| "it reports no facts")?;
+        if response.time_ms.saturating_sub(response.process.gathered_ms) > AGE_MAX {
+            return Err("its facts are stale; check whether its disk responds".to_owned());
+        }
+        Ok(response)
     }
 }

@@ -71,7 +71,8 @@ fn describe_gap(seen: &Observation, host: &str) -> Option<String> {
 fn check_server(seen: &Observation, server: &Server, found: &mut Findings) {
     let Some(reading) = server.reading() else { return };
     let address = server.address();
-    if let Some(disk) = reading.backups().and_then(|record| record.disk).filter(|_| server.is_primary()) {
+    let own_record = reading.backups().filter(|record| record.server_started == reading.started);
+    if let Some(disk) = own_record.and_then(|record| record.disk) {
         check_disk(&address, disk, found);
     }
     for Validity { not_before, not_after } in &reading.certificates {
