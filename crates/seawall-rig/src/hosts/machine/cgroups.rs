@@ -5,9 +5,15 @@ use std::{fs, io};
 
 use crate::hosts::{RigError, random_hex, wait_until};
 
-/// Each hierarchy that systemd uses, as `/proc/self/cgroup` names it, and where it may be mounted.
-const HIERARCHIES: [(&str, &str); 3] =
-    [("", "/sys/fs/cgroup"), ("", "/sys/fs/cgroup/unified"), ("name=systemd", "/sys/fs/cgroup/systemd")];
+/// Each hierarchy that a machine needs, as `/proc/self/cgroup` names it, and where it may be mounted.
+const HIERARCHIES: [(&str, &str); 5] = [
+    ("", "/sys/fs/cgroup"),
+    ("", "/sys/fs/cgroup/unified"),
+    ("name=systemd", "/sys/fs/cgroup/systemd"),
+    // In the root group, each of PostgreSQL's backends would get as much CPU time as a whole Seawall process.
+    ("cpu", "/sys/fs/cgroup/cpu"),
+    ("cpu,cpuacct", "/sys/fs/cgroup/cpu"),
+];
 
 /// A new group below this process's own in each hierarchy, so that its limits still apply. Dropping it removes them.
 #[derive(Debug)]
