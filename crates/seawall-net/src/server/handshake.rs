@@ -4,10 +4,11 @@ use std::io;
 use std::net::SocketAddr;
 
 use http::StatusCode;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
+use super::pace::Pacer;
 use super::parse_errors::closing_response;
 use crate::problem::Problem;
 use crate::tls::{NodeTls, explain};
@@ -27,7 +28,7 @@ pub(super) struct Remote {
 }
 
 /// Returns the encrypted stream and whether the client is a peer. The caller sets the time limit.
-pub(super) async fn accept(mut tcp: TcpStream, tls: &NodeTls) -> io::Result<(Stream, bool)> {
+pub(super) async fn accept(mut tcp: TcpStream, tls: &NodeTls, pacer: &Pacer) -> io::Result<(Stream, bool)> {
     let mut first = [0];
     if tcp.peek(&mut first).await? == 1 && first[0] != HANDSHAKE_RECORD {
         let problem =
@@ -37,11 +38,10 @@ pub(super) async fn accept(mut tcp: TcpStream, tls: &NodeTls) -> io::Result<(Str
         tokio::io::copy(&mut tcp.take(DISCARD_MAX), &mut tokio::io::sink()).await?;
         return Err(io::Error::other("the client does not speak TLS"));
     }
-    // Under overload the queue fills with clients that have given up. Their handshakes would keep it full.
-    if tcp.ready(Interest::READABLE).await?.is_read_closed() {
+    let Some(turn) = pacer.admit(&tcp).await else {
         return Err(io::Error::other("the client closed the connection before the handshake"));
-    }
-    let stream = TlsAcceptor::from(tls.server()).accept(tcp).await.map_err(explain)?;
+    };
+    let stream = pacer.run(turn, TlsAcceptor::from(tls.server()).accept(tcp)).await.map_err(explain)?;
     let is_peer = tls.is_peer(stream.get_ref().1);
     Ok((Stream::Tls(Box::new(stream.into())), is_peer))
 }

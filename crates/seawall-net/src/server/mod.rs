@@ -215,7 +215,7 @@ async fn connection<E: Exchange>(
         None => (Stream::Plain(stream), false),
         Some(tls) => {
             // Boxed, so that the task of a connection without TLS stays small.
-            let accepting = Box::pin(port.handshakes.run(handshake::accept(stream, tls)));
+            let accepting = Box::pin(handshake::accept(stream, tls, &port.handshakes));
             let accepted = tokio::time::timeout(port.server.limits.head_timeout, accepting).await;
             match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(accepted) => accepted,
