@@ -2,7 +2,7 @@
 //!
 //! Latency would also rise with CPU load, and moving ranges then makes things worse. So the probe is a TCP handshake,
 //! which two kernels complete however busy the processes are. The loss is this host's if it shows towards all the hosts
-//! that it probes. It probes only while its kernel retransmits, so a sound network carries no probes.
+//! that it probes. It probes only while its kernel retransmits, and stops at once if a few handshakes all succeed.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -73,7 +73,10 @@ pub(super) async fn keep_measuring(ownership: &Ownership, own: &Member, host: &H
             continue;
         }
 
-        let percent = own_loss(join_all(peers.into_iter().map(loss_towards)).await);
+        // An overloaded host retransmits too, and should not pay for whole rounds.
+        let is_plausible = verdict.is_lossy || verdict.is_suspect() || loss_towards(peers[0], 1).await > 0;
+        let probed = peers.into_iter().filter(|_| is_plausible);
+        let percent = own_loss(join_all(probed.map(|peer| loss_towards(peer, BATCHES))).await);
         gauge.set(percent as i64);
         verdict.record(percent);
         let was_lossy = std::mem::replace(&mut ownership.0.health().is_lossy, verdict.is_lossy);
@@ -108,14 +111,14 @@ fn own_loss(mut percents: Vec<usize>) -> usize {
     percents.iter().copied().min().filter(|_| percents.len() >= PEERS_MIN).unwrap_or(0)
 }
 
-async fn loss_towards(peer: SocketAddr) -> usize {
+async fn loss_towards(peer: SocketAddr, batches: usize) -> usize {
     let mut lost = 0;
-    for _ in 0..BATCHES {
+    for _ in 0..batches {
         let sockets = Vec::from_iter((0..HANDSHAKES_PER_BATCH).filter_map(|_| begin_handshake(peer)));
         sleep(HANDSHAKE_TIME).await;
         lost += sockets.iter().filter(|socket| !has_response(socket)).count();
     }
-    100 * lost / (BATCHES * HANDSHAKES_PER_BATCH)
+    100 * lost / (batches * HANDSHAKES_PER_BATCH)
 }
 
 fn begin_handshake(peer: SocketAddr) -> Option<Socket> {
@@ -186,7 +189,7 @@ mod tests {
     #[tokio::test]
     async fn process_that_never_accepts_loses_no_handshake() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        assert_eq!(loss_towards(listener.local_addr().unwrap()).await, 0);
+        assert_eq!(loss_towards(listener.local_addr().unwrap(), 1).await, 0);
         assert!(Segments::read().unwrap().sent > 0);
     }
 }

@@ -39,7 +39,7 @@ fn patroni_on_the_registry_switches_and_fails_over_without_losing_a_link() {
     let _members = databases.each_ref().map(|host| {
         let dir = out.join("patroni").join(host.name());
         enable_register_service(&dir.join("config.yml"), admin.trim());
-        Patroni::start(host, &dir, binary()).unwrap()
+        Patroni::start(host, &dir, &binary()).unwrap()
     });
 
     let curl = |args: &str| run("curl", &format!("-sS -m 10 --noproxy * --cacert out/ca.pem {args}"));

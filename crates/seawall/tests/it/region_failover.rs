@@ -40,7 +40,7 @@ fn planned_failover_and_failback_keep_every_row_and_steer_dns() {
         let args = ["up", "registry", "balancer", "links", "operator", "--config", config, "--data", data];
         let systems = "--set=operator.systems=['registry', 'balancer', 'links', 'operator']";
         let up = host.start("up", binary(), &[&args[..], &[systems]].concat()).unwrap();
-        (up, Patroni::start(host, &dir.join("out/patroni").join(host.name())).unwrap())
+        (up, Patroni::start(host, &dir.join("out/patroni").join(host.name()), &binary()).unwrap())
     });
 
     let access = "--ca-file out/ca.pem --token-file out/admin.token";

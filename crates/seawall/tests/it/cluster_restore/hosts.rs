@@ -89,7 +89,7 @@ impl Rig {
     }
 
     fn start_patroni(&self, host: &str) -> Patroni {
-        Patroni::start(self.host(host), &self.patroni_dir(host)).unwrap()
+        Patroni::start(self.host(host), &self.patroni_dir(host), &binary()).unwrap()
     }
 
     /// Waits until the primary has both standbys, and returns it.

@@ -120,7 +120,7 @@ fn patroni_needs_no_registry_on_its_host_and_a_power_cut_keeps_the_history() {
         Cluster::init(client, &["--patroni", "a,b,c", "--postgres-bin-dir", bin_dir.to_str().unwrap()]);
     let up = |host: &Host| Some(cluster.up(host, &["registry", "links"]));
     let patroni = |host: &Host| {
-        Some(Patroni::start(host, &cluster.dir.join("patroni").join(host.name()), binary()).unwrap())
+        Some(Patroni::start(host, &cluster.dir.join("patroni").join(host.name()), &binary()).unwrap())
     };
     let before = (hosts.each_ref().map(up), hosts.each_ref().map(patroni));
     let standby = format!("\"synchronous\":\"{}\"", hosts[cluster.member(&hosts[0], "sync_standby")].name());
