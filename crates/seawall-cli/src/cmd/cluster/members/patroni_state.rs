@@ -47,6 +47,11 @@ impl<'a> PatroniState<'a> {
         self.cluster.members.iter().map(|member| member.host.as_str()).filter(|host| self.is_running(host))
     }
 
+    /// Patroni leaves `{}` behind when it has handled a request.
+    fn is_switching_over(&self) -> bool {
+        self.json("failover").as_object().is_some_and(|request| !request.is_empty())
+    }
+
     /// False for a standby cluster, and for one that has not been created yet.
     fn takes_writes(&self) -> bool {
         self.key("initialize").is_some() && !self.json("config")["standby_cluster"].is_object()
@@ -98,7 +103,7 @@ pub(super) fn move_primary(
         let state = PatroniState::read(registry, cluster)?;
         if state.leader() == Some(host)
             && state.takes_writes()
-            && state.key("failover").is_none()
+            && !state.is_switching_over()
             && let Some(successor) = state.successor(region)
         {
             println!("Moving the primary of {} to {successor}.", cluster.scope);
