@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use super::survey::NO_REVISION;
 use crate::cmd::cluster::directory::{self, Staging};
 use crate::exit::Failure;
 
@@ -30,6 +31,11 @@ impl History {
             return Ok(History::default());
         }
         toml::from_str(&directory::read(&file)?).map_err(|error| Failure::cannot_read(&file, error.message()))
+    }
+
+    /// False if a host with this revision was last changed from another copy.
+    pub(super) fn knows(&self, revision: &str) -> bool {
+        revision == NO_REVISION || self.revisions.iter().any(|known| known == revision)
     }
 
     pub(super) fn write(&self, dir: &Path) -> Result<(), Failure> {

@@ -15,7 +15,7 @@ STATE=/var/lib/seawall-apply
 STAGE=/etc/.seawall-apply-${REVISION:=none}
 STAGED_BINARY=/usr/local/bin/.seawall-apply-$REVISION
 TEXT_BYTES_MAX=1048576
-PATRONICTL_TIMEOUT=90
+PATRONICTL_TIMEOUT=30
 # A signal returns before the process has acted on it. Patroni takes one loop.
 RELOAD_SECONDS=2
 
@@ -265,7 +265,7 @@ ask() {
 }
 
 patroni_control() {
-    timeout $PATRONICTL_TIMEOUT runuser -u postgres -- patronictl --config-file "$@"
+    runuser -u postgres -- timeout --verbose $PATRONICTL_TIMEOUT patronictl --config-file "$@"
 }
 
 backup() {

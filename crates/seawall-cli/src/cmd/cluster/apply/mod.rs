@@ -37,7 +37,7 @@ use self::role::Host;
 use self::rollout::Rollout;
 pub(super) use self::ssh::quote;
 use self::ssh::{Ssh, on_each};
-use self::survey::{NO_REVISION, Survey};
+use self::survey::Survey;
 use super::directory::{self, Manifest};
 use super::{Existing, names};
 use crate::cmd::terminal::{escape, print_line};
@@ -115,7 +115,7 @@ fn apply(dir: &Path, options: &Options) -> Result<(), Failure> {
     }
 
     // First, so that no host ever has a revision that this directory does not know.
-    record(&plans, &ssh.revision, &mut history);
+    record(&plans, &ssh.revision, options, &mut history);
     history.write(dir)?;
     carry_out(&ssh, &plans, options)?;
     print_line(if options.no_start { "The files are installed." } else { "The hosts match the directory." })
@@ -191,10 +191,11 @@ fn retire_removed(
     Ok(())
 }
 
-fn record(plans: &[Plan<'_>], revision: &str, history: &mut History) {
+fn record(plans: &[Plan<'_>], revision: &str, options: &Options, history: &mut History) {
     for plan in plans {
         history.hosts.insert(plan.host.name.clone());
-        if plan.found.revision != NO_REVISION && !history.revisions.contains(&plan.found.revision) {
+        // Another copy's run is accepted only if no host was left out, which may have its changes.
+        if options.hosts.is_empty() && !history.knows(&plan.found.revision) {
             history::append(&mut history.revisions, &plan.found.revision);
         }
         if !plan.steps.is_empty() {

@@ -7,7 +7,7 @@ use super::difference::Change;
 use super::effect::{self, Action};
 use super::history::History;
 use super::role::{Host, Kind, Role, Unit};
-use super::survey::{NO_REVISION, Record, Survey, digest};
+use super::survey::{Record, Survey, digest};
 use crate::cmd::cluster::patroni;
 use crate::config::SHIPPED;
 
@@ -39,7 +39,7 @@ impl<'a> Plan<'a> {
     /// What this plan would overwrite that did not come from this directory.
     pub(super) fn conflicts(&self, history: &History) -> Vec<String> {
         let name = &self.host.name;
-        let is_known = self.found.revision == NO_REVISION || history.revisions.contains(&self.found.revision);
+        let is_known = history.knows(&self.found.revision);
         if !is_known && (self.binary.is_some() || self.steps.iter().any(|step| !step.changes.is_empty())) {
             return vec![format!(
                 "{name} was last changed from another copy of this directory; use that copy"

@@ -65,7 +65,7 @@ impl Rollout<'_> {
         for server in step.role.servers.iter().filter(|server| step.has_action(&server.unit, Action::Restart))
         {
             if survey::is_primary(self.ssh, host, &server.data_dir)? {
-                switchover::run(self.ssh, step.host, server).map_err(refusal)?;
+                switchover::run(self.ssh, step.host, server)?;
                 self.ask(step, "--is-back", self.timeout).map_err(refusal)?;
                 self.ask(step, "--may-stop", self.timeout).map_err(refusal)?;
             }

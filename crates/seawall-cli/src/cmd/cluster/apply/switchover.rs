@@ -10,9 +10,9 @@ use super::ssh::Ssh;
 use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Patroni needs a few loops to promote a standby.
-const POLLS_MAX: usize = 30;
+const POLLS_MAX: usize = 15;
 
 /// A row of `patronictl list`.
 #[derive(Deserialize)]
@@ -29,16 +29,14 @@ pub(super) fn run(ssh: &Ssh, host: &Host, server: &Server) -> Result<(), Failure
     let rows = list(ssh, name, server)?;
     let Some(candidate) = candidate(&rows, &host.databases) else {
         return Err(Failure::Failed(format!(
-            "{name} is a primary, and no standby in its region can take over"
+            "{name} is a primary, and no standby in its region can take over; --force restarts it anyway"
         )));
     };
 
     report(name, &format!("moving the primary to {candidate}"));
-    // It exits 0 even if Patroni refuses.
-    let output = ssh.call(
-        name,
-        &["patroni_control", &server.config, "switchover", "--force", "--candidate", candidate],
-    )?;
+    // Its exit code says nothing: it is 0 if Patroni refuses, and a switchover goes on after a timeout.
+    let request = ["patroni_control", &server.config, "switchover", "--force", "--candidate", candidate];
+    let output = ssh.call(name, &request).unwrap_or_else(|error| error.to_string());
     let is_successor = |row: &Row| row.role == "Leader" && row.state == "running" && row.member != *name;
     for _ in 0..POLLS_MAX {
         if list(ssh, name, server).is_ok_and(|rows| rows.iter().any(is_successor)) {
@@ -47,7 +45,9 @@ pub(super) fn run(ssh: &Ssh, host: &Host, server: &Server) -> Result<(), Failure
         std::thread::sleep(POLL_INTERVAL);
     }
     let reason = escape(output.lines().last().unwrap_or_default());
-    Err(Failure::Failed(format!("{candidate} has not become the primary: {reason}")))
+    Err(Failure::Failed(format!(
+        "{candidate} has not become the primary; see `patronictl list` and Patroni's log\n  {reason}"
+    )))
 }
 
 fn list(ssh: &Ssh, host: &str, server: &Server) -> Result<Vec<Row>, Failure> {

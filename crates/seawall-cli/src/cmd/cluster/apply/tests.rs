@@ -6,7 +6,7 @@ use clap::Parser;
 use tempfile::TempDir;
 
 use super::effect::Action;
-use super::survey::{UnitState, digest};
+use super::survey::{NO_REVISION, UnitState, digest};
 use super::*;
 use crate::cmd::cluster::init::{self, InitArgs};
 
