@@ -85,6 +85,8 @@ fn is_excluded(path: &str) -> bool {
         // Addresses of live processes, and a copy of the shared tokens, which would lack later revocations. The shard
         // maps next to them are kept: a process that starts before the registry needs them.
         "discovery" => name.starts_with("discovery-") || name == "shared.tokens",
+        // The original's firing alerts, which are written again every five minutes.
+        "operator" => matches!(name, "alerts.json" | "alerts.new"),
         "backup" => name != "installation",
         _ => false,
     }
