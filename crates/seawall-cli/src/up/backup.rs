@@ -67,9 +67,15 @@ fn is_patroni_position(record: Vec<u8>) -> bool {
 
 /// Lets a restored directory's systems register at once if they use the registry of this process.
 pub(super) fn note_own_registry(data: &Path, systems: &[super::System], config: &Config) {
-    let port = format!(":{}", config.registry.listen.port());
+    let listen = config.registry.listen;
+    let own = ["127.0.0.1", "[::1]", "localhost", &config.up.advertise]
+        .map(|host| format!("{host}:{}", listen.port()));
     let is_own = systems.contains(&super::System::Registry)
-        && config.discovery.registry.iter().any(|address| address.ends_with(&port));
+        && config
+            .discovery
+            .registry
+            .iter()
+            .any(|address| own.contains(address) || *address == listen.to_string());
     if let Some(probation) = Probation::of(data).filter(|_| is_own)
         && let Err(error) = probation.note_own_registry()
     {
