@@ -92,7 +92,10 @@ pub(crate) fn run(args: TokenArgs) -> Result<ExitCode, Failure> {
         _ => Vec::new(),
     };
     let mut store: Box<dyn Store + '_> = match &args.file {
-        Some(path) => Box::new(file::FileStore::open(path, matches!(args.verb, Verb::Create { .. }))?),
+        Some(path) => Box::new(file::FileStore::open(
+            path,
+            matches!(args.verb, Verb::Create { .. } | Verb::Import { .. }),
+        )?),
         None => Box::new(registry::RegistryStore::open(&args.remote, &args.source, args.all_datacenters)?),
     };
     let tokens = store.list()?;
