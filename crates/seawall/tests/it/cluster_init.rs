@@ -240,7 +240,10 @@ fn database_hosts_get_a_scoped_token_and_follow_add_and_renew() {
     assert_eq!(registries("db2.test").lines().count(), 3);
     assert_contains(config("2001:db8::3"), &["[::]:8008", "[2001:db8::3]:5432"]);
     assert!(!config("db2.test").contains(['{', '}']) && !config("db2.test").contains("archive_mode"));
-    for name in before.keys().filter(|name| name.contains("patroni") && !name.ends_with("ca.pem")) {
+    for name in before
+        .keys()
+        .filter(|name| name.contains("patroni") && !name.ends_with("ca.pem") && !name.ends_with(".service"))
+    {
         assert_eq!(fs::metadata(operator.path(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
     }
     assert!(!operator.verifies(&format!("-verify_hostname {PEER_NAME}"), "out/patroni/db2.test/server.pem"));

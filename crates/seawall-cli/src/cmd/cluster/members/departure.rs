@@ -92,7 +92,7 @@ impl<'a> Departure<'a> {
 
     fn lock_out(&self) -> Result<(), Failure> {
         let registry = self.registry;
-        let tombstone = json!(self.addresses).to_string();
+        let tombstone = json!({ "addresses": self.addresses }).to_string();
         registry.put_key(&removed::server_key(&self.peer_address), tombstone.clone())?;
         // A host that has restarted meanwhile has its vote back.
         self.remove_vote()?;
@@ -171,7 +171,9 @@ fn addresses_of(registry: &Registry, host: &str) -> Result<BTreeSet<String>, Fai
 
     let key = removed::server_key(&registry.peer_address(host));
     for tombstone in registry.keys(&key)?.iter().filter(|entry| entry.key == key) {
-        addresses.extend(serde_json::from_slice::<Vec<String>>(&tombstone.value).unwrap_or_default());
+        let tombstone: Value = serde_json::from_slice(&tombstone.value).unwrap_or_default();
+        let known = tombstone["addresses"].as_array().into_iter().flatten();
+        addresses.extend(known.map(|address| text(address).to_owned()));
     }
 
     let servers = registry.list("/v1/catalog/service/consul")?;
