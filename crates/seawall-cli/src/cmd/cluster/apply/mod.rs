@@ -35,7 +35,6 @@ use self::plan::Plan;
 pub(super) use self::removed::stop_host;
 use self::role::Host;
 use self::rollout::Rollout;
-pub(super) use self::ssh::quote;
 use self::ssh::{Ssh, on_each};
 use self::survey::Survey;
 use super::directory::{self, Manifest};

@@ -25,7 +25,7 @@ const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 const CONNECTIONS_MAX: usize = 8;
 
 /// `text` as one word of a shell command.
-pub(in crate::cmd::cluster) fn quote(text: &str) -> String {
+fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
