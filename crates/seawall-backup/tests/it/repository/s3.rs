@@ -173,7 +173,7 @@ fn idle_hour_takes_few_requests_and_stays_restorable() {
             });
         }
     };
-    idle(2);
+    idle(4);
     let before = requests.load(Ordering::SeqCst);
     let early = site.clock.wall();
     idle(8);
