@@ -317,7 +317,7 @@ pub(super) fn fill(template: &str, values: &[(&str, String)]) -> String {
 pub(super) fn write_certificate(root: &Path, name: &str, authority: &Authority) -> Result<PathBuf, Failure> {
     let dir = root.join(DIRECTORY).join(name);
     directory::create(&dir)?;
-    directory::write_public(&dir.join(super::renewer::UNIT_NAME), super::renewer::UNIT)?;
+    directory::write(&dir.join(super::renewer::UNIT_NAME), super::renewer::UNIT)?;
     let certificate = authority.issue(name, vec![name.to_owned()], &[ServerAuth])?;
     directory::write(&dir.join(CERTIFICATE), certificate).map(|()| dir)
 }

@@ -27,7 +27,7 @@ fn process_starts_with_an_expired_certificate_and_follows_its_raft_keys() {
     assert!(!operator.verifies("", "out/192.0.2.1/node.pem"));
 
     let site = Site::temporary();
-    let raft = seawall_testkit::free_address();
+    let raft = seawall_testkit::free_address().unwrap();
     let file = |name| operator.path("out/192.0.2.1").join(name);
     let files =
         [("tls.cert_file", "node.pem"), ("tls.ca_file", "ca.pem"), ("registry.cluster.key_file", "raft.key")];
