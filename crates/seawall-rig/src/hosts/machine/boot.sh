@@ -51,6 +51,8 @@ fi
 # Two machines in one cgroup would take each other's services for their own.
 for cgroup; do echo $$ >"$cgroup/cgroup.procs"; done
 mount --no-mtab --types tmpfs none /run
-exec systemd-nspawn --quiet --boot --directory "$root" --machine "$name" --register=no --keep-unit \
-    --kill-signal=SIGKILL --console=passive --link-journal=no --resolv-conf=off --timezone=off \
+# A container outlives a killed systemd-nspawn, but not the process namespace around it.
+exec unshare --pid --mount-proc --kill-child sh -c '"$@" & wait $!' sh \
+    systemd-nspawn --quiet --boot --directory "$root" --machine "$name" --register=no --keep-unit \
+    --console=passive --link-journal=no --resolv-conf=off --timezone=off \
     --bind-ro /usr --bind "$root/local:/usr/local" --bind-ro /etc/hosts --bind "$shared:/srv/shared"
