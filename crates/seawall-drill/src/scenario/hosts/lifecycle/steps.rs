@@ -81,7 +81,7 @@ async fn upgrade(run: &Lifecycle<'_>) -> Result<(), DrillError> {
 
     let expected = fs::read(binary).map_err(DrillError::setup("read the binary"))?;
     let is_running = format!(
-        "for unit in seawall seawall-backup seawall-relay seawall-renew; do
+        "for unit in seawall seawall-backup seawall-relay; do
             test /proc/$(systemctl show --value -p MainPID $unit)/exe -ef {INSTALLED}
         done"
     );
