@@ -298,7 +298,8 @@ async fn unhealthy_member_hands_over_only_to_a_healthy_one() {
 #[tokio::test]
 async fn member_that_the_registry_refuses_gives_up_its_ranges() {
     let store = Store::new(None);
-    let (a, b) = (store.join("a").await, store.join("b").await);
+    let a = store.join("a").await;
+    let b = store.join("b").await;
     store.settle(&[&a, &b]).await;
     a.host.node().tokens.suspend(seawall_net::access::Suspension::Refused);
     store.run_until(&[&a, &b], || b.ranges().len() == RANGES).await;

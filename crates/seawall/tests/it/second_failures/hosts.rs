@@ -145,8 +145,8 @@ fn patroni_needs_no_registry_on_its_host_and_a_power_cut_keeps_the_history() {
 
     let synchronous = &hosts[cluster.member(&hosts[0], "sync_standby")];
     let primary = cluster.member(synchronous, "leader");
-    members[cluster.member(synchronous, "replica")] = None;
-    processes[primary] = None;
+    drop(members[cluster.member(synchronous, "replica")].take());
+    drop(processes[primary].take());
     let logged = log(&hosts[primary], "patroni").len();
     eventually("the primary keeps renewing its key", || {
         log(&hosts[primary], "patroni")[logged..].matches("the leader with the lock").count() >= 15

@@ -8,8 +8,8 @@ use super::ADDRESS;
 use crate::cmd::cluster::directory;
 use crate::exit::Failure;
 
-pub(crate) const UNIT_NAME: &str = "seawall-relay.service";
-pub(crate) const REGISTRIES: &str = "registries";
+const UNIT_NAME: &str = "seawall-relay.service";
+const REGISTRIES: &str = "registries";
 const UNIT: &str = include_str!("seawall-relay.service");
 
 /// Writes the unit and the list of servers for `host`. Its own server comes first, which no other host's loss affects.

@@ -20,7 +20,7 @@ use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-pub(super) use self::files::*;
+pub(super) use self::files::{adopt, write_files};
 use self::probe::Prober;
 use crate::config::Log;
 use crate::exit::Failure;
