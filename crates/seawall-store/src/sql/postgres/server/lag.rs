@@ -158,8 +158,9 @@ impl Lag {
             && self.server.has_host_in(region)
     }
 
+    /// Within half the bound, or a region that is still catching up would hold writes a moment later.
     fn is_following(&self, region: &str) -> bool {
-        let max = self.bound.borrow().max;
+        let max = self.bound.borrow().max / 2;
         let timeline = self.server.primary.timeline();
         let state = self.lock();
         let until = state.followed_until.get(region).filter(|_| state.timeline == timeline);
