@@ -28,6 +28,8 @@ pub(super) struct ClusterState {
     /// The last primary, in synchronous mode.
     pub(super) sync_leader: Option<String>,
     pub(super) sync_standbys: Vec<String>,
+    /// The member that was asked for as the leader.
+    pub(super) candidate: Option<String>,
     /// The WAL position that the leader last published.
     pub(super) position: u64,
     /// That of the cluster's last primary.
@@ -89,6 +91,7 @@ impl ClusterState {
             servers: keys.iter().filter_map(server).collect(),
             sync_leader: sync["leader"].as_str().map(str::to_owned),
             sync_standbys: standbys.map(|name| name.trim().to_owned()).collect(),
+            candidate: json("failover")["member"].as_str().map(str::to_owned),
             position: json("status")["optime"].as_u64().unwrap_or(0),
             timeline: history
                 .as_array()
@@ -178,6 +181,8 @@ impl ClusterState {
     /// Asks for `member` as the leader. With a leader this is a switchover, which Patroni does without loss.
     pub(super) fn request_leader(&self, cluster: &Cluster, member: &str) -> Option<Write> {
         let request = json!({ "leader": self.leader, "member": member });
-        (!self.has("failover")).then(|| self.write(cluster, "failover", Some(request), "change the leader"))
+        // Patroni leaves `{}` after a request, and one for a member that was lost can stay for good.
+        let is_pending = self.candidate.as_ref().is_some_and(|host| self.servers.contains_key(host));
+        (!is_pending).then(|| self.write(cluster, "failover", Some(request), "change the leader"))
     }
 }

@@ -213,9 +213,7 @@ impl World {
         let Node { host, cluster, role, .. } = &self.nodes[index];
         let (host, cluster, was) = (host.clone(), *cluster, *role);
         let state = ClusterState::parse(self.keys[cluster].clone());
-        let named = self.keys[cluster]
-            .get("failover")
-            .map(|(text, _)| text.contains(&format!("\"member\":\"{host}\"")));
+        let named = state.candidate.as_ref().map(|candidate| *candidate == host);
         let is_synchronous = state.sync_leader.as_ref().is_none_or(|last| *last == host)
             || state.sync_standbys.contains(&host);
         let mut has_lock = state.leader.as_ref() == Some(&host);
@@ -229,7 +227,7 @@ impl World {
                 .for_each(|node| node.log = log.clone());
         } else if state.leader.is_none() && named.unwrap_or(is_synchronous) {
             self.put(cluster, "leader", host.clone().into());
-            self.keys[cluster].remove("failover");
+            self.put(cluster, "failover", json!({}));
             has_lock = true;
         }
         let role = match (has_lock, state.is_standby()) {
