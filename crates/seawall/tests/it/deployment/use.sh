@@ -1,3 +1,4 @@
+# shellcheck shell=bash disable=SC2154 # The page's commands set $short.
 # Uses every system through the balancers after the page's commands. Each name resolves to another host.
 at() { seawall "$1" --addr "https://$1.example.org:8443" "${@:2}"; }
 field() { grep -o "\"$1\":\"[^\"]*\"" | sed -n "${2:-1}p" | cut -d'"' -f4; }
@@ -35,8 +36,8 @@ contains "$CONTENT" <tail.out
 for host in sw{1,2,3}.example.org; do
     curl --cacert cluster/ca.pem --silent --fail --oauth2-bearer "$(cat cluster/metrics.token)" \
         "https://$host:7010/metrics" | contains seawall_links
-    ssh root@$host seawall status --config /etc/seawall/seawall.toml --wait 2m
-    ssh root@$host seawall config show --config /etc/seawall/seawall.toml
+    ssh "root@$host" seawall status --config /etc/seawall/seawall.toml --wait 2m
+    ssh "root@$host" seawall config show --config /etc/seawall/seawall.toml
 done
 [ "$(curl --cacert cluster/ca.pem --silent --output /dev/null --write-out '%{http_code}' \
     https://registry.example.org:8443/v1/kv/note)" = 403 ]

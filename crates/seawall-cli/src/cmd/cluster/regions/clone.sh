@@ -1,5 +1,7 @@
+# shellcheck shell=sh
 # Copies a server from the one that it will follow; Patroni runs it. Patroni's own method gives up after 5 s and then
 # exits, so a standby cluster could not start before its home.
+bin_dir="{bin_dir}"
 for argument; do
   case $argument in
     --connstring=*) source=${argument#*=} ;;
@@ -8,7 +10,7 @@ for argument; do
 done
 wait_for_source() {
   attempts=300
-  until error=$({bin_dir}/psql --no-psqlrc --no-password --dbname="$source replication=true" --command=IDENTIFY_SYSTEM 2>&1); do
+  until error=$("$bin_dir/psql" --no-psqlrc --no-password --dbname="$source replication=true" --command=IDENTIFY_SYSTEM 2>&1); do
     attempts=$((attempts - 1))
     [ $((attempts % 10)) != 9 ] || echo "waiting for the server to copy: $error" >&2
     [ $attempts != 0 ] || exit 1
@@ -18,7 +20,7 @@ wait_for_source() {
 # A copy fails if its source is promoted or restarted meanwhile. pg_basebackup then empties the directory.
 for _ in 1 2 3 4 5; do
   wait_for_source
-  {bin_dir}/pg_basebackup --no-password --dbname="$source" --pgdata="$data" --wal-method=stream --checkpoint=fast && exit 0
+  "$bin_dir/pg_basebackup" --no-password --dbname="$source" --pgdata="$data" --wal-method=stream --checkpoint=fast && exit 0
   sleep 2
 done
 exit 1
