@@ -318,7 +318,7 @@ fn laptop_moves_into_a_patroni_cluster_which_is_lost_and_restored_twice() {
     assert_contains(&rig.restore("sw3", &until), &["stays empty", "backup of both1", "files restore"]);
     assert_contains(&rig.restore("db3", &until), &["Patroni copies it from both1"]);
     assert_contains(&rig.restore("both2", &until), &["from snapshot", "Patroni copies it from both1"]);
-    assert_contains(&rig.restore("both1", &until), &["from backup", "--now patroni seawall"]);
+    assert_contains(&rig.restore("both1", &until), &["from backup", "seawall cluster apply"]);
 
     // A standby that starts first must not create a database.
     let _processes = rig.up("");

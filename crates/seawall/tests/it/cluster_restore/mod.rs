@@ -101,7 +101,7 @@ fn database_and_registry_return_to_one_moment_and_archiving_continues() {
         killed.kill().unwrap();
         killed.wait().unwrap();
     }
-    assert_contains(&stdout_of(&restore(&until)), &["--now postgresql seawall"]);
+    assert_contains(&stdout_of(&restore(&until)), &["--now postgresql", "seawall cluster apply"]);
     assert_eq!(stdout_of(&restore(&until)).matches("is already restored").count(), 2);
     assert_exit(&restore(&[]), 1, &["is restored to", &moment]);
     assert_eq!(postgres.data().metadata().unwrap().uid(), postgres.dir().metadata().unwrap().uid());
