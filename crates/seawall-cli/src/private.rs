@@ -36,7 +36,7 @@ fn is_ours(name: &str) -> bool {
     let (stem, suffix) = name.split_at(name.find(['-', '.']).unwrap_or(name.len()));
     let is_system =
         System::ALL.iter().any(|system| system.name() == stem) || stem == seawall_links::analytics::SET;
-    matches!(name, "format" | "agent" | "backup" | "discovery" | "witness" | "seawall.pid")
+    matches!(name, "format" | "agent" | "backup" | "discovery" | "witness" | "seawall.pid" | "reserve.tmp")
         || matches!(name, "registry-gossip" | "forgotten" | "installation.json" | "installation.lock")
         || (is_system && suffix == ".not-restored")
         || (is_system && (suffix.is_empty() || suffix.contains(".db") || suffix.ends_with(".lock")))
