@@ -114,6 +114,26 @@ groups:
           summary: "{{ $labels.instance }}: is not ready"
           action: "Run `seawall status`, which names the cause. See docs/troubleshooting.md#a-system-is-down-or-not-ready"
 
+      - alert: SeawallHealth
+        expr: |
+          max by (job, code) (seawall_operator_findings{
+            code!~"instance-(down|degraded)|registry-(unreadable|no-leader|quorum)|backup-failing|certificate-expiry"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The health check {{ $labels.code }} has findings"
+          action: "Run `seawall doctor`, which names each finding and its remedy. See docs/troubleshooting.md#a-system-is-down-or-not-ready"
+
+      - alert: SeawallHealth
+        expr: |
+          max by (job, code) (seawall_operator_findings{level=~"failing|data at risk",
+            code!~"instance-(down|degraded)|registry-(unreadable|no-leader|quorum)|backup-failing|certificate-expiry"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The health check {{ $labels.code }} has findings"
+          action: "Run `seawall doctor`, which names each finding and its remedy. See docs/troubleshooting.md#a-system-is-down-or-not-ready"
+
       - alert: SeawallQuorum
         expr: |
           seawall_registry_failure_tolerance == 0 and seawall_registry_is_leader == 1 and seawall_registry_voters > 1

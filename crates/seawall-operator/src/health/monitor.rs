@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::facts::Reader;
 use super::signals::Signals;
-use super::{Assessment, Observation, assess, database};
+use super::{Assessment, Level, Observation, assess, checks, database};
 use crate::Context;
 use crate::collect::{Cluster, Instance};
 
@@ -72,7 +72,9 @@ async fn watch_hosts(context: &Context, interval: Duration) {
     let Context { host, peers, health, .. } = context;
     let gauges =
         host.metrics.gauges::<Labels>("findings", "Findings of the health checks, by code and level");
-    let mut counts = BTreeMap::<Labels, i64>::new();
+    // A metric without any series would not be exported.
+    let first = [("code", checks::HOST_UNKNOWN.code), ("level", Level::Unknown.as_str())];
+    let mut counts = BTreeMap::<Labels, i64>::from([(first, 0)]);
     let mut updates = context.cluster.clone();
     drop(
         updates.wait_for(|cluster| cluster.instances.iter().any(|own| own.is_up() || own.has_failed())).await,

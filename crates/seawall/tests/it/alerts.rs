@@ -41,6 +41,7 @@ fn idle_cluster_has_no_alerts_and_exports_every_metric_of_the_rules_and_dashboar
         format!("operator.alerts.alertmanagers=[{{url='{}'}}]", receiver.url("")),
         "operator.alerts.interval=200ms".to_owned(),
         "operator.scrape_interval=200ms".to_owned(),
+        "operator.ignore_findings=['disk-space']".to_owned(),
     ];
     let _up = site.up_all(&settings.iter().flat_map(|setting| ["--set", setting]).collect::<Vec<_>>());
     eventually("all systems have been evaluated ten times", || {

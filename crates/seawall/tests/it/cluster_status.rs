@@ -94,7 +94,8 @@ fn status_shows_every_host_including_those_that_are_down() {
     c.silence().unwrap();
     eventually("the silent host is shown as failed", || {
         let report = status("registry");
-        column(&report, "systems", "healthy") == json!([true, true, false])
+        // The configuration now names the added host too, which never starts.
+        column(&report, "systems", "healthy") == json!([true, true, false, false])
             && report["problems"] == json!(["the registry member 10.0.0.3 has failed"])
     });
     eventually("--local ignores it", || status("registry --local")["healthy"] == true);

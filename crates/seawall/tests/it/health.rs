@@ -68,7 +68,8 @@ fn wrong_clock_and_differing_setting_fail_doctor_but_not_status() {
     needs!(FAKETIME);
     let site = Site::temporary();
     let args = ["registry", "links", "--config", &configure(&site, "")];
-    let _first = site.start(&args);
+    let mut first = site.up_with(&args, site.settings());
+    first.wait_ready(&[site.registry, site.links]);
 
     let other = Site {
         links: SocketAddr::from(([127, 0, 0, 2], site.links.port())),
