@@ -56,6 +56,7 @@ use seawall_net::listeners::BindError;
 use seawall_policy::Rng;
 
 pub use config::Config;
+pub use seawall_consensus::Secret;
 use service::RegistryError;
 
 #[derive(Debug, thiserror::Error)]

@@ -2,7 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `page`, `login` | who is asking, what their scopes allow, and the frame around the content |
+//! | `page`, `login`, `session_key` | who is asking, what their scopes allow, and the frame around the content |
 //! | `actions` | everything that changes something |
 //! | `series`, `chart`, `topology`, `view` | queries, pictures, badges and numbers |
 //! | the others | one page each |
@@ -14,6 +14,7 @@ mod actions;
 mod alerts;
 mod balancers;
 mod chart;
+mod health;
 mod keys;
 mod login;
 mod overview;
@@ -23,6 +24,7 @@ mod registry;
 mod resilience;
 mod scaling;
 mod series;
+mod session_key;
 mod storage;
 mod systems;
 mod topology;
@@ -42,7 +44,7 @@ use seawall_net::access::Level;
 use seawall_net::host::Fault;
 use seawall_net::page::{Assets, Login, Site, assets, redirect};
 use seawall_net::problem::Problem;
-use seawall_net::random;
+use tokio::sync::watch;
 
 use self::page::Page;
 use crate::alerts::Alerts;
@@ -54,8 +56,9 @@ use crate::{Config, Context};
 const HOME: &str = "/console";
 const SITE: Site = Site::new("Seawall", HOME);
 /// The last one is shown only in a cluster with regions.
-const NAVIGATION: [(&str, &str); 9] = [
+const NAVIGATION: [(&str, &str); 10] = [
     ("Overview", HOME),
+    ("Health", "/console/health"),
     ("Systems", "/console/systems"),
     ("Balancers", "/console/balancers"),
     ("Registry", "/console/registry"),
@@ -76,7 +79,7 @@ struct Console {
     regions: Regions,
     drills: Arc<Drills>,
     series: series::Series,
-    login: Arc<Login>,
+    login: watch::Receiver<Arc<Login>>,
 }
 
 /// Whether the path belongs to [`routes`], which checks the session itself.
@@ -98,8 +101,7 @@ pub(crate) fn routes(
         regions,
         drills: Drills::open(data_dir, host),
         series: series::Series::new(context, config.scrape_interval),
-        // Never stored: a restart signs everyone out.
-        login: Login::new(SITE, &random::bytes::<32>()?, config.listener.listen, host),
+        login: session_key::follow(config, host)?,
     };
     let router = Router::new()
         .route("/", get(async || redirect(HOME)))
@@ -138,6 +140,7 @@ async fn dispatch(page: &Arc<Page>, body: Body) -> Result<Response, Problem> {
     }
     match path {
         "" => page.compute(overview::show).await,
+        "/health" => page.compute(health::show).await,
         "/balancers" => Ok(balancers::show(page).await),
         "/registry" => Ok(registry::services(page).await),
         "/registry/service" => Ok(registry::service(page).await),

@@ -48,7 +48,7 @@ pub(crate) use read::ReadConnection;
 pub(crate) use schema::{Epochs, is_colocated, is_unused, open_shard, shards};
 pub(crate) use server::Lag;
 use server::ServerErrorKind;
-pub use server::{LagBound, RegionError, Server, ServerError, UrlError};
+pub use server::{HostSession, LagBound, RegionError, Server, ServerError, UrlError};
 pub(crate) use standby::StandbyConnection;
 pub(crate) use write::WriteConnection;
 

@@ -10,11 +10,11 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use seawall_consensus::Secret;
 use seawall_net::clock::SystemClock;
 use seawall_net::tls::{ClientOptions, client_config, explain};
 use seawall_net::transport::Connector;
 use seawall_policy::Clock;
+use seawall_registry::Secret;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
