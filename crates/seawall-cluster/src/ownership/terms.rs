@@ -201,7 +201,17 @@ impl Terms {
         let warn = |error: &_| {
             tracing::warn!(system = self.system, shard = shard.index(), %error, "cannot claim ranges yet");
         };
-        shard.claim_all(scopes).await.inspect_err(warn).ok()
+        // A database that has just failed must not hold up the others' ranges until the claim's deadline.
+        let lapsed = async {
+            while self.databases.reaches(shard.index()) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            claim = shard.claim_all(scopes) => claim.inspect_err(warn).ok(),
+            () = lapsed, if self.databases.all.len() > 1 => None,
+        }
     }
 
     /// Ends the starts. Those without a term become idle again.
