@@ -21,6 +21,7 @@ fn configure(site: &Site, keys: &str) -> String {
 }
 
 /// Waits until `seawall doctor ARGS` reports exactly `codes`.
+#[expect(clippy::print_stderr, reason = "shown if the wait times out")]
 fn wait_for_findings(site: &Site, args: &[&str], codes: &[&str]) -> Value {
     let mut report = Value::Null;
     eventually(&format!("the findings are {codes:?}"), || {

@@ -139,8 +139,7 @@ impl<'a> Observer<'a> {
                 Signals::from_metrics(&instance.host, &String::from_utf8_lossy(&page), self.clock.wall());
             Some((instance.address.clone(), signals))
         };
-        let reads =
-            instances.iter().filter(|instance| instance.shows_details()).map(|instance| read(instance));
+        let reads = instances.iter().filter(|instance| instance.shows_details()).map(read);
         stream::iter(reads).buffered(CONCURRENT_REQUESTS_MAX).filter_map(std::future::ready).collect().await
     }
 

@@ -96,7 +96,7 @@ async fn served_routes(secured: &Secured, port: &str, addr: SocketAddr) -> BTree
     routes.extend((port == "links").then(|| "GET /{code}".to_owned()));
     // An upgrade, which no router sees.
     routes.extend((port == "graph").then(|| "GET /-/peer".to_owned()));
-    let ops = ["/-/healthy", "/-/ready", "/metrics"].into_iter().filter(|_| port != "ranker");
+    let ops = ["/-/healthy", "/-/ready", "/-/facts", "/metrics"].into_iter().filter(|_| port != "ranker");
     for path in paths_in_source(port).into_iter().chain(ops.map(str::to_owned)) {
         for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
             let route = format!("{method} {path}");
