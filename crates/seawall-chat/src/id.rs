@@ -171,7 +171,7 @@ mod tests {
         let mut generator = IdGenerator::new(1023);
         let mut last = generator.next_after(Id(0), wall(5000));
         for ms in std::iter::repeat_n(5000, 10_000).chain([1, 4999, 5001, 9000]) {
-            let next = generator.next_after(Id(0), wall(ms));
+            let next = generator.next_after(last, wall(ms));
             assert!(next > last, "{next} after {last}");
             assert_eq!(next.0 >> INCREMENT_BITS & 1023, 1023);
             last = next;
