@@ -207,39 +207,50 @@ async fn missing_process_does_not_matter_after_a_synchronous_promotion() {
     assert!(survives_a_missing_process("s1").await);
 }
 
-/// The history after a power cut of the process and the server, which then starts as a standby with these further
-/// settings and is promoted, as Patroni does.
-async fn history_after_power_cut(settings: &str) -> u64 {
-    let mut server = Cluster::start_new(&[]).await.unwrap();
-    let run = |server: &Cluster, sql: &str| server.psql(sql.as_bytes()).unwrap();
-    run(
-        &server,
-        "CREATE ROLE app LOGIN; CREATE DATABASE app OWNER app; ALTER ROLE app SET seawall.standby_name = 'db1';",
-    );
+/// A server with a name, and a process that has saved what it has seen there and has then lost it.
+async fn with_saved_evidence() -> (Cluster, Engine) {
+    let server = Cluster::start_new(&[]).await.unwrap();
+    server.psql(b"CREATE ROLE app LOGIN; CREATE DATABASE app OWNER app;").unwrap();
+    server.psql(b"ALTER ROLE app SET seawall.standby_name = 'db1'").unwrap();
     let address = VirtualAddress::to(&server);
     let e = Engine::on(Some(address.url()), 1);
     e.commit(increment(1)).await;
     eventually("the evidence is saved", async || e.data().join("witness/test_0").exists()).await;
-
     address.switch(None);
-    run(&server, settings);
-    std::fs::write(format!("{}/standby.signal", run(&server, "SHOW data_directory").trim()), "").unwrap();
-    server.crash().await.unwrap();
-    server.start().await.unwrap();
-    server.promote();
+    (server, e)
+}
+
+fn history_after_restart(e: &Engine, server: &Cluster) -> u64 {
     e.open(Some(&url(&[server.address()])), TABLES).unwrap().get(0).history()
 }
 
 #[tokio::test]
 async fn power_cut_keeps_the_history_although_the_timeline_rises() {
     needs!(POSTGRES);
-    assert_eq!(history_after_power_cut("").await, 0);
+    let (mut server, e) = with_saved_evidence().await;
+
+    // Patroni starts it as a standby, and promotes it.
+    let data = server.psql(b"SHOW data_directory").unwrap();
+    std::fs::write(format!("{}/standby.signal", data.trim()), "").unwrap();
+    server.crash().await.unwrap();
+    server.start().await.unwrap();
+    server.promote();
+    assert_eq!(history_after_restart(&e, &server), 0);
 }
 
 #[tokio::test]
 async fn recovery_to_a_point_in_time_is_not_taken_for_a_power_cut() {
     needs!(POSTGRES);
-    assert_ne!(history_after_power_cut("ALTER SYSTEM SET recovery_target_time = '2100-01-01'").await, 0);
+    let (server, e) = with_saved_evidence().await;
+
+    let target = ["recovery_target_name=earlier", "recovery_target_action=promote"];
+    let copy = server.start_standby("copy", &target).await.unwrap();
+    server.psql(b"SELECT pg_create_restore_point('earlier'); CREATE TABLE later ();").unwrap();
+    eventually("the copy is promoted", async || {
+        copy.psql(b"SELECT pg_is_in_recovery()").is_ok_and(|output| output == "f\n")
+    })
+    .await;
+    assert_ne!(history_after_restart(&e, &copy), 0);
 }
 
 #[tokio::test]
