@@ -32,7 +32,8 @@ impl Rig {
     }
 
     fn script(&self, text: &str) -> String {
-        format!("cd {}; PATH=$PWD:$PATH\n{text}", self.dir.display())
+        // The test's TMPDIR may be in /dev/shm, of which Patroni's hosts have their own.
+        format!("unset TMPDIR; cd {}; PATH=$PWD:$PATH\n{text}", self.dir.display())
     }
 
     fn start(&self, host: &str, name: &str, script: &str) -> Process {

@@ -54,7 +54,8 @@ fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
 
     let capture = Capture::start(&network).unwrap();
     let pages = PAGES.map(manual::read).concat();
-    let blocks = manual::commands(&pages);
+    // A page's last output may lack a line end.
+    let blocks = PAGES.map(|page| manual::commands(&manual::read(page))).join("echo\n");
     let prelude = "PATH=$BINARY_DIR:$PATH\ntrap 'echo \"failed: $BASH_COMMAND\" >&2' ERR\n";
     let script = [prelude, &blocks, include_str!("use.sh"), include_str!("apply.sh")].concat();
     let environment = [

@@ -18,8 +18,8 @@ at registry kv get note | contains "$CONTENT"
 object=$(at graph obj add user "name=$CONTENT")
 at graph obj get "$object" | contains "$CONTENT"
 
-at feed user create bob Bob >bob.token
-at feed user create eve Eve >eve.token
+at feed user create --operator bob Bob >bob.token
+at feed user create --operator eve Eve >eve.token
 at feed --token-file bob.token follow eve
 at feed --token-file eve.token post "$CONTENT"
 in_feed() { at feed --token-file bob.token home | contains "$CONTENT"; }

@@ -6,6 +6,7 @@ use seawall_graph::id::{Id, LogicalShard};
 use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
+use tokio::task::block_in_place;
 
 use crate::harness::{Site, http_get};
 use crate::reopened_store::metric;
@@ -16,8 +17,11 @@ const SYSTEMS: [&str; 3] = ["chat", "graph", "feed"];
 async fn until_serving(site: &Site, expected: std::ops::RangeInclusive<u64>) {
     for (system, addr) in SYSTEMS.into_iter().zip([site.chat, site.graph, site.feed]) {
         eventually(&format!("{system} is ready with {expected:?} ranges"), async || {
-            let owned = metric(addr, &format!("seawall_{system}_ranges_owned"));
-            owned.is_some_and(|owned| expected.contains(&owned)) && http_get(addr, "/-/ready").status == 200
+            block_in_place(|| {
+                let owned = metric(addr, &format!("seawall_{system}_ranges_owned"));
+                owned.is_some_and(|owned| expected.contains(&owned))
+                    && http_get(addr, "/-/ready").status == 200
+            })
         })
         .await;
     }
@@ -47,18 +51,18 @@ async fn survivor_stays_ready_and_serves_the_database_that_is_left() {
     let survivor = Site::temporary();
     let mut other = Site::temporary();
     other.registry = survivor.registry;
-    let _up = survivor.start(&[&["registry"], &args[..]].concat());
+    let _up = block_in_place(|| survivor.start(&[&["registry"], &args[..]].concat()));
     let mut client = GraphClient::new(survivor.graph_resp);
 
     for (lost, kept) in [(1, 0), (0, 1)] {
-        let process = other.start(&args);
+        let process = block_in_place(|| other.start(&args));
         until_serving(&other, 100..=156).await;
         // One server is silent, and the other refuses connections.
         if lost == 0 { servers[lost].freeze(true) } else { servers[lost].crash().await }.unwrap();
         until_serving(&survivor, 1..=127).await;
         assert_writable(&mut client, kept, kept).await;
 
-        drop(process);
+        block_in_place(|| drop(process));
         until_serving(&survivor, 128..=128).await;
         assert_writable(&mut client, kept, kept).await;
         let id = ids_on(lost).next().unwrap();
