@@ -8,7 +8,7 @@ use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 use tokio::task::block_in_place;
 
-use crate::harness::{Site, http_get};
+use crate::harness::{Site, http_get, request};
 use crate::reopened_store::metric;
 
 const SYSTEMS: [&str; 3] = ["chat", "graph", "feed"];
@@ -65,10 +65,10 @@ async fn survivor_stays_ready_and_serves_the_database_that_is_left() {
         block_in_place(|| drop(process));
         until_serving(&survivor, 128..=128).await;
         assert_writable(&mut client, kept, kept).await;
-        let id = ids_on(lost).next().unwrap();
+        let path = format!("/v1/objects/{}", ids_on(lost).next().unwrap());
         eventually("writes to the lost shard are refused", async || {
-            let reply = client.send_once(&["OBJ.DELETE", &id]).await;
-            matches!(reply, Some(Reply::Error(text)) if text.starts_with("READONLY"))
+            let response = block_in_place(|| request(survivor.graph, "DELETE", &path, "localhost", &[], b""));
+            response.status == 503 && response.text().contains("read-only")
         })
         .await;
 
