@@ -137,6 +137,12 @@ impl Client {
         Client(Arc::new(Inner { clock, tasks, connector, idle: Mutex::default() }))
     }
 
+    /// A client with the same settings, whose connections this one cannot take.
+    #[must_use]
+    pub fn with_own_pool(&self) -> Client {
+        Client::with_connector(self.0.clock.clone(), self.0.tasks.clone(), self.0.connector.clone())
+    }
+
     /// Sends a request and reads the whole response.
     ///
     /// # Errors

@@ -77,6 +77,9 @@ pub const DATACENTER_HEADER: &str = "x-seawall-datacenter";
 pub struct Registries {
     list: Arc<RegistryList>,
     client: Client,
+    /// If a blocking query took the probes' connection, the next probe would wait for a handshake. At an overloaded
+    /// registry it would time out, and make all callers reconnect.
+    probe_client: Client,
     credential: Credential,
 }
 
@@ -221,7 +224,7 @@ impl RegistryList {
 
 impl Registries {
     pub(crate) fn new(list: Arc<RegistryList>, client: Client) -> Registries {
-        Registries { list, client, credential: Credential::Process }
+        Registries { list, probe_client: client.with_own_pool(), client, credential: Credential::Process }
     }
 
     /// A client for the registries at `addresses` (`host:port`), instead of those in `[discovery]`.
@@ -555,7 +558,8 @@ impl Registries {
         let turn = registry.turn.load(Ordering::Relaxed);
         let result = match self.list.resolver.resolve(address).await {
             Ok(addrs) => {
-                let result = self.client.call(addrs[turn % addrs.len()], request, timeout, BODY_MAX).await;
+                let client = if path == PROBE_PATH { &self.probe_client } else { &self.client };
+                let result = client.call(addrs[turn % addrs.len()], request, timeout, BODY_MAX).await;
                 result.map_err(|error| Failure {
                     reason: format!("registry {address}: {}", chain(&error)),
                     reached: error.reached,

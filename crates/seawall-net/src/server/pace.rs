@@ -2,62 +2,101 @@
 //!
 //! A runtime polls ready tasks in order, so a Raft heartbeat or a lease renewal would wait behind the signatures of
 //! every client that reconnects after a fault. The lost leadership then makes more clients reconnect.
+//!
+//! The newest client goes first. Once clients arrive faster than they are served, the oldest is always about to time out.
+//! In order of arrival every handshake would be wasted, and the retries would keep it that way.
 
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 
 use tokio::io::Interest;
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, Semaphore};
 
 /// Limits how many futures are queued to run at once. One that waits for its peer holds no permit, so a slow client
 /// cannot block the others.
 pub(super) struct Pacer {
     first_steps: Semaphore,
+    /// The clients that wait for `first_steps`, whose own queue is in order of arrival.
+    waiting: Notify,
     /// Separate, so that a handshake that has begun does not wait behind all new clients again.
     later_steps: Semaphore,
 }
 
+/// The permit for a client's first step. Dropping it wakes the newest waiting client.
+pub(super) struct FirstTurn<'a>(&'a Pacer);
+
+impl Drop for FirstTurn<'_> {
+    fn drop(&mut self) {
+        self.0.first_steps.add_permits(1);
+        self.0.waiting.notify_last();
+    }
+}
+
 impl Pacer {
     pub(super) fn new(workers: usize) -> Pacer {
-        Pacer { first_steps: Semaphore::new(workers.max(1)), later_steps: Semaphore::new(workers.max(1)) }
+        Pacer {
+            first_steps: Semaphore::new(workers.max(1)),
+            waiting: Notify::new(),
+            later_steps: Semaphore::new(workers.max(1)),
+        }
     }
 
     /// Waits for a client's first turn. `None` as soon as it has closed the connection: under overload, the turns of
     /// clients that have given up would make the next ones give up too.
-    pub(super) async fn admit(&self, client: &TcpStream) -> Option<SemaphorePermit<'_>> {
+    pub(super) async fn admit(&self, client: &TcpStream) -> Option<FirstTurn<'_>> {
         tokio::select! {
             biased;
             // Unlike `READABLE`, this reports the end of the input and ignores unread bytes.
             _ = client.ready(Interest::PRIORITY) => None,
-            permit = self.first_steps.acquire() => permit.ok(),
+            turn = self.first_turn() => Some(turn),
+        }
+    }
+
+    async fn first_turn(&self) -> FirstTurn<'_> {
+        // Each further round means that a newer client has taken the permit.
+        loop {
+            let mut released = pin!(self.waiting.notified());
+            released.as_mut().enable();
+            if let Ok(permit) = self.first_steps.try_acquire() {
+                permit.forget();
+                return FirstTurn(self);
+            }
+            released.await;
         }
     }
 
     /// Runs `future`, letting the tasks that are ready go first before each poll.
-    pub(super) async fn run<F: Future>(&self, first_turn: SemaphorePermit<'_>, future: F) -> F::Output {
+    pub(super) async fn run<F: Future>(&self, first_turn: FirstTurn<'_>, future: F) -> F::Output {
         let mut future = pin!(future);
-        let mut permit = Some(first_turn);
+        if let Some(output) = step(first_turn, future.as_mut()).await {
+            return output;
+        }
         loop {
-            tokio::task::yield_now().await;
-            // Polls once, and completes with `None` at the next wake-up.
-            let step = poll_fn(|cx| match permit.take() {
-                Some(_permit) => future.as_mut().poll(cx).map(Some),
-                None => Poll::Ready(None),
-            });
-            if let Some(output) = step.await {
+            if let Some(output) = step(self.later_steps.acquire().await, future.as_mut()).await {
                 return output;
             }
-            permit = self.later_steps.acquire().await.ok();
         }
     }
+}
+
+/// Polls `future` once and releases `permit`. Unless that completes it, returns `None` at its next wake-up.
+async fn step<P, F: Future>(permit: P, mut future: Pin<&mut F>) -> Option<F::Output> {
+    tokio::task::yield_now().await;
+    let mut permit = Some(permit);
+    poll_fn(|cx| match permit.take() {
+        Some(_permit) => future.as_mut().poll(cx).map(Some),
+        None => Poll::Ready(None),
+    })
+    .await
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::{Context, Waker};
 
     use tokio::io::AsyncWriteExt;
     use tokio::net::TcpListener;
@@ -67,7 +106,7 @@ mod tests {
     use super::*;
 
     async fn run<F: Future>(pacer: &Pacer, future: F) -> F::Output {
-        pacer.run(pacer.first_steps.acquire().await.unwrap(), future).await
+        pacer.run(pacer.first_turn().await, future).await
     }
 
     #[tokio::test]
@@ -82,6 +121,31 @@ mod tests {
         let _only_turn = pacer.admit(&accepted).await.unwrap();
         let (turn, ()) = tokio::join!(pacer.admit(&accepted), async move { drop(client) });
         assert!(turn.is_none());
+    }
+
+    #[test]
+    fn handshakes_are_not_wasted_while_clients_arrive_faster_than_they_are_served() {
+        // In rounds. Each has three arrivals and one turn.
+        const TIMEOUT: usize = 10;
+        const HANDSHAKE_AND_REQUEST: usize = 3;
+        let pacer = Pacer::new(1);
+        let mut cx = Context::from_waker(Waker::noop());
+        let mut turn = pin!(pacer.first_turn()).poll(&mut cx);
+        let mut clients: Vec<(usize, _)> = Vec::new();
+
+        for round in 0..100 {
+            clients.retain(|(arrived, _)| round - arrived < TIMEOUT);
+            clients.extend([(); 3].map(|()| (round, Box::pin(pacer.first_turn()))));
+            assert!(clients.iter_mut().all(|(_, client)| client.as_mut().poll(&mut cx).is_pending()));
+
+            drop(turn);
+            // The client that was woken gives up, and must pass its turn on.
+            clients.pop();
+            let polls = clients.iter_mut().map(|(_, client)| client.as_mut().poll(&mut cx));
+            let (index, next) = polls.enumerate().find(|(_, poll)| poll.is_ready()).unwrap();
+            turn = next;
+            assert!(round + HANDSHAKE_AND_REQUEST <= clients.remove(index).0 + TIMEOUT, "round {round}");
+        }
     }
 
     #[tokio::test]
