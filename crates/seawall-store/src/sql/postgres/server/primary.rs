@@ -36,8 +36,8 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// How long the last known primary may take to accept a connection before the other hosts are tried too.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// How long a server that has just come up may reject the first login. Patroni accepts connections before its
-/// bootstrap has created the role and the database.
+/// How long the first login may be rejected after a second host has come up. Patroni accepts connections before its
+/// bootstrap has created the role and the database, but starts no standby until then.
 const BOOTSTRAP_MAX: Duration = Duration::from_secs(10);
 
 /// The first eight digits of a WAL file's name are its timeline. NULL on a standby.
@@ -121,9 +121,9 @@ impl Primary {
         }
     }
 
-    /// Makes a refusal transient if the process has just started, or no host was up a moment ago.
-    fn excuse(&self, mut error: ServerError, now: Mono) -> ServerError {
-        if error.is_transient() || self.excused_until.load(Ordering::Acquire) == 0 {
+    /// Makes a refusal transient if the process has just started, or at most one host was up a moment ago.
+    fn excuse(&self, mut error: ServerError, hosts_up: usize, now: Mono) -> ServerError {
+        if hosts_up <= 1 || error.is_transient() || self.excused_until.load(Ordering::Acquire) == 0 {
             self.excused_until.store((now + BOOTSTRAP_MAX).0, Ordering::Release);
         }
         if !error.is_transient() && now.0 < self.excused_until.load(Ordering::Acquire) {
@@ -152,7 +152,7 @@ impl Server {
             let search = async {
                 match known {
                     Some(known) => self.race_hosts(known, primary, clock).await,
-                    None => self.compare_hosts().await.map_err(|error| primary.excuse(error, clock.now())),
+                    None => self.compare_hosts(primary, clock).await,
                 }
             };
             let is_newer = |new: &Option<Known>| new.map(|new| new.timeline) > known.map(|old| old.timeline);
@@ -167,7 +167,11 @@ impl Server {
     }
 
     /// Waits for every host. Of equal timelines, as behind several poolers, the first in the URL wins.
-    async fn compare_hosts(&self) -> Result<(usize, Opened), ServerError> {
+    async fn compare_hosts(
+        &self,
+        primary: &Primary,
+        clock: &dyn Clock,
+    ) -> Result<(usize, Opened), ServerError> {
         let (mut best, mut errors) = (None::<(usize, Opened)>, Vec::new());
         let attempts = (0..self.settings.hosts.len()).map(|host| self.connect_writable(host));
         for (host, attempt) in join_all(attempts).await.into_iter().enumerate() {
@@ -179,7 +183,8 @@ impl Server {
                 Err(error) => errors.push(error),
             }
         }
-        best.ok_or_else(|| self.most_informative(errors))
+        let hosts_up = errors.iter().filter(|error| error.kind == ServerErrorKind::Refused).count();
+        best.ok_or_else(|| primary.excuse(self.most_informative(errors), hosts_up, clock.now()))
     }
 
     /// Takes the first writable host that is not superseded, and usually contacts only the known one.
@@ -290,6 +295,24 @@ impl Server {
                 }
             }
             sleep(RECONNECT_PAUSE).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejected_login_is_final_only_once_a_second_host_is_up() {
+        let primary = Primary::default();
+        for (second, hosts_up, is_transient) in
+            [(0, 1, true), (600, 1, true), (601, 2, true), (611, 2, false)]
+        {
+            let kind = ServerErrorKind::Refused;
+            let error = ServerError { server: String::new(), advice: "", source: "no role".into(), kind };
+            let now = Mono(0) + Duration::from_secs(second);
+            assert_eq!(primary.excuse(error, hosts_up, now).is_transient(), is_transient, "at {second} s");
         }
     }
 }
