@@ -207,11 +207,16 @@ async fn missing_process_does_not_matter_after_a_synchronous_promotion() {
     assert!(survives_a_missing_process("s1").await);
 }
 
-/// A server with a name, and a process that has saved what it has seen there and has then lost it.
-async fn with_saved_evidence() -> (Cluster, Engine) {
+async fn named_server() -> Cluster {
     let server = Cluster::start_new(&[]).await.unwrap();
     server.psql(b"CREATE ROLE app LOGIN; CREATE DATABASE app OWNER app;").unwrap();
     server.psql(b"ALTER ROLE app SET seawall.standby_name = 'db1'").unwrap();
+    server
+}
+
+/// A server with a name, and a process that has saved what it has seen there and has then lost it.
+async fn with_saved_evidence() -> (Cluster, Engine) {
+    let server = named_server().await;
     let address = VirtualAddress::to(&server);
     let e = Engine::on(Some(address.url()), 1);
     e.commit(increment(1)).await;
@@ -250,6 +255,22 @@ async fn recovery_to_a_point_in_time_is_not_taken_for_a_power_cut() {
         copy.psql(b"SELECT pg_is_in_recovery()").is_ok_and(|output| output == "f\n")
     })
     .await;
+    assert_ne!(history_after_restart(&e, &copy), 0);
+}
+
+#[tokio::test]
+async fn restore_after_a_clean_stop_is_noticed_although_it_loses_only_the_last_commit() {
+    needs!(POSTGRES);
+    let server = named_server().await;
+    let mut e = Engine::on(Some(url(&[server.address()])), 1);
+    e.commit(increment(1)).await;
+    let copy = server.start_standby("copy", &[]).await.unwrap();
+    copy.promote();
+    eventually("the evidence is saved", async || e.data().join("witness/test_0").exists()).await;
+
+    e.commit(increment(1)).await;
+    // Closes the shard, and keeps the data directory.
+    e.set = e.files.open("other", 1, TABLES).unwrap();
     assert_ne!(history_after_restart(&e, &copy), 0);
 }
 

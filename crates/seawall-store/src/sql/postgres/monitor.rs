@@ -98,6 +98,7 @@ impl Drop for Watch {
         if core.is_outdated() {
             return;
         }
+        history::saved::save_last(&core.databases.witness_dir, schema, &core.witness);
         let monitor = &self.monitor;
         monitor.leaving().extend(history::leave_sql(schema, &core.witness));
         // After its last shard the process may be about to exit.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::verdict::Seen;
+use super::witness::Witness;
 use crate::sql::postgres::monitor::Monitor;
 
 /// In the data directory, with a file for each schema. Backups leave it out.
@@ -40,6 +41,16 @@ pub(in crate::sql::postgres) fn keep_saving(monitor: &Arc<Monitor>) -> io::Resul
     thread::Builder::new().name("witness".to_owned()).spawn(move || run(&monitor)).map(drop)
 }
 
+/// Brings this process's evidence up to date as it closes a shard. A restore usually follows a clean stop, and must not
+/// pass for a power cut however little it loses.
+pub(in crate::sql::postgres) fn save_last(dir: &Path, schema: &str, witness: &Witness) {
+    let _saving = witness.saving.lock();
+    let Some((last, earlier)) = witness.to_saved().zip(load(dir, schema)) else { return };
+    if earlier.process == last.process && earlier.seen != last.seen && write(dir, schema, &last).is_err() {
+        _ = fs::remove_file(dir.join(schema));
+    }
+}
+
 fn run(monitor: &Weak<Monitor>) {
     let mut written: HashMap<String, Seen> = HashMap::new();
     let mut is_failing = false;
@@ -47,6 +58,7 @@ fn run(monitor: &Weak<Monitor>) {
         thread::sleep(CHECK_INTERVAL);
         let Some(cores) = monitor.upgrade().map(|monitor| monitor.cores()) else { return };
         for (schema, core) in cores {
+            let _saving = core.witness.saving.lock();
             let Some(saved) = core.witness.to_saved() else { continue };
             let dir = &core.databases.witness_dir;
             let is_due = match written.get(&schema) {

@@ -103,6 +103,8 @@ pub(crate) struct Witness {
     state: Mutex<State>,
     /// Held by the one thread that is admitting a server.
     pub(super) admission: Mutex<()>,
+    /// Held from reading the state until it is on disk, so that an older one cannot replace it.
+    pub(super) saving: Mutex<()>,
     is_used: AtomicBool,
 }
 
