@@ -34,7 +34,7 @@ pub(super) const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(30);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// When the servers last confirmed the rights under each key.
+/// When the servers last confirmed the rights under each key, and the expiry under each token's hash.
 pub(super) type Confirmations = quick_cache::sync::Cache<String, Mono>;
 
 /// What the servers allow a token. The default allows nothing.
@@ -107,6 +107,22 @@ impl Agent {
         let rights = self.remembered(secret)?;
         let at = Wall(rights.expires_ms?);
         (at <= self.local.wall()).then_some(TokenError::Expired(rights.name, at))
+    }
+
+    /// Learns when a token expires that has only read through the cache, which would otherwise serve it in an outage.
+    pub(super) async fn learn_expiry(&self, secret: &Secret) {
+        // Not the key of the rights, which older servers never confirm.
+        let key = hash(secret);
+        let asked = self.confirmations.get(&key);
+        if secret.is_none() || asked.is_some_and(|at| self.local.now().since(at) < HEARTBEAT_AGE_MAX) {
+            return;
+        }
+
+        let Ok(answer) = self.ask(secret).await else { return };
+        if matches!(answer, Answer::Accepted(Rights { expires_ms: Some(_), .. })) {
+            drop(self.learn(secret, answer).await);
+        }
+        self.confirmations.insert(key, self.local.now());
     }
 
     /// Learns the rights of the agent's own token, and with them what needs no token, before an outage.
@@ -221,6 +237,10 @@ impl Agent {
         self.local.propose(Command::Put { key: rights_key(secret), value, flags: 0, cas: None }).await?;
 
         for key in self.excess_rights() {
+            // Its responses must not outlast the record of its expiry.
+            let token = key.trim_start_matches(RIGHTS_PREFIX);
+            self.cache.forget(token);
+            self.confirmations.remove(token);
             self.local.propose(Command::Delete { key, cas: None }).await?;
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::header::AGE;
 use http::request::Parts;
-use http::{HeaderName, HeaderValue};
+use http::{HeaderName, HeaderValue, StatusCode};
 use seawall_net::exchange::InlineResponse;
 use seawall_net::telemetry::Gauge;
 use seawall_policy::Wall;
@@ -112,6 +112,11 @@ impl Agent {
             Some((index, wait)) => self.wait_for_change(read, index, wait).await?,
             None => Some(self.read_now(read).await?),
         };
+        if blocking.is_some()
+            && let Some(error) = self.expiry(&read.token)
+        {
+            return Err(ApiError::new(StatusCode::FORBIDDEN, format!("ACL not found: {error}")));
+        }
         let Some((mut response, age)) = served else { return Ok(None) };
         if read.cached.is_some() {
             response
@@ -132,6 +137,9 @@ impl Agent {
     pub(super) async fn fetch(&self, entry: &Entry, token: &Secret) -> Result<Arc<Snapshot>, ApiError> {
         let snapshot = Snapshot::new(self.upstream.get(token, &entry.key.path).await?);
         self.cache.store(entry, &snapshot, false, self.local.wall());
+        if snapshot.is_result() && *token != self.upstream.token() {
+            self.learn_expiry(token).await;
+        }
         Ok(snapshot)
     }
 

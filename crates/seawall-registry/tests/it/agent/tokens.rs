@@ -181,19 +181,28 @@ async fn any_token_works_without_the_servers_if_they_need_none() {
 
 #[tokio::test]
 async fn token_expires_while_the_servers_are_away() {
+    expires_while_the_servers_are_away("PUT", "/v1/agent/service/register", r#"{"Name": "web"}"#).await;
+}
+
+#[tokio::test]
+async fn token_that_has_only_read_the_catalog_expires_while_the_servers_are_away() {
+    expires_while_the_servers_are_away("GET", "/v1/health/service/web", "").await;
+}
+
+async fn expires_while_the_servers_are_away(method: &str, path: &str, body: &str) {
     use seawall_policy::Clock;
 
     let server = Process::start(closed(), None).await;
     let agent = agent_of(&server, Node::default()).await;
-    let register = async || agent.call("PUT", "/v1/agent/service/register", WEB, r#"{"Name": "web"}"#).await;
+    let request = async || agent.call(method, path, WEB, body).await;
     eventually("the token is used before it expires", async || {
         let mut file = tokens(false);
         file.tokens[1].expires_ms = Some(seawall_net::clock::SystemClock::new().wall().0 + 3000);
         server.listeners.node().tokens.set_file(file);
-        register().await.status == 200
+        request().await.status == 200
     })
     .await;
 
     server.stop().await;
-    eventually("the token is refused", async || register().await.status == 403).await;
+    eventually("the token is refused", async || request().await.status == 403).await;
 }
