@@ -62,6 +62,8 @@ fn describe(config: &Config, systems: &[System]) -> Process {
             .iter()
             .map(|system| (system.name().to_owned(), system.ops_addr(config).port()))
             .collect(),
+        build: super::build_id::read().unwrap_or_default(),
+        architecture: std::env::consts::ARCH.to_owned(),
         uses_postgres,
         lacks_backups: has_local_data && !config.backup.is_enabled(),
         ..Process::default()

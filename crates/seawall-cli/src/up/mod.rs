@@ -11,6 +11,7 @@
 
 mod advertise;
 pub(crate) mod backup;
+mod build_id;
 mod data;
 mod facts;
 mod launch;

@@ -54,6 +54,8 @@ pub struct Reading {
     pub archived: Option<i64>,
     pub archive_failed: Option<i64>,
     pub backup_record: Option<String>,
+    /// Of its data directory, if its host reports that (seawall-cli, `cluster/disk_report.rs`).
+    pub disk: Option<Disk>,
     #[serde(skip)]
     pub clock: Offset,
     #[serde(skip)]

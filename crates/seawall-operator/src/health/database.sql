@@ -14,6 +14,10 @@ SELECT json_build_object(
         AND NOT EXISTS (SELECT FROM pg_settings WHERE name = 'archive_command' AND setting = ''),
     'archived', (date_part('epoch', last_archived_time) * 1000)::int8,
     'archive_failed', (date_part('epoch', last_failed_time) * 1000)::int8,
+    'disk', (SELECT json_build_object('free_bytes', bytes[1]::int8, 'total_bytes', bytes[2]::int8)
+        FROM pg_stat_activity JOIN pg_roles ON oid = usesysid,
+            regexp_matches(application_name, '^seawall-disk ([0-9]{1,18}) ([0-9]{1,18})$') AS bytes
+        WHERE rolsuper LIMIT 1),
     'backup_record', (SELECT left(shobj_description(oid, 'pg_authid'), 4096) FROM pg_roles
         WHERE rolname = 'seawall_backup_status')
 )::text

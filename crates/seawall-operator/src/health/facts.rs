@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
-use http::{HeaderValue, Method};
+use http::{HeaderValue, Method, StatusCode};
 use seawall_policy::{Clock, Wall};
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,7 @@ const CONCURRENT_MAX: usize = 32;
 const BODY_MAX: usize = 256 << 10;
 /// In milliseconds. A process gathers its facts every second, unless its disk blocks it.
 const AGE_MAX: i64 = 30_000;
+pub(super) const TOO_OLD: &str = "its build is too old to report them";
 
 /// What one process says about itself.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -25,6 +26,9 @@ const AGE_MAX: i64 = 30_000;
 pub struct Process {
     /// When it gathered the rest, by its own clock.
     pub gathered_ms: i64,
+    /// Tells apart two binaries of one version. Empty if it is unknown.
+    pub build: String,
+    pub architecture: String,
     /// The configured port of each of its systems.
     pub systems: BTreeMap<String, u16>,
     /// Of the data directory. `None` if it cannot be examined.
@@ -122,6 +126,9 @@ impl Reader<'_> {
         let response =
             self.client.call(addr, (Method::GET, seawall_net::facts::PATH), token, Bytes::new()).await?;
 
+        if response.status() == StatusCode::NOT_FOUND {
+            return Err(TOO_OLD.to_owned());
+        }
         let body = peers::success(response)?;
         if body.len() > BODY_MAX {
             return Err(format!("its facts are larger than {BODY_MAX} bytes"));

@@ -6,7 +6,7 @@ use seawall_policy::Wall;
 use serde_json::{Value, json};
 
 use super::database::{Database, Reading, Server};
-use super::facts::{Disk, HostFacts, Process};
+use super::facts::{Disk, HostFacts, Process, TOO_OLD};
 use super::gate::{Question, objections};
 use super::signals::Signals;
 use super::{Observation, Offset, Verdict, assess, checks};
@@ -52,6 +52,7 @@ impl Fixture {
         let process = Process {
             systems: SYSTEMS.map(|system| (system.to_owned(), 1)).into(),
             disk: disk(50, 100),
+            build: "first".into(),
             uses_postgres: true,
             ..Process::default()
         };
@@ -203,6 +204,7 @@ const CASES: &[(Fault, &str, Verdict, u8)] = {
         (|f| f.clock(2, 1200, 1200), "", Serving, 0),
         (|f| (0..3).for_each(|host| f.clock(host, DAY, 5)), "", Serving, 0),
         (|f| f.process().disk = disk(5, 100), "disk-space", Serving, 0),
+        (|f| f.postgres(2).disk = disk(5, 100), "disk-space", Serving, 0),
         (|f| f.process().disk = disk(500, 10_000), "", Serving, 0),
         (|f| f.record(json!({"last_backup": NOW, "disk": disk(0, 100)})), "", Serving, 0),
         (|f| f.record(json!({"last_backup": NOW, "disk": disk(0, 100), "server_started": b'a'})), "disk-space", Failing, 0),
@@ -212,6 +214,9 @@ const CASES: &[(Fault, &str, Verdict, u8)] = {
         (|f| f.certificate(2 * DAY, DAY), "", Serving, 0),
 
         (|f| f.feed(0).version = Some("2".into()), "versions-differ", Serving, 0),
+        (|f| f.process().build = "second".into(), "versions-differ", Serving, 0),
+        (|f| { f.process().build = "second".into(); f.process().architecture = "other".into() }, "", Serving, 0),
+        (|f| f.facts(2).error = Some(TOO_OLD.into()), "host-unknown versions-differ", Unknown, 0),
         (|f| f.set("feed.sign_up"), "settings-differ", Serving, 0),
         (|f| f.set("chat.sign_up"), "", Serving, 0),
         (|f| f.set("balancer.pool.region-east"), "", Serving, 0),

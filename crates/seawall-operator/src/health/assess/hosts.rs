@@ -72,7 +72,7 @@ fn check_server(seen: &Observation, server: &Server, found: &mut Findings) {
     let Some(reading) = server.reading() else { return };
     let address = server.address();
     let own_record = reading.backups().filter(|record| record.server_started == reading.started);
-    if let Some(disk) = own_record.and_then(|record| record.disk) {
+    if let Some(disk) = reading.disk.or(own_record.and_then(|record| record.disk)) {
         check_disk(&address, disk, found);
     }
     for Validity { not_before, not_after } in &reading.certificates {

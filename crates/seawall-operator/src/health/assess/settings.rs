@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Findings;
 use crate::collect::registers;
-use crate::health::facts::Process;
+use crate::health::facts::{Process, TOO_OLD};
 use crate::health::{Level, Observation, checks};
 
 /// Differing keys that are reported. The others appear once these are corrected.
@@ -48,12 +48,32 @@ fn check_versions(seen: &Observation, found: &mut Findings) {
             .or_default()
             .insert(instance.host.as_str());
     }
-    if groups.len() > 1 {
-        let parts =
-            Vec::from_iter(groups.iter().map(|(version, hosts)| format!("{version} on {}", list(hosts))));
-        let message = format!("versions differ: {}", parts.join("; "));
-        found.add(checks::VERSIONS_DIFFER, Level::Warning, "version", message);
+    if let Some(versions) = describe_groups(&groups) {
+        found.add(checks::VERSIONS_DIFFER, Level::Warning, "version", format!("versions differ: {versions}"));
+    } else if let Some(builds) = describe_builds(seen) {
+        found.add(checks::VERSIONS_DIFFER, Level::Warning, "build", format!("builds differ: {builds}"));
     }
+}
+
+/// Each architecture needs a binary of its own, so builds are compared only within one.
+fn describe_builds(seen: &Observation) -> Option<String> {
+    let mut older = Groups::new();
+    for (host, _) in seen.facts.iter().filter(|(_, facts)| facts.error.as_deref() == Some(TOO_OLD)) {
+        older.entry("an older one").or_default().insert(host.as_str());
+    }
+
+    let mut by_architecture = BTreeMap::new();
+    for (host, process) in seen.processes().filter(|(_, process)| !process.build.is_empty()) {
+        let groups = by_architecture.entry(&process.architecture).or_insert_with(|| older.clone());
+        groups.entry(process.build.as_str()).or_default().insert(host);
+    }
+    by_architecture.values().find_map(describe_groups)
+}
+
+/// `None` if all hosts agree.
+fn describe_groups(groups: &Groups<'_, &str>) -> Option<String> {
+    let parts = Vec::from_iter(groups.iter().map(|(value, hosts)| format!("{value} on {}", list(hosts))));
+    (parts.len() > 1).then(|| parts.join("; "))
 }
 
 fn describe_difference(seen: &Observation, key: &str) -> Option<String> {
