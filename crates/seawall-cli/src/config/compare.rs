@@ -9,9 +9,10 @@ use toml::{Table, Value};
 
 use super::{Config, paths};
 
-/// What a reload applies, or what matters only at a first start. Named policies are compared where they are used.
-const RELOADED: &[&str] =
-    &["store.lag", "registry.federation", "registry.cluster.join", "policy", "degradation", "ladder"];
+/// What a reload applies outside the balancer, or what matters only at a first start.
+const RELOADED: &[&str] = &["store.lag", "registry.federation", "registry.cluster.join"];
+/// These are compared where they are used.
+const NAMED_POLICIES: &[&str] = &["policy", "degradation", "ladder"];
 
 /// Keys and sections that describe one host or its role.
 const PER_HOST: &[&str] = &[
@@ -89,6 +90,11 @@ impl Settings {
 }
 
 fn is_reloaded(key: &str) -> bool {
+    reload_suffices(key) || is_in(key, NAMED_POLICIES)
+}
+
+/// Whether a change of this dotted key, which may have indexes such as `[0]`, needs no restart.
+pub(crate) fn reload_suffices(key: &str) -> bool {
     key.strip_prefix("balancer.").map_or(is_in(key, RELOADED), |key| !is_in(key, &NEEDS_RESTART))
 }
 
@@ -96,7 +102,7 @@ fn is_in(key: &str, sections: &[&str]) -> bool {
     sections
         .iter()
         .filter_map(|section| key.strip_prefix(section))
-        .any(|rest| rest.is_empty() || rest.starts_with('.'))
+        .any(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
 /// `value` without secrets, and without the paths and addresses of its own host.

@@ -15,6 +15,7 @@ use crate::exit::Failure;
 pub(super) const ADMIN_TOKEN: &str = "admin.token";
 pub(super) const METRICS_TOKEN: &str = "metrics.token";
 const MANIFEST: &str = "cluster.toml";
+const STAGING_PREFIX: &str = ".new-";
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -76,8 +77,22 @@ pub(super) fn lock(dir: &Path) -> Result<File, Failure> {
         Err(fs::TryLockError::WouldBlock) => {
             Err(Failure::Failed(format!("another `seawall cluster` command is using {}", dir.display())))
         }
+        Ok(()) if dir.join(MANIFEST).exists() => {
+            remove_abandoned(dir);
+            Ok(handle)
+        }
         // Some network file systems have no locks.
         Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(handle),
+    }
+}
+
+/// Deletes the copies of secrets that a killed command has left.
+fn remove_abandoned(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX) {
+            // The next command tries again.
+            drop(fs::remove_dir_all(entry.path()));
+        }
     }
 }
 
@@ -89,7 +104,7 @@ pub(super) struct Staging {
 
 impl Staging {
     pub(super) fn new(target: &Path) -> Result<Staging, Failure> {
-        let temporary = tempfile::Builder::new().prefix(".new-").tempdir_in(target);
+        let temporary = tempfile::Builder::new().prefix(STAGING_PREFIX).tempdir_in(target);
         let temporary = temporary.map_err(|error| Failure::cannot_write(target, error))?;
         Ok(Staging { temporary, target: target.to_owned() })
     }

@@ -11,6 +11,7 @@ mod apply;
 mod authority;
 mod database;
 mod directory;
+mod disk_report;
 mod host;
 mod init;
 mod members;
@@ -24,6 +25,7 @@ mod renew;
 mod renewer;
 pub(crate) mod restore;
 mod rotate;
+mod switchover;
 mod yaml;
 
 use std::path::PathBuf;

@@ -291,6 +291,15 @@ pub(super) fn config_files(topology: Option<&Topology>) -> Vec<String> {
     topology.databases().iter().map(|database| format!("{}.yml", database.name)).collect()
 }
 
+/// The unit of Debian's package that reads one of those files.
+pub(super) fn unit(file: &str, has_regions: bool) -> String {
+    if has_regions {
+        format!("patroni@{}.service", file.trim_end_matches(".yml"))
+    } else {
+        "patroni.service".to_owned()
+    }
+}
+
 /// How many times `store.connections_max` the hosts can open to a primary. Regions add a quarter: beside its pool, each
 /// process then has connections for standby reads and to measure the lag.
 pub(super) fn pools(manifest: &Manifest) -> usize {

@@ -14,7 +14,7 @@ use seawall_net::clock::SystemClock;
 use seawall_net::tls::renewal;
 use seawall_policy::Clock;
 
-use super::directory;
+use super::{directory, disk_report};
 use crate::exit::Failure;
 
 pub(super) const UNIT_NAME: &str = "seawall-renew.service";
@@ -36,6 +36,8 @@ pub(crate) struct RenewerArgs {
 pub(super) fn run(args: &RenewerArgs) -> Result<(), Failure> {
     let file = std::path::absolute(&args.file).map_err(|error| Failure::cannot_read(&args.file, error))?;
     let dir = file.parent().unwrap_or(&file);
+    // This is the one process of Seawall's that every database host runs as the server's user.
+    disk_report::start(dir).map_err(|error| Failure::cannot_read(dir, error))?;
 
     // Empty at first, because the previous process may have ended between a renewal and its reload.
     let mut seen = String::new();

@@ -1,11 +1,10 @@
 //! What a running unit needs for a changed file to take effect. Whatever is not known to reload, restarts.
 
-use seawall_balancer::live::NEEDS_RESTART;
-
 use super::difference::{Change, Line};
 use super::role::{Purpose, Role, UNIT_DIR, Unit};
 use crate::cmd::cluster::authority::CA_CERTIFICATE;
 use crate::cmd::cluster::{host, patroni};
+use crate::config::compare::reload_suffices;
 
 const RELOADED: [&str; 10] = [
     CA_CERTIFICATE,
@@ -47,11 +46,11 @@ pub(super) fn of(change: &Change<'_>, unit: &Unit, role: &Role) -> Option<Action
     }
     let name = change.name();
     match &unit.purpose {
-        Purpose::Seawall if name == host::CONFIG => by_line(change, |line| seawall_reloads(&line.key)),
+        Purpose::Seawall if name == host::CONFIG => by_line(change, |line| reload_suffices(&line.key)),
         Purpose::Seawall if RELOADED.contains(&name) => Some(Action::Reload),
         Purpose::Seawall => {
             let keys = keys_naming(name, role, &role.kind.config());
-            keys.iter().map(|key| reload_if(seawall_reloads(key))).max()
+            keys.iter().map(|key| reload_if(reload_suffices(key))).max()
         }
         Purpose::Patroni(config) if change.path == config => by_line(change, patroni_reloads),
         Purpose::Patroni(_) if name == "env.conf" => Some(Action::Restart),
@@ -79,15 +78,7 @@ fn keys_naming(name: &str, role: &Role, config: &str) -> Vec<String> {
     values.into_iter().filter(|(_, value)| value.contains(name)).map(|(key, _)| key).collect()
 }
 
-fn seawall_reloads(key: &str) -> bool {
-    match Vec::from_iter(key.split(['.', '[']))[..] {
-        ["balancer", name, ..] => !NEEDS_RESTART.contains(&name),
-        ["store", "lag", ..] | ["registry", "federation", "datacenters", ..] => true,
-        _ => false,
-    }
-}
-
 fn patroni_reloads(line: &Line) -> bool {
     let is_access_rule = line.value.starts_with("- host") || line.value.starts_with("- local");
-    is_access_rule || ["token", "username", "password"].contains(&line.key.as_str())
+    is_access_rule || ["token", "username", "password", "archive_timeout"].contains(&line.key.as_str())
 }

@@ -16,6 +16,8 @@ STAGE=/etc/.seawall-apply-${REVISION:=none}
 STAGED_BINARY=/usr/local/bin/.seawall-apply-$REVISION
 TEXT_BYTES_MAX=1048576
 PATRONICTL_TIMEOUT=30
+# Seawall's exit code.
+BAD_CONFIGURATION=78
 # A signal returns before the process has acted on it. Patroni takes one loop.
 RELOAD_SECONDS=2
 
@@ -37,6 +39,7 @@ save() {
     cat >"$STATE/.new"
     sync "$STATE/.new"
     mv "$STATE/.new" "$STATE/$1"
+    sync $STATE
 }
 
 # The binary that the host has when this run is complete.
@@ -197,6 +200,10 @@ begin() {
     extend_record "$1" "$4"
     install -d -m 700 -o "$3" -g "$(id -g "$3")" "$2"
     [ ! -x "$STAGED_BINARY" ] || mv -T "$STAGED_BINARY" /usr/local/bin/seawall
+    sync /usr/local/bin
+    # systemd would create it at the first start, but a restore comes before that.
+    data=/var/lib/${2##*/}
+    [ "$3" != seawall ] || [ -e "$data" ] || install -d -m 700 -o seawall -g seawall "$data"
 }
 
 extend_record() {
@@ -233,10 +240,13 @@ commit() {
 # act UNIT enable|reload|restart|start
 act() {
     [ "$(systemctl show --value --property=NeedDaemonReload "$1")" = no ] || systemctl daemon-reload
-    systemctl --quiet is-enabled "$1" || systemctl --quiet enable "$1"
+    if ! systemctl --quiet is-enabled "$1"; then
+        systemctl --quiet enable "$1"
+        sync /etc/systemd/system /etc/systemd/system/*.wants
+    fi
     case $2 in
     reload)
-        systemctl kill --kill-who=main --signal=HUP "$1"
+        hang_up "$1"
         sleep $RELOAD_SECONDS
         ;;
     restart | start)
@@ -245,6 +255,10 @@ act() {
         ;;
     esac
     rm -f "$STATE/$1.pending"
+}
+
+hang_up() {
+    systemctl kill --kill-who=main --signal=HUP "$1"
 }
 
 require_active() {
@@ -258,10 +272,13 @@ confirm() {
 
 # ask installed|staged PATH ARGUMENT...
 ask() {
-    file=$2
-    if [ "$1" = staged ] && [ -e "$STAGE$2" ]; then file=$STAGE$2; fi
+    file=$2 staged=$STAGE$2 status=0
+    if [ "$1" = staged ] && [ -e "$staged" ]; then file=$staged; fi
     shift 2
-    new_seawall doctor --config "$file" "$@" >&2
+    new_seawall doctor --config "$file" "$@" >&2 || status=$?
+    # This run may be the repair of a file that was broken on the host.
+    if [ $status != $BAD_CONFIGURATION ] || [ ! -e "$staged" ]; then return $status; fi
+    new_seawall doctor --config "$staged" "$@" >&2
 }
 
 patroni_control() {
@@ -301,6 +318,8 @@ retire() {
     systemctl daemon-reload
     # pgBackRest's configuration has the repository's credentials.
     rm -rf /var/lib/pgbackrest/seawall*/pgbackrest.conf /etc/.seawall-apply-* $STATE
+    # After a power cut, the host must not start its units again.
+    sync --file-system /etc /var/lib
 }
 
 set_aside() {

@@ -9,6 +9,7 @@ mod binary;
 mod difference;
 mod effect;
 mod history;
+mod patronictl;
 mod plan;
 mod prepare;
 mod removed;
@@ -20,7 +21,6 @@ mod sharing;
 mod source;
 mod ssh;
 mod survey;
-mod switchover;
 #[cfg(test)]
 mod tests;
 

@@ -110,8 +110,24 @@ impl<'a> Step<'a> {
         if runs_seawall && (has_new_binary || state.has_other_binary) {
             return Some(Action::Restart);
         }
-        let effects = self.changes.iter().filter_map(|change| effect::of(change, unit, self.role));
+        let adopted = Vec::from_iter(self.role.files.keys().filter_map(|path| self.adopted_edit(path)));
+        let effects =
+            self.changes.iter().chain(&adopted).filter_map(|change| effect::of(change, unit, self.role));
         effects.chain(state.pending).chain((!state.is_enabled).then_some(Action::Enable)).max()
+    }
+
+    /// A file that was changed both on the host and in the directory. Its unit may never have read the host's version,
+    /// so the difference to that says nothing.
+    fn adopted_edit(&self, path: &'a str) -> Option<Change<'a>> {
+        let recorded = self.recorded_digests(path);
+        let is_edited = !recorded.is_empty() && !recorded.contains(self.found.digests.get(path)?);
+        let new = self.role.files.get(path)?.as_slice();
+        (is_edited && !recorded.contains(&digest(new))).then_some(Change {
+            path,
+            exists: true,
+            old: None,
+            new: Some(new),
+        })
     }
 
     fn is_needed(&self) -> bool {

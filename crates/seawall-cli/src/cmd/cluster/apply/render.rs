@@ -15,6 +15,9 @@ use crate::config::{self, Config};
 use crate::exit::Failure;
 
 const BACKUP_UNIT: &str = include_str!("seawall-backup.service");
+/// PostgreSQL's own settings follow from these.
+const ARCHIVE_KEYS: [&str; 3] =
+    ["backup.postgres.archive_timeout", "backup.postgres.stanza", "backup.postgres.work_dir"];
 const SHARED_DIR_KEYS: [&str; 3] = ["backup.url", "chat.files.url", "feed.files.url"];
 
 pub(super) fn hosts(dir: &Path, manifest: &Manifest) -> Result<Vec<Host>, Failure> {
@@ -170,8 +173,7 @@ impl<'a> Draft<'a> {
         self.add_units(None)?;
         for file in patroni::config_files(topology) {
             let database = topology.map(|_| file.trim_end_matches(".yml"));
-            let unit =
-                database.map_or("patroni.service".to_owned(), |name| format!("patroni@{name}.service"));
+            let unit = patroni::unit(&file, topology.is_some());
             let server = self.server(&file, &unit)?;
             self.role.units.push(Unit { name: unit, purpose: Purpose::Patroni(server.config.clone()) });
 
@@ -204,13 +206,16 @@ impl<'a> Draft<'a> {
     ) -> Result<(), Failure> {
         let name = format!("backup{suffix}.toml");
         if self.role.files.contains_key(&name) {
-            self.add_config(&name, self.table(&name)?, settings)?;
+            let config = self.add_config(&name, self.table(&name)?, settings)?;
+            if ARCHIVE_KEYS.iter().any(|key| settings::get(&settings.table, key).is_some()) {
+                self.configure_archiving(file, &config)?;
+            }
         } else if settings::get(&settings.table, "backup.url").is_some() {
             let keys = patroni::backup_keys(&format!("{}{suffix}", patroni::SCOPE), data_dir)?;
             patroni::write_backup_config(&self.copy.join(&name), keys, self.host)?;
             self.role.files.insert(name.clone(), source::read_file(&self.copy.join(&name))?);
             let config = self.add_config(&name, self.table(&name)?, settings)?;
-            self.turn_archiving_on(file, &config)?;
+            self.configure_archiving(file, &config)?;
         } else {
             return Ok(());
         }
@@ -229,11 +234,24 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// For a cluster that was created without backups. Patroni prefers its file to the parameters in the registry.
-    fn turn_archiving_on(&mut self, file: &str, config: &Config) -> Result<(), Failure> {
-        let lines =
-            config.backup.postgres.server_settings().map(|(key, value)| format!("    {key}: \"{value}\"\n"));
-        let text = yaml::append(&self.text(file)?, "postgresql.parameters", &lines.concat())?;
+    /// For a cluster that was created with other settings or without backups. Patroni prefers its file to the registry.
+    fn configure_archiving(&mut self, file: &str, config: &Config) -> Result<(), Failure> {
+        let mut text = self.text(file)?;
+        for (key, value) in config.backup.postgres.server_settings() {
+            text = yaml::remove(&text, &format!("postgresql.parameters.{key}"));
+            text = yaml::append(&text, "postgresql.parameters", &format!("    {key}: \"{value}\"\n"))?;
+        }
+
+        // The way back for a standby that fell behind.
+        if !yaml::has(&text, "postgresql.recovery_conf") {
+            let postgres = &config.backup.postgres;
+            let lines = format!(
+                "  recovery_conf:\n    restore_command: 'pgbackrest --config={} --stanza={} archive-get %f \"%p\"'\n",
+                postgres.config_file().display(),
+                postgres.stanza
+            );
+            text = yaml::append(&text, "postgresql", &lines)?;
+        }
         self.role.files.insert(file.to_owned(), text.into());
         Ok(())
     }

@@ -7,7 +7,7 @@ use super::plan::Step;
 use super::role::{Kind, UNIT_DIR};
 use super::ssh::{Script, Ssh, on_each};
 use super::survey::{self, Record};
-use super::{backups, report, switchover};
+use super::{backups, patronictl, report};
 use crate::cmd::cluster::host::TOKENS;
 use crate::exit::Failure;
 
@@ -65,7 +65,7 @@ impl Rollout<'_> {
         for server in step.role.servers.iter().filter(|server| step.has_action(&server.unit, Action::Restart))
         {
             if survey::is_primary(self.ssh, host, &server.data_dir)? {
-                switchover::run(self.ssh, step.host, server)?;
+                patronictl::move_primary(self.ssh, step.host, server)?;
                 self.ask(step, "--is-back", self.timeout).map_err(refusal)?;
                 self.ask(step, "--may-stop", self.timeout).map_err(refusal)?;
             }

@@ -138,6 +138,35 @@ fn only_changes_from_elsewhere_are_conflicts() {
 }
 
 #[test]
+fn an_edit_on_the_host_takes_effect_once_the_directory_has_it() {
+    let cluster = Cluster::with_backups();
+    let mut found = installed(&cluster.first_host());
+    let new = cluster.with_edit(settings::FILE, "", "feed.sign_up = 'closed'\n");
+    put(&mut found, CONFIG, &new.roles[0].files[CONFIG]);
+    assert_eq!(actions(&new, &found) + &conflicts(&new, &found), "restart seawall");
+}
+
+#[test]
+fn archive_settings_reach_patroni() {
+    let settings = "[backup]\nurl = '/srv/b'\npostgres = { archive_timeout = '5s', stanza = 'other' }\n";
+    for cluster in [Cluster::with_backups(), Cluster::new("--patroni a.test,b.test,c.test a.test")] {
+        let host = cluster.with_edit(settings::FILE, "", settings);
+        let text = str::from_utf8(&host.roles[1].files["/etc/patroni/config.yml"]).unwrap();
+        let get = |key| crate::cmd::cluster::yaml::get(text, key).unwrap();
+        assert_eq!(get("postgresql.parameters.archive_timeout"), "5");
+        assert!(get("postgresql.recovery_conf.restore_command").contains("--stanza=other archive-get"));
+    }
+}
+
+#[test]
+fn secrets_that_a_killed_command_has_staged_are_deleted() {
+    let cluster = Cluster::with_backups();
+    let killed = directory::Staging::new(cluster.0.path()).unwrap();
+    let _lock = directory::lock(cluster.0.path()).unwrap();
+    assert!(!killed.path().exists());
+}
+
+#[test]
 fn an_interrupted_change_can_be_finished_or_undone() {
     let cluster = Cluster::with_backups();
     let old = cluster.first_host();

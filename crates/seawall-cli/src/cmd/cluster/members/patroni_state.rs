@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::membership::Membership;
 use super::registry::{Registry, repeat_until};
 use crate::cmd::cluster::regions;
+use crate::cmd::cluster::switchover::{self, Member, Patroni, Role};
 use crate::exit::Failure;
 
 /// Where the operator keeps `synchronous_node_count` during a region's switchover, to put it back afterwards.
@@ -74,21 +75,44 @@ impl<'a> PatroniState<'a> {
         Err(Failure::Failed(format!("the Patroni cluster {scope} {problem}; see `patronictl list`")))
     }
 
-    /// A synchronous standby, in `region` if it has one.
-    fn successor(&self, region: &str) -> Option<&str> {
+    fn role(&self, host: &str) -> Role {
+        // A server holds the leader key a moment before it is promoted.
+        let is_promoted =
+            matches!(self.json(&format!("members/{host}"))["role"].as_str(), Some("master" | "primary"));
         let sync = self.json("sync");
-        let standbys: Vec<&str> = sync["sync_standby"].as_str()?.split(',').map(str::trim).collect();
-        let candidates =
-            self.cluster.members.iter().filter(|member| standbys.contains(&member.host.as_str()));
-        candidates.min_by_key(|member| member.region != region).map(|member| member.host.as_str())
+        if is_promoted && self.leader() == Some(host) {
+            Role::Primary
+        } else if sync["sync_standby"].as_str().unwrap_or_default().split(',').any(|name| name.trim() == host)
+        {
+            Role::SynchronousStandby
+        } else {
+            Role::Standby
+        }
+    }
+}
+
+/// Reaches Patroni through its keys.
+struct PatroniKeys<'a> {
+    registry: &'a Registry,
+    cluster: &'a Cluster,
+    departing: &'a str,
+}
+
+impl Patroni for PatroniKeys<'_> {
+    fn members(&self) -> Result<Vec<Member>, Failure> {
+        let state = PatroniState::read(self.registry, self.cluster)?;
+        let running = state.remaining().chain(state.is_running(self.departing).then_some(self.departing));
+        Ok(running.map(|host| Member { name: host.to_owned(), role: state.role(host) }).collect())
     }
 
-    /// Whether a remaining server is the primary. One holds the leader key a moment before it is promoted.
-    fn has_remaining_primary(&self) -> bool {
-        let leader = self.remaining().find(|host| self.leader() == Some(*host));
-        leader.is_some_and(|host| {
-            matches!(self.json(&format!("members/{host}"))["role"].as_str(), Some("master" | "primary"))
-        })
+    fn request(&self, successor: &str) -> Result<(), Failure> {
+        let state = PatroniState::read(self.registry, self.cluster)?;
+        if state.leader() == Some(self.departing) && !state.is_switching_over() {
+            println!("Moving the primary of {} to {successor}.", self.cluster.scope);
+            let request = json!({ "leader": self.departing, "member": successor });
+            self.registry.put_key(&self.cluster.key("failover"), request.to_string())?;
+        }
+        Ok(())
     }
 }
 
@@ -99,21 +123,13 @@ pub(super) fn move_primary(
     host: &str,
     region: &str,
 ) -> Result<(), Failure> {
-    repeat_until(&format!("{} has a primary on another host", cluster.scope), || {
-        let state = PatroniState::read(registry, cluster)?;
-        if state.leader() == Some(host)
-            && state.takes_writes()
-            && !state.is_switching_over()
-            && let Some(successor) = state.successor(region)
-        {
-            println!("Moving the primary of {} to {successor}.", cluster.scope);
-            registry.put_key(
-                &cluster.key("failover"),
-                json!({ "leader": host, "member": successor }).to_string(),
-            )?;
-        }
-        Ok(!state.takes_writes() || state.has_remaining_primary())
-    })
+    if !PatroniState::read(registry, cluster)?.takes_writes() {
+        return Ok(());
+    }
+    let mut members = Vec::from_iter(&cluster.members);
+    members.sort_by_key(|member| member.region != region);
+    let allowed = Vec::from_iter(members.iter().map(|member| member.host.as_str()));
+    switchover::run(&PatroniKeys { registry, cluster, departing: host }, host, &allowed)
 }
 
 /// Adapts synchronous replication to the new members of `cluster`, so that a commit still reaches another region.

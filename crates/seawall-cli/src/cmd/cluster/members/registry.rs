@@ -163,7 +163,7 @@ impl fmt::Display for Registry {
 }
 
 /// Repeats `step` until it returns true. It is also repeated after an error, which an election can cause.
-pub(super) fn repeat_until(
+pub(in crate::cmd::cluster) fn repeat_until(
     goal: &str,
     mut step: impl FnMut() -> Result<bool, Failure>,
 ) -> Result<(), Failure> {

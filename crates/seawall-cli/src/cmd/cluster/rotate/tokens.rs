@@ -14,7 +14,7 @@ use super::{Change, Steps};
 use crate::cmd::cluster::authority::CA_CERTIFICATE;
 use crate::cmd::cluster::members::registry::Registry;
 use crate::cmd::cluster::regions::FEDERATION_TOKEN;
-use crate::cmd::cluster::{directory, host, patroni};
+use crate::cmd::cluster::{apply, directory, host, patroni};
 use crate::exit::Failure;
 
 /// The token of the global registry's members, which no region accepts.
@@ -182,6 +182,13 @@ impl Change for TokenChange {
             for record in token.records(layout, phase)?.iter().filter(|it| it.revoked || !token.is_global()) {
                 registries.iter().try_for_each(|registry| registry.put_token(record))?;
             }
+        }
+
+        // The check below compares two times. Taking both anew lets a repetition pass after the clock was set back.
+        for server in layout.servers()?.iter().filter(|_| phase == Phase::Use) {
+            let unit = patroni::unit(server.file, layout.manifest.regions);
+            let script = format!("touch '/etc/patroni/{}'\nhang_up '{unit}'", server.file);
+            apply::run_as_root(&layout.dir, &server.role.host, &script)?;
         }
         self.0.iter().try_for_each(|token| token.verify(layout, phase))
     }
