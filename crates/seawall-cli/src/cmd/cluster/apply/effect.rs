@@ -1,7 +1,7 @@
 //! What a running unit needs for a changed file to take effect. Whatever is not known to reload, restarts.
 
 use super::difference::{Change, Line};
-use super::role::{Purpose, Role, UNIT_DIR, Unit};
+use super::role::{Purpose, RESTART_DROP_IN, Role, UNIT_DIR, Unit};
 use crate::cmd::cluster::authority::CA_CERTIFICATE;
 use crate::cmd::cluster::{host, patroni};
 use crate::config::compare::reload_suffices;
@@ -41,7 +41,7 @@ impl Action {
 }
 
 pub(super) fn of(change: &Change<'_>, unit: &Unit, role: &Role) -> Option<Action> {
-    if change.path.starts_with(&format!("{UNIT_DIR}/{}", unit.name)) {
+    if change.path.starts_with(&format!("{UNIT_DIR}/{}", unit.name)) && change.name() != RESTART_DROP_IN {
         return by_line(change, |_| false);
     }
     let name = change.name();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use seawall_operator::regions::topology::{self, Topology};
 use toml::Table;
 
-use super::role::{DIRECTORIES_DROP_IN, Files, Host, Kind, Purpose, Role, Server, Unit};
+use super::role::{DIRECTORIES_DROP_IN, Files, Host, Kind, Purpose, RESTART_DROP_IN, Role, Server, Unit};
 use super::settings::{self, Settings};
 use super::source;
 use crate::cmd::cluster::directory::{self, Manifest, Staging};
@@ -14,6 +14,7 @@ use crate::cmd::cluster::{host, members, patroni, yaml};
 use crate::config::{self, Config};
 use crate::exit::Failure;
 
+const RESTART: &str = include_str!("restart.conf");
 const BACKUP_UNIT: &str = include_str!("seawall-backup.service");
 /// PostgreSQL's own settings follow from these.
 const ARCHIVE_KEYS: [&str; 3] =
@@ -100,7 +101,11 @@ impl<'a> Draft<'a> {
         Ok(Draft { host, source, copy, role })
     }
 
-    fn finish(self) -> Role {
+    fn finish(mut self) -> Role {
+        for unit in self.role.units.iter().filter(|unit| matches!(unit.purpose, Purpose::Patroni(_))) {
+            self.role.files.insert(format!("{}.d/{RESTART_DROP_IN}", unit.name), RESTART.into());
+        }
+
         let kind = self.role.kind;
         let by_path = |files: Files| files.into_iter().map(|(name, file)| (kind.path(&name), file)).collect();
         Role { files: by_path(self.role.files), originals: by_path(self.role.originals), ..self.role }

@@ -8,6 +8,8 @@ use crate::cmd::cluster::{host, patroni, regions};
 pub(super) const UNIT_DIR: &str = "/etc/systemd/system";
 /// Lets the unit write to the directories for backups and uploads.
 pub(super) const DIRECTORIES_DROP_IN: &str = "seawall.service.d/directories.conf";
+/// Keeps a unit restarting after failures. It applies to a running one at once.
+pub(super) const RESTART_DROP_IN: &str = "00-restart.conf";
 
 /// Contents by name or path.
 pub(super) type Files = BTreeMap<String, Vec<u8>>;

@@ -240,6 +240,10 @@ fn regions_get_a_global_registry_and_units_for_each_database() {
     let hosts =
         Cluster::new(&format!("--backup-url /srv/b --regions {}", file.path().display())).hosts().unwrap();
 
+    let mut found = installed(&hosts[0]);
+    found.digests.remove("/etc/systemd/system/patroni@us.service.d/00-restart.conf").unwrap();
+    assert_eq!(actions(&hosts[0], &found), "", "the drop-in needs no restart");
+
     assert_eq!(hosts[0].observers, ["eu.test"]);
     assert_eq!(
         actions(&hosts[0], &Survey::default()).replace("start ", ""),
