@@ -115,8 +115,15 @@ impl Eraser {
             Some(pass) => pass,
             None => {
                 let pending = storage.pending_deletions(ACCOUNTS_MAX).await?;
-                let age = |at: Wall| Duration::from_millis((clock.wall().0 - at.0).try_into().unwrap_or(0));
-                let settled = pending.iter().filter(|(at, _)| age(*at) >= self.settle);
+                let now = clock.wall();
+                // After the clock has stepped back, a deletion's time says nothing, and may be weeks away.
+                let has_future = pending.iter().any(|(at, _)| *at > now);
+                if has_future {
+                    tokio::time::sleep(self.settle).await;
+                }
+
+                let age = |at: Wall| Duration::from_millis((now.0 - at.0).try_into().unwrap_or(0));
+                let settled = pending.iter().filter(|(at, _)| has_future || age(*at) >= self.settle);
                 let users: BTreeMap<Id, u64> = settled.map(|(_, user)| (*user, 0)).collect();
                 if users.is_empty() {
                     return Ok(pending
