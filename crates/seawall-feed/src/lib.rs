@@ -190,6 +190,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
             clock: clock.clone(),
             follow_rate: config.follow_rate.clone(),
             write_rate: config.write_rate.clone(),
+            keeps_comments: host.plants.has("keep-comments"),
         },
         host.seed,
     );

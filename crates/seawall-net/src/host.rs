@@ -279,6 +279,11 @@ impl Failpoints {
     /// The name and effect of every failpoint.
     pub const KNOWN: &'static [(&'static str, &'static str)] = &[
         ("ack-before-commit", "the store acknowledges before COMMIT: a kill loses acknowledged writes"),
+        (
+            "backups-by-clock",
+            "the wall clock orders backups: after it steps back, a restore misses later writes",
+        ),
+        ("bootstrap-after-restore", "a restored registry server asks no peer: each founds its own cluster"),
         ("drop-fanout", "the feed skips fan-out: followers see new posts only when their feed is rebuilt"),
         (
             "drop-invalidation",
@@ -286,6 +291,8 @@ impl Failpoints {
         ),
         ("empty-stale-reads", "a restarted registry server serves stale reads before it has its state"),
         ("forget-watchers", "the registry skips waking watchers for one change in eight: they miss it"),
+        ("keep-comments", "the feed leaves the comments of a deleted post in the graph"),
+        ("no-backup-handover", "a reinstalled host may not continue its backups"),
         ("no-fencing", "a leader ignores the end of its lease, and the graph's writes carry no epoch"),
         ("no-journal", "the chat gateway keeps no journal: sessions cannot resume after a kill"),
         ("no-lock-delay", "the registry grants a lost lock at once"),
@@ -295,6 +302,7 @@ impl Failpoints {
         ),
         ("panic", "the links system panics in a critical task on a request for the code `panic-now`"),
         ("slow-store", "the links store serves four reads at a time, each in 20 ms"),
+        ("stop-on-disk-error", "a full disk stops the registry, so that reads fail too"),
     ];
 
     /// Enables the named failpoints.

@@ -29,7 +29,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use seawall_net::host::chain;
+use seawall_net::host::{Failpoints, chain};
 use seawall_net::tasks::panic_text;
 use seawall_policy::Clock;
 
@@ -55,6 +55,7 @@ pub struct Hooks {
     /// Checks a test restore.
     pub finish: Box<FinishFn>,
     pub can_wait: CanWait,
+    pub failpoints: Failpoints,
 }
 
 /// The handle of the archiving threads.
@@ -182,7 +183,8 @@ fn run(context: &Arc<Context>, all_metrics: &Metrics) {
 
 fn open(context: &Arc<Context>, metrics: &SourceMetrics) -> Result<(Arc<Repository>, Writer), Error> {
     let repository = Arc::new(Repository::create(&context.config, context.clock.clone())?);
-    let writer = Writer::new(&repository, &context.data)?;
+    let mut writer = Writer::new(&repository, &context.data)?;
+    writer.failpoints = context.hooks.failpoints.clone();
     maintenance::start(context, &repository, metrics);
     Ok((repository, writer))
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use seawall_backup::pgbackrest::Scheduler;
 use seawall_backup::verify::Extent;
 use seawall_backup::{Archiver, Hooks, Metrics};
-use seawall_net::host::chain;
+use seawall_net::host::{Failpoints, chain};
 use seawall_operator::regions::topology::PATRONI_NAMESPACE;
 use seawall_policy::Clock;
 use seawall_store::claim::Probation;
@@ -30,6 +30,7 @@ pub(super) fn start(
     live_config: watch::Receiver<Arc<Config>>,
     clock: &Arc<dyn Clock>,
     metrics: &Metrics,
+    failpoints: Failpoints,
 ) -> Result<Option<Archiver>, String> {
     let config = live_config.borrow().clone();
     if !config.backup.is_enabled() {
@@ -52,7 +53,7 @@ pub(super) fn start(
         finished.problems.extend(coverage::moved_away(finished.in_postgres.keys().copied(), &config));
         Ok(finished)
     });
-    let hooks = Hooks { config_files: files, finish, can_wait: is_patroni_position };
+    let hooks = Hooks { config_files: files, finish, can_wait: is_patroni_position, failpoints };
     let archiver = Archiver::start(section, data.to_owned(), hooks, clock.clone(), metrics.clone(), uploads);
     archiver.map(Some).map_err(|error| chain(&error))
 }

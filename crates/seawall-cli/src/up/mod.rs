@@ -174,6 +174,7 @@ impl Up {
             live_config.subscribe(),
             &shared.clock,
             &shared.backup_metrics,
+            shared.failpoints.clone(),
         );
         let archiver = archiver.map_err(Failure::Failed)?;
         let copier = uploads::start_copier(&live_config.borrow(), &self.data, &shared.storage);

@@ -71,7 +71,7 @@ impl Lists<'_> {
                     break;
                 }
                 for to in page {
-                    if list == "has_comment" {
+                    if list == "has_comment" && !self.0.keeps_comments {
                         graph.delete(to, self.deadline()).await?;
                     }
                     graph.unlink(id, list, to, self.deadline()).await?;

@@ -76,6 +76,8 @@ pub struct ServiceDeps {
     pub follow_rate: rate::Policy,
     /// Rate limit on writes per user.
     pub write_rate: rate::Policy,
+    /// The failpoint `keep-comments`.
+    pub keeps_comments: bool,
 }
 
 /// The feed's operations, shared by the API and the web pages.

@@ -57,7 +57,12 @@ impl Site {
     pub(crate) fn start(&self) -> Archiver {
         let (config, data, clock) = (self.config.clone(), self.data.clone(), self.clock.clone());
         let uploads = Uploads::new(&config, &data, Vec::new(), None, clock.clone());
-        let hooks = Hooks { config_files: Box::new(Vec::new), finish: Box::new(accept), can_wait: |_| false };
+        let hooks = Hooks {
+            config_files: Box::new(Vec::new),
+            finish: Box::new(accept),
+            can_wait: |_| false,
+            failpoints: Default::default(),
+        };
         Archiver::start(config, data, hooks, clock, self.metrics.clone(), uploads).unwrap()
     }
 
