@@ -21,6 +21,7 @@ mod invites;
 mod logins;
 mod page;
 mod passwords;
+pub mod revocable;
 mod storage;
 
 use std::net::SocketAddr;

@@ -30,6 +30,7 @@ mod prune;
 mod repository;
 pub mod restore;
 pub mod retention;
+pub mod revocations;
 pub mod sink;
 pub mod snapshot;
 pub mod time;

@@ -19,12 +19,14 @@ use crate::Error;
 
 const UNCLAIMED: &str = "this is a restored copy, and release 0.2.0 may still be using the file store; once that has \
                          stopped, run `seawall installation take-over`";
+const PROVISIONAL: &str = "this is a restored copy, and its original on another machine may only be stopped; if that \
+                           is lost or retired, run `seawall installation take-over`";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Permission {
     Full,
-    /// For a clone, or beside an original that makes no claim, with the cause. New files have random names, and harm
-    /// no other copy.
+    /// For a clone, or beside an original that makes no claim or is only silent, with the cause. New files have random
+    /// names, and harm no other copy.
     AddOnly(String),
     /// With the cause.
     ReadOnly(String),
@@ -140,7 +142,12 @@ impl Access {
                 return Ok(Permission::AddOnly(UNCLAIMED.to_owned()));
             }
         }
-        claim.renew(self.rows.access()).await.map(|()| Permission::Full)
+        claim.renew(self.rows.access()).await?;
+        Ok(if claim.is_provisional() {
+            Permission::AddOnly(PROVISIONAL.to_owned())
+        } else {
+            Permission::Full
+        })
     }
 }
 
@@ -182,6 +189,25 @@ mod tests {
         let claim: serde_json::Value =
             serde_json::from_slice(&std::fs::read(dir.path().join(KEY)).unwrap()).unwrap();
         assert_eq!(claim["revision"], 8);
+    }
+
+    #[tokio::test]
+    async fn a_provisional_claim_deletes_nothing_and_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let clock = ManualClock::new();
+        let access = access(dir.path(), false, clock.clone());
+        access.check_upload().await.unwrap();
+
+        let file = dir.path().join(KEY);
+        let mut claim: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+        claim["is_provisional"] = true.into();
+        std::fs::write(file, claim.to_string()).unwrap();
+        assert_eq!(access.check(Duration::ZERO).await, Ok(Permission::AddOnly(PROVISIONAL.to_owned())));
+        assert_eq!(access.blocked.get(), 1);
+
+        request_take_over(dir.path()).unwrap();
+        clock.advance(Duration::from_secs(1));
+        assert_eq!(access.check(RENEW_INTERVAL).await, Ok(Permission::Full));
     }
 
     #[tokio::test]

@@ -30,6 +30,8 @@ pub mod cache;
 mod changes;
 #[doc(hidden)]
 pub mod claim;
+#[doc(hidden)]
+pub mod credentials;
 pub mod cursor;
 mod error;
 mod files;

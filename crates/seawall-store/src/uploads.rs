@@ -29,6 +29,7 @@ pub const MARKER_PREFIX: &str = "marker-";
 pub const MARKER_CONTENTS: &[u8] =
     b"Seawall recognises its files by this object, and their writer by claims/.\n";
 
+const TABLE: &str = "media_files";
 const MARKER: &str = "SELECT marker FROM media_location";
 const PAGE: &str =
     "SELECT hk, id, state, subject, file FROM media_files WHERE (hk, id) > ($1, $2) ORDER BY hk, id";
@@ -142,9 +143,9 @@ impl Shards {
     pub fn inventory(&self, set: &str, clock: &Arc<dyn Clock>) -> Result<Option<Inventory>, MoveError> {
         let mut marked = None;
         let mut files = Vec::new();
-        self.each_shard(set, clock, &mut |shard| {
+        self.each_shard(set, TABLE, clock, &mut |shard| {
             let mut reader = Reader::open(&shard.location, clock)?;
-            if let Some(Ok(marker)) = reader.page(MARKER, &[], clock)?.first().map(|row| row.text(0)) {
+            if let Some(Ok(marker)) = reader.page(MARKER, &[], 1, clock)?.first().map(|row| row.text(0)) {
                 let identity = shard.meta.0.get(META_KEY).and_then(|text| serde_json::from_str(text).ok());
                 marked = Some(Inventory { marker: marker.to_owned(), identity, files: Vec::new() });
             }
@@ -156,7 +157,7 @@ impl Shards {
     /// The databases that hold the files' rows. Blocks.
     pub fn databases(&self, set: &str, clock: &Arc<dyn Clock>) -> Result<Vec<Server>, MoveError> {
         let mut servers = BTreeMap::new();
-        self.each_shard(set, clock, &mut |shard| {
+        self.each_shard(set, TABLE, clock, &mut |shard| {
             if let ShardLocation::Schema(schema) = &shard.location {
                 servers.insert(schema.server.to_string(), schema.server.clone());
             }
@@ -172,7 +173,7 @@ impl Shards {
                 "UPDATE media_files SET state = 1, due_at = 0 WHERE hk = {hk} AND id = '{id}' AND state = 0;"
             )
         };
-        self.each_shard(set, clock, &mut |shard| {
+        self.each_shard(set, TABLE, clock, &mut |shard| {
             for batch in files.chunks(PAGE_ROWS) {
                 let sql: String = batch.iter().map(release).collect();
                 shard.location.control(clock, |shard| shard.run(&sql))?;
@@ -181,10 +182,11 @@ impl Shards {
         })
     }
 
-    /// Visits the current shards that have the tables. Fails if one cannot be read: its files would look deleted.
-    fn each_shard(
+    /// Visits the current shards that have `table`. Fails if one cannot be read: its rows would look deleted.
+    pub(crate) fn each_shard(
         &self,
         set: &str,
+        table: &str,
         clock: &Arc<dyn Clock>,
         visit: &mut dyn FnMut(&Found) -> Result<(), MoveError>,
     ) -> Result<(), MoveError> {
@@ -212,7 +214,7 @@ impl Shards {
                 shard = moved.get(entry.id)?;
             }
             check_readable(shard)?;
-            if shard.tables.iter().any(|table| table == "media_files") {
+            if shard.tables.iter().any(|name| name == table) {
                 visit(shard)?;
             }
         }
@@ -230,13 +232,13 @@ fn check_readable(shard: &Found) -> Result<(), MoveError> {
     }
 }
 
-enum Reader {
+pub(crate) enum Reader {
     File(Box<SqliteSource>),
     Schema(Box<BulkConnection>),
 }
 
 impl Reader {
-    fn open(location: &ShardLocation, clock: &Arc<dyn Clock>) -> Result<Reader, MoveError> {
+    pub(crate) fn open(location: &ShardLocation, clock: &Arc<dyn Clock>) -> Result<Reader, MoveError> {
         Ok(match location {
             ShardLocation::File(path) => Reader::File(Box::new(SqliteSource::open(path, 0)?)),
             ShardLocation::Schema(schema) => {
@@ -245,12 +247,18 @@ impl Reader {
         })
     }
 
-    fn page(&mut self, text: &str, args: &[Value], clock: &Arc<dyn Clock>) -> Result<Rows, MoveError> {
+    pub(crate) fn page(
+        &mut self,
+        text: &str,
+        args: &[Value],
+        rows_max: usize,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Rows, MoveError> {
         let page = match self {
-            Reader::File(file) => file.rows(text, args, PAGE_ROWS, usize::MAX)?,
+            Reader::File(file) => file.rows(text, args, rows_max, usize::MAX)?,
             Reader::Schema(connection) => {
                 connection.deadline = clock.now() + limits::MOVE_STEP_TIME_MAX;
-                connection.page(text, args, PAGE_ROWS, usize::MAX)?
+                connection.page(text, args, rows_max, usize::MAX)?
             }
         };
         Ok(page.rows)
@@ -259,7 +267,7 @@ impl Reader {
     fn read_files(&mut self, files: &mut Vec<FileRow>, clock: &Arc<dyn Clock>) -> Result<(), MoveError> {
         let mut after = vec![i64::MIN.into(), "".into()];
         loop {
-            let rows = self.page(PAGE, &after, clock)?;
+            let rows = self.page(PAGE, &after, PAGE_ROWS, clock)?;
             let Some(last) = rows.last() else { return Ok(()) };
             after = last.values()[..2].to_vec();
             for row in &rows {

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use seawall_net::host::Failpoints;
 use seawall_store::claim::{self, Access, Claim, ClaimError, DataDir};
 use seawall_store::installation::{Engine, Identity, Installation, Record, Relation};
 use seawall_store::objects::Location;
@@ -87,6 +88,7 @@ pub(crate) struct Writer {
     directory: String,
     identity: Identity,
     claim: Claim,
+    pub(crate) failpoints: Failpoints,
 }
 
 /// The finding that a directory may begin a series.
@@ -102,7 +104,7 @@ impl Writer {
         let directory = DataDir::of(data).map_err(Error::file("use", data))?.id().to_owned();
         let identity = Installation::open(data)?.identity()?;
         let claim = Claim::new(repository.objects.clone(), identity.clone(), data, repository.clock.clone())?;
-        Ok(Writer { data: data.to_owned(), directory, identity, claim })
+        Ok(Writer { data: data.to_owned(), directory, identity, claim, failpoints: Failpoints::default() })
     }
 
     pub(crate) fn poll_interval(&self) -> Duration {
@@ -147,6 +149,7 @@ impl Writer {
             return Ok(false);
         };
         match shared_store(&self.data) {
+            Some(_) if self.failpoints.has("no-backup-handover") => Ok(false),
             Some(own) => Ok(matches!(own.relation_to(store), Relation::Same | Relation::Descendant)),
             None if self.claim.is_take_over_requested() => Ok(false),
             None => Err(Blocked::Held.error(format!(
@@ -178,7 +181,11 @@ impl Writer {
     pub(crate) fn begin(&mut self, repository: &Repository, permit: &Permit) -> Result<Option<Term>, Error> {
         let Some(position) = PositionFile::lock(&self.data, &permit.note)? else { return Ok(None) };
         let before = position.get();
-        let sequence = permit.note.sequence.max(before.sequence) + 1;
+        let sequence = if self.failpoints.has("backups-by-clock") {
+            repository.clock.wall().0.cast_unsigned()
+        } else {
+            permit.note.sequence.max(before.sequence) + 1
+        };
         // An attempt that timed out may still land, and must then be recognised as this directory's.
         let series = match before.requested.filter(|name| Series::sequence(name) == sequence) {
             Some(name) => name,
@@ -250,6 +257,11 @@ fn shared_store(data: &Path) -> Option<Identity> {
 }
 
 impl Repository {
+    /// Refuses a data directory that may be behind these backups.
+    pub fn require_current(&self, data: &Path) -> Result<(), Error> {
+        Writer::new(self, data)?.check(self).map(drop)
+    }
+
     /// Refuses root if the repository is another user's directory.
     pub(crate) fn check_user(&self) -> Result<(), Error> {
         match self.location() {

@@ -11,11 +11,13 @@ mod config;
 mod error;
 mod handover;
 mod info;
+mod listing;
 mod process;
 mod record;
 mod replacement;
 mod restore;
 mod retention;
+mod revocations;
 mod schedule;
 mod server;
 mod setup;
@@ -51,6 +53,7 @@ pub use self::verify::Verification;
 use self::wal::Archive;
 use crate::catalog::Hold;
 use crate::config::Config;
+use crate::revocations::Credentials;
 
 /// The backups of one PostgreSQL server and its standbys.
 #[derive(Clone)]
@@ -63,6 +66,7 @@ pub struct PgBackRest {
     /// The timeline that the user wants restored.
     along: Option<u32>,
     after_restore: Option<PathBuf>,
+    credentials: &'static [Credentials],
 }
 
 impl PgBackRest {
@@ -76,6 +80,7 @@ impl PgBackRest {
             clock,
             along: None,
             after_restore: None,
+            credentials: &[],
         })
     }
 
@@ -89,6 +94,12 @@ impl PgBackRest {
     #[must_use]
     pub fn after_restore(self, script: Option<PathBuf>) -> PgBackRest {
         PgBackRest { after_restore: script, ..self }
+    }
+
+    /// Makes restores of an earlier moment repeat the later revocations of `credentials`.
+    #[must_use]
+    pub fn keeping_revocations(self, credentials: &'static [Credentials]) -> PgBackRest {
+        PgBackRest { credentials, ..self }
     }
 
     /// Lists the backups.

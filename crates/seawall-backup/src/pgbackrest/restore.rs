@@ -34,6 +34,8 @@ pub struct Restored {
     pub backup: Backup,
     /// The time of the last commit that was replayed, as PostgreSQL prints it.
     pub last_commit: Option<String>,
+    /// Lines for the user about the credentials that were revoked later.
+    pub revocations: Vec<String>,
 }
 
 /// The stages of a setup, a restore or a verification.
@@ -45,6 +47,8 @@ pub enum Stage {
     Copying,
     Replaying,
     Checking,
+    /// Restores the newest moment too, for its revocations.
+    Revoking,
 }
 
 pub(super) struct Plan {
@@ -87,7 +91,12 @@ impl PgBackRest {
             let server = Server::find(&this.runner, data_dir)?;
             shards::start_new_history(&server, sets, position, self.clock.wall())?;
             self.after_restore.iter().try_for_each(|script| server.run_script(script))?;
-            private.stop().map(|()| Restored { backup: plan.backup.clone(), last_commit })
+
+            let mut revocations = Vec::new();
+            if *target != Target::Latest && !self.credentials.is_empty() {
+                revocations = this.repeat_revocations(&server, sets, report)?;
+            }
+            private.stop().map(|()| Restored { backup: plan.backup.clone(), last_commit, revocations })
         };
         restore().inspect_err(|_| empty(data_dir))
     }

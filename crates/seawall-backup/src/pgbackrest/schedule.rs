@@ -10,21 +10,24 @@ use seawall_net::telemetry::Counter;
 use seawall_policy::{Clock, Mono, Wall};
 use serde::Deserialize;
 
+use super::listing::Listing;
 use super::record::Outcome;
 use super::setup::State;
-use super::{Error, PgBackRest, Sets, Target};
+use super::{Error, Info, PgBackRest, Sets, Target};
 use crate::time::before;
 use crate::verify::Extent;
 use crate::{Config, Metrics};
 
 /// The label of the metrics.
 const SOURCE: &str = "postgres";
-/// The longest time between two looks at the server and the repository, and before a failed backup is repeated.
+/// The longest time between two looks at the server, and before a failed backup is repeated.
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The longest time before a failed verification, which is expensive, is repeated.
 const VERIFY_RETRY_MAX: Duration = Duration::from_secs(3600);
 /// How long archiving may fail or lag before it is recorded as stalled. As for the alert `SeawallBackupBehind`.
 const STALL_MAX: Duration = Duration::from_secs(300);
+/// A segment that has waited for longer is not merely being uploaded.
+const PUSH_TIME_MAX: Duration = Duration::from_secs(10);
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The handle of the scheduling threads. Dropping it interrupts their programs and waits for them.
@@ -37,6 +40,7 @@ pub struct Scheduler {
 struct Context {
     config: Config,
     sets: Sets,
+    listing: Arc<Listing>,
     metrics: Metrics,
     clock: Arc<dyn Clock>,
     stop: Arc<AtomicBool>,
@@ -52,7 +56,9 @@ impl Scheduler {
     ) -> Result<Scheduler, Error> {
         super::validate(config).map_err(Error::Config)?;
         let mut scheduler = Scheduler { stop: Arc::default(), threads: Vec::new() };
-        let context = Context { config: config.clone(), sets, metrics, clock, stop: scheduler.stop.clone() };
+        let listing = Arc::new(Listing::new(config.snapshot_every));
+        let context =
+            Context { config: config.clone(), sets, listing, metrics, clock, stop: scheduler.stop.clone() };
         // Two, so that the metrics stay current during a long backup.
         for body in [Context::monitor, Context::work] {
             let context = context.clone();
@@ -92,6 +98,7 @@ impl Context {
         let mut succeeded_at = self.clock.now();
         loop {
             if let Err(error) = self.update_metrics() {
+                self.listing.forget();
                 report(
                     &error,
                     &self.metrics.of(SOURCE).archive_failures,
@@ -124,7 +131,14 @@ impl Context {
             self.metrics.remove(SOURCE);
             return Ok(());
         }
-        let (metrics, info) = (self.metrics.of(SOURCE), backups.info()?);
+
+        let metrics = self.metrics.of(SOURCE);
+        let recent = self.listing.recent(state.timeline, self.clock.now());
+        let is_fresh = recent.is_none();
+        let info = recent.map_or_else(|| backups.info(), Ok)?;
+        if is_fresh {
+            self.listing.store(&info, state.timeline, self.clock.now());
+        }
         info.backups.last().inspect(|backup| metrics.snapshot.set(backup.time));
         info.verified().inspect(|time| metrics.verified.set(*time));
         backups.require_setup(&state)?;
@@ -138,7 +152,15 @@ impl Context {
         for Backlog { since_ms, bytes } in server.query("postgres", sql)? {
             metrics.spooled_bytes.set(bytes);
             let is_current = is_within(Wall(since_ms), self.clock.wall(), STALL_MAX);
-            backups.record(if is_current { Outcome::Archiving } else { Outcome::Stalled }, Some(&info));
+            // An older listing would overwrite what `backup run` or `verify` has recorded since.
+            backups.record(
+                if is_current { Outcome::Archiving } else { Outcome::Stalled },
+                is_fresh.then_some(&info),
+            );
+            if !is_within(Wall(since_ms), self.clock.wall(), PUSH_TIME_MAX) {
+                // If the repository is at fault, the next listing names the cause.
+                self.listing.forget();
+            }
             // A segment is closed at most `archive_timeout` after its first commit.
             if !info.backups.is_empty() {
                 metrics.archived.set(before(Wall(since_ms), self.config.postgres.archive_timeout));
@@ -152,11 +174,16 @@ impl Context {
         let mut verify_after = Mono(0);
         while self.sleep() {
             // `monitor` reports why there is no primary to back up.
-            let is_primary = |backups: &PgBackRest| {
-                backups.server().and_then(|s| State::read(&s)).is_ok_and(|s| !s.is_standby)
-            };
-            if let Some(backups) = self.open().ok().filter(is_primary) {
+            let Ok(backups) = self.open() else { continue };
+            let state = backups.server().and_then(|server| State::read(&server));
+            let Some(state) = state.ok().filter(|state| !state.is_standby) else { continue };
+
+            // `monitor` renews the listing.
+            let has_work =
+                |info: Info| self.is_backup_due(&info) || self.is_verification_due(&info, verify_after);
+            if self.listing.last(state.timeline).or_else(|| backups.info().ok()).is_none_or(has_work) {
                 self.round(&backups, &mut verify_after);
+                self.listing.forget();
             }
         }
     }
@@ -174,11 +201,7 @@ impl Context {
             Ok(_) => {}
         }
         let every = self.config.verify_every;
-        let is_due = |info: super::Info| {
-            !info.backups.is_empty()
-                && info.verified().is_none_or(|time| !is_within(time, self.clock.wall(), every))
-        };
-        if every.is_zero() || self.clock.now() < *verify_after || !backups.info().is_ok_and(is_due) {
+        if !backups.info().is_ok_and(|info| self.is_verification_due(&info, *verify_after)) {
             return;
         }
         let verified = backups.verify(&Target::Latest, Extent::Target, self.sets, &|_| ()).and_then(
@@ -194,8 +217,15 @@ impl Context {
         *verify_after = self.clock.now() + every.min(VERIFY_RETRY_MAX);
     }
 
-    fn back_up_if_due(&self, backups: &PgBackRest) -> Result<bool, Error> {
-        let info = backups.info()?;
+    fn is_verification_due(&self, info: &Info, verify_after: Mono) -> bool {
+        let every = self.config.verify_every;
+        !every.is_zero()
+            && self.clock.now() >= verify_after
+            && !info.backups.is_empty()
+            && info.verified().is_none_or(|time| !is_within(time, self.clock.wall(), every))
+    }
+
+    fn is_backup_due(&self, info: &Info) -> bool {
         let tip = info.tip();
         let now = self.clock.wall();
         // A failover may have lost WAL that the old primary had not archived, and only a new backup gets past that.
@@ -203,7 +233,11 @@ impl Context {
             is_within(last.started, now, self.config.snapshot_every)
                 && (last.timeline() == tip.timeline || last.found == tip)
         };
-        if info.backups.last().is_some_and(is_current) {
+        !info.backups.last().is_some_and(is_current)
+    }
+
+    fn back_up_if_due(&self, backups: &PgBackRest) -> Result<bool, Error> {
+        if !self.is_backup_due(&backups.info()?) {
             return Ok(false);
         }
         let backup = backups.backup(false)?;

@@ -102,7 +102,7 @@ pub(super) fn verify(
     clock: &Arc<dyn Clock>,
     result: &mut Verification,
 ) -> Result<(), Error> {
-    let databases: BTreeSet<String> = find(server, sets)?.into_iter().map(|shard| shard.database).collect();
+    let databases = databases(server, sets)?;
     let Verification { rows, shards, problems, .. } = result;
     if databases.is_empty() {
         problems.push(
@@ -110,22 +110,8 @@ pub(super) fn verify(
                 .to_owned(),
         );
     }
-    let user = server.execute("postgres", &["SELECT current_user".to_owned()])?;
     for database in databases {
-        let parameters = [
-            ("host", server.socket_dir.as_str()),
-            ("port", &server.port),
-            ("user", user.trim_end_matches('\n')),
-            ("dbname", &database),
-            // These keep the `PG*` variables, which are meant for the live database, from applying.
-            ("hostaddr", ""),
-            ("sslmode", "disable"),
-            ("channel_binding", "disable"),
-            ("connect_timeout", "30"),
-        ];
-        let url = parameters
-            .map(|(key, value)| format!("{key}='{}'", value.replace('\\', "\\\\").replace('\'', "\\'")));
-        match moving::verify(&url.join(" "), None, sets, clock) {
+        match moving::verify(&url(server, &database)?, None, sets, clock) {
             Ok(report) => {
                 shards.extend(report.tables.iter().map(|table| table.shard.clone()));
                 *rows += report.tables.iter().map(|table| table.rows).sum::<u64>();
@@ -137,4 +123,28 @@ pub(super) fn verify(
         }
     }
     Ok(())
+}
+
+/// The names of the databases that have shards.
+pub(super) fn databases(server: &Server, sets: Sets) -> Result<BTreeSet<String>, Error> {
+    Ok(find(server, sets)?.into_iter().map(|shard| shard.database).collect())
+}
+
+/// The connection string of a database on a private server.
+pub(super) fn url(server: &Server, database: &str) -> Result<String, Error> {
+    let user = server.execute("postgres", &["SELECT current_user".to_owned()])?;
+    let parameters = [
+        ("host", server.socket_dir.as_str()),
+        ("port", &server.port),
+        ("user", user.trim_end_matches('\n')),
+        ("dbname", database),
+        // These keep the `PG*` variables, which are meant for the live database, from applying.
+        ("hostaddr", ""),
+        ("sslmode", "disable"),
+        ("channel_binding", "disable"),
+        ("connect_timeout", "30"),
+    ];
+    let url = parameters
+        .map(|(key, value)| format!("{key}='{}'", value.replace('\\', "\\\\").replace('\'', "\\'")));
+    Ok(url.join(" "))
 }

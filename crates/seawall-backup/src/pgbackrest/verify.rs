@@ -133,16 +133,16 @@ fn damage(output: &str) -> Vec<String> {
 }
 
 /// The data directory within the scratch directory.
-const DATA: &str = "data";
+pub(super) const DATA: &str = "data";
 
 /// The directory of a test restore. Its name is fixed, so the next verification cleans up after a killed one.
-struct Scratch {
-    dir: PathBuf,
+pub(super) struct Scratch {
+    pub(super) dir: PathBuf,
     _lock: fs::File,
 }
 
 impl Scratch {
-    fn create(backups: &PgBackRest) -> Result<Scratch, Error> {
+    pub(super) fn create(backups: &PgBackRest) -> Result<Scratch, Error> {
         let work_dir = &backups.config.postgres.work_dir;
         let lock = fs::File::open(work_dir).map_err(Error::io("read", work_dir))?;
         lock.try_lock().map_err(|_| Error::Busy(work_dir.clone()))?;

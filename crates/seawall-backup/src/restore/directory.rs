@@ -16,8 +16,8 @@ const OPEN_FILES_MAX: usize = 64;
 pub(super) struct Directory {
     path: PathBuf,
     open: HashMap<String, File>,
-    /// Files whose paths do not start with this are left out.
-    pub(super) prefix: &'static str,
+    /// Files whose paths start with none of these are left out.
+    pub(super) prefixes: Vec<String>,
 }
 
 impl Directory {
@@ -25,7 +25,7 @@ impl Directory {
     pub(super) fn create(path: &Path) -> Result<Directory, Error> {
         ignore_absence(fs::remove_dir_all(path)).map_err(Error::file("delete", path))?;
         create_private(path).map_err(Error::file("create", path))?;
-        Ok(Directory { path: path.to_owned(), open: HashMap::new(), prefix: "" })
+        Ok(Directory { path: path.to_owned(), open: HashMap::new(), prefixes: vec![String::new()] })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -56,6 +56,10 @@ impl Directory {
         result
     }
 
+    fn wants(&self, path: &str) -> bool {
+        self.prefixes.iter().any(|prefix| path.starts_with(prefix))
+    }
+
     fn file(&mut self, name: &str) -> io::Result<&File> {
         if !self.open.contains_key(name) {
             if self.open.len() >= OPEN_FILES_MAX {
@@ -72,11 +76,11 @@ impl Directory {
 
 impl Sink for Directory {
     fn write(&mut self, path: &str, offset: u64, data: &[u8]) -> io::Result<()> {
-        if path.starts_with(self.prefix) { self.file(path)?.write_all_at(data, offset) } else { Ok(()) }
+        if self.wants(path) { self.file(path)?.write_all_at(data, offset) } else { Ok(()) }
     }
 
     fn set_len(&mut self, path: &str, len: u64) -> io::Result<()> {
-        if path.starts_with(self.prefix) { self.file(path)?.set_len(len) } else { Ok(()) }
+        if self.wants(path) { self.file(path)?.set_len(len) } else { Ok(()) }
     }
 
     fn remove(&mut self, path: &str) -> io::Result<()> {

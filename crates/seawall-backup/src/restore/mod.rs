@@ -96,11 +96,11 @@ impl Repository {
         Probation::begin(restored, &originals).map_err(Error::file("write to", restored))
     }
 
-    /// Rebuilds the newest moment's files under `prefix` in `scratch`, lets `read` see them, and deletes them.
-    pub fn read_newest(&self, prefix: &'static str, scratch: &Path, read: Finish<'_>) -> Result<(), Error> {
+    /// Rebuilds the newest moment's files with one of `prefixes` in `scratch`, lets `read` see them, and deletes them.
+    pub fn read_newest(&self, prefixes: Vec<String>, scratch: &Path, read: Finish<'_>) -> Result<(), Error> {
         let plan = self.catalog()?.plan(&Target::default())?;
         let mut directory = Directory::create(scratch)?;
-        directory.prefix = prefix;
+        directory.prefixes = prefixes;
         self.rebuild(plan, directory, read, &|_, _| ()).map(drop)
     }
 

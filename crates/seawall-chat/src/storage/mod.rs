@@ -29,6 +29,7 @@ mod placement;
 pub(crate) mod push;
 mod read_states;
 mod retention;
+mod revocable;
 mod rows;
 mod scan;
 mod schema;
@@ -73,6 +74,7 @@ pub use placement::{
     idempotency_key, nonce_key,
 };
 pub use retention::{Retention, Subject};
+pub use revocable::CREDENTIALS;
 pub use scan::ReactionKey;
 pub(crate) use scan::{MessageUsers, ScanKey, progress_put};
 pub use schema::{OWNERSHIP, SCHEMA, SET};

@@ -154,12 +154,19 @@ async fn apply_probation(
         let Some(verdict) = judged.borrow_and_update().clone() else { continue };
         let since = host.clock.now();
         let is_waiting = |probation: Probation| !probation.may_register(host.clock.now().since(since));
+        let mut has_waited = false;
         while verdict == Verdict::Admitted && !was_admitted && Probation::of(data).is_some_and(is_waiting) {
+            has_waited = true;
             publish(Verdict::OnProbation);
             tokio::time::sleep(PROBATION_POLL_INTERVAL).await;
             if judged.has_changed().unwrap_or(true) {
                 continue 'verdicts;
             }
+        }
+        if has_waited && Probation::of(data).is_some() {
+            tracing::warn!(
+                "serving in place of this copy's silent original, which cannot register meanwhile"
+            );
         }
         was_admitted |= verdict == Verdict::Admitted;
         publish(verdict);

@@ -3,6 +3,7 @@
 mod counters;
 mod follow_ups;
 mod links;
+mod revocable;
 mod row;
 mod schema;
 mod search;
@@ -29,6 +30,7 @@ use crate::metrics::Metrics;
 use crate::name::Name;
 
 pub use links::Written;
+pub use revocable::CREDENTIALS;
 pub use schema::{SCHEMA, SET};
 pub use search::{Cursor, Index, Scan};
 

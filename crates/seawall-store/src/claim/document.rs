@@ -28,6 +28,9 @@ pub(super) struct Document {
     pub(super) superseded: Vec<GenerationId>,
     /// The take-over requests that are used up.
     pub(super) take_overs: Vec<String>,
+    /// Whether a former holder was replaced only for its silence, and no take-over has been requested since.
+    #[serde(default)]
+    pub(super) is_provisional: bool,
     pub(super) note: Value,
 }
 
@@ -66,6 +69,7 @@ impl Document {
             directories: Vec::new(),
             superseded: Vec::new(),
             take_overs: Vec::new(),
+            is_provisional: false,
             note: Value::Null,
         }
     }
@@ -111,6 +115,7 @@ impl Document {
         }
         if let Some(request) = take_over.filter(|request| !self.take_overs.contains(request)) {
             push(&mut self.take_overs, request);
+            self.is_provisional = false;
         }
     }
 }

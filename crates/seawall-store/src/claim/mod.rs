@@ -4,6 +4,8 @@
 //! put, so a holder that has been replaced finds out at its next renewal. Another copy takes the location once
 //! every holder has released it, is provably dead, or was watched not to renew, and their `directory` is gone or has
 //! been silent for as long. No wall clock is involved.
+//!
+//! A silent machine may only be switched off, so a claim that was won by waiting is [provisional](Claim::is_provisional).
 
 mod directory;
 mod document;
@@ -215,6 +217,12 @@ impl Claim {
         self.holders().any(|holder| holder.id == self.me.id)
     }
 
+    /// Whether the copy that had the location may still exist, and need what is stored there.
+    #[must_use]
+    pub fn is_provisional(&self) -> bool {
+        self.document().is_some_and(|found| found.is_provisional)
+    }
+
     /// Whether the user has [asked](request_take_over) for a take-over that this location has not honoured yet.
     #[must_use]
     pub fn is_take_over_requested(&self) -> bool {
@@ -300,6 +308,11 @@ impl Claim {
         let mut next = self.document().cloned().unwrap_or_else(|| Document::new(self.identity.clone()));
         let is_from_other =
             self.document().is_some() && !self.is_own_directory() && !self.joins_holders(access);
+        let presumes_loss = is_from_other
+            && access != Access::Replace
+            && Presence::of(&next.directories) == Presence::Unknown;
+        next.is_provisional |= presumes_loss;
+
         next.holders = self.other_live_holders().cloned().collect();
         if !self.joins_holders(access) {
             next.holders.clear();
@@ -309,6 +322,12 @@ impl Claim {
         next.note = note;
 
         let is_acquired = self.write(next).await?;
+        if is_acquired && presumes_loss && self.is_provisional() {
+            tracing::warn!(
+                location = %self.objects.location(),
+                "took the location of a silent original; run `seawall installation take-over` on the copy to keep"
+            );
+        }
         if is_acquired
             && is_from_other
             && let Err(error) = Probation::end(&self.data)

@@ -87,9 +87,33 @@ async fn copy_does_not_replace_an_original_that_is_only_stopped() {
             request_take_over(&copy.data).unwrap();
         }
         copy.renew(Access::Directory).await.unwrap();
+        assert_eq!(copy.is_provisional(), minutes == Some(10));
         assert!(Probation::of(&copy.data).is_none());
         assert!(original.renew(Access::Directory).await.unwrap_err().is_refusal());
     }
+}
+
+#[tokio::test]
+async fn claim_stays_provisional_across_restores_until_the_user_chooses() {
+    let site = Site::new();
+    let mut original = site.remote();
+    original.renew(Access::Directory).await.unwrap();
+
+    let mut first = site.restored();
+    first.read().await.unwrap();
+    site.clock.advance(EXPIRY);
+    first.renew(Access::Directory).await.unwrap();
+    first.release().await.unwrap();
+
+    let mut second = site.restored();
+    std::fs::remove_dir_all(&first.data).unwrap();
+    second.renew(Access::Directory).await.unwrap();
+    assert!(second.is_provisional());
+
+    assert!(matches!(original.renew(Access::Directory).await, Err(ClaimError::Superseded(_))));
+    request_take_over(&original.data).unwrap();
+    original.renew(Access::Directory).await.unwrap();
+    assert!(!original.is_provisional());
 }
 
 #[tokio::test]

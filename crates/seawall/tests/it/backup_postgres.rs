@@ -16,6 +16,7 @@ use crate::harness::{
     Site, UpProcess, assert_contains, assert_exit, binary, create_link, eventually, http_get, json_of,
     stdout_of,
 };
+use crate::restores::credentials::Credentials;
 
 const PASSPHRASE: &str = "correct horse battery";
 
@@ -217,6 +218,32 @@ fn restores_reach_their_time_across_timelines_and_are_accepted() {
     assert_exit(&fixture.restore(&fixture.postgres.data(), &[]), 1, &["not empty"]);
     assert_exit(&fixture.restore(&other, &["--until", "2020-01-01T00:00:00Z"]), 1, &["the earliest time"]);
     assert_exit(&fixture.restore(&other, &["--snapshot", "nonsense"]), 1, &["no PostgreSQL backup nonsense"]);
+}
+
+#[test]
+fn later_revocations_survive_a_restore_or_it_warns() {
+    needs!(PGBACKREST);
+    let mut fixture = Fixture::new();
+    fixture.set_up();
+    let up = fixture.site.up_all(&fixture.args(&[]));
+    let [kept, revoked] = ["kept", "revoked"].map(|name| Credentials::issue(&fixture.site, name));
+    fixture.json(&["run"]);
+    let before = fixture.mark();
+    revoked.revoke(&fixture.site);
+    drop(up);
+    fixture.archive();
+
+    // As while a verification runs.
+    let work_dir = fs::File::open(fixture.postgres.dir().join("work")).unwrap();
+    work_dir.lock().unwrap();
+    let output = fixture.restore(&fixture.postgres.dir().join("other"), &["--until", &before]);
+    assert_exit(&output, 0, &["may be valid again"]);
+    work_dir.unlock().unwrap();
+
+    fixture.replace(&["--until", &before]);
+    let _up = fixture.site.up_all(&fixture.args(&[]));
+    kept.assert_valid(&fixture.site, true);
+    revoked.assert_valid(&fixture.site, false);
 }
 
 #[test]

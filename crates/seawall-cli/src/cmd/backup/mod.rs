@@ -7,7 +7,7 @@ pub(super) mod postgres;
 mod progress;
 mod replace;
 pub(crate) mod restore;
-mod revocations;
+pub(super) mod revocations;
 
 use std::fs::File;
 use std::io::Write;
@@ -170,6 +170,9 @@ pub(crate) struct RestoreArgs {
     /// Take the backup location, file store and database over at once, even if the original still runs
     #[arg(long, conflicts_with = "pgdata")]
     take_over: bool,
+    /// Restore tokens, keys and passwords as they were, even those that were revoked or changed later
+    #[arg(long)]
+    undo_revocations: bool,
     #[command(flatten)]
     target: TargetArgs,
     #[command(flatten)]
@@ -260,14 +263,17 @@ pub(crate) fn run(BackupArgs { verb, only, common }: BackupArgs) -> Result<ExitC
 pub(crate) fn restore(args: RestoreArgs) -> Result<ExitCode, Failure> {
     crate::private::new_files();
     let config = args.common.config()?;
-    let target = args.target.into();
+    let request = restore::Request {
+        target: args.target.into(),
+        only: args.only.into_iter().map(layout::owner_of_files).collect(),
+        takes_over: args.take_over,
+        undoes_revocations: args.undo_revocations,
+    };
+
     if let Some(pgdata) = args.pgdata {
-        postgres::restore(&config, &target, &pgdata, args.timeline.map(NonZeroU32::get), args.common.json)?;
+        postgres::restore(&config, &request, &pgdata, args.timeline.map(NonZeroU32::get), args.common.json)?;
         return Ok(ExitCode::SUCCESS);
     }
-
-    let only = args.only.into_iter().map(layout::owner_of_files).collect();
-    let request = restore::Request { target, only, takes_over: args.take_over };
     restore::run(&config, &request, &args.data, args.common.json)
 }
 

@@ -79,6 +79,7 @@ pub(crate) fn with_spinner<T>(
             Stage::Checksums => "reading all PostgreSQL backups",
             Stage::Copying => "copying the backup",
             Stage::Replaying => "replaying the WAL",
+            Stage::Revoking => "restoring the newest moment, for its revocations",
             Stage::Checking => "checking the shards",
         });
     });
@@ -241,15 +242,21 @@ pub(super) fn release(config: &Config, name: &str, json: bool) -> Result<(), Fai
 
 pub(super) fn restore(
     config: &Config,
-    wanted: &catalog::Target,
+    request: &super::restore::Request,
     pgdata: &Path,
     timeline: Option<u32>,
     json: bool,
 ) -> Result<(), Failure> {
-    let target = target(wanted)?;
-    let backups = open(config)?.along(timeline);
+    let target = target(&request.target)?;
+    let mut backups = open(config)?.along(timeline);
+    if !request.undoes_revocations {
+        backups = backups.keeping_revocations(super::revocations::CREDENTIALS);
+    }
+
     let restored =
         with_spinner("reading the repository", |report| backups.restore(pgdata, &target, &SETS, report))?;
+    super::revocations::print(&restored.revocations);
+
     let (label, last_commit) = (&restored.backup.label, &restored.last_commit);
     let reach =
         last_commit.as_ref().map_or(String::new(), |time| format!("; the last commit is from {time}"));

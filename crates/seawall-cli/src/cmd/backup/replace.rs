@@ -9,7 +9,7 @@ use seawall_backup::STATE_DIR;
 use seawall_backup::restore::Restored;
 use seawall_store::installation::{Engine, Installation, Record, Refusal, Relation};
 
-use super::data::failed;
+use super::data::{failed, open};
 use super::restore::{Request, into_empty};
 use crate::config::Config;
 use crate::exit::Failure;
@@ -33,7 +33,9 @@ pub(super) fn run(config: &Config, request: &Request, data: &Path) -> Result<Res
     let result = into_empty(config, &request, &staging).and_then(|restored| {
         let own = installation.record().map_err(failed)?;
         check_fit(&own, data, &staging, &request.only)?;
-        super::revocations::repeat_from_directory(&staging, data);
+        if !request.undoes_revocations {
+            super::revocations::repeat_from_directory(&staging, data, &open(config)?);
+        }
 
         for system in &request.only {
             layout::mark_left_out(data, *system).map_err(|error| Failure::cannot_write(data, error))?;

@@ -25,6 +25,7 @@ pub(crate) struct Request {
     /// Empty for all systems.
     pub(crate) only: Vec<System>,
     pub(crate) takes_over: bool,
+    pub(crate) undoes_revocations: bool,
 }
 
 pub(super) fn run(config: &Config, request: &Request, data: &Path, json: bool) -> Result<ExitCode, Failure> {
@@ -52,12 +53,12 @@ pub(super) fn run(config: &Config, request: &Request, data: &Path, json: bool) -
 pub(crate) fn into_empty(config: &Config, request: &Request, data: &Path) -> Result<Restored, Failure> {
     let repository = open(config)?;
     let purpose = Purpose::Restore { takes_over: request.takes_over };
-    // An opened backup accepts none of the registry's tokens.
+    // An opened backup shows the moment as it was, and accepts none of the registry's tokens.
     let may_lack_revocations =
         (request.target.until.is_some() || request.target.snapshot.is_some()) && !config.origin.is_isolated;
     let finish = |dir: &Path, position: &str| {
         let finished = finish(dir, position, config, purpose, &request.only)?;
-        if may_lack_revocations {
+        if may_lack_revocations && !request.undoes_revocations {
             revocations::repeat_from_backups(dir, &repository);
         }
         Ok(finished)
@@ -87,7 +88,8 @@ fn describe_succession(data: &Path) -> String {
         ),
         Some(None) => format!(
             "If the old machine is lost or retired, run {take_over}. Otherwise backups, and uploads to a files.url, \
-             wait 10 minutes for it, and registrations in another host's registry 2."
+             wait 10 minutes for it, and registrations in another host's registry 2. This copy then replaces \
+             even an original that is only stopped, but deletes nothing in a files.url."
         ),
     }
 }

@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "a failure shows the steps that led to it")]
 
 mod cases;
+pub(crate) mod credentials;
 mod fixture;
 mod items;
 mod walk;

@@ -46,7 +46,12 @@ impl<'a> DataPart<'a> {
         let target = Target { until: args.until, snapshot: None };
         let mut part = DataPart {
             config: &role.config,
-            request: Request { target, only: Vec::new(), takes_over: args.take_over },
+            request: Request {
+                target,
+                only: Vec::new(),
+                takes_over: args.take_over,
+                undoes_revocations: args.undo_revocations,
+            },
             destination: Destination { dir: args.data.clone(), moment: args.moment() },
             owner: owners.find(|file| geteuid().is_root() && file.uid() != 0),
             starts_empty: false,

@@ -9,6 +9,7 @@ use super::destination::{Destination, POSTGRES_STARTED};
 use super::roles::{Role, Roles};
 use super::{RestoreArgs, failed, original, say};
 use crate::cmd::backup::postgres::{open, with_spinner};
+use crate::cmd::backup::revocations;
 use crate::cmd::store::SETS;
 use crate::exit::Failure;
 
@@ -27,7 +28,10 @@ impl DatabasePart {
         let target = args.until.map_or(Target::Latest, Target::Time);
 
         // On a standby too, which proves that it will be able to read the repository.
-        let backups = open(&role.config)?.along(args.timeline);
+        let mut backups = open(&role.config)?.along(args.timeline);
+        if !args.undo_revocations {
+            backups = backups.keeping_revocations(revocations::CREDENTIALS);
+        }
         let base = backups.base_of(&target).map_err(failed)?;
 
         let other_primary = roles.patroni.first().filter(|primary| !role.is_member(primary));
@@ -69,6 +73,7 @@ impl DatabasePart {
         let restored = with_spinner("reading the repository", |report| {
             self.backups.restore(staging, &self.target, &SETS, report)
         })?;
+        revocations::print(&restored.revocations);
 
         // The private server's start does not count.
         let started = staging.join(POSTGRES_STARTED);

@@ -33,6 +33,9 @@ pub(crate) struct RestoreArgs {
     /// Do not look for the old cluster, and take its backups and file stores over at once
     #[arg(long)]
     take_over: bool,
+    /// Restore tokens, keys and passwords as they were, even those that were revoked or changed later
+    #[arg(long)]
+    undo_revocations: bool,
     /// Print this host's plan, and change nothing
     #[arg(long)]
     dry_run: bool,

@@ -50,9 +50,14 @@ pub(super) fn next(roles: &Roles, args: &RestoreArgs) -> Vec<String> {
                 &[format!("seawall files restore --config {file} --data {}", args.data.display())],
             );
         }
-        let wait =
-            if args.take_over { "" } else { " Backups and uploads wait up to 10 minutes for the old hosts." };
-        add(&format!("Check the cluster.{wait}"), &[format!("seawall status --config {file} --wait 15m")]);
+        if !args.take_over {
+            add(
+                "Backups and uploads wait up to 10 minutes for the old hosts, and no uploaded file is deleted. If those \
+                 hosts are lost for good, run as Seawall's user:",
+                &[format!("seawall installation take-over --data {}", args.data.display())],
+            );
+        }
+        add("Check the cluster.", &[format!("seawall status --config {file} --wait 15m")]);
     }
     lines
 }

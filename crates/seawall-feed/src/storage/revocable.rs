@@ -1,0 +1,23 @@
+//! The tables whose later revocations a restore repeats.
+
+use seawall_accounts::revocable;
+use seawall_store::credentials::{Credential, Owner};
+
+const USER: Owner = Owner {
+    column: "user_id",
+    table: "feed_handles",
+    key: &["hk", "user_id"],
+    deletions: Some("feed_deletions"),
+};
+
+/// Everything in the shards that grants access.
+pub const CREDENTIALS: &[Credential] = &[
+    // Without the tombstone, repeating the sign-up request would issue a new token.
+    Credential {
+        tombstones: Some("feed_revocations"),
+        ..Credential::new("feed_tokens", &["hk", "user_id", "hash"], Some(USER))
+    },
+    revocable::passwords(USER),
+    revocable::tokens(USER),
+    revocable::INVITES,
+];
