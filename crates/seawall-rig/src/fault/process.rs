@@ -13,7 +13,7 @@ use std::os::unix::net::{self as unix, UnixDatagram};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -88,6 +88,8 @@ pub struct Process {
     name: String,
     child: Child,
     stderr: PathBuf,
+    /// Dropping it ends the thread of [`Process::start_on_own_thread`].
+    parent: Option<mpsc::SyncSender<()>>,
 }
 
 impl Process {
@@ -121,7 +123,26 @@ impl Process {
             .spawn()
             .map_err(start_error)?;
         tracing::info!(name = spec.name, pid = child.id(), "process started");
-        Ok(Process { name: spec.name.clone(), child, stderr })
+        Ok(Process { name: spec.name.clone(), child, stderr, parent: None })
+    }
+
+    /// Starts it from a thread that lasts as long as the handle. The kernel sends a parent-death signal when the
+    /// parent *thread* ends.
+    pub(crate) fn start_on_own_thread(spec: &Spec) -> Result<Process, ProcessError> {
+        let start_error =
+            |source| ProcessError::Start { name: spec.name.clone(), binary: spec.binary.clone(), source };
+        let (report, started) = mpsc::sync_channel(1);
+        let (parent, dropped) = mpsc::sync_channel(0);
+        let own_spec = spec.clone();
+        let thread = std::thread::Builder::new().spawn(move || {
+            drop(report.send(Process::start(&own_spec)));
+            let _ = dropped.recv();
+        });
+        thread.map_err(start_error)?;
+
+        let mut process = started.recv().map_err(io::Error::other).map_err(start_error)??;
+        process.parent = Some(parent);
+        Ok(process)
     }
 
     #[must_use]

@@ -13,7 +13,8 @@ use rustix::process::Signal;
 
 use super::namespace::{Namespace, on_thread};
 use super::network::Bridge;
-use super::{RigError, program, wait_until};
+use super::wan::Wan;
+use super::{Processes, RigError, program, remove_one, wait_until};
 use crate::fault::process::{Process, Spec, is_stopped};
 
 /// Takes the path of `mount`, the hosts file and a command line. It runs in a mount namespace of that command's
@@ -40,16 +41,21 @@ struct State {
     namespace: Namespace,
     /// The hosts that do not get this one's packets.
     unreachable: BTreeSet<u8>,
-    /// The hosts in other regions.
+    /// The hosts that get its packets with a delay.
     distant: BTreeSet<u8>,
+    frozen: Vec<Processes>,
 }
 
 impl Host {
     pub(super) fn new(name: &str, number: u8, bridge: &Arc<Bridge>) -> Result<Host, RigError> {
         let dir = bridge.dir.join(name);
         fs::create_dir_all(&dir).map_err(RigError::io(format!("create {}", dir.display())))?;
-        let (unreachable, distant) = Default::default();
-        let state = Arc::new(Mutex::new(State { namespace: Namespace::new()?, unreachable, distant }));
+        let state = Arc::new(Mutex::new(State {
+            namespace: Namespace::new()?,
+            unreachable: BTreeSet::new(),
+            distant: BTreeSet::new(),
+            frozen: Vec::new(),
+        }));
         let host = Host { name: name.to_owned(), number, dir, state, bridge: bridge.clone() };
         host.connect(&host.state())?;
         Ok(host)
@@ -102,10 +108,22 @@ impl Host {
         peers.iter().try_for_each(|peer| self.set_neighbour(&state, peer.number))
     }
 
-    pub(super) fn delay_packets_to(&self, peers: &[&Host]) -> Result<(), RigError> {
+    pub(super) fn change_delay_to(
+        &self,
+        peers: &[Host],
+        wan: &Wan,
+        change: impl Fn(Duration) -> Duration,
+    ) -> Result<(), RigError> {
         let mut state = self.state();
-        state.distant.extend(peers.iter().map(|peer| peer.number));
-        peers.iter().try_for_each(|peer| self.set_neighbour(&state, peer.number))
+        for peer in peers {
+            if wan.change_delay(self.number, peer.number, &change).is_zero() {
+                state.distant.remove(&peer.number);
+            } else {
+                state.distant.insert(peer.number);
+            }
+            self.set_neighbour(&state, peer.number)?;
+        }
+        Ok(())
     }
 
     pub(super) fn deliver_packets(&self) -> Result<(), RigError> {
@@ -228,6 +246,37 @@ impl Host {
         })
     }
 
+    /// Sends SIGSTOP to these processes. Unlike [`Host::pause`], it does not wait for one that is blocked on a disk.
+    pub fn freeze(&self, processes: Processes) -> Result<(), RigError> {
+        let mut state = self.state();
+        state.frozen.push(processes);
+        self.stop(&state, processes)
+    }
+
+    /// Ends one [`Host::freeze`]. Processes that another includes stay stopped.
+    pub fn thaw(&self, processes: Processes) -> Result<(), RigError> {
+        let mut state = self.state();
+        remove_one(&mut state.frozen, &processes);
+        let is_frozen = |pid| state.frozen.iter().any(|other| other.includes(pid));
+        state.namespace.signal(Signal::CONT, |pid| processes.includes(pid) && !is_frozen(pid)).map(drop)
+    }
+
+    /// Sends SIGKILL to these processes, and does not wait. None sees another exit.
+    pub fn kill_processes(&self, processes: Processes) -> Result<(), RigError> {
+        let state = self.state();
+        self.stop(&state, processes)?;
+        state.namespace.signal(Signal::KILL, |pid| processes.includes(pid)).map(drop)
+    }
+
+    /// Repeats SIGSTOP until no process is new, because one may have forked meanwhile.
+    fn stop(&self, state: &State, processes: Processes) -> Result<(), RigError> {
+        let mut previous = Vec::new();
+        wait_until(&format!("{processes:?} on {} have stopped", self.name), || {
+            let signalled = state.namespace.signal(Signal::STOP, |pid| processes.includes(pid))?;
+            Ok(std::mem::replace(&mut previous, signalled) == previous)
+        })
+    }
+
     /// The CPU time of its running processes and of their children that have exited.
     #[must_use]
     pub fn cpu_time(&self) -> Duration {
@@ -246,9 +295,9 @@ impl Host {
     }
 }
 
-/// Starts `command` with its output in `dir`.
+/// Starts `command` with its output in `dir`. The process may outlive the calling thread.
 pub(super) fn spawn(name: &str, command: &Command, dir: &Path) -> Result<Process, RigError> {
-    Ok(Process::start(&Spec {
+    Ok(Process::start_on_own_thread(&Spec {
         name: name.to_owned(),
         binary: command.get_program().into(),
         args: command.get_args().map(Into::into).collect(),

@@ -17,6 +17,8 @@
 //! | loss of a region | [`Region::power_off`] | [`Region::power_on`] |
 //! | partition of a region | [`Network::isolate`] | [`Network::heal`] |
 //!
+//! Faults that must overlap and end independently are [`LinkFault`], [`MachineFault`] and [`Host::freeze`].
+//!
 //! [`Postgres`] and [`Redis`] run on a host as providers offer them, with TLS and a password. [`Patroni`] runs a
 //! member of a replicated PostgreSQL. [`S3`] stores backups. [`Capture`] records the bridge's packets. All calls block.
 //! [`Router`] is a BGP router for anycast. A [`Machine`] is a host with systemd and sshd.
@@ -27,6 +29,7 @@ mod bgp;
 mod capture;
 mod error;
 mod host;
+mod link_fault;
 mod local_postgres;
 mod machine;
 mod namespace;
@@ -34,6 +37,7 @@ mod network;
 mod patroni;
 mod postgres;
 mod priority;
+mod processes;
 mod program;
 mod redis;
 mod region;
@@ -48,12 +52,14 @@ pub use bgp::Router;
 pub use capture::Capture;
 pub use error::RigError;
 pub use host::Host;
+pub use link_fault::LinkFault;
 pub use local_postgres::LocalPostgres;
-pub use machine::{Machine, Machines};
+pub use machine::{Machine, MachineFault, Machines};
 pub use network::Network;
 pub use patroni::Patroni;
 pub use postgres::Postgres;
 pub use priority::at_idle_priority;
+pub use processes::Processes;
 pub use redis::Redis;
 pub use region::Region;
 pub use relay::Relay;
@@ -73,6 +79,13 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool, RigError>)
         std::thread::sleep(POLL_INTERVAL);
     }
     Err(RigError::Timeout { what: what.to_owned(), timeout: WAIT_MAX })
+}
+
+/// Removes one occurrence of `item`.
+fn remove_one<T: PartialEq>(items: &mut Vec<T>, item: &T) {
+    if let Some(index) = items.iter().position(|other| other == item) {
+        items.remove(index);
+    }
 }
 
 /// 128 random bits in hexadecimal, which needs no quoting in a URL or in SQL.

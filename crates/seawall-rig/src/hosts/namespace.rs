@@ -8,6 +8,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -29,6 +30,8 @@ impl Namespace {
         let (setpriv, nsenter) = (SETPRIV.find()?, NSENTER.find()?);
         let mut unshare = Command::new(UNSHARE.find()?);
         unshare.args(["--net", "--ipc", "cat"]).env("LC_ALL", "C");
+        // Ctrl-C must leave the namespace to a creator that still has processes to end in it.
+        unshare.process_group(0);
         unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut holder = unshare.spawn().map_err(RigError::io("run unshare"))?;
         // Until `cat` echoes, the process may still be in the machine's namespace, which `ip` would then change.
@@ -89,8 +92,17 @@ impl Namespace {
 
     /// Sends `signal` to all [`Namespace::pids`], and returns those that got it.
     pub(super) fn signal_all(&self, signal: Signal) -> Result<Vec<u32>, RigError> {
-        let (is_inside, mut signalled) = (self.membership()?, Vec::new());
-        for pid in self.pids()? {
+        self.signal(signal, |_| true)
+    }
+
+    pub(super) fn signal(
+        &self,
+        signal: Signal,
+        is_selected: impl Fn(u32) -> bool,
+    ) -> Result<Vec<u32>, RigError> {
+        let is_inside = self.membership()?;
+        let mut signalled = Vec::new();
+        for pid in self.pids()?.into_iter().filter(|pid| is_selected(*pid)) {
             let Some(raw) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { continue };
             // The descriptor pins the process, so the second check rules out a reused id.
             let sent = pidfd_open(raw, PidfdFlags::empty())

@@ -4,7 +4,8 @@ use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use seawall_policy::Clock;
@@ -13,13 +14,13 @@ use tempfile::TempDir;
 use super::namespace::Namespace;
 use super::program::{self, MOUNT, UNSHARE};
 use super::wan::Wan;
-use super::{Host, Region, RigError};
+use super::{Host, LinkFault, Region, RigError};
 
 /// The addresses of a /24 network.
 const HOSTS_MAX: usize = 254;
 
 /// Hosts on a private bridge. It is removed once it and its hosts are dropped and their processes have exited.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Network {
     pub(super) bridge: Arc<Bridge>,
     hosts: Vec<Host>,
@@ -36,7 +37,9 @@ pub(super) struct Bridge {
     pub(super) unshare: PathBuf,
     pub(super) mount: PathBuf,
     pub(super) dir: PathBuf,
-    wan: OnceLock<Wan>,
+    /// Started by the first delay.
+    wan: Mutex<Option<Wan>>,
+    is_separated: AtomicBool,
     _temporary: Option<TempDir>,
 }
 
@@ -76,8 +79,17 @@ impl Network {
             .and_then(|()| fs::set_permissions(&hosts_file, Permissions::from_mode(0o644)))
             .map_err(RigError::io(format!("write {}", hosts_file.display())))?;
         let (unshare, mount, ports) = (UNSHARE.find()?, MOUNT.find()?, names.len() as u8);
-        let wan = OnceLock::new();
-        let bridge = Arc::new(Bridge { namespace, ports, hosts_file, unshare, mount, dir, wan, _temporary });
+        let bridge = Arc::new(Bridge {
+            namespace,
+            ports,
+            hosts_file,
+            unshare,
+            mount,
+            dir,
+            wan: Mutex::default(),
+            is_separated: AtomicBool::new(false),
+            _temporary,
+        });
         let hosts = names.iter().zip(1..=ports).map(|(name, number)| Host::new(name, number, &bridge));
         let hosts = hosts.collect::<Result<Vec<_>, _>>()?;
         let network = Network { bridge, hosts };
@@ -115,18 +127,27 @@ impl Network {
     ) -> Result<(), RigError> {
         let mut hosts: Vec<_> = regions.iter().flat_map(Region::hosts).map(Host::ip).collect();
         hosts.sort();
-        if self.bridge.wan.get().is_some() || hosts.windows(2).any(|pair| pair[0] == pair[1]) {
+        if hosts.windows(2).any(|pair| pair[0] == pair[1])
+            || self.bridge.is_separated.swap(true, Ordering::Relaxed)
+        {
             return Err(RigError::Invalid(
                 "a network is separated once, and a host is in one region".to_owned(),
             ));
         }
-        drop(self.bridge.wan.set(Wan::start(&self.bridge.namespace, delay, clock)?));
         for (index, region) in regions.iter().enumerate() {
             let others = regions[..index].iter().chain(&regions[index + 1..]);
             let distant: Vec<&Host> = others.flat_map(Region::hosts).collect();
-            region.hosts().into_iter().try_for_each(|host| host.delay_packets_to(&distant))?;
+            drop(LinkFault::delay(self, &region.hosts(), &distant, delay, clock.clone())?);
         }
         Ok(())
+    }
+
+    pub(super) fn wan(&self, clock: Arc<dyn Clock>) -> Result<Wan, RigError> {
+        let mut wan = self.bridge.wan.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*wan {
+            Some(wan) => Ok(wan.clone()),
+            None => Ok(wan.insert(Wan::start(&self.bridge.namespace, clock)?).clone()),
+        }
     }
 
     /// Partitions `region` from the `others`. Hosts in none of them, such as the clients', still reach all.

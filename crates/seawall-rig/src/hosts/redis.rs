@@ -17,6 +17,7 @@ pub struct Redis {
     host: Host,
     /// `None` while it is stopped.
     process: Option<Process>,
+    outages: usize,
     config: PathBuf,
     password: String,
     ca_file: PathBuf,
@@ -41,7 +42,7 @@ impl Redis {
         );
         fs::write(&config, text).map_err(RigError::io("write redis.conf"))?;
         let ca_file = authority.ca_file().to_owned();
-        let mut server = Redis { host: host.clone(), process: None, config, password, ca_file };
+        let mut server = Redis { host: host.clone(), process: None, outages: 0, config, password, ca_file };
         server.start()?;
         Ok(server)
     }
@@ -72,6 +73,17 @@ impl Redis {
             process.check_alive()?;
             self.host.enter(|| TcpStream::connect((Ipv4Addr::LOCALHOST, PORT)).is_ok())
         })
+    }
+
+    /// Kills it. It starts again when the last of overlapping outages ends.
+    pub fn begin_outage(&mut self) {
+        self.outages += 1;
+        self.kill();
+    }
+
+    pub fn end_outage(&mut self) -> Result<(), RigError> {
+        self.outages = self.outages.saturating_sub(1);
+        if self.outages == 0 { self.start() } else { Ok(()) }
     }
 
     pub fn kill(&mut self) {

@@ -14,7 +14,11 @@ use crate::fault::process::{Process, free_ports};
 pub struct S3 {
     host: Host,
     ports: Vec<u16>,
-    _process: Process,
+    binary: OsString,
+    args: Vec<OsString>,
+    /// `None` while it is stopped.
+    process: Option<Process>,
+    outages: usize,
 }
 
 impl S3 {
@@ -37,9 +41,19 @@ impl S3 {
         let ports = free_ports(S3::PORTS).map_err(RigError::io("find free ports"))?;
         let args = S3::server_args(host.dir(), "0.0.0.0", &ports, &certificate);
         let args = args.map_err(RigError::io("configure SeaweedFS"))?;
-        let mut process = spawn("weed", host.command(binary).args(args), host.dir())?;
-        let (credentials, bucket) =
-            (S3::CREDENTIALS, format!("http://127.0.0.1:{}/{}", ports[0], S3::BUCKET));
+        let mut server = S3 { host: host.clone(), ports, binary, args, process: None, outages: 0 };
+        server.start()?;
+        Ok(server)
+    }
+
+    /// Starts it with its objects, killing it first if it runs, and waits until it stores new ones.
+    fn start(&mut self) -> Result<(), RigError> {
+        self.kill();
+        let host = &self.host;
+        let process =
+            self.process.insert(spawn("weed", host.command(&self.binary).args(&self.args), host.dir())?);
+        let credentials = S3::CREDENTIALS;
+        let bucket = format!("http://127.0.0.1:{}/{}", self.ports[0], S3::BUCKET);
         let put = format!(
             "curl --silent --fail --noproxy '*' --max-time 20 --aws-sigv4 aws:amz:us-east-1:s3 --user {credentials} \
              --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD' -X PUT {bucket}"
@@ -47,8 +61,23 @@ impl S3 {
         wait_until("SeaweedFS stores an object", || {
             process.check_alive()?;
             Ok(host.run(&format!("sleep 0.5; {put} || true; {put}/ready -d yes")).is_ok())
-        })?;
-        Ok(S3 { host: host.clone(), ports, _process: process })
+        })
+    }
+
+    /// Kills it. It starts again when the last of overlapping outages ends.
+    pub fn begin_outage(&mut self) {
+        self.outages += 1;
+        self.kill();
+    }
+
+    pub fn end_outage(&mut self) -> Result<(), RigError> {
+        self.outages = self.outages.saturating_sub(1);
+        if self.outages == 0 { self.start() } else { Ok(()) }
+    }
+
+    fn kill(&mut self) {
+        self.process = None;
+        S3::remove_sockets(&self.ports);
     }
 
     #[must_use]
@@ -101,6 +130,6 @@ impl S3 {
 
 impl Drop for S3 {
     fn drop(&mut self) {
-        S3::remove_sockets(&self.ports);
+        self.kill();
     }
 }

@@ -1,13 +1,14 @@
-//! The delay between regions, without netem, which a kernel may lack.
+//! The delay between hosts, without netem, which a kernel may lack.
 //!
-//! A host sends a frame for another region to an alias of the peer's MAC address. The bridge passes it by VXLAN to a
+//! A host sends a frame for a distant peer to an alias of the peer's MAC address. The bridge passes it by VXLAN to a
 //! UDP socket in a namespace of its own. Two threads hold it for the delay, restore the address and send it back, and
 //! the bridge delivers it. Every protocol is delayed, including TCP's handshake, and no process needs another port.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::UdpSocket;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Weak};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -27,19 +28,25 @@ const SOCKET_BUFFER_BYTES: usize = 8 << 20;
 /// How soon the threads notice that the network is gone.
 const STOP_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Offsets in a datagram, which begins with the VXLAN header. The fifth byte of a MAC address is 1 in an alias.
+/// Offsets in a datagram, which begins with the VXLAN header. The fifth byte of a MAC address is 1 in an alias, and
+/// the sixth is the number of the host.
 const DESTINATION_ALIAS: usize = 8 + 4;
 const SOURCE_ALIAS: usize = 8 + 6 + 4;
 const IP_HEADER: usize = 8 + 14;
 
-/// Dropping it ends the threads.
-#[derive(Debug)]
+/// The delay by the numbers of the sending and the receiving host.
+type Delays = Mutex<BTreeMap<(u8, u8), Duration>>;
+
+/// Dropping the last clone ends the threads.
+#[derive(Debug, Clone)]
 pub(super) struct Wan {
+    delays: Arc<Delays>,
     _namespace: Arc<Namespace>,
 }
 
 impl Wan {
-    pub(super) fn start(bridge: &Namespace, delay: Duration, clock: Arc<dyn Clock>) -> Result<Wan, RigError> {
+    pub(super) fn start(bridge: &Namespace, clock: Arc<dyn Clock>) -> Result<Wan, RigError> {
+        let delays = Arc::<Delays>::default();
         let namespace = Arc::new(Namespace::new()?);
         let peer = format!("name eth0 mtu 1600 netns {}", namespace.pid());
         bridge.ip(&format!("link add name relay up mtu 1600 type veth peer {peer}"))?;
@@ -59,42 +66,67 @@ impl Wan {
             set_socket_recv_buffer_size_force(&socket, SOCKET_BUFFER_BYTES)?;
             socket.set_read_timeout(Some(STOP_INTERVAL))?;
             let (output, output_clock) = (socket.try_clone()?, clock.clone());
-            let ((queue, queued), owner) = (sync_channel(QUEUE_MAX), Arc::downgrade(&namespace));
+            let (queue, queued) = sync_channel(QUEUE_MAX);
+            let delays = Arc::downgrade(&delays);
             thread::Builder::new().spawn(move || send(&output, &queued, output_clock.as_ref()))?;
-            thread::Builder::new().spawn(move || receive(&socket, &queue, delay, clock.as_ref(), &owner))?;
+            thread::Builder::new().spawn(move || receive(&socket, &queue, &delays, clock.as_ref()))?;
             Ok(())
         };
-        namespace.run_inside(start)?.map_err(RigError::io("start the relay between regions"))?;
-        Ok(Wan { _namespace: namespace })
+        namespace.run_inside(start)?.map_err(RigError::io("start the relay that delays packets"))?;
+        Ok(Wan { delays, _namespace: namespace })
+    }
+
+    /// Returns the new delay from one host to another.
+    pub(super) fn change_delay(&self, from: u8, to: u8, change: impl Fn(Duration) -> Duration) -> Duration {
+        let mut delays = self.delays.lock().unwrap_or_else(PoisonError::into_inner);
+        let delay = delays.entry((from, to)).or_default();
+        *delay = change(*delay);
+        *delay
     }
 }
 
 fn receive(
     socket: &UdpSocket,
     queue: &SyncSender<(Mono, Vec<u8>)>,
-    delay: Duration,
+    delays: &Weak<Delays>,
     clock: &dyn Clock,
-    owner: &Weak<Namespace>,
 ) {
     let mut buffer = [0; 2048];
-    while owner.strong_count() > 0 {
+    while let Some(delays) = delays.upgrade() {
         // The bridge also floods frames to this port that are not for an alias.
         if let Ok(length) = socket.recv(&mut buffer)
             && length > IP_HEADER
             && buffer[8..=DESTINATION_ALIAS] == [2, 0, 0, 0, 1]
         {
-            drop(queue.try_send((clock.now() + delay, buffer[..length].to_vec())));
+            let hosts = (buffer[SOURCE_ALIAS + 1], buffer[DESTINATION_ALIAS + 1]);
+            let delay = delays.lock().unwrap_or_else(PoisonError::into_inner).get(&hosts).copied();
+            drop(queue.try_send((clock.now() + delay.unwrap_or_default(), buffer[..length].to_vec())));
         }
     }
 }
 
 fn send(socket: &UdpSocket, queue: &Receiver<(Mono, Vec<u8>)>, clock: &dyn Clock) {
-    for (due, mut datagram) in queue {
-        // With the sender's own address, the bridge would learn that the sender is behind this port.
-        (datagram[DESTINATION_ALIAS], datagram[SOURCE_ALIAS]) = (0, 1);
-        complete_checksum(&mut datagram[IP_HEADER..]);
-        thread::sleep(due.since(clock.now()));
-        drop(socket.send_to(&datagram, (BRIDGE_END, VXLAN_PORT)));
+    // Ordered by the time at which they are due, so that a slow link does not hold up a fast one.
+    let mut waiting = VecDeque::<(Mono, Vec<u8>)>::new();
+    loop {
+        let pause = waiting.front().map_or(STOP_INTERVAL, |(due, _)| due.since(clock.now()));
+        match queue.recv_timeout(pause) {
+            Ok(frame) if waiting.len() < QUEUE_MAX => {
+                waiting.insert(waiting.partition_point(|(due, _)| *due <= frame.0), frame);
+            }
+            Ok(_) | Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+
+        let now = clock.now();
+        let due_count = waiting.partition_point(|(due, _)| *due <= now);
+        for (_, mut datagram) in waiting.drain(..due_count) {
+            // With the sender's own address, the bridge would learn that the sender is behind this port.
+            datagram[SOURCE_ALIAS] = 1;
+            datagram[DESTINATION_ALIAS] = 0;
+            complete_checksum(&mut datagram[IP_HEADER..]);
+            drop(socket.send_to(&datagram, (BRIDGE_END, VXLAN_PORT)));
+        }
     }
 }
 

@@ -51,7 +51,7 @@ fn ping(stream: &mut TcpStream, timeout: Duration) -> Result<String, ErrorKind> 
 }
 
 /// Checks which datagrams arrive: every host sends to every other, and only the pairs in `dropped` are lost.
-fn assert_dropped(hosts: &[Host], dropped: &[(&Host, &Host)]) {
+pub(super) fn assert_dropped(hosts: &[Host], dropped: &[(&Host, &Host)]) {
     let bind = |host: &Host| host.enter(|| UdpSocket::bind((host.ip(), 0))).unwrap().unwrap();
     let mut silent = Vec::new();
     for (from, to) in hosts.iter().flat_map(|from| hosts.iter().map(move |to| (from, to))) {

@@ -1,10 +1,12 @@
 #!/bin/sh
-# Boots a machine, and installs it first if ROOT does not exist. It must run in a mount namespace of its own.
-# Arguments: NAME ROOT KEYS SHARED CGROUP...
+# Boots a machine, and installs it first if its root is empty. It must run in a mount namespace of its own.
+# Arguments: NAME DEVICE DIR KEYS SHARED CGROUP...
+# The root is on DEVICE, or in DIR if that argument is empty.
 set -eu
 PATH=$PATH:/usr/sbin:/sbin
-name=$1 root=$2 keys=$3 shared=$4
-shift 4
+name=$1 device=$2 dir=$3 keys=$4 shared=$5
+root=$dir/root
+shift 5
 
 # Only what the packages need is taken from /etc, so none of the outer machine's services, keys or mounts come along.
 install_etc() {
@@ -32,11 +34,40 @@ END
     ln -s /lib/systemd/system/ssh.service etc/systemd/system/multi-user.target.wants/
 }
 
-if [ ! -d "$root" ]; then
-    umask 022
-    mkdir "$root"
+# Makes services and logins obey the files in /srv/faults.
+install_faults() {
+    clock="LD_PRELOAD=$(faketime -m now printenv LD_PRELOAD) FAKETIME_TIMESTAMP_FILE=/srv/faults/clock"
+    clock="$clock FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_FORCE_MONOTONIC_FIX=0"
+    clock="$clock NO_FAKE_STAT=1 FAKE_UTIME=0 PYTHONPATH=/etc/faketime"
+    # Their event loop fails under libfaketime.
+    clock="$clock FAKETIME_SKIP_CMDS=systemctl,systemd-run,journalctl"
+    echo "SetEnv $clock" >>etc/ssh/sshd_config
+
+    mkdir etc/faketime etc/systemd/system/service.d
+    # Under libfaketime 0.9.10, Python's sleep until a monotonic time fails with EINVAL.
+    cat >etc/faketime/sitecustomize.py <<END
+import select, time
+def sleep(seconds): select.select([], [], [], seconds)
+time.sleep = sleep
+END
+    cat >etc/systemd/system/service.d/faults.conf <<END
+[Service]
+Environment=$clock
+ExecStartPre=+sh -c 'while grep -qxF %p /srv/faults/blocked; do sleep 0.5; done'
+END
+    for exempt in systemd- ssh dbus; do
+        mkdir "etc/systemd/system/$exempt.service.d"
+        ln -s /dev/null "etc/systemd/system/$exempt.service.d/faults.conf"
+    done
+}
+
+umask 022
+mkdir -p "$root" "$dir/log/journal"
+if [ -n "$device" ]; then mount --no-mtab --options noatime "$device" "$root"; fi
+
+if [ ! -d "$root/etc" ]; then
     cd "$root"
-    mkdir -p usr/lib local/bin root home var/lib var/log/journal etc/default etc/ssh \
+    mkdir -p usr/lib local/bin root home var/lib var/log etc/default etc/ssh \
         etc/systemd/system/multi-user.target.wants
     for link in bin sbin lib lib64; do ln -s "usr/$link" "$link"; done
     cp /usr/lib/os-release usr/lib/
@@ -46,6 +77,7 @@ if [ ! -d "$root" ]; then
     for unit in systemd-sysctl systemd-binfmt systemd-logind console-getty ldconfig systemd-journal-catalog-update; do
         ln -s /dev/null "etc/systemd/system/$unit.service"
     done
+    if [ -n "$device" ]; then install_faults; fi
 fi
 
 # Two machines in one cgroup would take each other's services for their own.
@@ -55,4 +87,5 @@ mount --no-mtab --types tmpfs none /run
 exec unshare --pid --mount-proc --kill-child sh -c '"$@" & wait $!' sh \
     systemd-nspawn --quiet --boot --directory "$root" --machine "$name" --register=no --keep-unit \
     --console=passive --link-journal=no --resolv-conf=off --timezone=off \
-    --bind-ro /usr --bind "$root/local:/usr/local" --bind-ro /etc/hosts --bind "$shared:/srv/shared"
+    --bind-ro /usr --bind "$root/local:/usr/local" --bind-ro /etc/hosts --bind "$shared:/srv/shared" \
+    --bind "$dir/log:/var/log" --bind-ro "$dir/faults:/srv/faults"

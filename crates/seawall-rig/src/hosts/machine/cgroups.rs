@@ -1,9 +1,21 @@
 //! The control groups in which a machine's systemd tracks its services.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::process::Command;
 
-use crate::hosts::{RigError, random_hex, wait_until};
+use super::supervisor::Supervisor;
+use crate::hosts::{RigError, random_hex};
+
+/// A group is busy until its last process has exited, so this tries for a minute. Its files go with it.
+const REMOVE_AT_END_OF_INPUT: &str = r#"trap '' HUP INT TERM
+read -r _
+for dir; do
+    for _ in $(seq 600); do
+        find "$dir" -type d -delete
+        if [ -d "$dir" ]; then sleep 0.1; else break; fi
+    done
+done"#;
 
 /// Each hierarchy that a machine needs, as `/proc/self/cgroup` names it, and where it may be mounted.
 const HIERARCHIES: [(&str, &str); 5] = [
@@ -17,50 +29,38 @@ const HIERARCHIES: [(&str, &str); 5] = [
 
 /// A new group below this process's own in each hierarchy, so that its limits still apply. Dropping it removes them.
 #[derive(Debug)]
-pub(super) struct Cgroups(Vec<PathBuf>);
+pub(super) struct Cgroups {
+    dirs: Vec<PathBuf>,
+    _remover: Supervisor,
+}
 
 impl Cgroups {
     pub(super) fn create() -> Result<Cgroups, RigError> {
         let own = fs::read_to_string("/proc/self/cgroup").map_err(RigError::io("read /proc/self/cgroup"))?;
         let name = format!("seawall-rig-{}", random_hex()?);
-        let mut cgroups = Cgroups(Vec::new());
+        let mut dirs = Vec::new();
         for (hierarchy, mount) in HIERARCHIES {
             let prefix = format!("{hierarchy}:/");
             let path = own.lines().find_map(|line| line.split_once(':')?.1.strip_prefix(&prefix));
             let Some(parent) = path.map(|path| Path::new(mount).join(path)) else { continue };
             if parent.join("cgroup.procs").exists() {
-                let dir = parent.join(&name);
-                fs::create_dir(&dir).map_err(RigError::io(format!("create {}", dir.display())))?;
-                cgroups.0.push(dir);
+                dirs.push(parent.join(&name));
             }
         }
-        if cgroups.0.is_empty() {
+        if dirs.is_empty() {
             return Err(RigError::Invalid("a machine needs control groups in /sys/fs/cgroup".to_owned()));
         }
-        Ok(cgroups)
+
+        let mut remover = Command::new("/bin/sh");
+        let _remover =
+            Supervisor::start(remover.args(["-c", REMOVE_AT_END_OF_INPUT, "cgroups"]).args(&dirs))?;
+        for dir in &dirs {
+            fs::create_dir(dir).map_err(RigError::io(format!("create {}", dir.display())))?;
+        }
+        Ok(Cgroups { dirs, _remover })
     }
 
     pub(super) fn dirs(&self) -> &[PathBuf] {
-        &self.0
+        &self.dirs
     }
-}
-
-impl Drop for Cgroups {
-    fn drop(&mut self) {
-        for dir in &self.0 {
-            // A group is busy until its last process has exited.
-            drop(wait_until("a control group is empty", || Ok(remove(dir).is_ok() || !dir.exists())));
-        }
-    }
-}
-
-/// A group's files cannot be deleted, and go with it.
-fn remove(dir: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            remove(&entry.path())?;
-        }
-    }
-    fs::remove_dir(dir)
 }

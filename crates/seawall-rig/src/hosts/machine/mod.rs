@@ -4,16 +4,24 @@
 //! so it needs no image. All else, including `/usr/local`, is its own and lies in [`Host::dir`].
 
 mod cgroups;
+mod disk;
+mod faults;
 mod ssh;
+mod supervisor;
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::path::PathBuf;
+use std::net::{Ipv4Addr, TcpStream};
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use self::cgroups::Cgroups;
+use self::disk::Disk;
+pub use self::faults::MachineFault;
 use super::host::spawn;
-use super::program::{self, NSPAWN, PATRONI, PGBACKREST, POSTGRES, SSHD};
+use super::program::{self, FAKETIME, NSPAWN, PATRONI, PGBACKREST, POSTGRES, SSHD};
 use super::{Host, RigError, wait_until};
 use crate::fault::process::Process;
 
@@ -39,21 +47,33 @@ impl Machines {
         Ok(Machines { admin: admin.clone(), ssh_dir, shared_dir })
     }
 
+    /// Where [`Machines::SHARED_DIR`] is on the outer machine.
+    #[must_use]
+    pub fn shared_dir(&self) -> &Path {
+        &self.shared_dir
+    }
+
     /// Boots `host` and waits for its sshd. It finds the files of an earlier boot.
     pub fn boot(&self, host: &Host) -> Result<Machine, RigError> {
-        let cgroups = Cgroups::create()?;
-        let root = host.dir().join("root");
-        let mut command = host.command("/bin/sh");
-        command.args(["-c", include_str!("boot.sh"), "boot", host.name()]);
-        command.args([&root, &self.ssh_dir, &self.shared_dir]).args(cgroups.dirs());
-        let process = spawn("machine", &command, host.dir())?;
+        self.boot_from(host, None)
+    }
 
-        let mut machine =
-            Machine { machines: self.clone(), host: host.clone(), root, process, _cgroups: cgroups };
-        wait_until(&format!("{} accepts a login", host.name()), || {
-            machine.process.check_alive()?;
-            Ok(machine.run("true").is_ok())
-        })?;
+    /// Boots a new machine that can have a [`MachineFault`]. Its files are in memory and go with it, except `/var/log`.
+    pub fn boot_fallible(&self, host: &Host) -> Result<Machine, RigError> {
+        FAKETIME.find()?;
+        self.boot_from(host, Some(Disk::create(&host.dir().join("disk"))?))
+    }
+
+    fn boot_from(&self, host: &Host, disk: Option<Disk>) -> Result<Machine, RigError> {
+        faults::publish(host.dir(), &[])?;
+        let machine = Machine {
+            machines: self.clone(),
+            host: host.clone(),
+            root: disk.as_ref().map_or_else(|| host.dir().join("root"), Disk::root),
+            is_off: AtomicBool::new(false),
+            state: Mutex::new(State { container: None, disk, faults: Vec::new() }),
+        };
+        machine.start(&mut machine.state())?;
         Ok(machine)
     }
 
@@ -82,11 +102,57 @@ pub struct Machine {
     machines: Machines,
     host: Host,
     root: PathBuf,
+    /// Outside the state, which is locked during a boot.
+    is_off: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// `None` while it has no power.
+    container: Option<Container>,
+    disk: Option<Disk>,
+    faults: Vec<MachineFault>,
+}
+
+#[derive(Debug)]
+struct Container {
     process: Process,
     _cgroups: Cgroups,
 }
 
+impl State {
+    fn disk(&mut self) -> Result<&mut Disk, RigError> {
+        self.disk
+            .as_mut()
+            .ok_or_else(|| RigError::Invalid("this needs a machine from boot_fallible".to_owned()))
+    }
+}
+
 impl Machine {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn start(&self, state: &mut State) -> Result<(), RigError> {
+        let host = &self.host;
+        let device = state.disk.as_mut().map(Disk::device).transpose()?.unwrap_or_default();
+        let cgroups = Cgroups::create()?;
+        let mut command = host.command("/bin/sh");
+        command.args(["-c", include_str!("boot.sh"), "boot", host.name(), &device]).arg(host.dir());
+        command.args([&self.machines.ssh_dir, &self.machines.shared_dir]).args(cgroups.dirs());
+        let mut container = Container { process: spawn("machine", &command, host.dir())?, _cgroups: cgroups };
+
+        // Asked from inside, because the host may be cut off.
+        wait_until(&format!("the sshd of {} listens", host.name()), || {
+            container.process.check_alive()?;
+            host.enter(|| TcpStream::connect((Ipv4Addr::LOCALHOST, 22)).is_ok())
+        })?;
+        state.container = Some(container);
+        // The next power cut must not take the operating system's own files.
+        state.disk.as_mut().map_or(Ok(()), Disk::sync)
+    }
+
     #[must_use]
     pub fn host(&self) -> &Host {
         &self.host
@@ -95,6 +161,9 @@ impl Machine {
     /// Where the machine's file `path` is on the outer machine.
     #[must_use]
     pub fn path(&self, path: &str) -> PathBuf {
+        if let Some(log) = path.strip_prefix("/var/log/") {
+            return self.host.dir().join("log").join(log);
+        }
         self.root.join(path.strip_prefix("/usr/").unwrap_or(path).trim_start_matches('/'))
     }
 
@@ -110,13 +179,20 @@ impl Machine {
         for program in [POSTGRES, PATRONI, PGBACKREST] {
             program.find()?;
         }
-        self.run(include_str!("postgres.sh")).map(drop)
+        self.run(include_str!("postgres.sh"))?;
+        self.sync()
+    }
+
+    /// Makes what has been written survive a power cut.
+    pub fn sync(&self) -> Result<(), RigError> {
+        self.state().disk.as_mut().map_or(Ok(()), Disk::sync)
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
         // A failure here must not hide the result of the test.
+        drop(self.state().disk().and_then(|disk| disk.set_stalled(false)));
         drop(self.host.kill());
         let mut journal = Command::new("journalctl");
         journal.args(["--output=short-precise", "--directory"]).arg(self.path("/var/log/journal"));
