@@ -31,6 +31,10 @@ pub enum Message {
     Follow {
         last_log: LogId,
     },
+    /// Sent by a node that cannot write its log. The leader relays one batch of the committed entries after `applied`.
+    Fetch {
+        applied: LogId,
+    },
     /// A request forwarded to the leader.
     Request {
         /// Matches the response to this request.

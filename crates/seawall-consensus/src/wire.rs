@@ -79,6 +79,7 @@ pub fn encode(message: &Message, out: &mut BytesMut) {
             put_tagged(out, 6, &[last_included.term, last_included.index, *received])
         }
         Message::Follow { last_log } => put_tagged(out, 7, &[last_log.term, last_log.index]),
+        Message::Fetch { applied } => put_tagged(out, 10, &[applied.term, applied.index]),
         Message::Request { request_id, request } => {
             put_tagged(out, 8, &[*request_id]);
             put_request(request, out);
@@ -130,6 +131,7 @@ pub fn decode(mut frame: Bytes) -> DecodeResult<Message> {
         7 => Message::Follow { last_log: get_log_id(buf)? },
         8 => Message::Request { request_id: get_u64(buf)?, request: get_request(buf)? },
         9 => Message::Response { request_id: get_u64(buf)?, response: get_response(buf)? },
+        10 => Message::Fetch { applied: get_log_id(buf)? },
         _ => return Err(DecodeError("unknown message type")),
     };
     if buf.is_empty() { Ok(message) } else { Err(DecodeError("trailing bytes")) }
@@ -396,6 +398,7 @@ mod tests {
                 Message::InstallSnapshotResponse { last_included, received }
             }),
             log_ids().prop_map(|last_log| Message::Follow { last_log }),
+            log_ids().prop_map(|applied| Message::Fetch { applied }),
             (any::<u64>(), requests)
                 .prop_map(|(request_id, request)| Message::Request { request_id, request }),
             (any::<u64>(), responses)

@@ -240,8 +240,8 @@ impl Registry {
                 has_caught_up = self.catch_up().await.is_ok();
             }
             let next = match current.leader {
-                None if current.disk_error.is_some() => {
-                    Readiness::Starting("the disk is full or failing; only stale reads are served")
+                _ if current.disk_error.is_some() && !current.is_active_leader => {
+                    Readiness::Starting("the disk is full or failing; only reads are served")
                 }
                 _ if current.cluster.is_none() => Readiness::Starting(
                     current

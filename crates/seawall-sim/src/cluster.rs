@@ -85,6 +85,7 @@ pub(crate) struct SimHost {
     /// Maps the replica's request ids to the clients'.
     client_requests: BTreeMap<u64, u64>,
     next_membership_check: u64,
+    next_reopen: u64,
 }
 
 /// The nodes, the network and the event queue.
@@ -127,6 +128,7 @@ impl SimCluster {
             last_request_id: 0,
             client_requests: BTreeMap::new(),
             next_membership_check: 0,
+            next_reopen: 0,
         };
         let mut cluster = SimCluster {
             clock: Arc::default(),
@@ -264,7 +266,7 @@ impl SimCluster {
     pub(crate) fn submit(&mut self, node: usize, request_id: u64, request: Request) -> bool {
         let now = self.now();
         let host = &mut self.hosts[node];
-        let Some(replica) = host.replica.as_mut().filter(|replica| !replica.is_suspended()) else {
+        let Some(replica) = host.replica.as_mut().filter(|replica| replica.accepts(&request)) else {
             return false;
         };
         host.last_request_id += 1;
@@ -284,7 +286,7 @@ impl SimCluster {
         let mut bytes = BytesMut::new();
         wire::encode(&message, &mut bytes);
         self.record_trace(&bytes, to);
-        let Some(replica) = self.hosts[to].replica.as_mut().filter(|replica| !replica.is_suspended()) else {
+        let Some(replica) = self.hosts[to].replica.as_mut() else {
             return;
         };
         let received = replica.receive(Mono(now), from, message);
@@ -314,10 +316,11 @@ impl SimCluster {
             return self.wake(node, now);
         }
         let Some(replica) = host.replica.as_mut() else { return };
-        if replica.is_suspended() {
+        if replica.is_suspended() && now >= host.next_reopen {
+            host.next_reopen = now + REOPEN_INTERVAL;
             let result = replica.reopen(Mono(now));
             self.handle_result(node, result);
-            return self.wake(node, now + REOPEN_INTERVAL);
+            return self.wake(node, now);
         }
         let mut outbox = Outbox(Vec::new());
         let mut outcomes = Vec::new();
@@ -399,7 +402,11 @@ impl SimCluster {
         let others = self.hosts.iter().enumerate().filter(|(index, _)| *index != node);
         let seeds: Vec<_> = others.map(seed_peer).collect();
         let host = &mut self.hosts[node];
-        let Some(replica) = host.replica.as_mut().filter(|_| now >= host.next_membership_check) else {
+        let Some(replica) = host
+            .replica
+            .as_mut()
+            .filter(|replica| !replica.is_suspended() && now >= host.next_membership_check)
+        else {
             return;
         };
         host.next_membership_check = now + 100 * MS;

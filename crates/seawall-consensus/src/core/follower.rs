@@ -19,6 +19,10 @@ impl Core {
         let (read_round, prev_index) = (request.read_round, request.prev_log.index);
         let response =
             |term, result| Message::AppendEntriesResponse(AppendEntriesResponse { term, read_round, result });
+        if request.relay.is_none() {
+            // Relayed entries raise no term, and a leader of an earlier one must not append to them.
+            self.observe_term(now, self.terms.last().term);
+        }
         match request.relay {
             // A voter normally ignores relayed entries. Without a leader it accepts them: it may have been
             // removed while it was offline, and would otherwise never find out.

@@ -169,9 +169,10 @@ impl Core {
             Message::RequestVoteResponse(response) => self.on_request_vote_response(now, from, &response),
             Message::TimeoutNow { term } => self.on_timeout_now(now, term),
             Message::Follow { last_log } => self.on_follow(now, from, last_log),
-            // The driver handles snapshots and forwarded requests.
+            // The driver handles snapshots, fetches and forwarded requests.
             Message::InstallSnapshot(_)
             | Message::InstallSnapshotResponse { .. }
+            | Message::Fetch { .. }
             | Message::Request { .. }
             | Message::Response { .. } => {}
         }

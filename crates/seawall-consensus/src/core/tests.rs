@@ -340,3 +340,21 @@ fn divergence_before_log_start_triggers_a_snapshot() {
     core.receive(now, other, Message::AppendEntriesResponse(response));
     assert_eq!(core.next_outgoing(now), Some(Outgoing::Snapshot { to: other }));
 }
+
+#[test]
+fn stale_leader_cannot_append_to_relayed_entries_of_a_later_term() {
+    let relayed = LogId { term: 5, index: 1 };
+    let initial = initial_state(LogTerms::starting_after(relayed), 3);
+    let mut core = Core::new(NodeId(1), Timing::default(), initial, 1, Mono(0));
+
+    let append = AppendEntries {
+        term: 4,
+        prev_log: LogId { term: 4, index: 1 },
+        entries: vec![Entry::noop(4)],
+        leader_commit: 0,
+        read_round: 0,
+        relay: None,
+    };
+    core.receive(Mono(0), NodeId(2), Message::AppendEntries(append));
+    assert_eq!((core.terms().last(), core.leader()), (relayed, None));
+}

@@ -72,7 +72,7 @@ pub struct Status {
     pub unreachable: Vec<NodeId>,
     /// Why a restored node has no cluster yet.
     pub restore_wait: Option<RestoreWait>,
-    /// Why the node cannot write its log. It takes no part in the cluster meanwhile. A sole voter stays the leader,
+    /// Why the node cannot write its log. It only serves reads meanwhile. A sole voter stays the leader,
     /// because nothing can be committed without it.
     pub disk_error: Option<Arc<str>>,
 }
@@ -166,10 +166,12 @@ pub async fn start<M: StateMachine>(
         Settings { timing: config.timing, seed, snapshot_bytes, segment_bytes, ..Settings::default() };
     let (force_bootstrap, name, address) =
         (config.force_bootstrap, config.name.clone(), config.address.clone());
+    let skips_peers = host.plants.has("bootstrap-after-restore");
     let open = move || {
         let disk = Directory::open(&path).map_err(|source| ReplicaError::DataDir { path, source })?;
         let mut replica = Replica::open(disk, machine, settings, clock.now())?;
-        if force_bootstrap && replica.cluster().is_none() {
+        let is_forced = force_bootstrap || (skips_peers && replica.restored().is_some());
+        if is_forced && replica.cluster().is_none() {
             replica.bootstrap(clock.now(), new_cluster_id(&address), &name, &address)?;
         }
         Ok::<_, ReplicaError>(replica)

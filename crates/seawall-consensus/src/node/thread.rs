@@ -14,7 +14,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::bootstrap::{self, BootstrapAction, PeerInfo, SeedPeer};
 use crate::entry::{Member, NodeId};
-use crate::message::{Message, Rejection, Request, Response};
+use crate::message::{Message, Rejection, Request};
 use crate::peers::{Hello, PeerEvent, Peers, SendQueues};
 use crate::replica::{Call, Caller, Outcome, Replica, ReplicaError, Result, StateMachine, Transport};
 use crate::restored::{INVITED_MAX, RestoreRole, RestoreWait};
@@ -64,6 +64,8 @@ pub(super) struct RaftThread<M: StateMachine> {
     /// The nodes that this one asked before it bootstrapped a cluster from its backup.
     invited: Option<Vec<NodeId>>,
     next_reopen: Mono,
+    /// The failpoint `stop-on-disk-error`.
+    stops_on_disk_error: bool,
 }
 
 impl<M: StateMachine> RaftThread<M> {
@@ -117,6 +119,7 @@ impl<M: StateMachine> RaftThread<M> {
             upstream_attempt: usize::MAX,
             invited: None,
             next_reopen: Mono::default(),
+            stops_on_disk_error: host.plants.has("stop-on-disk-error"),
         }
     }
 
@@ -144,7 +147,7 @@ impl<M: StateMachine> RaftThread<M> {
         // The application holds the receiver of the calls, and drops it when it shuts down.
         while !self.handles.calls.is_closed() {
             match self.iterate(inputs, inbox) {
-                Err(error) if error.is_disk_error() => self.suspend(&error),
+                Err(error) if error.is_disk_error() && !self.stops_on_disk_error => self.suspend(&error),
                 result => result?,
             }
         }
@@ -153,11 +156,10 @@ impl<M: StateMachine> RaftThread<M> {
 
     fn iterate(&mut self, inputs: &mpsc::Receiver<Input<M::Reply>>, inbox: &Inbox<M::Reply>) -> Result<()> {
         let now = self.clock.now();
-        let timeout = if self.replica.is_suspended() {
-            self.config.timing.heartbeat.min(REOPEN_INTERVAL)
-        } else {
-            self.replica.next_deadline(now).since(now)
-        };
+        let mut timeout = self.replica.next_deadline(now).since(now);
+        if self.replica.is_suspended() {
+            timeout = timeout.min(REOPEN_INTERVAL);
+        }
         let first = inputs.recv_timeout(timeout).ok();
 
         let now = self.clock.now();
@@ -176,14 +178,12 @@ impl<M: StateMachine> RaftThread<M> {
         if self.replica.is_suspended() && now >= self.next_reopen {
             self.replica.reopen(now)?;
         }
+        self.replica.run_once(now, &mut self.queues, &mut respond_to(&mut self.waiting))?;
         if self.replica.is_suspended() {
-            if self.status.borrow().is_active_leader {
-                self.handles.gauges.last_contact.store(now.0, Ordering::Relaxed);
-            }
+            self.publish_suspended_status(now);
             return Ok(());
         }
 
-        self.replica.run_once(now, &mut self.queues, &mut respond_to(&mut self.waiting))?;
         self.ensure_membership(now)?;
         // Publish first: the application checks leadership when it handles a call.
         self.publish_status();
@@ -206,8 +206,13 @@ impl<M: StateMachine> RaftThread<M> {
 
     /// Stops taking part in the cluster until the log can be opened again.
     fn suspend(&mut self, error: &ReplicaError) {
+        self.next_reopen = self.clock.now() + REOPEN_INTERVAL;
+        if self.replica.is_suspended() {
+            return;
+        }
+
         let core = self.replica.core();
-        let applied_members = core.members_at(self.replica.applied().index);
+        let applied_members = self.replica.applied_members();
         let is_sole_voter = core.members().0.len() == 1 && applied_members.0.len() == 1;
 
         self.status.send_modify(|status| {
@@ -221,17 +226,37 @@ impl<M: StateMachine> RaftThread<M> {
         });
 
         self.replica.suspend(&mut respond_to(&mut self.waiting));
-        self.next_reopen = self.clock.now() + REOPEN_INTERVAL;
     }
 
-    /// Keeps messages and requests from a suspended replica.
+    /// Publishes the leader that a suspended replica follows.
+    fn publish_suspended_status(&self, now: Mono) {
+        let last_contact = &self.handles.gauges.last_contact;
+        if self.status.borrow().is_active_leader {
+            return last_contact.store(now.0, Ordering::Relaxed);
+        }
+        if let Some(ago) = self.replica.last_contact(now) {
+            last_contact.store(now.0.saturating_sub(ago.as_nanos() as u64), Ordering::Relaxed);
+        }
+
+        let leader = self.replica.leader();
+        let members = self.replica.applied_members();
+        let is_news = |status: &Status| status.leader != leader || status.members.as_ref() != members;
+        if is_news(&self.status.borrow()) {
+            members.0.iter().for_each(|member| self.handles.peers.dial(&member.address));
+            self.status.send_modify(|status| {
+                status.leader = leader;
+                status.members = Arc::new(members.clone());
+            });
+        }
+    }
+
+    /// Keeps writes from a suspended replica.
     fn refuse_input(&mut self, now: Mono, input: Input<M::Reply>) -> Result<()> {
         match input {
-            Input::Peer(PeerEvent::Message { from, message: Message::Request { request_id, .. } }) => {
-                let response = Response::Rejected(Rejection::NoLeader);
-                self.queues.send(from, Message::Response { request_id, response });
+            Input::Request(ref request, _) if self.replica.accepts(request) => {
+                self.handle_input(now, input)?
             }
-            Input::Peer(PeerEvent::Message { .. }) | Input::CallReply(..) => {}
+            Input::CallReply(..) => {}
             Input::Request(_, done) | Input::ProposeInTerm { done, .. } => {
                 drop(done.send(Outcome::Rejected(Rejection::NoLeader)));
             }
@@ -314,7 +339,7 @@ impl<M: StateMachine> RaftThread<M> {
                 !machine.is_removed(&member.address)
             }
             // Without a connection to the sender its address is unknown, but no response reaches it either.
-            Message::Request { .. } | Message::Follow { .. } => {
+            Message::Request { .. } | Message::Follow { .. } | Message::Fetch { .. } => {
                 self.peer_info.values().any(|info| info.id == from && !machine.is_removed(&info.address))
             }
             _ => true,

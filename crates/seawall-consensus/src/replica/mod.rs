@@ -23,7 +23,7 @@ use seawall_policy::Mono;
 use seawall_store::log::disk::Disk;
 
 use crate::core::{Core, InitialState, Outgoing, Timing};
-use crate::entry::{EntryKind, LogId, Member, Members, NodeId};
+use crate::entry::{Entry, EntryKind, LogId, Member, Members, NodeId};
 use crate::failpoint::Failpoint;
 use crate::message::{AppendEntries, Message, Rejection, RelayInfo};
 use crate::recovery::skip_past;
@@ -36,6 +36,7 @@ mod requests;
 mod snapshot_receiver;
 mod snapshot_sender;
 mod storage;
+mod suspended;
 
 pub use pending::Outcome;
 pub use snapshot_receiver::SNAPSHOT_BYTES_MAX;
@@ -45,6 +46,7 @@ pub use storage::{ReplicaError, SavedSnapshot, SnapshotWriter};
 use pending::PendingRequests;
 use snapshot_receiver::IncomingSnapshot;
 use snapshot_sender::SnapshotSender;
+use suspended::Suspension;
 
 /// Maximum entries applied per batch.
 const APPLY_MAX: usize = 4096;
@@ -163,7 +165,7 @@ pub struct Replica<M: StateMachine, D: Disk> {
     last_follow_sent: Mono,
     /// A peer's snapshot that the state machine has and the disk may lack.
     unsaved_snapshot: Option<SnapshotHeader>,
-    is_suspended: bool,
+    suspension: Option<Suspension>,
 }
 
 impl<M: StateMachine, D: Disk> Replica<M, D> {
@@ -198,7 +200,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
             upstream: None,
             last_follow_sent: Mono::default(),
             unsaved_snapshot: None,
-            is_suspended: false,
+            suspension: None,
         })
     }
 
@@ -222,7 +224,11 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     }
 
     pub fn receive(&mut self, now: Mono, from: NodeId, message: Message) -> Result<()> {
+        if self.is_suspended() {
+            return self.receive_suspended(now, from, message);
+        }
         match message {
+            Message::Fetch { applied } => self.on_fetch(from, applied)?,
             Message::InstallSnapshot(chunk) => self.on_install_snapshot(from, chunk),
             Message::InstallSnapshotResponse { last_included, received } => {
                 self.snapshot_sender.on_ack(now, from, last_included, received)?
@@ -259,6 +265,12 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         transport: &mut impl Transport,
         on_outcome: &mut impl FnMut(u64, Outcome<M::Reply>),
     ) -> Result<()> {
+        if self.is_suspended() {
+            self.run_suspended(now, transport);
+            self.pending.report_outcomes(on_outcome);
+            return Ok(());
+        }
+
         self.core.tick(now);
         self.detect_leader_change(now);
         self.dispatch_requests(now, transport);
@@ -296,7 +308,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     pub fn maybe_start_snapshot(
         &mut self,
     ) -> Option<impl FnOnce() -> Result<SavedSnapshot> + Send + use<M, D>> {
-        if !self.storage.is_snapshot_due(self.settings.snapshot_bytes, self.applied) {
+        if self.is_suspended() || !self.storage.is_snapshot_due(self.settings.snapshot_bytes, self.applied) {
             return None;
         }
         let members = self.core.members_at(self.applied.index).clone();
@@ -309,7 +321,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
 
     /// Handles the result of a snapshot job and compacts the log.
     pub fn finish_snapshot(&mut self, result: Result<SavedSnapshot>) -> Result<()> {
-        if self.is_suspended {
+        if self.is_suspended() {
             self.storage.abandon_snapshot();
         } else if let Some(compacted) =
             self.storage.finish_snapshot(result, self.settings.trailing_entries)?
@@ -323,11 +335,20 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     /// may run on any thread. `None` without a cluster.
     #[must_use]
     pub fn backup(&self) -> Option<SnapshotWriter> {
-        if let Some(unsaved) = &self.unsaved_snapshot {
-            return self.storage.backup(unsaved.last, &unsaved.members, self.machine.snapshot());
+        self.storage.backup(self.applied, self.applied_members(), self.machine.snapshot())
+    }
+
+    /// The voters as of the last applied entry.
+    pub(crate) fn applied_members(&self) -> &Members {
+        match &self.suspension {
+            Some(suspension) => &suspension.members,
+            None => self.core.members_at(self.applied.index),
         }
-        let members = self.core.members_at(self.applied.index);
-        self.storage.backup(self.applied, members, self.machine.snapshot())
+    }
+
+    /// The node to which requests go.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.suspension.as_ref().map_or(self.core.leader(), |suspension| suspension.leader)
     }
 
     /// Returns and clears the calls waiting for the application.
@@ -338,6 +359,9 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     /// When the next iteration is due if no input arrives first.
     #[must_use]
     pub fn next_deadline(&self, now: Mono) -> Mono {
+        if self.is_suspended() {
+            return now + self.settings.timing.heartbeat;
+        }
         let has_more = self.applied.index < self.core.commit_index()
             || self.core.has_output()
             || !self.responses.is_empty();
@@ -387,13 +411,16 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     /// Time since the last contact with the leader; `None` if there has been none.
     #[must_use]
     pub fn last_contact(&self, now: Mono) -> Option<Duration> {
-        self.core.last_contact(now)
+        match &self.suspension {
+            Some(suspension) => suspension.last_contact.map(|contact| now.since(contact)),
+            None => self.core.last_contact(now),
+        }
     }
 
     /// When the leader changes, stops waiting for responses from the previous one. After a transfer that node is
     /// alive and about to respond, so it gets one election timeout before the outcomes become unknown.
     fn detect_leader_change(&mut self, now: Mono) {
-        let leader = self.core.leader();
+        let leader = self.leader();
         let has_changed = leader.is_some() && leader != self.leader;
         if let Some((node, _)) = self.previous_leader.take_if(|(_, until)| has_changed || now >= *until) {
             self.pending.disconnected(node);
@@ -436,13 +463,19 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         let count =
             self.core.commit_index().saturating_sub(self.applied.index).min(APPLY_MAX as u64) as usize;
         let entries = self.storage.read(from, count, APPLY_BYTES_MAX)?;
+        self.apply_entries(&entries)
+    }
+
+    /// Applies the committed entries that follow the last applied one.
+    fn apply_entries(&mut self, entries: &[Entry]) -> Result<()> {
+        let from = self.applied.index + 1;
         let commands: Vec<_> =
-            (from..).zip(&entries).filter_map(|(index, entry)| Some((index, entry.as_command()?))).collect();
+            (from..).zip(entries).filter_map(|(index, entry)| Some((index, entry.as_command()?))).collect();
         let mut replies = Vec::new().into_iter();
         if !commands.is_empty() {
             replies = self.machine.apply(&commands).map_err(ReplicaError::machine(from))?.into_iter();
         }
-        for (index, entry) in (from..).zip(&entries) {
+        for (index, entry) in (from..).zip(entries) {
             self.applied = LogId { index, term: entry.term() };
             let reply = (entry.kind() == EntryKind::Command).then(|| replies.next()).flatten();
             self.pending.on_applied(self.applied, reply);

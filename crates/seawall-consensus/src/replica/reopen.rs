@@ -10,13 +10,23 @@ use seawall_store::log::disk::Disk;
 use crate::core::{Core, InitialState};
 
 use super::snapshot_sender::SnapshotSender;
-use super::{Outcome, Replica, Result, StateMachine};
+use super::suspended::Suspension;
+use super::{Outcome, Replica, Result, SnapshotHeader, StateMachine};
 
 impl<M: StateMachine, D: Disk> Replica<M, D> {
     /// Ends all requests after a [disk error](super::ReplicaError::is_disk_error). Until [`Replica::reopen`] succeeds,
-    /// the replica must get no message or request, and must not run.
+    /// the replica only follows the leader in memory, and must get only requests that it [accepts](Replica::accepts).
     pub fn suspend(&mut self, on_outcome: &mut impl FnMut(u64, Outcome<M::Reply>)) {
-        self.is_suspended = true;
+        if self.is_suspended() {
+            return;
+        }
+
+        let mut members = self.applied_members().clone();
+        if let Some(unsaved) = &self.unsaved_snapshot {
+            self.applied = unsaved.last;
+            members = unsaved.members.clone();
+        }
+        self.suspension = Some(Suspension::new(members));
         self.pending.expire(Mono(u64::MAX));
         self.pending.report_outcomes(on_outcome);
 
@@ -29,7 +39,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
 
     #[must_use]
     pub fn is_suspended(&self) -> bool {
-        self.is_suspended
+        self.suspension.is_some()
     }
 
     /// Opens the storage again. The replica stays suspended after an error, and while a snapshot job is running.
@@ -39,11 +49,12 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         }
         self.storage.probe()?;
 
-        let applied = self.storage.header(self.applied, self.core.members_at(self.applied.index));
-        let in_memory = self.unsaved_snapshot.clone().or(applied);
+        let cluster = self.unsaved_snapshot.as_ref().map(|unsaved| unsaved.cluster).or(self.cluster());
+        let in_memory =
+            cluster.map(|cluster| SnapshotHeader::new(cluster, self.applied, self.applied_members()));
         let (mut storage, mut recovered) = self.storage.reopen(self.settings.segment_bytes)?;
 
-        // Entries that others have committed are applied before the local sync, so the disk may lack them.
+        // Entries that others have committed are applied without a local sync, so the disk may lack them.
         if let Some(state) = &in_memory
             && state.last.index > recovered.snapshot.index
             && !recovered.terms.contains(state.last)
@@ -62,7 +73,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         self.core = Core::new(storage.me(), self.settings.timing, initial, self.settings.seed ^ now.0, now);
         self.storage = storage;
         self.unsaved_snapshot = None;
-        self.is_suspended = false;
+        self.suspension = None;
         Ok(())
     }
 }

@@ -30,7 +30,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
 
     /// Executes local requests if this node is the leader, and forwards them otherwise.
     pub(super) fn dispatch_requests(&mut self, now: Mono, transport: &mut impl Transport) {
-        let (leader, me, term) = (self.core.leader(), self.core.me(), self.core.term());
+        let (leader, me, term) = (self.leader(), self.core.me(), self.core.term());
         self.pending.reject_stale_term_bound(term, leader == Some(me));
         let Some(leader) = leader else { return };
         for (request_id, request) in self.pending.take_ready(now, leader) {

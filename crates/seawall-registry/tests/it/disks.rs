@@ -55,7 +55,7 @@ async fn single_server_serves_reads_and_heartbeats_and_loses_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_steps_down_serves_stale_reads_and_catches_up() {
+async fn leader_steps_down_serves_current_reads_and_catches_up() {
     needs!(DISK);
     let fixture = TestCluster::new(3);
     let disk = Disk::mount(fixture.dirs[0].path()).unwrap();
@@ -70,8 +70,17 @@ async fn leader_steps_down_serves_stale_reads_and_catches_up() {
     full.put("/v1/kv/large", &large_value()).await;
     wait_for_readiness(&full, 503, "the disk is full").await;
     eventually("the others write", async || others[0].put("/v1/kv/a", "after").await.status == 200).await;
-    assert_eq!(full.get("/v1/kv/a?raw&stale").await.text(), "before");
-    assert_eq!(full.get("/v1/kv/a?raw").await.text(), "No cluster leader");
+    for mode in ["", "&consistent"] {
+        others[1].put_ok("/v1/kv/mode", mode).await;
+        let read = full.get(&format!("/v1/kv/mode?raw{mode}")).await;
+        assert_eq!((read.status, read.text()), (200, mode));
+    }
+
+    // A change also arrives without a read that asks for it.
+    others[0].put_ok("/v1/kv/pushed", "").await;
+    eventually("stale reads follow", async || full.get("/v1/kv/pushed?stale").await.status == 200).await;
+    assert_eq!(full.put("/v1/kv/refused", "").await.text(), "No cluster leader");
+    assert_eq!(full.get("/-/ready").await.status, 503);
 
     disk.repair().unwrap();
     wait_for_readiness(&full, 200, "ready").await;
