@@ -240,7 +240,13 @@ fn later_revocations_survive_a_restore_or_it_warns() {
     assert_exit(&output, 0, &["may be valid again"]);
     work_dir.unlock().unwrap();
 
-    fixture.replace(&["--until", &before]);
+    fixture.postgres.stop().unwrap();
+    fixture.postgres.destroy().unwrap();
+    let notices =
+        assert_exit(&fixture.restore(&fixture.postgres.data(), &["--until", &before]), 0, &["stay revoked"]);
+    assert!(!notices.contains("warning"), "{notices}");
+
+    fixture.postgres.start().unwrap();
     let _up = fixture.site.up_all(&fixture.args(&[]));
     kept.assert_valid(&fixture.site, true);
     revoked.assert_valid(&fixture.site, false);

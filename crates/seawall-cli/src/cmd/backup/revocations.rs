@@ -88,3 +88,33 @@ fn sets_in(dir: &Path) -> Vec<Credentials> {
 fn has_shards(dir: &Path, set: &str) -> bool {
     !shard_files(dir, set).is_ok_and(|files| files.is_empty())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cmd::store::SETS;
+
+    /// A restore takes a table that it does not find for one that the backup predates.
+    #[test]
+    fn every_named_table_and_column_is_in_the_schema() {
+        for (set, credentials) in CREDENTIALS {
+            let (_, migrations) = SETS.iter().find(|(name, _)| name == set).unwrap();
+            let schema: String = migrations.iter().map(|migration| migration.sql).collect();
+            let check = |table: &str, columns: &[&str]| {
+                let (_, rest) = schema.split_once(&format!("CREATE TABLE {table} (")).expect(table);
+                let words = Vec::from_iter(rest.split(';').next().unwrap().split_whitespace());
+                assert!(columns.iter().all(|column| words.contains(column)), "{table}: {columns:?}");
+            };
+
+            for credential in *credentials {
+                check(credential.table, &[credential.key, credential.replaced].concat());
+                credential.tombstones.iter().for_each(|table| check(table, &credential.key[..2]));
+                if let Some(owner) = credential.owner {
+                    check(credential.table, &[owner.column]);
+                    check(owner.table, owner.key);
+                    owner.deletions.iter().for_each(|table| check(table, &["hk", owner.column]));
+                }
+            }
+        }
+    }
+}
