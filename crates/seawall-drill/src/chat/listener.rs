@@ -46,6 +46,8 @@ pub struct SessionLog {
     pub arrived_at: Vec<Mono>,
     /// Number of READY events: one, unless the session was lost.
     pub identified: u32,
+    /// For each READY, how many messages had arrived before it.
+    pub identified_after: Vec<usize>,
     /// Number of RESUMED events.
     pub resumed: u32,
     /// Dispatches with a non-consecutive sequence number.
@@ -263,6 +265,7 @@ impl State {
                 self.session = frame["d"]["session_id"].as_str().map(str::to_owned);
                 self.update_log(|log| {
                     log.identified += 1;
+                    log.identified_after.push(log.messages.len());
                     log.live_since = Some(now);
                 });
             }

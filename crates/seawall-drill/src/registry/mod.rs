@@ -12,7 +12,7 @@
 mod client;
 mod probes;
 mod watcher;
-mod wire;
+pub(crate) mod wire;
 mod writer;
 
 use std::collections::BTreeMap;

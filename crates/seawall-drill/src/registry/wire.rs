@@ -48,7 +48,7 @@ pub(super) fn request(method: Method, path: String, body: String) -> Request<Ful
 }
 
 /// Builds the request for an operation. `session` is the id of the operation's session, if it has one.
-pub(super) fn kv_request(key: &str, operation: Operation, session: &str) -> Request<Full<Bytes>> {
+pub(crate) fn kv_request(key: &str, operation: Operation, session: &str) -> Request<Full<Bytes>> {
     let put =
         |query: String, value: u64| request(Method::PUT, format!("/v1/kv/{key}{query}"), value.to_string());
     let delete = |query: String| request(Method::DELETE, format!("/v1/kv/{key}{query}"), String::new());
@@ -95,7 +95,7 @@ pub(super) fn index(response: &Response<Bytes>) -> Option<u64> {
 }
 
 /// Classifies a call's result. For an error, also returns the kind to count it under.
-pub(super) fn outcome(
+pub(crate) fn outcome(
     operation: Operation,
     result: &Result<Response<Bytes>, CallError>,
 ) -> (Outcome<KeyResponse>, Option<String>) {

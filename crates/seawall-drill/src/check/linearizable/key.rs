@@ -11,6 +11,8 @@
 use std::collections::HashMap;
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Call, Model};
 
 #[derive(Debug, Clone, Default)]
@@ -19,7 +21,7 @@ pub struct Key {
     observed: HashMap<u64, Option<u64>>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Operation {
     /// `GET ?consistent`
     Read,
@@ -44,7 +46,7 @@ pub enum Operation {
     EndSession { session: u64 },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum KeyResponse {
     /// `true`
     Done,
@@ -55,7 +57,7 @@ pub enum KeyResponse {
 }
 
 /// A key as returned by a read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyValue {
     pub value: u64,
     /// `ModifyIndex`

@@ -48,6 +48,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::Hash;
 
+use serde::{Deserialize, Serialize};
+
 pub use explain::{CheckResult, Undecided, Violation};
 
 /// Configurations visited per key before it is reported as undecided. Each costs about 200 bytes and a
@@ -89,7 +91,7 @@ pub trait Model: Sized {
 }
 
 /// The outcome of a call, as its client saw it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome<A> {
     /// It returned this response.
     Completed(A),

@@ -20,7 +20,7 @@ pub(in crate::scenario) enum Item {
 }
 
 impl Item {
-    fn collection(&self) -> String {
+    pub(in crate::scenario) fn collection(&self) -> String {
         match self {
             Item::ChatMessage { channel, .. } => format!("/api/v10/channels/{channel}/messages"),
             Item::FeedPost => "/api/v1/posts".to_owned(),
@@ -84,6 +84,7 @@ impl Api for Item {
         let content = match self {
             Item::ChatMessage { .. } => &item["content"],
             Item::FeedPost => &item["text"],
+            Item::GraphObject if item["type"] == "comment" => &item["fields"]["text"],
             Item::GraphObject => &item["fields"]["name"],
             Item::RegistryKey => &item,
         };
@@ -102,12 +103,12 @@ pub(in crate::scenario) fn request(method: Method, path: &str, body: &Json) -> R
     request.body(Full::new(bytes)).expect("drill paths and validated ids form a valid URI")
 }
 
-pub(super) fn get(path: &str) -> Request<Full<Bytes>> {
+pub(in crate::scenario) fn get(path: &str) -> Request<Full<Bytes>> {
     request(Method::GET, path, &Json::Null)
 }
 
 /// The body of a successful response; null if it is not JSON.
-pub(super) fn parse(response: &Response<Bytes>) -> Result<Json, Failure> {
+pub(in crate::scenario) fn parse(response: &Response<Bytes>) -> Result<Json, Failure> {
     match response.status().is_success() {
         true => Ok(serde_json::from_slice(response.body()).unwrap_or_default()),
         false => Err(Failure::Status(response.status().as_u16())),
@@ -115,6 +116,6 @@ pub(super) fn parse(response: &Response<Bytes>) -> Result<Json, Failure> {
 }
 
 /// An id or a version, which the APIs send as a number or as a string of digits.
-pub(super) fn number(json: &Json) -> Option<u64> {
+pub(in crate::scenario) fn number(json: &Json) -> Option<u64> {
     json.as_u64().or_else(|| json.as_str()?.parse().ok())
 }

@@ -1,0 +1,214 @@
+//! The clients of a chaos run, and the checkers of their data.
+//!
+//! [`clients`] create, repeat, read and delete [`items`] in every system and through every host, and the actions end
+//! [`credentials`]. They only record a [`History`]. The [`checks`] judge it afterwards, when it is known which writes
+//! a failover or a restore was allowed to lose.
+
+mod audit;
+mod caller;
+mod checks;
+mod clients;
+mod credentials;
+mod history;
+mod items;
+mod pool;
+mod roles;
+mod users;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use seawall_policy::{Clock, Mono, Rng};
+use tokio::sync::{Notify, watch};
+use tokio::task::{JoinError, JoinSet};
+
+use self::caller::{Caller, retry, succeeded};
+pub(super) use self::checks::check;
+use self::credentials::{Credential, Purpose};
+pub(super) use self::history::{History, Operation, Request, System};
+use self::items::Items;
+use self::pool::Pool;
+use self::roles::Role;
+use self::users::Users;
+use super::site::{Access, Site};
+use crate::scenario::{DrillError, RunContext};
+
+/// How long no request must have failed for everything to count as serving. Every client sends one in that time.
+const STEADY: Duration = Duration::from_secs(4);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audit {
+    /// After the load has stopped and the caches were emptied.
+    Final,
+    /// After the last backup was restored on empty disks.
+    Restored,
+}
+
+struct Shared {
+    clock: Arc<dyn Clock>,
+    access: watch::Receiver<Arc<Access>>,
+    has_regions: bool,
+    items: Items,
+    pools: [Mutex<Pool>; System::ALL.len()],
+    credentials: Mutex<Vec<Credential>>,
+    history: Mutex<History>,
+    numbers: AtomicU64,
+    stop: Notify,
+}
+
+impl Shared {
+    fn pool(&self, system: System) -> MutexGuard<'_, Pool> {
+        lock(&self.pools[system as usize])
+    }
+
+    /// A number for a credential or a registry value.
+    fn next_number(&self) -> u64 {
+        self.numbers.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn admin(&self, system: System) -> Caller {
+        Caller::admin(&self.clock, &self.access.borrow(), system)
+    }
+
+    /// Records a request that is not part of the steady load, and fails if it did.
+    fn record_other(&self, request: Request) -> Result<Request, DrillError> {
+        lock(&self.history).other_requests.push(request.clone());
+        succeeded(request)
+    }
+
+    /// Waits until every system has accepted a new item.
+    async fn write_everywhere(&self) -> Result<Vec<Request>, DrillError> {
+        let writes = System::ALL.map(async |system| {
+            let mut caller = self.admin(system);
+            let number = self.pool(system).next_number();
+            retry(async || succeeded(self.items.create(&mut caller, number).await)).await
+        });
+        try_join_all(writes).await
+    }
+}
+
+/// Dropping it stops the clients.
+pub(super) struct Workload {
+    shared: Arc<Shared>,
+    supervisor: Mutex<JoinSet<Result<(), JoinError>>>,
+}
+
+impl Workload {
+    /// Creates the users and credentials, and starts the clients.
+    pub(super) async fn start(ctx: &RunContext, site: &Site<'_>) -> Result<Workload, DrillError> {
+        let access = site.access().borrow().clone();
+        let admin = |system| Caller::admin(&ctx.clock, &access, system);
+        let users = Users::create(admin(System::Chat), admin(System::Feed)).await?;
+        let create_token = async || {
+            let name = format!("load{}", ctx.clock.now().0);
+            credentials::token(site, &["create", &name, "--scope=all:write"]).await
+        };
+        let shared = Arc::new(Shared {
+            clock: ctx.clock.clone(),
+            access: site.access(),
+            has_regions: site.topology.has_regions(),
+            items: Items::new(users, retry(create_token).await?),
+            pools: Default::default(),
+            credentials: Mutex::default(),
+            history: Mutex::default(),
+            numbers: AtomicU64::new(1),
+            stop: Notify::new(),
+        });
+
+        // The clients have something to read and to delete from their first request on.
+        for _ in 0..=pool::DOOMED_MIN {
+            for create in shared.write_everywhere().await? {
+                if let Some(item) = shared.record_other(create)?.item() {
+                    shared.pool(item.system).add_doomed(item);
+                }
+            }
+        }
+        // Every schedule then has credentials that must stay revoked.
+        retry(async || credentials::end_all(&shared, site, Purpose::Revoke).await).await?;
+        for &system in Purpose::Erase.systems() {
+            retry(async || credentials::prepare(&shared, site, system, Purpose::Erase).await).await?;
+        }
+
+        let mut supervisor = JoinSet::new();
+        supervisor.spawn(supervise(shared.clone(), Rng::new(ctx.seed)));
+        Ok(Workload { shared, supervisor: Mutex::new(supervisor) })
+    }
+
+    /// `None` once every client has succeeded lately and after `since`, and none has failed lately.
+    pub(super) fn not_serving(&self, since: Mono) -> Option<String> {
+        let now = self.shared.clock.now();
+        let roles = Role::all(&self.shared.access.borrow(), self.shared.has_regions);
+        let history = lock(&self.shared.history);
+        let recent = history.requests.iter().rev().take_while(|request| now.since(request.end) < STEADY);
+        if let Some(error) = recent.clone().find_map(|request| succeeded(request.clone()).err()) {
+            return Some(error.to_string());
+        }
+
+        let successes: Vec<&Request> = recent.filter(|request| request.start >= since).collect();
+        let waiting = roles.iter().find(|role| !role.is_among(&successes))?;
+        let via = waiting.via.as_ref().map_or("any host", |host| host.name());
+        Some(format!("{}: no recent response through {via}", waiting.system.name()))
+    }
+
+    /// Revokes a registry token, a key of links, and a user's token in chat and in the feed.
+    pub(super) async fn revoke(&self, site: &Site<'_>) -> Result<(), DrillError> {
+        credentials::end_all(&self.shared, site, Purpose::Revoke).await
+    }
+
+    /// Deletes an account in chat and in the feed, and waits until its data is erased.
+    pub(super) async fn erase(&self, site: &Site<'_>) -> Result<(), DrillError> {
+        credentials::end_all(&self.shared, site, Purpose::Erase).await
+    }
+
+    /// Stops the clients and waits for their requests in flight.
+    pub(super) async fn stop(&self) -> Result<(), DrillError> {
+        self.shared.stop.notify_one();
+        let mut supervisor = std::mem::take(&mut *lock(&self.supervisor));
+        if let Some(result) = supervisor.join_next().await {
+            result??;
+        }
+        Ok(())
+    }
+
+    /// Adds what the systems have now to the history. Call it after [`Workload::stop`].
+    pub(super) async fn audit(&self, audit: Audit) {
+        let mut found = audit::read_back(&self.shared).await;
+        if audit == Audit::Final {
+            lock(&self.shared.history).final_state = Some(found);
+            return;
+        }
+        if found.error.is_none() {
+            found.error = self.shared.write_everywhere().await.err().map(|error| error.to_string());
+        }
+        lock(&self.shared.history).restored_state = Some(found);
+    }
+
+    pub(super) fn history(&self) -> History {
+        lock(&self.shared.history).clone()
+    }
+}
+
+/// Runs the clients, and replaces them whenever the members or the CA change.
+async fn supervise(shared: Arc<Shared>, mut rng: Rng) -> Result<(), JoinError> {
+    let mut changes = shared.access.clone();
+    let mut clients = JoinSet::new();
+    loop {
+        let access = changes.borrow_and_update().clone();
+        let running = watch::Sender::new(());
+        for role in Role::all(&access, shared.has_regions) {
+            let rng = Rng::new(rng.next_u64());
+            clients.spawn(clients::run(shared.clone(), access.clone(), role, rng, running.subscribe()));
+        }
+        tokio::select! {
+            Ok(()) = changes.changed() => {}
+            () = shared.stop.notified() => break,
+        }
+    }
+    clients.join_all().await.into_iter().collect()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,73 @@
+//! Which clients there are, and how often each sends a request.
+
+use std::time::Duration;
+
+use seawall_rig::hosts::Host;
+
+use super::history::{Operation, Request, System};
+use crate::scenario::chaos::site::Access;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Work {
+    Read,
+    Write,
+    /// Holds a chat session.
+    Listen,
+    /// Reads and updates the same registry key as the others.
+    Contend,
+    /// Presents each credential, revoked or not.
+    Authenticate,
+}
+
+pub(super) struct Role {
+    pub(super) work: Work,
+    pub(super) system: System,
+    pub(super) via: Option<Host>,
+}
+
+impl Role {
+    pub(super) fn all(access: &Access, has_regions: bool) -> Vec<Role> {
+        let mut roles = Vec::new();
+        for via in access.members.iter().map(Some).chain([None]) {
+            let mut add = |work, system| roles.push(Role { work, system, via: via.cloned() });
+            for system in System::ALL {
+                // A key in one region's registry is not in another's.
+                if !(system == System::Registry && has_regions && via.is_some()) {
+                    add(Work::Read, system);
+                    add(Work::Write, system);
+                }
+            }
+            if via.is_some() {
+                add(Work::Listen, System::Chat);
+                add(Work::Contend, System::Registry);
+                add(Work::Authenticate, System::Links);
+            }
+        }
+        roles
+    }
+
+    /// Whether one of `requests` is this role's. True for a role that adds nothing to the steady load.
+    pub(super) fn is_among(&self, requests: &[&Request]) -> bool {
+        let operations: &[Operation] = match self.work {
+            Work::Read => &[Operation::Read],
+            Work::Write => &[Operation::Create, Operation::Delete],
+            Work::Listen => &[Operation::Deliver],
+            Work::Contend => &[Operation::Update],
+            Work::Authenticate => return true,
+        };
+        let via = self.via.as_ref().map(Host::name);
+        requests
+            .iter()
+            .any(|r| r.system == self.system && r.via.as_deref() == via && operations.contains(&r.operation))
+    }
+
+    /// About 45 requests a second with three hosts.
+    pub(super) fn period(&self) -> Duration {
+        let seconds = match (self.work, self.system) {
+            (Work::Listen, _) | (Work::Write, System::Files) => 3,
+            (Work::Write | Work::Contend | Work::Authenticate, _) | (_, System::Files) => 2,
+            (Work::Read, _) => 1,
+        };
+        Duration::from_secs(seconds)
+    }
+}
