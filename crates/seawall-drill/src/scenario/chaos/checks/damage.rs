@@ -1,0 +1,85 @@
+//! What each fault breaks by itself. [`model`](super::model) derives what clients may notice.
+
+use std::time::Duration;
+
+use seawall_net::tls::renewal::BACKDATED;
+
+use crate::scenario::chaos::record::{PlayedEvent, Span};
+use crate::scenario::chaos::schedule::{Action, Fault, Kind, Process};
+use crate::scenario::chaos::site::{REDIS, STORAGE, WITNESS};
+
+/// Keeps the round trip between regions within the supported 250 ms.
+const HARMLESS_DELAY: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// No other server gets a response from it.
+    Down,
+    /// It works in part, so its peers may go on using it. No failover is promised.
+    Unreliable,
+}
+
+/// It counts until the end of its round, because a host has until then to come back.
+pub(super) struct Damage<'a> {
+    pub(super) host: &'a str,
+    pub(super) process: Process,
+    pub(super) mode: Mode,
+    pub(super) cause: &'a PlayedEvent,
+}
+
+impl Damage<'_> {
+    pub(super) fn of(cause: &PlayedEvent) -> Vec<Damage<'_>> {
+        let Some((process, mode)) = effect(cause) else { return Vec::new() };
+        let mut hosts = Vec::from_iter(cause.hosts.iter().chain(&cause.peers).map(String::as_str));
+        // A member that loses only its link to one of these has lost no more than if that host were unreliable.
+        if let Some(service) = [REDIS, STORAGE, WITNESS].into_iter().find(|service| hosts.contains(service)) {
+            hosts = vec![service];
+        }
+        hosts.into_iter().map(|host| Damage { host, process, mode, cause }).collect()
+    }
+
+    pub(super) fn hits_seawall(&self) -> bool {
+        self.is_on_member() && matches!(self.process, Process::Seawall | Process::All)
+    }
+
+    pub(super) fn hits_database(&self) -> bool {
+        self.is_on_member() && self.process != Process::Seawall
+    }
+
+    fn is_on_member(&self) -> bool {
+        ![REDIS, STORAGE, WITNESS].contains(&self.host)
+    }
+
+    /// Whether the other hosts may still have been adapting to the fault, or to its repair, if that takes them `time`.
+    pub(super) fn is_unsettled(&self, during: Span, time: Duration) -> bool {
+        let Span { start, end } = self.cause.span;
+        let repair = Span { start: start + self.cause.event.duration, end: end + time };
+        self.mode == Mode::Unreliable || during.start <= start + time || during.overlaps(repair)
+    }
+}
+
+fn effect(cause: &PlayedEvent) -> Option<(Process, Mode)> {
+    let Kind::Fault(fault) = cause.event.kind else {
+        return (cause.event.kind == Kind::Action(Action::Reinstall)).then_some((Process::All, Mode::Down));
+    };
+    Some(match fault {
+        Fault::Kill(process) | Fault::Freeze(process) => (process, Mode::Down),
+        Fault::Silence | Fault::PowerCut => (Process::All, Mode::Down),
+        Fault::Partition | Fault::OneWayCut if cause.peers.is_empty() => (Process::All, Mode::Down),
+        Fault::Delay(delay) if delay <= HARMLESS_DELAY => return None,
+        Fault::Partition
+        | Fault::OneWayCut
+        | Fault::PacketLoss(_)
+        | Fault::Delay(_)
+        | Fault::DiskFull
+        | Fault::DiskStall => (Process::All, Mode::Unreliable),
+        // To that host, the new installation's certificates are not valid yet.
+        Fault::ClockOffset(seconds) | Fault::ClockStep(seconds)
+            if seconds <= -BACKDATED.as_secs().cast_signed() =>
+        {
+            (Process::All, Mode::Unreliable)
+        }
+        Fault::ClockOffset(_) => (Process::Seawall, Mode::Down),
+        Fault::ClockStep(_) => return None,
+    })
+}

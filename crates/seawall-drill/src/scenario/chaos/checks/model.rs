@@ -1,0 +1,187 @@
+//! Which requests may fail. Each rule restates a limit that the manual gives; every other request must succeed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::damage::{Damage, Mode};
+use super::entry_host;
+use crate::scenario::chaos::observe::{Group, Leadership};
+use crate::scenario::chaos::record::{Outcome, PlayedEvent, RECOVERY_MAX, Record, Span};
+use crate::scenario::chaos::schedule::{Action, Fault, Kind, Regions, Topology};
+use crate::scenario::chaos::site::{STORAGE, WITNESS};
+use crate::scenario::chaos::workload::{Operation, Request, System};
+
+/// Until balancers avoid a lost host and the others have its ranges.
+const HOST_FAILOVER: Duration = Duration::from_secs(10);
+/// Until its chat sessions receive again.
+const SESSION_FAILOVER: Duration = Duration::from_secs(15);
+/// Until the clients of a lost region have GeoDNS's new answer.
+const DNS_FAILOVER: Duration = Duration::from_secs(11);
+/// Patroni replaces a silent synchronous standby after 10 s. The leases on ranges have expired by then.
+const STANDBY_FAILOVER: Duration = Duration::from_secs(10).saturating_add(HOST_FAILOVER);
+const PRIMARY_FAILOVER: Duration = Duration::from_secs(30);
+const REGION_FAILOVER: Duration = Duration::from_secs(45);
+/// A switchover holds requests, which can outlast the clients' timeout.
+const SWITCHOVER: Duration = Duration::from_secs(10);
+
+/// The actions in which `cluster apply` restarts every host in turn.
+const ROLLING: [Action; 4] = [Action::Upgrade, Action::Add, Action::Remove, Action::Replace];
+
+/// Why the request was allowed to fail, if it was.
+pub(in crate::scenario::chaos) fn explain(record: &Record, request: &Request) -> Option<&'static str> {
+    let span = Span { start: request.start, end: request.end };
+    record.rounds.iter().filter(|round| round.span.overlaps(span)).find_map(|round| {
+        let mut events = Vec::from_iter(&round.events);
+        events.retain(|event| event.span.start <= span.end && !matches!(event.outcome, Outcome::Skipped(_)));
+
+        // An action that waits for the cluster must not extend the time that a repaired host has to come back.
+        let is_fault = |played: &PlayedEvent| matches!(played.event.kind, Kind::Fault(_));
+        let is_due =
+            events.iter().all(|played| !is_fault(played) || played.span.end + RECOVERY_MAX < span.start);
+        if is_due && span.start < round.repaired && round.runbook.is_empty() {
+            events.retain(|played| !is_fault(played));
+        }
+        let damage = events.iter().flat_map(|event| Damage::of(event)).collect();
+        Situation { record, request, span, events, damage }.explain()
+    })
+}
+
+/// A request, and the events of its round that had begun by its end.
+struct Situation<'a> {
+    record: &'a Record,
+    request: &'a Request,
+    span: Span,
+    events: Vec<&'a PlayedEvent>,
+    damage: Vec<Damage<'a>>,
+}
+
+impl<'a> Situation<'a> {
+    fn explain(&self) -> Option<&'static str> {
+        let system = self.request.system;
+        let uses_database = system != System::Registry && self.record.topology != Topology::OneMachine;
+        let rules = [
+            (self.has_begun(&[Action::Restore]), "the installation is being restored"),
+            (
+                system != System::Registry && self.has_begun(&[Action::Move]),
+                "the systems restart on the other store",
+            ),
+            (self.is_entry_damaged(), "its host is damaged"),
+            (self.is_entry_restarting(), "its host restarts"),
+            (self.has_lost_two(Damage::hits_seawall) && self.needs_two_hosts(), "two hosts are lost"),
+            (self.is_host_failing_over(), "other hosts are taking over"),
+            (system == System::Files && self.is_damaged(STORAGE), "the file store is damaged"),
+            (uses_database && self.has_database_lost_quorum(), "the database has no quorum"),
+            (uses_database && self.is_database_failing_over(), "the database is failing over"),
+            (uses_database && self.is_switching_over(), "the primary is being moved"),
+            (self.is_clock_behind_links(), "a clock is behind the newest short code"),
+        ];
+        rules.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+    }
+
+    fn actions(&self, actions: &[Action]) -> impl Iterator<Item = &&PlayedEvent> {
+        self.events
+            .iter()
+            .filter(|played| actions.iter().any(|action| played.event.kind == Kind::Action(*action)))
+    }
+
+    fn has_begun(&self, actions: &[Action]) -> bool {
+        self.actions(actions).next().is_some()
+    }
+
+    fn is_damaged(&self, host: &str) -> bool {
+        self.damage.iter().any(|damage| damage.host == host)
+    }
+
+    /// Whether the request needs no host but the one that it was sent to.
+    fn is_local(&self) -> bool {
+        let topology = self.record.topology;
+        topology == Topology::OneMachine
+            || (topology.has_regions() && self.request.system == System::Registry)
+    }
+
+    fn is_entry_damaged(&self) -> bool {
+        let entry = entry_host(self.record.topology, self.request);
+        let follows_dns = self.request.via.is_none() && !self.is_local();
+        let mut on_entry =
+            self.damage.iter().filter(|damage| Some(damage.host) == entry && damage.hits_seawall());
+        on_entry.any(|damage| match damage.cause.event.kind {
+            Kind::Fault(Fault::DiskFull) if self.is_local() => self.request.operation != Operation::Read,
+            Kind::Fault(Fault::Partition | Fault::OneWayCut) => !self.is_local(),
+            _ => !follows_dns || damage.is_unsettled(self.span, DNS_FAILOVER),
+        })
+    }
+
+    fn is_entry_restarting(&self) -> bool {
+        entry_host(self.record.topology, self.request).is_some_and(|entry| {
+            let mut restarted = self.actions(&[Action::Restart]).flat_map(|played| &played.hosts);
+            self.has_begun(&ROLLING) || restarted.any(|host| host == entry)
+        })
+    }
+
+    /// A fault can begin while a further host is stopped for maintenance.
+    fn has_lost_two(&self, is_hit: impl Fn(&Damage<'a>) -> bool) -> bool {
+        let lost =
+            BTreeSet::from_iter(self.damage.iter().filter(|damage| is_hit(damage)).map(|damage| damage.host));
+        let mut restarted = self.actions(&[Action::Restart]).flat_map(|played| &played.hosts);
+        let is_another_stopped =
+            self.has_begun(&ROLLING) || restarted.any(|host| !lost.contains(host.as_str()));
+        lost.len() + usize::from(is_another_stopped) >= 2
+    }
+
+    /// The registry needs a majority, and an ordinary client makes two attempts.
+    fn needs_two_hosts(&self) -> bool {
+        !self.is_local() && (self.request.system == System::Registry || self.request.via.is_none())
+    }
+
+    fn is_host_failing_over(&self) -> bool {
+        let time =
+            if self.request.operation == Operation::Deliver { SESSION_FAILOVER } else { HOST_FAILOVER };
+        !self.is_local()
+            && self.damage.iter().any(|damage| damage.hits_seawall() && damage.is_unsettled(self.span, time))
+    }
+
+    /// A commit needs two servers. A primary without its registry needs all its standbys, or with a witness, two sites.
+    fn has_database_lost_quorum(&self) -> bool {
+        let has_lost_registry = self.is_damaged(WITNESS) || self.has_lost_two(Damage::hits_seawall);
+        self.has_lost_two(|damage| damage.hits_database() || damage.host == WITNESS)
+            || (has_lost_registry && self.damage.iter().any(Damage::hits_database))
+    }
+
+    fn is_database_failing_over(&self) -> bool {
+        let Record { topology, regions, .. } = *self.record;
+        self.damage.iter().filter(|damage| damage.hits_database()).any(|damage| {
+            let start = damage.cause.span.start;
+            let was_primary = self.primaries().rfind(|primary| primary.first.start <= start);
+            if was_primary.is_none_or(|primary| primary.host != damage.host) {
+                let is_synchronous = !topology.has_regions() || regions == Regions::Synchronous;
+                return self.has_begun(&[Action::Switchover])
+                    || (is_synchronous && damage.is_unsettled(self.span, STANDBY_FAILOVER));
+            }
+            let time = if topology.has_regions() { REGION_FAILOVER } else { PRIMARY_FAILOVER };
+            let needs_approval = topology.has_regions() && regions == Regions::Approval;
+            // A primary that returns before its lease ends has to recover instead.
+            let has_returned = damage.cause.event.duration <= time;
+            needs_approval
+                || has_returned
+                || damage.mode == Mode::Unreliable
+                || self.span.start <= start + time
+        })
+    }
+
+    fn is_switching_over(&self) -> bool {
+        let is_planned = self.has_begun(&[Action::Switchover]) || self.has_begun(&ROLLING);
+        let mut ends = self.primaries().map(|primary| primary.last.start);
+        self.has_begun(&[Action::Failover, Action::Failback])
+            || (is_planned && ends.any(|start| self.span.overlaps(Span { start, end: start + SWITCHOVER })))
+    }
+
+    fn primaries(&self) -> impl DoubleEndedIterator<Item = &Leadership> {
+        self.record.samples.leaderships.iter().filter(|leader| leader.group == Group::Database)
+    }
+
+    fn is_clock_behind_links(&self) -> bool {
+        let mut kinds = self.events.iter().map(|played| played.event.kind);
+        self.request.error.as_ref().is_some_and(|error| error.contains("clock_behind"))
+            && kinds.any(|kind| matches!(kind, Kind::Fault(Fault::ClockOffset(_) | Fault::ClockStep(_))))
+    }
+}

@@ -1,0 +1,65 @@
+//! `seawall status` reports an outage, and stops reporting it afterwards.
+
+use std::time::Duration;
+
+use super::{by_client, describe, entry_host};
+use crate::scenario::chaos::observe::Status;
+use crate::scenario::chaos::record::{Check, Findings, Record, Span, Violation};
+use crate::scenario::chaos::workload::Request;
+
+/// How long a client may fail before `status` has to know.
+const UNNOTICED_MAX: Duration = Duration::from_secs(15);
+/// A client's failures that are this close are one outage. With a lost range or shard, some of its requests succeed.
+const OUTAGE_GAP: Duration = Duration::from_secs(5);
+
+pub(super) fn check(record: &Record, findings: &mut Findings) {
+    let statuses = &record.samples.statuses;
+    let clients = by_client(record);
+    let missed = Vec::from_iter(statuses.iter().map(|status| {
+        let failure = clients.iter().find_map(|client| missed_failure(record, status, client))?;
+        let description =
+            format!("{}, although a client had been failing since {}", status.describe(), describe(failure));
+        Some(Violation { check: Check::StatusTruth, at: status.span.start, description })
+    }));
+    // Consecutive samples are one violation.
+    let runs = missed.chunk_by(|a, b| a.is_some() == b.is_some());
+    findings.add(Check::StatusTruth, runs.filter_map(|run| run[0].clone()).collect());
+
+    let ends = [record.load.start].into_iter().chain(statuses.iter().map(|status| status.span.end));
+    let starts = statuses.iter().map(|status| status.span.start).chain([record.load.end]);
+    if let Some(gap) = starts.zip(ends).map(|(start, end)| start.since(end)).find(|gap| *gap > UNNOTICED_MAX)
+    {
+        findings.not_measured(Check::StatusTruth, format!("status did not run for {gap:.0?}"));
+    }
+
+    let mut red = Vec::new();
+    for (number, round) in (1..).zip(&record.rounds) {
+        let recovery = Span { start: round.repaired, end: round.span.end };
+        match record.samples.last_statuses(record.topology, recovery) {
+            Some(last) => red.extend(last.iter().find(|status| !status.is_green())),
+            None => {
+                findings.not_measured(Check::StatusGreen, format!("status did not run after round {number}"))
+            }
+        }
+    }
+    let violation = |status: &Status| Violation {
+        check: Check::StatusGreen,
+        at: status.span.start,
+        description: status.describe(),
+    };
+    findings.add(Check::StatusGreen, red.into_iter().map(violation).collect());
+}
+
+/// The first request of an outage that began long before `status` ran, outlasted it, and was not reported.
+fn missed_failure<'a>(record: &Record, status: &Status, client: &[&'a Request]) -> Option<&'a Request> {
+    let counts = |request: &Request| {
+        let is_covered =
+            !record.topology.has_regions() || entry_host(record.topology, request) == Some(&status.host);
+        request.error.is_some() && is_covered
+    };
+    let failures =
+        Vec::from_iter(client.iter().copied().filter(|request| status.says_serving() && counts(request)));
+    let mut outages = failures.chunk_by(|a, b| b.start <= a.end + OUTAGE_GAP);
+    let outage = outages.find(|outage| outage[outage.len() - 1].start >= status.span.end)?;
+    (outage[0].start + UNNOTICED_MAX <= status.span.start).then_some(outage[0])
+}
