@@ -16,7 +16,7 @@ use crate::bootstrap::{self, BootstrapAction, PeerInfo, SeedPeer};
 use crate::entry::{Member, NodeId};
 use crate::message::{Message, Rejection, Request};
 use crate::peers::{Hello, PeerEvent, Peers, SendQueues};
-use crate::replica::{Call, Caller, Outcome, Replica, ReplicaError, Result, StateMachine, Transport};
+use crate::replica::{Call, Caller, Outcome, Replica, ReplicaError, Result, StateMachine};
 use crate::restored::{INVITED_MAX, RestoreRole, RestoreWait};
 
 use super::{Gauges, INPUTS_MAX, Inbox, IncomingCall, Input, NodeConfig, Status, new_cluster_id};
