@@ -2,6 +2,8 @@
 
 mod deploy;
 
+use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use seawall_needs::{Need, catalog};
@@ -11,11 +13,14 @@ use crate::stages::{self, Stage};
 use crate::{bench, docs, fuzz, install, last_release, lint, setup};
 
 /// Several times the duration of a clean run of all checks on two cores.
-const TIME_LIMIT: Duration = Duration::from_secs(6 * 60 * 60);
+const TIME_LIMIT: Duration = Duration::from_secs(9 * 60 * 60);
 
 pub(crate) const DRILL_NEEDS: &[&Need] = {
     use catalog::*;
-    &[HOSTS, MACHINES, DISK, BIRD, CURL, NFTABLES, OPENSSL, PATRONI, PGBACKREST, REDIS, SEAWEEDFS, TCPDUMP]
+    &[
+        HOSTS, MACHINES, DISK, BIRD, CURL, FAKETIME, NFTABLES, OPENSSL, PATRONI, PGBACKREST, REDIS,
+        SEAWEEDFS, TCPDUMP,
+    ]
 };
 
 struct Check {
@@ -41,6 +46,7 @@ const CHECKS: &[Check] = &[
     check!("restores", restores),
     check!("bench", || bench::run(&["--smoke".to_owned()])),
     check!("drills", drills),
+    check!("chaos", chaos),
     check!("install", install::verify),
 ];
 
@@ -110,6 +116,26 @@ fn drills() -> Result<(), Failure> {
             .env("SEAWALL_LAST_RELEASE", last_release::build()?)
             .env("PATH", setup::search_path()),
     )
+}
+
+/// Plays every schedule that once found a fault, and two fresh seeds on each topology.
+fn chaos() -> Result<(), Failure> {
+    setup::require(DRILL_NEEDS)?;
+    let dir = Path::new("crates/seawall-drill/regressions");
+    let files = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut files: Vec<_> = files.map_err(Failure::io("list", dir))?;
+    files.sort();
+
+    let binary = run::build_release()?;
+    let drill = |report: &str| {
+        let mut command = run::command(&binary);
+        command.args(["drill", "run", "chaos", "--report"]).arg(run::target_dir().join(report));
+        command.env("PATH", setup::search_path());
+        command
+    };
+    let regressions = run::checked(drill("chaos-regressions.html").arg("--schedule").args(files));
+    let fresh = ["--topology", "one-machine,three-hosts,two-regions,two-sites", "--seeds", "2"];
+    regressions.and(run::checked(drill("chaos.html").args(fresh)))
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! `seawall drill list|run|matrix`.
 
+mod chaos;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use seawall_net::host::chain;
 use seawall_policy::{Clock, duration};
 use serde_json::json;
 
+use self::chaos::ChaosArgs;
 use crate::exit::{Failure, TARGET_MISSED};
 
 #[derive(Subcommand)]
@@ -27,7 +30,8 @@ pub(crate) enum Verb {
     ///
     /// Exits 3 if a target is missed. The drills on several hosts need root, iproute2, PostgreSQL and Redis.
     #[command(
-        after_help = "  seawall drill run links-process-kill\n  seawall drill run links-process-kill --without retry"
+        after_help = "  seawall drill run links-process-kill\n  seawall drill run links-process-kill --without retry\n  \
+                      seawall drill run chaos --topology three-hosts --seeds 5 --report chaos.html"
     )]
     Run {
         /// Drill name; see `seawall drill list`
@@ -46,6 +50,8 @@ pub(crate) enum Verb {
         duration: Option<Duration>,
         #[command(flatten)]
         run: RunArgs,
+        #[command(flatten)]
+        chaos: Box<ChaosArgs>,
     },
     /// Run every drill, then its negative controls (protection disabled), which must fail
     Matrix {
@@ -62,7 +68,7 @@ pub(crate) struct RunArgs {
     /// Random seed (default: chosen at random and printed)
     #[arg(long)]
     seed: Option<u64>,
-    /// Binary of the release that cluster-lifecycle upgrades from (default: a copy of this one)
+    /// Binary of the release that cluster-lifecycle or chaos upgrades from (default: a copy of this one)
     #[arg(long, value_name = "FILE", value_parser = |path: &str| std::fs::canonicalize(path))]
     upgrade_from: Option<PathBuf>,
     /// Keep the processes' data and output in this directory
@@ -80,10 +86,17 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
             list(json);
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Run { name, without, failpoint, kills, duration, run } => {
+        Verb::Run { name, without, failpoint, kills, duration, run, chaos } => {
             let scenario = scenario::find(&name).map_err(failure)?;
             let options = Options { without, failpoint, kills, duration, ..options(&run)? };
-            let report = scenario.run(&options, clock).map_err(failure)?;
+            let report = if name != scenario::chaos::SCENARIO.name {
+                chaos.reject()?;
+                scenario.run(&options, clock).map_err(failure)?
+            } else if chaos.dry_run {
+                return chaos.print_schedules(&options).map(|()| ExitCode::SUCCESS);
+            } else {
+                chaos.play(&options, &clock)?
+            };
             print!("{}", if run.json { report.json() + "\n" } else { report.table() });
             Ok(exit(report.verdict.exit_code()))
         }

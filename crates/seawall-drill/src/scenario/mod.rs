@@ -11,10 +11,11 @@
 //! processes and holds all knowledge of flags, configuration keys and wire formats. The scenarios are
 //! `links_process_kill`, [`kill_moments`], `registry_process_kill`, `registry_histories`,
 //! `registry_leader_kill`, `registry_losses`, `links_overload`, `links_redis_loss`, `links_takedown`,
-//! [`chat_process_kill`], [`graph_process_kill`], [`feed_process_kill`], `feed_levels`, `autoscale` and those in `balancer` and `hosts`.
+//! [`chat_process_kill`], [`graph_process_kill`], [`feed_process_kill`], `feed_levels`, `autoscale`, [`chaos`] and those in `balancer` and `hosts`.
 
 mod autoscale;
 mod balancer;
+pub mod chaos;
 pub mod chat_process_kill;
 mod clicks;
 mod common;
@@ -54,6 +55,7 @@ use std::time::Duration;
 use seawall_policy::{Clock, Rng};
 use seawall_rig::fault::process::ProcessError;
 use seawall_rig::hosts::RigError;
+use tempfile::TempDir;
 
 pub use report::{Event, Repeat, Report};
 pub use verdict::{Measure, Target, Value, Verdict};
@@ -86,6 +88,21 @@ struct RunContext {
     seed: u64,
     dir: PathBuf,
     clock: Arc<dyn Clock>,
+}
+
+impl RunContext {
+    /// Its directory is `name` under `--keep`, or else the temporary one that is returned.
+    fn new(
+        options: &Options,
+        seed: u64,
+        name: &str,
+        clock: Arc<dyn Clock>,
+    ) -> Result<(RunContext, TempDir), DrillError> {
+        let temporary = TempDir::with_prefix("seawall-drill-")
+            .map_err(DrillError::setup("create a temporary directory"))?;
+        let dir = options.keep.as_ref().map_or_else(|| temporary.path().to_owned(), |keep| keep.join(name));
+        Ok((RunContext { options: options.clone(), seed, dir, clock }, temporary))
+    }
 }
 
 /// A deliberate defect, and the targets that must then fail.
@@ -313,6 +330,15 @@ pub enum DrillError {
         #[source]
         source: io::Error,
     },
+    #[error("cannot write {path}")]
+    Write {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    /// SIGINT or SIGTERM arrived.
+    #[error("the drill was interrupted")]
+    Interrupted,
     /// The processes started but did not begin serving.
     #[error("{problem} within {timeout:?}")]
     NotServing {
@@ -417,6 +443,8 @@ pub fn list() -> &'static [Scenario] {
             hosts::scale::storm::SCENARIO,
             hosts::scale::graph_loss::SCENARIO,
             hosts::scale::feed_loss::SCENARIO,
+            // Last, because from then on a signal no longer ends the process.
+            chaos::SCENARIO,
         ]
     }
 }
@@ -456,15 +484,7 @@ impl Scenario {
         number: u32,
         clock: Arc<dyn Clock>,
     ) -> Result<Repeat, DrillError> {
-        let temporary = tempfile::Builder::new()
-            .prefix("seawall-drill-")
-            .tempdir()
-            .map_err(DrillError::setup("create a temporary directory"))?;
-        let dir = match &options.keep {
-            Some(keep) => keep.join(format!("{}-{number}", self.name)),
-            None => temporary.path().to_owned(),
-        };
-        let ctx = RunContext { options: options.clone(), seed, dir, clock };
+        let (ctx, _temporary) = RunContext::new(options, seed, &format!("{}-{number}", self.name), clock)?;
         crate::block_on((self.run_repeat)(ctx)).map_err(DrillError::setup("start a runtime"))?
     }
 
@@ -479,9 +499,9 @@ impl Scenario {
             let longest = seawall_policy::duration::format(longest);
             return Err(DrillError::Usage(format!("--for applies only to {soak}, and is at most {longest}")));
         }
-        if options.upgrade_from.is_some() && !self.upgrades_a_cluster() {
+        if options.upgrade_from.is_some() && !self.upgrades_a_cluster() && self.name != chaos::SCENARIO.name {
             let name = hosts::lifecycle::SCENARIO.name;
-            return Err(DrillError::Usage(format!("--upgrade-from applies only to {name}")));
+            return Err(DrillError::Usage(format!("--upgrade-from applies only to {name} and chaos")));
         }
         let is_supported = |control: Control| self.controls.iter().any(|c| c.control == control);
         for mechanism in &options.without {

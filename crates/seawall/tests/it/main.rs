@@ -17,6 +17,7 @@ mod balancer_changes;
 mod balancer_drills;
 mod balancer_hosts;
 mod balancer_up;
+mod chaos;
 mod chat_bots;
 mod chat_cli;
 mod chat_crash;

@@ -8,14 +8,14 @@ use seawall_rig::hosts::{Host, Network};
 use crate::scenario::{DrillError, Repeat};
 
 /// A new directory under `parent`. With `--keep`, a drill and its negative control have the same `parent`.
-pub(super) fn unused_dir(parent: &Path) -> PathBuf {
+pub(in crate::scenario) fn unused_dir(parent: &Path) -> PathBuf {
     let earlier_runs = fs::read_dir(parent).map_or(0, Iterator::count);
     parent.join(format!("run-{}", earlier_runs + 1))
 }
 
 /// Copies the output of every process to a temporary directory that stays. `None` if there is no output, or
 /// it cannot be copied.
-pub(super) fn keep(hosts: &[Host]) -> Option<PathBuf> {
+pub(in crate::scenario) fn keep(hosts: &[Host]) -> Option<PathBuf> {
     let dir = tempfile::Builder::new().prefix("seawall-drill-logs-").tempdir().ok()?;
     let mut copied = 0;
     for host in hosts {

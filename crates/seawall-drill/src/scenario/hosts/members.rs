@@ -86,13 +86,18 @@ impl Members {
 }
 
 /// Null without a response.
-async fn get(member: &Endpoint, path: &str) -> Json {
+pub(in crate::scenario) async fn get(member: &Endpoint, path: &str) -> Json {
     let response = Traffic::connect(member.clone()).send(api::get(path), TIMEOUT).await;
     response.ok().and_then(|response| api::parse(&response).ok()).unwrap_or_default()
 }
 
 /// Whether the member's server has left recovery; Patroni asks it for each request. `None` without a response.
-pub(super) async fn is_primary(member: &Endpoint) -> Option<bool> {
+pub(in crate::scenario) async fn is_primary(member: &Endpoint) -> Option<bool> {
     let status = get(member, "/patroni").await;
-    Some(matches!(status["role"].as_str()?, "master" | "primary") && status["state"] == "running")
+    status["role"].is_string().then(|| reports_primary(&status))
+}
+
+/// Reads a response of `/patroni`.
+pub(in crate::scenario) fn reports_primary(status: &Json) -> bool {
+    matches!(status["role"].as_str(), Some("master" | "primary")) && status["state"] == "running"
 }

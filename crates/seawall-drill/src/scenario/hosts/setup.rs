@@ -1,5 +1,6 @@
 //! Creates the cluster with `seawall cluster init`. This module holds what the drills assume about the result.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
@@ -14,19 +15,20 @@ use seawall_rig::{Endpoint, Trust};
 use crate::scenario::fleet::CHAT_SET;
 use crate::scenario::{DrillError, RunContext};
 
-pub(super) const DOMAIN: &str = "seawall.test";
+pub(in crate::scenario) const DOMAIN: &str = "seawall.test";
 const HTTPS_PORT: u16 = 8443;
-pub(super) const REGISTRY_PORT: u16 = 8500;
-pub(super) const OPERATOR_PORT: u16 = 7000;
-pub(super) const LINKS_PORT: u16 = 7010;
-pub(super) const CHAT_PORT: u16 = 7020;
-pub(super) const GRAPH_PORT: u16 = 7030;
-pub(super) const FEED_PORT: u16 = 7040;
-pub(super) const RESP_PORT: u16 = 6380;
+pub(in crate::scenario) const REGISTRY_PORT: u16 = 8500;
+pub(in crate::scenario) const OPERATOR_PORT: u16 = 7000;
+pub(in crate::scenario) const LINKS_PORT: u16 = 7010;
+pub(in crate::scenario) const CHAT_PORT: u16 = 7020;
+pub(in crate::scenario) const GRAPH_PORT: u16 = 7030;
+pub(in crate::scenario) const FEED_PORT: u16 = 7040;
+pub(in crate::scenario) const RESP_PORT: u16 = 6380;
 /// Without the operator, whose scrapes would add to the times that the drills measure.
-pub(super) const SYSTEMS: [&str; 6] = ["registry", "balancer", "links", "chat", "graph", "feed"];
+pub(in crate::scenario) const SYSTEMS: [&str; 6] = ["registry", "balancer", "links", "chat", "graph", "feed"];
 /// The port with `/-/ready` of each of them.
-pub(super) const READY_PORTS: [u16; 6] = [REGISTRY_PORT, 8081, LINKS_PORT, CHAT_PORT, GRAPH_PORT, FEED_PORT];
+pub(in crate::scenario) const READY_PORTS: [u16; 6] =
+    [REGISTRY_PORT, 8081, LINKS_PORT, CHAT_PORT, GRAPH_PORT, FEED_PORT];
 
 /// The whole load comes from one address and one author.
 const SET: &[&str] = &[
@@ -37,15 +39,15 @@ const SET: &[&str] = &[
 ];
 
 /// The files that `cluster init` wrote.
-pub(super) struct Setup {
-    pub(super) dir: PathBuf,
-    pub(super) binary: PathBuf,
+pub(in crate::scenario) struct Setup {
+    pub(in crate::scenario) dir: PathBuf,
+    pub(in crate::scenario) binary: PathBuf,
     trust: Trust,
-    pub(super) admin_token: String,
+    pub(in crate::scenario) admin_token: String,
 }
 
 impl Setup {
-    pub(super) fn create(
+    pub(in crate::scenario) fn create(
         ctx: &RunContext,
         nodes: &[Host],
         database_flags: &[&str],
@@ -55,20 +57,36 @@ impl Setup {
         Setup::init(ctx, nodes, &[database_flags, &["--redis", &url, "--redis-ca-file", &ca_file]].concat())
     }
 
-    pub(super) fn init(ctx: &RunContext, nodes: &[Host], flags: &[&str]) -> Result<Setup, DrillError> {
+    pub(in crate::scenario) fn init(
+        ctx: &RunContext,
+        nodes: &[Host],
+        flags: &[&str],
+    ) -> Result<Setup, DrillError> {
         Setup::init_on(ctx, &nodes[0], &[flags, &nodes.iter().map(Host::name).collect::<Vec<_>>()].concat())
     }
 
     /// Runs the command on `host`, with `flags` that name the hosts.
-    pub(super) fn init_on(ctx: &RunContext, host: &Host, flags: &[&str]) -> Result<Setup, DrillError> {
-        let dir = host.dir().with_file_name("cluster");
-        let mut init = host.command(&ctx.options.binary);
+    pub(in crate::scenario) fn init_on(
+        ctx: &RunContext,
+        host: &Host,
+        flags: &[&str],
+    ) -> Result<Setup, DrillError> {
+        Setup::init_with(ctx, host.command(&ctx.options.binary), flags, host.dir().with_file_name("cluster"))
+    }
+
+    /// `init` runs a `seawall` binary, and has no arguments yet.
+    pub(in crate::scenario) fn init_with(
+        ctx: &RunContext,
+        mut init: Command,
+        flags: &[impl AsRef<OsStr>],
+        dir: PathBuf,
+    ) -> Result<Setup, DrillError> {
         init.args(["cluster", "init", "--domain", DOMAIN]).args(flags).arg("--out").arg(&dir);
         run(&mut init, "seawall cluster init")?;
         Setup::open(ctx, dir)
     }
 
-    pub(super) fn open(ctx: &RunContext, dir: PathBuf) -> Result<Setup, DrillError> {
+    pub(in crate::scenario) fn open(ctx: &RunContext, dir: PathBuf) -> Result<Setup, DrillError> {
         let trust = Trust::from_file(&dir.join("ca.pem")).map_err(DrillError::setup("read ca.pem"))?;
         let token =
             fs::read_to_string(dir.join("admin.token")).map_err(DrillError::setup("read admin.token"))?;
@@ -76,7 +94,7 @@ impl Setup {
     }
 
     /// Adds a host before any has started.
-    pub(super) fn add(&self, ctx: &RunContext, node: &Host) -> Result<(), DrillError> {
+    pub(in crate::scenario) fn add(&self, ctx: &RunContext, node: &Host) -> Result<(), DrillError> {
         let mut add = node.command(&ctx.options.binary);
         run(
             add.args(["cluster", "add", "--offline", node.name(), "--dir"]).arg(&self.dir),
@@ -85,7 +103,7 @@ impl Setup {
     }
 
     /// The arguments that run `systems` on `node`.
-    pub(super) fn up_args(&self, node: &Host, systems: &[&str]) -> Vec<String> {
+    pub(in crate::scenario) fn up_args(&self, node: &Host, systems: &[&str]) -> Vec<String> {
         let (config, data) = (self.dir.join(node.name()).join("seawall.toml"), node.dir().join("data"));
         let (config, data) = (config.to_string_lossy(), data.to_string_lossy());
         let set = SET.iter().chain(CHAT_SET).flat_map(|pair| ["--set", pair]);
@@ -94,27 +112,27 @@ impl Setup {
     }
 
     /// The system `name` through the balancer of `node`, without a token.
-    pub(super) fn balanced(&self, node: &Host, name: &str) -> Endpoint {
+    pub(in crate::scenario) fn balanced(&self, node: &Host, name: &str) -> Endpoint {
         Endpoint::tls((node.ip(), HTTPS_PORT).into(), &format!("{name}.{DOMAIN}"), &self.trust)
     }
 
     /// The files for `/etc/patroni` on a database host.
-    pub(super) fn patroni_dir(&self, host: &Host) -> PathBuf {
+    pub(in crate::scenario) fn patroni_dir(&self, host: &Host) -> PathBuf {
         self.dir.join("patroni").join(host.name())
     }
 
-    pub(super) fn patroni_api(&self, host: &Host) -> Endpoint {
+    pub(in crate::scenario) fn patroni_api(&self, host: &Host) -> Endpoint {
         Endpoint::tls((host.ip(), Patroni::API_PORT).into(), host.name(), &self.trust)
     }
 
-    pub(super) fn patroni_authorization(&self) -> Result<HeaderValue, DrillError> {
+    pub(in crate::scenario) fn patroni_authorization(&self) -> Result<HeaderValue, DrillError> {
         let credentials = fs::read_to_string(self.dir.join("patroni.credentials"));
         let credentials = credentials.map_err(DrillError::setup("read patroni.credentials"))?;
         Ok(format!("Basic {}", STANDARD.encode(credentials.trim())).parse().expect("base 64 fits a header"))
     }
 
     /// A system's own port, with the admin token.
-    pub(super) fn direct(&self, node: &Host, port: u16) -> Endpoint {
+    pub(in crate::scenario) fn direct(&self, node: &Host, port: u16) -> Endpoint {
         Endpoint::tls((node.ip(), port).into(), node.name(), &self.trust).with_token(&self.admin_token)
     }
 }
@@ -127,6 +145,6 @@ fn run(command: &mut Command, name: &str) -> Result<(), DrillError> {
 }
 
 /// Reads a response of `/-/ready`.
-pub(super) fn is_ready(response: &Response<Bytes>) -> bool {
+pub(in crate::scenario) fn is_ready(response: &Response<Bytes>) -> bool {
     response.status().is_success()
 }

@@ -10,8 +10,8 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::SLOWEST;
-use super::site::Site;
 use crate::load::{Report, Schedule, Stopper};
+use crate::scenario::chaos::site::Site;
 use crate::scenario::chat_process_kill::create_fixture;
 use crate::scenario::common::{join_load, start_schedule};
 use crate::scenario::hosts::FAILED_REQUESTS;
@@ -41,7 +41,8 @@ struct Store {
 impl Store {
     /// The system through the balancer of any member.
     fn endpoint(&self, site: &Site<'_>, setup: &Setup) -> Endpoint {
-        let balancers = site.members.iter().map(|name| setup.balanced(site.host(name), self.system.name()));
+        let balancers =
+            site.members().into_iter().map(|name| setup.balanced(site.host(&name), self.system.name()));
         Endpoint::any_of(balancers).with_token(&self.token).with_attempt_timeout(ATTEMPT_TIMEOUT)
     }
 
@@ -64,7 +65,7 @@ pub(super) struct Clients<'a> {
 impl<'a> Clients<'a> {
     pub(super) async fn start(ctx: &'a RunContext, site: &Site<'_>) -> Result<Clients<'a>, DrillError> {
         let setup = site.setup()?;
-        let first = site.host(site.members[0]);
+        let first = site.host(&site.members()[0]);
         let chat =
             create_fixture(&setup.direct(first, CHAT_PORT).with_attempt_timeout(ATTEMPT_TIMEOUT), 0, 1)
                 .await?;
@@ -137,7 +138,7 @@ impl<'a> Clients<'a> {
     /// Records the audit's measures and returns lines for the timeline.
     pub(super) async fn audit(&mut self, site: &Site<'_>, repeat: &mut Repeat) -> Vec<String> {
         let mut parts = vec![Findings::wrong_responses(&self.journal)];
-        match restart_without_caches(site).await {
+        match site.restart_without_caches().await.and_then(|()| site.setup()) {
             Ok(setup) => {
                 let reads = self.stores.iter().map(|store| {
                     let reading =
@@ -152,17 +153,4 @@ impl<'a> Clients<'a> {
         }
         audit::record(parts, repeat)
     }
-}
-
-async fn restart_without_caches(site: &Site<'_>) -> Result<Setup, DrillError> {
-    for script in [
-        "systemctl kill --kill-who=main --signal=KILL seawall; systemctl stop seawall",
-        "systemctl start seawall",
-    ] {
-        for name in &site.members {
-            site.machine(name).run(script)?;
-        }
-    }
-    site.wait_for("status").await?;
-    site.setup()
 }

@@ -1,11 +1,10 @@
 //! Drill: the maintenance of a cluster's first year, done with `seawall cluster` on machines with systemd and sshd.
 //!
-//! [`site`] has the machines and runs the administrator's commands, [`steps`] is the maintenance, [`clients`] is the load,
+//! [`steps`] is the maintenance, [`clients`] is the load,
 //! and [`secrets`] presents secrets that should no longer work.
 
 mod clients;
 mod secrets;
-mod site;
 mod steps;
 
 use seawall_policy::Mono;
@@ -13,14 +12,30 @@ use seawall_rig::hosts::Network;
 
 use self::clients::Clients;
 use self::secrets::Tally;
-use self::site::Site;
 use self::steps::Step;
 use super::journal::Phase;
 use super::{FAILED_REQUESTS, audit};
+use crate::scenario::chaos::site::Site;
 use crate::scenario::matrix::chain;
 use crate::scenario::{
     Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,
 };
+
+/// The load and the commands come from the fifth, as in the other drills.
+const HOSTS: [&str; 6] = ["node1", "node2", "node3", "node4", "client", "node5"];
+
+/// The whole load comes from one author.
+const SETTINGS: &str = r#"
+[feed.write_rate]
+rate = "100/s"
+burst = 1000
+
+[chat.rates]
+global = { rate = "10000/s", burst = 10000 }
+messages = { rate = "10000/s", burst = 10000 }
+changes = { rate = "10000/s", burst = 10000 }
+reads = { rate = "10000/s", burst = 10000 }
+"#;
 
 const FAILED_STEPS: &str = "failed steps";
 const ACCEPTED_SECRETS: &str = "old secrets accepted";
@@ -49,7 +64,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     repeats: 1,
     run_repeat: |ctx| {
         Box::pin(async move {
-            super::on_network(&ctx, &SCENARIO, &site::HOSTS, async |network| measure(&ctx, network).await)
+            super::on_network(&ctx, &SCENARIO, &HOSTS, async |network| measure(&ctx, network).await)
         })
     },
 };
@@ -65,7 +80,7 @@ struct Lifecycle<'a> {
 
 async fn measure(ctx: &RunContext, network: &Network) -> Result<Repeat, DrillError> {
     progress("installing three hosts");
-    let site = Site::install(ctx, network).await?;
+    let site = Site::install_three_hosts(ctx, network, SETTINGS).await?;
     let clients = Clients::start(ctx, &site).await?;
     let started = ctx.clock.now();
     let mut run = Lifecycle { ctx, site, clients, old_secrets: Tally::default(), events: Vec::new() };

@@ -46,7 +46,7 @@ impl Tally {
 /// Secrets of one host, in a copy of the cluster's directory.
 pub(super) struct OldSecrets {
     copy: PathBuf,
-    owner: &'static str,
+    owner: String,
     /// Those that worked when they were copied.
     secrets: Vec<&'static str>,
 }
@@ -54,7 +54,7 @@ pub(super) struct OldSecrets {
 impl OldSecrets {
     pub(super) async fn copy(
         run: &mut Lifecycle<'_>,
-        owner: &'static str,
+        owner: &str,
         secrets: &[&'static str],
     ) -> Result<OldSecrets, DrillError> {
         run.old_secrets.unknown += 1;
@@ -62,9 +62,9 @@ impl OldSecrets {
         let args = ["-aT", &run.site.dir.to_string_lossy(), &copy.to_string_lossy()];
         run.site.run("copy", Path::new("cp"), &args).await?;
 
-        let mut old = OldSecrets { copy, owner, secrets: Vec::new() };
+        let mut old = OldSecrets { copy, owner: owner.to_owned(), secrets: Vec::new() };
         for secret in secrets {
-            let outcome = old.attempt(run, secret, run.site.members[0]).await?;
+            let outcome = old.attempt(run, secret, &run.site.members()[0]).await?;
             if outcome == ACCEPTED {
                 old.secrets.push(secret);
             } else {
@@ -78,7 +78,7 @@ impl OldSecrets {
     /// Presents each secret to every member.
     pub(super) async fn present(self, run: &mut Lifecycle<'_>) -> Result<(), DrillError> {
         for secret in &self.secrets {
-            for target in run.site.members.clone() {
+            for target in &run.site.members() {
                 let outcome = self.attempt(run, secret, target).await?;
                 match outcome.as_str() {
                     REFUSED => run.old_secrets.refused += 1,
@@ -98,7 +98,7 @@ impl OldSecrets {
         let ca_file = run.site.dir.join("ca.pem");
         let [copy, ca_file, binary] =
             [&self.copy, &ca_file, &run.ctx.options.binary].map(|path| path.to_string_lossy());
-        let args = [secret, &copy, self.owner, target, &ca_file, &binary];
+        let args = [secret, &copy, &self.owner, target, &ca_file, &binary];
         Ok(run.site.script("secrets", include_str!("try_secret.sh"), &args).await?.trim().to_owned())
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::Lifecycle;
 use super::clients::ATTEMPT_TIMEOUT;
 use super::secrets::{self, OldSecrets};
-use super::site::Site;
+use crate::scenario::chaos::site::Site;
 use crate::scenario::hosts::setup::REGISTRY_PORT;
 use crate::scenario::hosts::{api, members};
 use crate::scenario::traffic::Traffic;
@@ -73,11 +73,9 @@ impl Step {
 
 async fn upgrade(run: &Lifecycle<'_>) -> Result<(), DrillError> {
     const INSTALLED: &str = "/usr/local/bin/seawall";
-    let binary = &run.ctx.options.binary;
-    let path = binary.to_string_lossy();
-    let mut command = vec!["apply", "--binary", &path];
-    command.extend(run.ctx.options.without.contains(&Mechanism::Handover).then_some("--force"));
-    run.site.cluster(&command).await?;
+    let binary = run.site.new_release().await?;
+    let force = run.ctx.options.without.contains(&Mechanism::Handover).then_some("--force");
+    run.site.apply(force.as_slice()).await?;
 
     let expected = fs::read(binary).map_err(DrillError::setup("read the binary"))?;
     let is_running = format!(
@@ -85,11 +83,11 @@ async fn upgrade(run: &Lifecycle<'_>) -> Result<(), DrillError> {
             test /proc/$(systemctl show --value -p MainPID $unit)/exe -ef {INSTALLED}
         done"
     );
-    for name in &run.site.members {
-        let machine = run.site.machine(name);
-        let is_installed = fs::read(machine.path(INSTALLED)).is_ok_and(|found| found == expected);
+    for name in &run.site.members() {
+        let installed = run.site.machine(name).and_then(|machine| fs::read(machine.path(INSTALLED)).ok());
+        let is_installed = installed.is_some_and(|found| found == expected);
         require(
-            is_installed && machine.run(&is_running).is_ok(),
+            is_installed && run.site.ssh(name, &is_running).await.is_ok(),
             format!("a unit on {name} does not run the new binary"),
         )?;
     }
@@ -97,38 +95,40 @@ async fn upgrade(run: &Lifecycle<'_>) -> Result<(), DrillError> {
 }
 
 async fn add(run: &mut Lifecycle<'_>, name: &'static str) -> Result<(), DrillError> {
-    run.site.boot(name)?;
-    run.site.cluster(&["add", name]).await?;
-    run.site.cluster(&["add", "--database", name]).await?;
-    run.site.cluster(&["apply"]).await?;
-    run.site.members.push(name);
-    Ok(())
+    run.site.provision(name).await?;
+    run.site.seawall(&["cluster", "add", name]).await?;
+    run.site.seawall(&["cluster", "add", "--database", name]).await?;
+    run.site.apply(&[]).await?;
+    run.site.publish(&[run.site.members(), vec![name.to_owned()]].concat())
 }
 
 async fn replace_primary(run: &mut Lifecycle<'_>, successor: &'static str) -> Result<(), DrillError> {
-    run.site.boot(successor)?;
+    run.site.provision(successor).await?;
     let primary = primary(&run.site).await?;
-    retire(run, primary, Some(successor)).await
+    retire(run, &primary, Some(successor)).await
 }
 
 /// Takes a running host out of the clients' list, and then out of the cluster.
 async fn retire(
     run: &mut Lifecycle<'_>,
-    name: &'static str,
+    name: &str,
     successor: Option<&'static str>,
 ) -> Result<(), DrillError> {
-    run.site.members.retain(|member| *member != name);
+    let mut members = run.site.members();
+    members.retain(|member| member != name);
+    run.site.publish(&members)?;
     run.clients.reconnect(&run.site).await?;
     let token = OldSecrets::copy(run, name, &[secrets::HOST_TOKEN]).await?;
     match successor {
-        Some(successor) => run.site.cluster(&["replace", name, successor]).await?,
-        None => run.site.cluster(&["remove", name]).await?,
-    }
-    run.site.cluster(&["apply"]).await?;
-    run.site.members.extend(successor);
+        Some(successor) => run.site.seawall(&["cluster", "replace", name, successor]).await?,
+        None => run.site.seawall(&["cluster", "remove", name]).await?,
+    };
+    run.site.apply(&[]).await?;
+    members.extend(successor.map(str::to_owned));
+    run.site.publish(&members)?;
 
     token.present(run).await?;
-    let states = run.site.machine(name).run("systemctl show --value -p ActiveState seawall patroni")?;
+    let states = run.site.ssh(name, "systemctl show --value -p ActiveState seawall patroni").await?;
     require(
         !states.lines().any(|state| state.starts_with("activ")),
         format!("{name} still runs its services"),
@@ -136,14 +136,14 @@ async fn retire(
 }
 
 async fn rotate(run: &mut Lifecycle<'_>) -> Result<(), DrillError> {
-    let owner = run.site.members[0];
+    let owner = &run.site.members()[0];
     let old = OldSecrets::copy(run, owner, secrets::ALL).await?;
-    let command = ["rotate", "all", "--lifetime", &seawall_policy::duration::format(LIFETIME)];
+    let command = ["cluster", "rotate", "all", "--lifetime", &seawall_policy::duration::format(LIFETIME)];
     // It pauses once the hosts accept the old secrets and the new, so that clients can learn the new CA.
-    run.site.cluster(&command).await?;
+    run.site.seawall(&command).await?;
     run.clients.reconnect(&run.site).await?;
     if !run.ctx.options.without.contains(&Mechanism::Revocation) {
-        run.site.cluster(&command).await?;
+        run.site.seawall(&command).await?;
     }
     old.present(run).await
 }
@@ -152,16 +152,17 @@ async fn rotate(run: &mut Lifecycle<'_>) -> Result<(), DrillError> {
 async fn expire(run: &Lifecycle<'_>) -> Result<(), DrillError> {
     sleep(LIFETIME).await;
     let dir = run.site.dir.to_string_lossy();
-    let args = [&[&*dir][..], &run.site.members].concat();
+    let members = run.site.members();
+    let args: Vec<&str> = [&*dir].into_iter().chain(members.iter().map(String::as_str)).collect();
     run.site.script("expiry", include_str!("check_renewal.sh"), &args).await.map(drop)
 }
 
-async fn primary(site: &Site<'_>) -> Result<&'static str, DrillError> {
+async fn primary(site: &Site<'_>) -> Result<String, DrillError> {
     let setup = site.setup()?;
-    for name in &site.members {
+    for name in &site.members() {
         let patroni = setup.patroni_api(site.host(name)).with_attempt_timeout(ATTEMPT_TIMEOUT);
         if members::is_primary(&patroni).await == Some(true) {
-            return Ok(name);
+            return Ok(name.clone());
         }
     }
     Err(DrillError::Unexpected("no member is the primary".to_owned()))
@@ -171,15 +172,15 @@ async fn primary(site: &Site<'_>) -> Result<&'static str, DrillError> {
 async fn check_members(site: &Site<'_>) -> Result<(), DrillError> {
     let setup = site.setup()?;
     let primary = primary(site).await?;
-    let mut expected = site.members.clone();
+    let mut expected = site.members();
     expected.sort_unstable();
 
     let raft =
-        get(setup.direct(site.host(primary), REGISTRY_PORT), "/v1/operator/raft/configuration").await?;
+        get(setup.direct(site.host(&primary), REGISTRY_PORT), "/v1/operator/raft/configuration").await?;
     let voters = hosts_in(&raft["Servers"], "Address", |server| server["Voter"] == true);
     require(voters == expected, format!("the registry's voters are {voters:?}, not {expected:?}"))?;
 
-    let patroni = get(setup.patroni_api(site.host(primary)), "/patroni").await?;
+    let patroni = get(setup.patroni_api(site.host(&primary)), "/patroni").await?;
     let standbys =
         hosts_in(&patroni["replication"], "application_name", |standby| standby["state"] == "streaming");
     expected.retain(|name| *name != primary);

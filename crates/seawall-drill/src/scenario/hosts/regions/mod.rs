@@ -11,7 +11,7 @@ mod homes;
 mod local_reads;
 pub(in crate::scenario) mod loss;
 pub(in crate::scenario) mod partition;
-mod resolver;
+pub(in crate::scenario) mod resolver;
 pub(in crate::scenario) mod second_failure;
 mod sites;
 
@@ -40,7 +40,7 @@ const CLIENT: usize = 4;
 const STORAGE: usize = 5;
 
 /// One way, so a round trip takes 80 ms.
-const DELAY: Duration = Duration::from_millis(40);
+pub(in crate::scenario) const DELAY: Duration = Duration::from_millis(40);
 
 /// Between two attempts to approve a failover, which needs an operator that holds the lease.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

@@ -11,15 +11,15 @@ use super::super::POLL_INTERVAL;
 use super::super::dns_clients::resolve;
 
 /// Dropping it stops it.
-pub(super) struct Resolver {
+pub(in crate::scenario) struct Resolver {
     /// The index of the host in the last answer.
-    pub(super) current: Arc<AtomicUsize>,
+    pub(in crate::scenario) current: Arc<AtomicUsize>,
     _task: JoinSet<()>,
 }
 
 impl Resolver {
     /// Resolves `name` at each of `hosts` in turn, always beginning with the first, until one answers with one of them.
-    pub(super) fn start(hosts: Vec<Ipv4Addr>, name: String) -> Resolver {
+    pub(in crate::scenario) fn start(hosts: Vec<Ipv4Addr>, name: String) -> Resolver {
         let (current, mut task) = (Arc::<AtomicUsize>::default(), JoinSet::new());
         let answered = current.clone();
         task.spawn(async move {

@@ -9,20 +9,23 @@ for host; do
     ssh "$host" 'useradd --system --user-group seawall && install -d -m 700 /etc/seawall'
     scp "$binary" "$host:/usr/local/bin/seawall"
     scp "$dir/$host"/* "$host:/etc/seawall/"
-    scp "$dir/patroni/$host"/* "$host:/etc/patroni/"
+    [ ! -d "$dir/patroni" ] || scp "$dir/patroni/$host"/* "$host:/etc/patroni/"
     ssh "$host" sh -eu <<'END'
-pg_dropcluster --stop "$(ls /etc/postgresql)" main
 chown -R seawall: /etc/seawall
-chown -R postgres: /etc/patroni
 install -d -o seawall -g seawall -m 711 /srv/shared/backups /srv/shared/files
-install -d -o postgres -g postgres -m 700 /srv/shared/backups/postgres
+if [ -d /etc/patroni ]; then
+    pg_dropcluster --stop "$(ls /etc/postgresql)" main
+    chown -R postgres: /etc/patroni
+    install -d -o postgres -g postgres -m 700 /srv/shared/backups/postgres
+fi
 mkdir /etc/systemd/system/seawall.service.d
 printf '[Service]\nReadWritePaths=/srv/shared\n' >/etc/systemd/system/seawall.service.d/override.conf
 cp /etc/seawall/seawall.service /etc/systemd/system/
 END
 done
-for host; do ssh "$host" systemctl enable --now seawall patroni; done
+for host; do ssh "$host" 'systemctl enable --now seawall && { [ ! -d /etc/patroni ] || systemctl enable --now patroni; }'; done
 "$binary" status --config "$dir/$1/seawall.toml" --wait 5m
+[ -d "$dir/patroni" ] || exit 0
 
 # The drill's timeout ends this wait.
 for host; do

@@ -1,0 +1,197 @@
+//! The administrator's actions, each as the list of commands that the manual gives.
+
+use std::time::Duration;
+
+use super::schedule::{Action, Secret, Selector, Topology};
+use super::site::{DATABASE, REGIONS, Site, Step, doctor};
+use crate::scenario::DrillError;
+
+const AS_SEAWALL: &str = "runuser -u seawall -- seawall";
+const AS_POSTGRES: &str = "runuser -u postgres -- seawall";
+const CONFIG: &str = "--config /etc/seawall/seawall.toml";
+const DATA: &str = "/var/lib/seawall";
+/// How long clients write to new shards before the change is completed or rolled back.
+const TRIAL: Step = Step::Pause(Duration::from_secs(4));
+/// Lets clients finish the requests that they began with the former members or CA.
+const DRAIN: Step = Step::Pause(Duration::from_secs(2));
+/// The archive of a data directory is at most a second behind. The rest allows for a busy machine.
+const ARCHIVE: Step = Step::Pause(Duration::from_secs(3));
+
+pub(super) fn supports(topology: Topology, action: Action) -> bool {
+    match action {
+        Action::Add | Action::Remove | Action::Replace | Action::Reinstall | Action::Switchover => {
+            topology == Topology::ThreeHosts
+        }
+        Action::Failover | Action::Failback => topology.has_regions(),
+        Action::Move => topology == Topology::OneMachine,
+        Action::Rotate(Secret::Database) => topology != Topology::OneMachine,
+        _ => true,
+    }
+}
+
+/// After a failure, a call with the same arguments continues the action.
+pub(super) async fn perform(site: &Site<'_>, action: Action, hosts: &[String]) -> Result<(), DrillError> {
+    site.carry_out(format!("{action} {hosts:?}"), plan(site, action, hosts)).await
+}
+
+async fn plan(site: &Site<'_>, action: Action, hosts: &[String]) -> Result<Vec<Step>, DrillError> {
+    Ok(match (action, hosts) {
+        (Action::Restart, _) => hosts.iter().flat_map(|host| restart(host)).collect(),
+        (Action::Upgrade, _) => vec![Step::NewRelease, Step::Apply(&[])],
+        (Action::Add, _) => add(site.members(), site.spare()?),
+        (Action::Remove, [host]) => retire(site.members(), host, format!("cluster remove {host}")),
+        (Action::Replace, [host]) => replace(site.members(), host, site.spare()?),
+        (Action::Reinstall, _) => hosts.iter().flat_map(|host| reinstall(host)).collect(),
+        (Action::Split, _) => split(site),
+        (Action::Move, _) => move_and_return(site),
+        (Action::Switchover, _) => vec![Step::Seawall("store switchover".to_owned())],
+        (Action::Failover, _) => {
+            site.resolve(Selector::HomeRegion).await?.into_iter().map(Step::Failover).collect()
+        }
+        (Action::Failback, _) => vec![Step::Failback],
+        (Action::Backup, _) => back_up(site).into_iter().chain(verify(site)).collect(),
+        (Action::Restore, _) => restore(site),
+        (Action::Rotate(secret), _) => rotate(site, secret),
+        (Action::Remove | Action::Replace | Action::Revoke | Action::Erase, _) => {
+            return Err(DrillError::Usage(format!("the administrator cannot {action} {hosts:?}")));
+        }
+    })
+}
+
+fn on(host: &str, script: String) -> Step {
+    Step::On(vec![host.to_owned()], script)
+}
+
+fn restart(host: &str) -> [Step; 2] {
+    let restart = format!("{}; systemctl restart seawall", doctor("--may-stop", host, "seawall"));
+    [on(host, restart), on(host, doctor("--is-back", host, "seawall"))]
+}
+
+/// Without the orderly stop, the new disk's backups would wait ten minutes for the old one.
+fn reinstall(host: &str) -> Vec<Step> {
+    vec![
+        on(host, ["seawall", "database"].map(|part| doctor("--may-stop", host, part)).join("; ")),
+        on(host, "systemctl stop patroni; systemctl stop seawall".to_owned()),
+        Step::Provision(host.to_owned()),
+        Step::Apply(&[]),
+    ]
+}
+
+fn add(members: Vec<String>, new: String) -> Vec<Step> {
+    vec![
+        Step::Provision(new.clone()),
+        Step::Seawall(format!("cluster add {new}")),
+        Step::Seawall(format!("cluster add --database {new}")),
+        Step::Apply(&[]),
+        Step::Publish([members, vec![new]].concat()),
+    ]
+}
+
+/// Takes a host out of the clients' list, and then out of the cluster.
+fn retire(mut members: Vec<String>, old: &str, command: String) -> Vec<Step> {
+    members.retain(|name| name != old);
+    vec![Step::Publish(members), DRAIN, Step::Seawall(command), Step::Apply(&[])]
+}
+
+fn replace(members: Vec<String>, old: &str, new: String) -> Vec<Step> {
+    let mut steps = vec![Step::Provision(new.clone())];
+    steps.extend(retire(members.clone(), old, format!("cluster replace {old} {new}")));
+    steps.push(Step::Publish(
+        members.into_iter().map(|name| if name == old { new.clone() } else { name }).collect(),
+    ));
+    steps
+}
+
+fn split(site: &Site<'_>) -> Vec<Step> {
+    let system = site.choose(&["links", "chat", "graph", "feed"]);
+    let ending = site.choose(&[&["--complete"][..], &["--complete"], &["--rollback", "--cancel"]]);
+    reshard(site, &format!("split {system} {CONFIG} --data {DATA}"), ending)
+}
+
+/// The data returns, because Seawall does not back a provider's database up.
+fn move_and_return(site: &Site<'_>) -> Vec<Step> {
+    let url = format!(
+        "postgres://seawall@{DATABASE}/seawall?sslmode=verify-full&sslrootcert=/etc/seawall/postgres.sslrootcert"
+    );
+    let command =
+        format!("move --from sqlite://{DATA} --to '{url}' --password-file /etc/seawall/postgres.password");
+    reshard(site, &command, &["--rollback", "--cancel"])
+}
+
+fn reshard(site: &Site<'_>, command: &str, ending: &[&str]) -> Vec<Step> {
+    let with_flag = |flag: &&str| on(&site.members()[0], format!("{AS_SEAWALL} store {command} {flag}"));
+    [with_flag(&""), TRIAL].into_iter().chain(ending.iter().map(with_flag)).collect()
+}
+
+fn rotate(site: &Site<'_>, secret: Secret) -> Vec<Step> {
+    let command = || Step::Seawall(format!("cluster rotate {secret}"));
+    if !matches!(secret, Secret::Ca | Secret::All) {
+        return vec![command()];
+    }
+    // It pauses once the hosts trust both CAs.
+    vec![command(), Step::Publish(site.members()), DRAIN, command(), Step::Publish(site.members())]
+}
+
+/// The flag that names the configuration of PostgreSQL's backups.
+fn database_config(topology: Topology) -> String {
+    let suffix = if topology.has_regions() { format!("-{}", REGIONS[0]) } else { String::new() };
+    format!("--config /etc/patroni/backup{suffix}.toml")
+}
+
+/// `seawall backup VERB` for every data directory, and for the database.
+fn backup_command(site: &Site<'_>, verb: &str, data_flags: &str) -> Vec<Step> {
+    let mut steps = vec![Step::On(
+        site.members(),
+        format!("{AS_SEAWALL} backup {verb} --only data {CONFIG} {data_flags}"),
+    )];
+    if site.topology != Topology::OneMachine {
+        let config = database_config(site.topology);
+        steps.push(Step::OnPrimary(format!("{AS_POSTGRES} backup {verb} --only postgres {config}")));
+    }
+    steps
+}
+
+fn back_up(site: &Site<'_>) -> Vec<Step> {
+    backup_command(site, "run", &format!("--data {DATA}"))
+}
+
+fn verify(site: &Site<'_>) -> Vec<Step> {
+    backup_command(site, "verify --quick", "")
+}
+
+/// Takes a backup, loses every machine, and restores on new ones.
+fn restore(site: &Site<'_>) -> Vec<Step> {
+    let members = site.members();
+    let config = database_config(site.topology);
+    let mut steps = vec![Step::BeginBackup];
+    // No fault reaches the backups of one machine, so its continuous archive must suffice.
+    steps.extend(if site.topology == Topology::OneMachine { vec![ARCHIVE] } else { back_up(site) });
+    steps.extend([Step::Destroy, Step::Apply(&["--no-start"])]);
+
+    if site.topology == Topology::ThreeHosts {
+        steps.push(Step::On(members.clone(), "seawall cluster restore --take-over".to_owned()));
+    } else {
+        let script = format!("{AS_SEAWALL} restore {CONFIG} --data {DATA} --take-over");
+        steps.extend(members.iter().map(|host| on(host, script.clone())));
+    }
+    if site.topology.has_regions() {
+        let dir = format!("/var/lib/postgresql/seawall-{}", REGIONS[0]);
+        steps.push(on(
+            &members[0],
+            format!("seawall restore {config} --pgdata {dir}; rm -f {dir}/patroni.dynamic.json"),
+        ));
+    }
+
+    steps.push(Step::Apply(&[]));
+    if site.topology != Topology::OneMachine {
+        steps.push(Step::OnPrimary(format!("seawall backup setup --take-over {config}")));
+    }
+    for host in members.iter().filter(|_| site.topology.has_regions()) {
+        let server = format!("--addr https://{host}:8081 --ca-file ca.pem --token-file admin.token");
+        steps.extend(
+            REGIONS.map(|region| Step::Seawall(format!("balancer {server} geodns drain {region} --undo"))),
+        );
+    }
+    steps.push(Step::WaitForStatus);
+    steps
+}

@@ -1,0 +1,135 @@
+//! The schedule file: TOML with one line for each event.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use seawall_policy::duration;
+use serde::de::IntoDeserializer;
+use serde::{Deserialize, Serialize};
+
+use super::rules;
+use super::schedule::{Action, Event, Fault, Kind, Schedule, Selector, Topology};
+use crate::scenario::DrillError;
+
+/// An event as the file has it.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an event such as { action = \"backup\" }")]
+pub(super) struct EventKeys {
+    #[serde(default, with = "duration")]
+    at: Duration,
+    fault: Option<Fault>,
+    action: Option<Action>,
+    on: Option<Selector>,
+    peer: Option<Selector>,
+    #[serde(default, rename = "for", with = "duration", skip_serializing_if = "Duration::is_zero")]
+    duration: Duration,
+}
+
+impl TryFrom<EventKeys> for Event {
+    type Error = &'static str;
+
+    fn try_from(keys: EventKeys) -> Result<Event, Self::Error> {
+        let kind = match (keys.fault, keys.action) {
+            (Some(fault), None) => Kind::Fault(fault),
+            (None, Some(action)) => Kind::Action(action),
+            _ => return Err("an event has exactly one of the keys `fault` and `action`"),
+        };
+        Ok(Event { at: keys.at, kind, on: keys.on, peer: keys.peer, duration: keys.duration })
+    }
+}
+
+impl From<Event> for EventKeys {
+    fn from(Event { at, kind, on, peer, duration }: Event) -> EventKeys {
+        let (fault, action) = match kind {
+            Kind::Fault(fault) => (Some(fault), None),
+            Kind::Action(action) => (None, Some(action)),
+        };
+        EventKeys { at, fault, action, on, peer, duration }
+    }
+}
+
+impl FromStr for Topology {
+    type Err = serde::de::value::Error;
+
+    fn from_str(name: &str) -> Result<Topology, Self::Err> {
+        Topology::deserialize(name.into_deserializer())
+    }
+}
+
+impl FromStr for Schedule {
+    type Err = DrillError;
+
+    fn from_str(text: &str) -> Result<Schedule, DrillError> {
+        let schedule = toml::from_str(text).map_err(|error| {
+            let hint = "the name needs a value, as in { kill = \"seawall\" } or { host = 1 }";
+            let message = error.to_string();
+            let message =
+                message.trim_end().replace("invalid type: unit variant, expected newtype variant", hint);
+            DrillError::Usage(message)
+        })?;
+        rules::check(&schedule).map_err(|error| DrillError::Usage(error.to_string()))?;
+        Ok(schedule)
+    }
+}
+
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "topology = \"{}\"", self.topology)?;
+        if self.topology == Topology::TwoRegions {
+            writeln!(f, "regions = \"{}\"", self.regions)?;
+        }
+        writeln!(f, "seed = {}", self.seed)?;
+        for round in &self.rounds {
+            writeln!(f, "\n[[round]]\nevents = [")?;
+            for event in &round.events {
+                writeln!(f, "  {},", toml::Value::try_from(event).map_err(|_| fmt::Error)?)?;
+            }
+            writeln!(f, "]")?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_events_are_refused_with_the_reason() {
+        for (events, expected) in [
+            ("", "round 1 has 0 events"),
+            ("{ action = 'backup', when = '1s' }", "unknown field `when`"),
+            ("{ action = 'backup', fault = 'silence' }", "exactly one"),
+            ("{ action = 'backup', at = '5' }", "no unit"),
+            ("{ action = 'backup', at = '1h' }", "at most 15m"),
+            ("{ action = 'backup', for = '1s' }", "`for` does not apply"),
+            ("{ action = 'restart' }", "`on` is missing"),
+            ("{ action = 'failover' }", "three-hosts has no failover"),
+            ("{ action = 'remove', on = 'primary' }", "fewer than three"),
+            ("{ action = 'replace', on = 'all' }", "does not apply to all"),
+            ("{ action = 'add' }, { action = 'upgrade' }", "event 2 (upgrade): it cannot share"),
+            ("{ fault = 'kill', on = 'all', for = '1s' }", "needs a value"),
+            ("{ fault = 'silence', on = 'all' }", "`for` is missing"),
+            ("{ fault = 'silence', on = { host = 4 }, for = '1s' }", "has no host 4"),
+            ("{ fault = 'silence', on = 'added', for = '1s' }", "has no added"),
+            ("{ fault = 'silence', on = 's3', peer = 'all', for = '1s' }", "`peer` does not apply"),
+            ("{ fault = 'partition', on = 's3', peer = 's3', for = '1s' }", "both sides"),
+            ("{ fault = 'disk-full', on = 'redis', for = '1s' }", "does not apply to redis"),
+            ("{ fault = { packet-loss = 101 }, on = 'all', for = '1s' }", "1 to 100"),
+        ] {
+            let text = format!("topology = 'three-hosts'\n[[round]]\nevents = [{events}]");
+            let error = text.parse::<Schedule>().unwrap_err().to_string();
+            assert!(error.contains(expected), "{events}: {error}");
+        }
+    }
+
+    #[test]
+    fn regression_schedules_are_valid() {
+        for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/regressions")).unwrap() {
+            let path = entry.unwrap().path();
+            let parsed = std::fs::read_to_string(&path).unwrap().parse::<Schedule>();
+            assert!(parsed.is_ok(), "{}: {parsed:?}", path.display());
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Turns SIGINT and SIGTERM into an error, so that the drill removes its machines, mounts and control groups.
+//!
+//! A signal handler cannot be removed, so the listener stays for the life of the process, and so does an interruption.
+
+use std::io;
+use std::sync::LazyLock;
+
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+
+use crate::scenario::DrillError;
+
+static LISTENER: LazyLock<io::Result<Interrupt>> = LazyLock::new(start_listener);
+
+/// The listener closes the channel at the first signal.
+#[derive(Clone)]
+pub(super) struct Interrupt(watch::Receiver<()>);
+
+impl Interrupt {
+    pub(super) fn listen() -> Result<Interrupt, DrillError> {
+        let listener = LISTENER.as_ref().map_err(io::Error::other);
+        listener.cloned().map_err(DrillError::setup("handle signals"))
+    }
+
+    pub(super) fn check(&self) -> Result<(), DrillError> {
+        self.0.has_changed().map(drop).map_err(|_| DrillError::Interrupted)
+    }
+
+    /// Drops `work` at a signal.
+    pub(super) async fn guard<T>(
+        mut self,
+        work: impl Future<Output = Result<T, DrillError>>,
+    ) -> Result<T, DrillError> {
+        tokio::select! {
+            biased;
+            _ = self.0.changed() => Err(DrillError::Interrupted),
+            result = work => result,
+        }
+    }
+}
+
+fn start_listener() -> io::Result<Interrupt> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let context = runtime.enter();
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    drop(context);
+
+    let (sender, receiver) = watch::channel(());
+    std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
+        runtime.block_on(async {
+            tokio::select! {
+                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+            }
+        });
+        drop(sender);
+    })?;
+    Ok(Interrupt(receiver))
+}

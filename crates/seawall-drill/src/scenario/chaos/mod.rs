@@ -1,0 +1,162 @@
+//! Drill: overlapping faults and administrator's actions, drawn from a seed and judged by what the clients saw.
+//!
+//! A `schedule` comes from a `file` or a `draw`, and obeys the `rules`. `run` installs a `site`, starts the `workload`
+//! and `observe`, and plays each `round` of `faults` and `actions`. The result is a `record`, which pure functions judge:
+//! the workload's for the data, and `checks` for the service. `report` renders it, and `shrink` reduces a failure.
+
+mod actions;
+mod checks;
+mod controls;
+mod draw;
+mod faults;
+mod file;
+mod interrupt;
+mod observe;
+mod record;
+mod report;
+mod round;
+mod rules;
+mod run;
+mod schedule;
+mod shrink;
+pub(super) mod site;
+mod workload;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use seawall_policy::Clock;
+
+use self::record::Check;
+pub use self::record::Run;
+pub use self::schedule::{Schedule, Topology};
+use super::{DrillError, Options, Repeat, Report, Scenario, Target, Value};
+
+const EVENTS: Target = Target::informational("events played", "events", "without those skipped or repeated");
+/// Violations of each check that a run's timeline lists. The HTML report has more.
+const EXAMPLES_MAX: usize = 5;
+
+const TARGETS: [Target; Check::ALL.len() + 1] = {
+    let mut targets = [EVENTS; _];
+    let mut index = 0;
+    while index < Check::ALL.len() {
+        let check = Check::ALL[index];
+        targets[index] = Target::at_most(check.name(), 0.0, "violations", check.promise());
+        index += 1;
+    }
+    targets
+};
+
+/// By itself, as in the matrix, it plays [`Schedule::default_for`]. [`play`] takes any schedules.
+pub const SCENARIO: Scenario = Scenario {
+    name: "chaos",
+    title: "random faults and administrator's actions, up to three at a time",
+    promise: "no acknowledged write is lost; everything serves within 60 s of the last repair; status reports every outage",
+    targets: &TARGETS,
+    controls: controls::CONTROLS,
+    repeats: 1,
+    run_repeat: |ctx| {
+        Box::pin(async move {
+            let schedule = Schedule::default_for(&ctx.options);
+            run::run(&schedule, &ctx.options, &ctx.clock).map(|run| summarize(&run))
+        })
+    },
+};
+
+/// What to play, and which files to write.
+#[derive(Debug, Default)]
+pub struct Plan {
+    pub schedules: Vec<Schedule>,
+    /// Runs that were kept, and are reported with the new ones.
+    pub earlier: Vec<Run>,
+    /// The HTML report, which is rewritten after each run.
+    pub report: Option<PathBuf>,
+    /// Shrinks the first run that has a violation. The file always has the smallest schedule so far.
+    pub shrink: Option<PathBuf>,
+}
+
+/// Plays the schedules in turn, each as one repeat of the report. Blocks; must not be called from async code.
+pub fn play(plan: Plan, options: &Options, clock: &Arc<dyn Clock>) -> Result<Report, DrillError> {
+    SCENARIO.check(options)?;
+    let write_report =
+        |runs: &[Run]| plan.report.iter().try_for_each(|path| write(path, &report::html(runs)));
+    let mut runs = plan.earlier;
+    write_report(&runs)?;
+
+    for (index, schedule) in plan.schedules.iter().enumerate() {
+        runs.push(match run::run(schedule, options, clock) {
+            Ok(run) => run,
+            // What keeps the first from starting, such as a missing program, would stop them all.
+            Err(error) if index == 0 || matches!(error, DrillError::Interrupted) => return Err(error),
+            Err(error) => run::not_started(schedule, &error),
+        });
+        write_report(&runs)?;
+    }
+
+    if let Some(path) = &plan.shrink {
+        shrink_first_failure(&runs, path, options, clock)?;
+    }
+    Ok(Report::new(&SCENARIO, options, runs.iter().map(summarize).collect()))
+}
+
+fn shrink_first_failure(
+    runs: &[Run],
+    path: &Path,
+    options: &Options,
+    clock: &Arc<dyn Clock>,
+) -> Result<(), DrillError> {
+    let Some((run, first)) = runs.iter().find_map(|run| Some((run, run.findings.violations.first()?))) else {
+        progress("no run has a violation, so there is nothing to shrink");
+        return Ok(());
+    };
+    let save = |schedule: &Schedule| write(path, &format!("# Finds: {}\n{schedule}", first.check.name()));
+    save(&run.schedule)?;
+
+    let suspect = run.record.rounds.iter().rposition(|round| round.span.start <= first.at);
+    let smallest = shrink::shrink(&run.schedule, suspect, |candidate| {
+        let violations = run::run(candidate, options, clock)?.findings.violations;
+        let fails = violations.iter().any(|violation| violation.check == first.check);
+        if fails {
+            save(candidate)?;
+        }
+        Ok::<_, DrillError>(fails)
+    })?;
+    progress(&format!(
+        "{} has the smallest schedule with {}:\n{smallest}",
+        path.display(),
+        first.check.name()
+    ));
+    Ok(())
+}
+
+fn summarize(run: &Run) -> Repeat {
+    let record = &run.record;
+    let mut repeat = Repeat::new(record.seed);
+    repeat.record(EVENTS.name, Value::Measured(report::played(run).count() as f64));
+
+    let mut timeline = vec![(record.load.start, format!("the topology is {}", record.topology))];
+    timeline.extend(record.events().map(|event| (event.span.start, event.to_string())));
+    for check in Check::ALL {
+        repeat.record(check.name(), run.findings.value(check));
+        for violation in
+            run.findings.violations.iter().filter(|found| found.check == check).take(EXAMPLES_MAX)
+        {
+            timeline.push((violation.at, format!("{}: {}", check.name(), violation.description)));
+        }
+    }
+    timeline
+        .extend(run.logs.iter().map(|dir| (record.load.end, format!("the logs are in {}", dir.display()))));
+    timeline.sort_by_key(|(at, _)| *at);
+    repeat.add_events(record.load.start, timeline);
+    repeat
+}
+
+fn write(path: &Path, text: &str) -> Result<(), DrillError> {
+    fs::write(path, text).map_err(|source| DrillError::Write { path: path.to_owned(), source })
+}
+
+#[expect(clippy::print_stderr, reason = "the report comes only after many minutes")]
+fn progress(line: &str) {
+    eprintln!("{}: {line}", SCENARIO.name);
+}

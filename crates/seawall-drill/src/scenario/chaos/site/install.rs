@@ -1,0 +1,217 @@
+//! Installs a topology with `seawall cluster init` and `seawall cluster apply`.
+
+use std::cell::RefCell;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::{fs, io};
+
+use futures_util::future::try_join_all;
+use seawall_rig::hosts::{Host, Machines, Network, Patroni, Postgres, Redis, Region, S3};
+use tokio::sync::watch;
+
+use super::commands::append;
+use super::runbook::{self, Runbook};
+use super::steps::Progress;
+use super::{
+    Access, CLIENT, DATABASE, REDIS, REGIONS, STORAGE, Site, WITNESS, blocking, find, initial_members,
+};
+use crate::scenario::chaos::schedule::{Regions, Schedule, Topology};
+use crate::scenario::hosts::regions::DELAY;
+use crate::scenario::hosts::regions::resolver::Resolver;
+use crate::scenario::hosts::setup::{DOMAIN, Setup};
+use crate::scenario::{DrillError, RunContext};
+
+/// What providers run. Each exists if the network has its host.
+pub(super) struct Services {
+    pub(super) redis: Option<Arc<Mutex<Redis>>>,
+    pub(super) s3: Option<Arc<Mutex<S3>>>,
+    _postgres: Option<Postgres>,
+}
+
+impl<'a> Site<'a> {
+    pub(in crate::scenario) async fn install(
+        ctx: &'a RunContext,
+        network: &'a Network,
+        schedule: &Schedule,
+    ) -> Result<Site<'a>, DrillError> {
+        Site::init(ctx, network, schedule.topology, schedule.regions)?.start("").await
+    }
+
+    /// `settings` are sections of `settings.toml`.
+    pub(in crate::scenario) async fn install_three_hosts(
+        ctx: &'a RunContext,
+        network: &'a Network,
+        settings: &str,
+    ) -> Result<Site<'a>, DrillError> {
+        Site::init(ctx, network, Topology::ThreeHosts, Regions::default())?.start(settings).await
+    }
+
+    /// Starts the services, and writes the cluster's directory.
+    fn init(
+        ctx: &'a RunContext,
+        network: &'a Network,
+        topology: Topology,
+        regions: Regions,
+    ) -> Result<Site<'a>, DrillError> {
+        let release = ctx.options.upgrade_from.as_ref();
+        if release.is_some() && topology.has_regions() {
+            return Err(DrillError::Usage("--upgrade-from needs a topology without regions".to_owned()));
+        }
+        let client = find(network, CLIENT).expect("every topology has clients");
+        let admin = Machines::new(client)?;
+        let members = network.hosts()[..initial_members(topology)].to_vec();
+        let redis = find(network, REDIS).map(|host| Redis::create(host, &[])).transpose()?;
+        let s3 = find(network, STORAGE).map(S3::create).transpose()?;
+        let postgres = find(network, DATABASE).map(|host| Postgres::create(host, &[])).transpose()?;
+
+        // An earlier release has no `settings.toml` to carry the bucket's credentials.
+        let bucket = s3.as_ref().filter(|_| release.is_none());
+        let mut flags = service_flags(redis.as_ref(), bucket, postgres.as_ref())?;
+        let mut resolver = None;
+        if topology.has_regions() {
+            let file = client.dir().join("regions.toml");
+            append(&file, &regions_file(topology, regions, &members, client))?;
+            flags.push(format!("--regions={}", file.display()));
+            let sites = members.iter().chain(find(network, WITNESS)).map(|host| Region::new(&[host]));
+            network.separate(&Vec::from_iter(sites), DELAY, ctx.clock.clone())?;
+            resolver = Some(Arc::new(Resolver::start(
+                members.iter().map(Host::ip).collect(),
+                format!("links.{DOMAIN}"),
+            )));
+        } else {
+            let names: Vec<String> = members.iter().map(|host| host.name().to_owned()).collect();
+            flags.extend(postgres.is_none().then(|| format!("--patroni={}", names.join(","))));
+            flags.extend(names);
+        }
+
+        let dir = client.dir().join("cluster");
+        let setup = Setup::init_with(
+            ctx,
+            client.command(release.unwrap_or(&ctx.options.binary)),
+            &flags,
+            dir.clone(),
+        )?;
+        if let Some(s3) = bucket {
+            configure_s3(&dir, s3).map_err(DrillError::setup("write the S3 settings"))?;
+        }
+        Ok(Site {
+            ctx,
+            network,
+            topology,
+            dir,
+            machines: RefCell::default(),
+            admin,
+            services: Services { redis: redis.map(shared), s3: s3.map(shared), _postgres: postgres },
+            access: watch::Sender::new(Arc::new(Access { members, setup, resolver })),
+            roles: RefCell::default(),
+            progress: RefCell::new(Progress::new(ctx)),
+            runbook: RefCell::new(Runbook::new(regions)),
+        })
+    }
+
+    async fn start(self, settings: &str) -> Result<Site<'a>, DrillError> {
+        let members = self.members();
+        append(&self.dir.join("settings.toml"), settings)?;
+        for name in &members {
+            self.adjust(name).map_err(DrillError::setup("edit a host's files"))?;
+        }
+        try_join_all(self.machine_names().iter().map(|name| self.provision(name))).await?;
+
+        if let Some(release) = &self.ctx.options.upgrade_from {
+            members.iter().try_for_each(|name| append(&self.config(name), settings))?;
+            let paths = [release, &self.dir].map(|path| path.display().to_string());
+            let args: Vec<&str> = paths.iter().chain(&members).map(String::as_str).collect();
+            self.script("install", include_str!("install_by_hand.sh"), &args).await?;
+        } else {
+            self.apply(&[]).await?;
+        }
+        self.survey_databases().await;
+        self.registry_leader().await;
+        Ok(self)
+    }
+
+    /// Makes the changes to a host's files for which `cluster init` has no flag.
+    fn adjust(&self, name: &str) -> io::Result<()> {
+        if let Some(failpoint) = &self.ctx.options.failpoint {
+            let unit = self.dir.join(name).join("seawall.service");
+            let text = fs::read_to_string(&unit)?
+                .replace("=seawall up ", &format!("=seawall up --failpoint {failpoint} "));
+            fs::write(unit, text)?;
+        }
+        if self.topology == Topology::OneMachine {
+            // The data is then in SQLite. The database's password and CA stay, for a move.
+            let mut config: toml::Table =
+                fs::read_to_string(self.config(name))?.parse().map_err(io::Error::other)?;
+            config.remove("store");
+            fs::write(self.config(name), config.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Boots a machine that has the packages and nothing else. One that exists loses its disk.
+    pub(in crate::scenario) async fn provision(&self, name: &str) -> Result<(), DrillError> {
+        let admin = self.admin.clone();
+        let host = self.host(name).clone();
+        let machine = match self.machine(name) {
+            Some(machine) => blocking(move || machine.reinstall().map(|()| machine)).await?,
+            None => Arc::new(blocking(move || admin.boot_fallible(&host)).await?),
+        };
+        self.machines.borrow_mut().insert(name.to_owned(), machine.clone());
+
+        if self.topology != Topology::OneMachine && name != WITNESS {
+            blocking(move || machine.install_postgres()).await?;
+        }
+        if self.topology == Topology::TwoSites {
+            self.ssh(name, &runbook::allow_holding_patroni()).await?;
+        }
+        Ok(())
+    }
+}
+
+fn shared<T>(service: T) -> Arc<Mutex<T>> {
+    Arc::new(Mutex::new(service))
+}
+
+fn service_flags(
+    redis: Option<&Redis>,
+    s3: Option<&S3>,
+    postgres: Option<&Postgres>,
+) -> Result<Vec<String>, DrillError> {
+    let location =
+        if s3.is_some() { format!("s3://{}", S3::BUCKET) } else { Machines::SHARED_DIR.to_owned() };
+    let mut flags = vec![format!("--backup-url={location}/backups")];
+    if let Some(postgres) = postgres {
+        flags.push(format!("--postgres={}", postgres.url()));
+    } else {
+        flags.push(format!("--postgres-bin-dir={}", Patroni::bin_dir()?.display()));
+        flags.push(format!("--files-url={location}/files"));
+    }
+    if let Some(redis) = redis {
+        flags.push(format!("--redis={}", redis.url()));
+        flags.push(format!("--redis-ca-file={}", redis.ca_file().display()));
+    }
+    Ok(flags)
+}
+
+fn configure_s3(dir: &Path, s3: &S3) -> io::Result<()> {
+    fs::copy(s3.ca_file(), dir.join("s3-ca.pem"))?;
+    fs::write(dir.join("s3.credentials"), S3::CREDENTIALS)?;
+    let keys =
+        format!("endpoint = '{}'\nca_file = 's3-ca.pem'\ncredentials_file = 's3.credentials'", s3.endpoint());
+    let sections = ["backup", "chat.files", "feed.files"].map(|section| format!("[{section}.s3]\n{keys}\n"));
+    fs::write(dir.join("settings.toml"), sections.concat())
+}
+
+fn regions_file(topology: Topology, regions: Regions, members: &[Host], client: &Host) -> String {
+    let mut lines = Vec::new();
+    lines.extend((regions == Regions::Automatic).then(|| "failover = 'automatic'".to_owned()));
+    lines.extend((topology == Topology::TwoRegions).then(|| format!("witness.host = '{WITNESS}'")));
+    for (region, host) in REGIONS.into_iter().zip(members) {
+        let name = host.name();
+        lines.push(format!("[[region]]\nname = '{region}'\nhosts = ['{name}']\ndatabases = ['{name}']"));
+        lines.push(format!("addresses = ['{}']", host.ip()));
+        lines.extend((regions == Regions::Synchronous).then(|| "replication = 'synchronous'".to_owned()));
+        lines.extend((region == REGIONS[0]).then(|| format!("networks = ['{}/32']", client.ip())));
+    }
+    lines.join("\n")
+}

@@ -1,0 +1,130 @@
+//! An installation on machines with systemd and sshd, and its administrator.
+//!
+//! [`install`] creates it, [`commands`] runs the administrator's commands, and [`access`] tells clients where to connect.
+//! [`roles`] finds the hosts of an event. [`steps`] carries actions out, and [`runbook`] answers the operator's alerts.
+
+mod access;
+mod commands;
+mod install;
+mod roles;
+mod runbook;
+mod steps;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use seawall_rig::hosts::{Host, Machine, Machines, Network, Redis, RigError, S3};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+pub(in crate::scenario) use self::access::Access;
+use self::install::Services;
+use self::runbook::Runbook;
+use self::steps::Progress;
+pub(super) use self::steps::Step;
+use super::schedule::Topology;
+use crate::scenario::{DrillError, RunContext};
+
+/// The host of the clients and the administrator.
+pub(super) const CLIENT: &str = "client";
+/// Machines for additions and replacements.
+pub(super) const SPARES: usize = 4;
+/// Each has one member, in this order. The first is the home, and the nearest to the clients.
+pub(super) const REGIONS: [&str; 2] = ["east", "west"];
+pub(super) const WITNESS: &str = "witness";
+pub(super) const REDIS: &str = "redis";
+pub(super) const STORAGE: &str = "s3";
+/// A provider's PostgreSQL, to which one machine moves its data.
+pub(super) const DATABASE: &str = "db";
+
+/// The hosts of the network, beginning with the members.
+pub(super) fn hosts(topology: Topology) -> &'static [&'static str] {
+    match topology {
+        Topology::OneMachine => &["node1", DATABASE, CLIENT],
+        Topology::ThreeHosts => {
+            &["node1", "node2", "node3", "node4", "node5", "node6", "node7", REDIS, STORAGE, CLIENT]
+        }
+        Topology::TwoRegions => &["east1", "west1", WITNESS, STORAGE, CLIENT],
+        Topology::TwoSites => &["east1", "west1", STORAGE, CLIENT],
+    }
+}
+
+pub(super) fn initial_members(topology: Topology) -> usize {
+    match topology {
+        Topology::OneMachine => 1,
+        Topology::ThreeHosts => 3,
+        Topology::TwoRegions | Topology::TwoSites => REGIONS.len(),
+    }
+}
+
+pub(in crate::scenario) struct Site<'a> {
+    ctx: &'a RunContext,
+    pub(super) network: &'a Network,
+    pub(super) topology: Topology,
+    /// The cluster's directory.
+    pub(in crate::scenario) dir: PathBuf,
+    /// Removed hosts keep running.
+    machines: RefCell<BTreeMap<String, Arc<Machine>>>,
+    pub(super) admin: Machines,
+    services: Services,
+    access: watch::Sender<Arc<Access>>,
+    /// The last known holder of each role.
+    roles: RefCell<BTreeMap<String, String>>,
+    progress: RefCell<Progress>,
+    runbook: RefCell<Runbook>,
+}
+
+impl<'a> Site<'a> {
+    pub(super) fn network(&self) -> &'a Network {
+        self.network
+    }
+
+    pub(in crate::scenario) fn host(&self, name: &str) -> &'a Host {
+        find(self.network, name).expect("every name comes from the network")
+    }
+
+    /// `None` for a provider's service, and for a spare that is not in use.
+    pub(in crate::scenario) fn machine(&self, name: &str) -> Option<Arc<Machine>> {
+        self.machines.borrow().get(name).cloned()
+    }
+
+    /// The members and the witness.
+    pub(super) fn machine_names(&self) -> Vec<String> {
+        let mut names = self.members();
+        names.extend(find(self.network, WITNESS).map(|host| host.name().to_owned()));
+        names
+    }
+
+    pub(super) fn redis(&self, name: &str) -> Option<Arc<Mutex<Redis>>> {
+        self.services.redis.clone().filter(|_| name == REDIS)
+    }
+
+    pub(super) fn s3(&self) -> Option<Arc<Mutex<S3>>> {
+        self.services.s3.clone()
+    }
+
+    /// The administrator's copy of a member's configuration.
+    pub(super) fn config(&self, name: &str) -> PathBuf {
+        self.dir.join(name).join("seawall.toml")
+    }
+}
+
+fn find<'a>(network: &'a Network, name: &str) -> Option<&'a Host> {
+    network.hosts().iter().find(|host| host.name() == name)
+}
+
+/// A script that waits until a part of `host` may stop, or is back.
+pub(super) fn doctor(question: &str, host: &str, part: &str) -> String {
+    format!("seawall doctor --config /etc/seawall/seawall.toml {question} {host} --only {part} --wait 2m")
+}
+
+/// Calls the rig on another thread, so that the load goes on.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, RigError> + Send + 'static,
+) -> Result<T, DrillError> {
+    let mut task = JoinSet::new();
+    task.spawn_blocking(work);
+    Ok(task.join_next().await.expect("the set has a task")??)
+}

@@ -1,0 +1,166 @@
+//! Carries out the steps of an action. After a failure, the administrator continues with the step that failed.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use seawall_policy::{Mono, Rng};
+
+use super::commands::append;
+use super::{REGIONS, Site};
+use crate::scenario::chaos::record::Span;
+use crate::scenario::chaos::schedule::Selector;
+use crate::scenario::{DrillError, RunContext};
+
+pub(in crate::scenario::chaos) enum Step {
+    /// A command line of `seawall`, for the cluster's directory.
+    Seawall(String),
+    /// `seawall cluster apply` with these flags.
+    Apply(&'static [&'static str]),
+    /// A script for these hosts at once.
+    On(Vec<String>, String),
+    OnPrimary(String),
+    /// Gives the clients these members and the current CA.
+    Publish(Vec<String>),
+    Provision(String),
+    NewRelease,
+    /// Moves out of this host's region.
+    Failover(String),
+    Failback,
+    /// Begins the span whose writes a restore may lose.
+    BeginBackup,
+    /// Gives all machines empty disks.
+    Destroy,
+    Pause(Duration),
+    WaitForStatus,
+}
+
+pub(super) struct Progress {
+    /// The steps that are left of each action that has failed.
+    unfinished: BTreeMap<String, VecDeque<Step>>,
+    /// What `cluster apply` installs.
+    binary: PathBuf,
+    backup_began: Mono,
+    restores: Vec<Span>,
+    rng: Rng,
+}
+
+impl Progress {
+    pub(super) fn new(ctx: &RunContext) -> Progress {
+        Progress {
+            unfinished: BTreeMap::new(),
+            binary: ctx.options.binary.clone(),
+            backup_began: Mono::default(),
+            restores: Vec::new(),
+            rng: Rng::new(ctx.seed),
+        }
+    }
+}
+
+impl Site<'_> {
+    /// Continues the action `name` if it has failed, and otherwise takes the steps from `plan`.
+    pub(in crate::scenario::chaos) async fn carry_out(
+        &self,
+        name: String,
+        plan: impl Future<Output = Result<Vec<Step>, DrillError>>,
+    ) -> Result<(), DrillError> {
+        let unfinished = self.progress.borrow_mut().unfinished.remove(&name);
+        let mut steps = match unfinished {
+            Some(steps) => steps,
+            None => plan.await?.into(),
+        };
+        while let Some(step) = steps.front() {
+            if let Err(error) = self.take(step).await {
+                self.progress.borrow_mut().unfinished.insert(name, steps);
+                return Err(error);
+            }
+            steps.pop_front();
+        }
+        Ok(())
+    }
+
+    async fn take(&self, step: &Step) -> Result<(), DrillError> {
+        match step {
+            Step::Seawall(line) => drop(self.seawall(&Vec::from_iter(line.split(' '))).await?),
+            Step::Apply(flags) => self.apply(flags).await?,
+            Step::On(hosts, script) => on_each(hosts, |name| self.ssh(name, script)).await?,
+            Step::OnPrimary(script) => {
+                on_each(&self.resolve(Selector::Primary).await?, |name| self.ssh(name, script)).await?
+            }
+            Step::Publish(members) => self.publish(members)?,
+            Step::Provision(name) => self.provision(name).await?,
+            Step::NewRelease => drop(self.new_release().await?),
+            Step::Failover(host) => {
+                let members = self.members();
+                let index = usize::from(members[0] != *host);
+                self.region(&members[1 - index], &["failover", REGIONS[index]]).await?;
+            }
+            Step::Failback => self.fail_back().await?,
+            Step::BeginBackup => self.progress.borrow_mut().backup_began = self.ctx.clock.now(),
+            Step::Destroy => self.destroy().await?,
+            Step::Pause(time) => tokio::time::sleep(*time).await,
+            Step::WaitForStatus => self.wait_for("status").await?,
+        }
+        Ok(())
+    }
+
+    pub(in crate::scenario) async fn apply(&self, flags: &[&str]) -> Result<(), DrillError> {
+        let binary = format!("--binary={}", self.progress.borrow().binary.display());
+        self.seawall(&[&["cluster", "apply", &binary], flags].concat()).await.map(drop)
+    }
+
+    /// Gives the binary one more byte, so that the next `cluster apply` has one to replace.
+    pub(in crate::scenario) async fn new_release(&self) -> Result<PathBuf, DrillError> {
+        let copy = self.dir.with_file_name("seawall");
+        if !copy.exists() {
+            tokio::fs::copy(&self.ctx.options.binary, &copy)
+                .await
+                .map_err(DrillError::setup("copy the binary"))?;
+        }
+        append(&copy, "\0")?;
+        self.progress.borrow_mut().binary.clone_from(&copy);
+        Ok(copy)
+    }
+
+    async fn destroy(&self) -> Result<(), DrillError> {
+        let outcome = on_each(&self.machine_names(), |name| self.provision(name)).await;
+        let mut progress = self.progress.borrow_mut();
+        let span = Span { start: progress.backup_began, end: self.ctx.clock.now() };
+        progress.restores.push(span);
+        outcome
+    }
+
+    /// The spans whose writes a restore may have lost, in any system.
+    pub(in crate::scenario::chaos) fn restores(&self) -> Vec<Span> {
+        self.progress.borrow().restores.clone()
+    }
+
+    /// The next host that has never been a member.
+    pub(in crate::scenario::chaos) fn spare(&self) -> Result<String, DrillError> {
+        let mut names = self.network.hosts().iter().map(|host| host.name().to_owned());
+        let spare = names.find(|name| name.starts_with("node") && self.machine(name).is_none());
+        spare.ok_or_else(|| DrillError::Usage(format!("a schedule can add at most {} hosts", super::SPARES)))
+    }
+
+    /// A choice that follows from the seed.
+    pub(in crate::scenario::chaos) fn choose<T: Copy>(&self, choices: &[T]) -> T {
+        choices[self.progress.borrow_mut().rng.next_u64() as usize % choices.len()]
+    }
+}
+
+impl Drop for Site<'_> {
+    fn drop(&mut self) {
+        // The copy of the binary is larger than all logs that are kept.
+        drop(fs::remove_file(self.dir.with_file_name("seawall")));
+    }
+}
+
+/// Waits for all hosts, so that a repetition finds none still working.
+async fn on_each<'a, T, F>(hosts: &'a [String], work: impl Fn(&'a String) -> F) -> Result<(), DrillError>
+where
+    F: Future<Output = Result<T, DrillError>>,
+{
+    join_all(hosts.iter().map(work)).await.into_iter().try_for_each(|outcome| outcome.map(drop))
+}
