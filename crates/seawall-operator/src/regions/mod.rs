@@ -42,6 +42,12 @@ use crate::{Config, Context};
 /// Requests that wait for the controller.
 const CALLS_MAX: usize = 8;
 
+/// The registry key that records the failovers.
+#[must_use]
+pub fn record_key() -> String {
+    format!("{}{}", crate::records::PREFIX, record::KEY)
+}
+
 /// Cheap to clone. Empty in a cluster without regions.
 #[derive(Clone)]
 pub struct Regions(Option<Running>);

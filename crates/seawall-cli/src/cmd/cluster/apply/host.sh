@@ -88,6 +88,10 @@ describe_unit() {
 
 describe_server() {
     if [ -e "$1/postmaster.pid" ] && [ ! -e "$1/standby.signal" ]; then echo "primary $1"; fi
+    # It has data, has never been started, and is no copy of a running server.
+    if [ -e "$1/global/pg_control" ] && [ ! -e "$1/postmaster.opts" ] && [ ! -e "$1/backup_label" ]; then
+        echo "restored $1"
+    fi
 }
 
 # Preparation: the running services are not affected.

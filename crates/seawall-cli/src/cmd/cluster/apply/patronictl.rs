@@ -5,6 +5,7 @@ use serde::Deserialize;
 use super::report;
 use super::role::{Host, Server};
 use super::ssh::Ssh;
+use crate::cmd::cluster::members::registry::repeat_until;
 use crate::cmd::cluster::switchover::{self, Member, Patroni, Role};
 use crate::cmd::terminal::escape;
 use crate::exit::Failure;
@@ -35,6 +36,14 @@ pub(super) fn move_primary(ssh: &Ssh, host: &Host, server: &Server) -> Result<()
         )));
     }
     switchover::run(&Patronictl { ssh, host: name, config: &server.config }, name, &others)
+}
+
+pub(super) fn wait_for_primary(ssh: &Ssh, host: &str, server: &Server) -> Result<(), Failure> {
+    report(host, "waiting until the restored server is the primary");
+    let patroni = Patronictl { ssh, host, config: &server.config };
+    repeat_until(&format!("{} on {host} has a primary", server.unit), || {
+        Ok(patroni.members()?.iter().any(|member| member.role == Role::Primary))
+    })
 }
 
 impl Patronictl<'_> {

@@ -6,7 +6,7 @@ use super::binary::Binary;
 use super::difference::Change;
 use super::effect::{self, Action};
 use super::history::History;
-use super::role::{Host, Kind, Role, Unit};
+use super::role::{Host, Kind, Role, Server, Unit};
 use super::survey::{Record, Survey, digest};
 use crate::cmd::cluster::patroni;
 use crate::config::SHIPPED;
@@ -175,6 +175,10 @@ impl<'a> Step<'a> {
     /// Whether the role is new on this host, and so may be unknown to the others.
     pub(super) fn is_joining(&self) -> bool {
         self.recorded().next().is_none() && !self.needs_own_turn()
+    }
+
+    pub(super) fn restored_servers(&self) -> Vec<&'a Server> {
+        self.role.servers.iter().filter(|server| self.found.restored.contains(&server.data_dir)).collect()
     }
 
     /// Whether the configuration on the host names `dir`.

@@ -37,7 +37,7 @@ impl Rollout<'_> {
         if together.iter().any(|step| step.is_joining()) {
             in_turn.iter().try_for_each(|step| self.install_tokens(step))?;
         }
-        together.iter().try_for_each(|step| self.install(step))?;
+        self.install_together(&together)?;
         on_each(&together, |step| self.confirm(step))?;
 
         for step in in_turn {
@@ -48,6 +48,20 @@ impl Rollout<'_> {
             self.confirm(step)?;
         }
         backups::set_up(self.ssh, &steps)
+    }
+
+    /// Restored servers lead before the other members start, one of which could otherwise create an empty database.
+    fn install_together(&self, steps: &[&Step<'_>]) -> Result<(), Failure> {
+        let (later, first): (Vec<&Step<'_>>, Vec<_>) = steps
+            .iter()
+            .partition(|step| step.role.kind == Kind::Database && step.restored_servers().is_empty());
+        first.iter().try_for_each(|step| self.install(step))?;
+        for step in first {
+            for server in step.restored_servers() {
+                patronictl::wait_for_primary(self.ssh, &step.host.name, server)?;
+            }
+        }
+        later.iter().try_for_each(|step| self.install(step))
     }
 
     /// Waits until the cluster can do without the role, and moves its primaries away.

@@ -34,6 +34,8 @@ pub(super) struct Survey {
     pub(super) units: BTreeMap<String, UnitState>,
     /// The data directories of the servers that accept writes.
     pub(super) primaries: Vec<String>,
+    /// Those that `cluster restore` has filled, until their first start.
+    pub(super) restored: Vec<String>,
 }
 
 #[derive(Default, Clone, Copy)]
@@ -95,6 +97,7 @@ impl Survey {
                 ["pending", unit, "reload"] => survey.unit(unit).pending = Some(Action::Reload),
                 ["pending", unit, "restart"] => survey.unit(unit).pending = Some(Action::Restart),
                 ["primary", ..] => survey.primaries.extend(line.strip_prefix("primary ").map(str::to_owned)),
+                ["restored", ..] => survey.restored.extend(line.strip_prefix("restored ").map(str::to_owned)),
                 _ => {}
             }
         }

@@ -244,6 +244,8 @@ fn regions_get_a_global_registry_and_units_for_each_database() {
     found.digests.remove("/etc/systemd/system/patroni@us.service.d/00-restart.conf").unwrap();
     assert_eq!(actions(&hosts[0], &found), "", "the drop-in needs no restart");
 
+    assert_eq!(hosts[0].roles[1].files["/etc/patroni/members-us"], b"us.test\neu.test\n");
+    assert_eq!(hosts[0].roles[1].files["/etc/patroni/members-eu"], b"eu.test\nus.test\n");
     assert_eq!(hosts[0].observers, ["eu.test"]);
     assert_eq!(
         actions(&hosts[0], &Survey::default()).replace("start ", ""),

@@ -89,7 +89,7 @@ fn database_at(membership: &Membership, index: usize) -> Option<Database> {
 fn write_lists(change: &Change<'_>, name: &str) -> Result<(), Failure> {
     let dir = change.staged(Role::Database, name)?;
     if let Some(topology) = &change.new.topology {
-        return regions::write_relay(&dir, name, topology);
+        return regions::write_lists(&dir, name, topology);
     }
 
     let manifest = &change.new.manifest;

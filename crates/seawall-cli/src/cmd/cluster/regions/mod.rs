@@ -13,7 +13,7 @@ use seawall_operator::regions::topology::{self, Dcs, OnLag, Region, Topology};
 use toml::{Table, Value};
 
 pub(super) use self::global::DIRECTORY as GLOBAL_DIRECTORY;
-pub(super) use self::patroni::{standby_settings, synchronous_settings, write_relay};
+pub(super) use self::patroni::{standby_settings, synchronous_settings, write_lists};
 pub(super) use self::steps::{print_next_steps, warnings};
 use super::database::Databases;
 use super::directory::{self, Manifest};

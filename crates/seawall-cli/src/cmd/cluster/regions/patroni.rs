@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::cmd::cluster::database::Databases;
 use crate::cmd::cluster::new_cluster::NewCluster;
-use crate::cmd::cluster::patroni::{Patroni, Server, fill};
+use crate::cmd::cluster::patroni::{MEMBERS, Patroni, Server, fill};
 use crate::cmd::cluster::{directory, relay};
 use crate::exit::Failure;
 
@@ -39,7 +39,7 @@ pub(super) fn write(
         directory::write(&dir.join("clone.sh"), CLONE.replace("{bin_dir}", patroni.bin_dir))?;
         directory::write(&dir.join("env.conf"), ENVIRONMENT)?;
         directory::write(&dir.join("pg_service.conf"), SERVICE)?;
-        write_relay(&dir, host, topology)?;
+        write_lists(&dir, host, topology)?;
     }
     // A standby needs as many as its primary, so all clusters get the same number.
     let parameters = format!("        max_wal_senders: {}\n", 2 * hosts.len() + SPARE_WAL_SENDERS);
@@ -65,12 +65,20 @@ pub(super) fn write(
     Ok(patroni.tokens)
 }
 
+/// Writes the members of each database for a restore, those of its home first, and the relay's registries.
+///
 /// All Patronis on a host use the same registry: the global one if there is one, or else their region's.
-pub(in crate::cmd::cluster) fn write_relay(
+pub(in crate::cmd::cluster) fn write_lists(
     dir: &Path,
     host: &str,
     topology: &Topology,
 ) -> Result<(), Failure> {
+    for database in topology.databases() {
+        let members = database.clusters.iter().flat_map(|cluster| &cluster.members);
+        let hosts = Vec::from_iter(members.map(|member| member.host.as_str()));
+        directory::write(&dir.join(format!("{MEMBERS}-{}", database.name)), hosts.join("\n") + "\n")?;
+    }
+
     if topology.has_global_registry() {
         let members = Vec::from_iter(topology.global_members().into_iter().map(|member| member.host));
         return relay::write_files(dir, host, &members, GLOBAL_REGISTRY_PORT);

@@ -13,6 +13,7 @@ use seawall_backup::{Error, Repository};
 use seawall_net::clock::SystemClock;
 use seawall_operator::regions::topology::PATRONI_NAMESPACE;
 use seawall_policy::Clock;
+use seawall_registry::recovery::delete_restored_keys;
 use seawall_store::claim::request_take_over;
 use seawall_store::installation::Installation;
 
@@ -117,8 +118,14 @@ impl<'a> DataPart<'a> {
             ))));
         }
 
+        if !self.config.store.region.is_empty() {
+            // Each database starts in its first home again, wherever a failover had moved it.
+            delete_restored_keys(staging, &format!("{PATRONI_NAMESPACE}/"), &[]).map_err(failed)?;
+            return delete_restored_keys(staging, &seawall_operator::regions::record_key(), &[])
+                .map_err(failed);
+        }
         let prefix = format!("{PATRONI_NAMESPACE}/{}/", patroni::SCOPE);
-        seawall_registry::recovery::delete_restored_keys(staging, &prefix, &PATRONI_KEYS_KEPT).map_err(failed)
+        delete_restored_keys(staging, &prefix, &PATRONI_KEYS_KEPT).map_err(failed)
     }
 
     fn plan_of(&self, host: &str) -> Result<Plan, Error> {

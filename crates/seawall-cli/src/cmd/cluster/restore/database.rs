@@ -18,6 +18,7 @@ pub(super) struct DatabasePart {
     target: Target,
     destination: Destination,
     is_primary: bool,
+    has_regions: bool,
 }
 
 impl DatabasePart {
@@ -34,7 +35,8 @@ impl DatabasePart {
         }
         let base = backups.base_of(&target).map_err(failed)?;
 
-        let other_primary = roles.patroni.first().filter(|primary| !role.is_member(primary));
+        let members = if role.home().is_some() { role.listed_members()? } else { roles.patroni.clone() };
+        let other_primary = members.first().filter(|primary| !role.is_member(primary));
         let action = if let Some(primary) = other_primary {
             // Patroni could promote any data that it finds here.
             destination.require_only(&["lost+found"])?;
@@ -45,7 +47,13 @@ impl DatabasePart {
             format!("goes to {}, from backup {}", destination.moment, base.label)
         };
         say(&format!("PostgreSQL: {} {action}", destination.dir.display()))?;
-        Ok(DatabasePart { backups, target, destination, is_primary: other_primary.is_none() })
+        Ok(DatabasePart {
+            backups,
+            target,
+            destination,
+            is_primary: other_primary.is_none(),
+            has_regions: role.home().is_some(),
+        })
     }
 
     /// Finds an old primary that this host cannot reach, as when its name already points here.
@@ -78,6 +86,12 @@ impl DatabasePart {
         // The private server's start does not count.
         let started = staging.join(POSTGRES_STARTED);
         fs::remove_file(&started).map_err(|error| Failure::cannot_write(&started, error))?;
+
+        // Patroni's saved settings may be those of another region.
+        let saved = staging.join("patroni.dynamic.json");
+        if self.has_regions && saved.exists() {
+            fs::remove_file(&saved).map_err(|error| Failure::cannot_write(&saved, error))?;
+        }
 
         restored.last_commit.map_or(Ok(()), |time| say(&format!("PostgreSQL's last commit is from {time}")))
     }

@@ -40,7 +40,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     dry_run: bool,
     /// Seawall's configuration or the database's; repeat it for both (default: those of /etc/seawall/seawall.toml,
-    /// /etc/patroni/backup.toml and /etc/postgresql/seawall.toml that exist)
+    /// /etc/patroni/backup.toml or backup-DATABASE.toml, and /etc/postgresql/seawall.toml that exist)
     #[arg(long, value_name = "FILE")]
     config: Vec<PathBuf>,
     /// Seawall's data directory; it must be empty or absent
@@ -77,7 +77,8 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let roles = Roles::find(args)?;
 
     let data = roles.seawall.as_ref().map(|role| DataPart::plan(role, args)).transpose()?;
-    let database = roles.database.as_ref().map(|role| DatabasePart::plan(role, &roles, args)).transpose()?;
+    let databases = roles.databases.iter().map(|role| DatabasePart::plan(role, &roles, args));
+    let databases = databases.collect::<Result<Vec<_>, _>>()?;
     if args.dry_run {
         return Ok(());
     }
@@ -86,11 +87,11 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     if !args.take_over {
         original::require_closed_ports(&roles)?;
         may_use_database = original::is_database_unused(&roles)?;
-        database.iter().try_for_each(DatabasePart::require_no_primary)?;
+        databases.iter().try_for_each(DatabasePart::require_no_primary)?;
     }
 
     // PostgreSQL is first, because only its replay shows whether the archive reaches the moment.
-    database.iter().try_for_each(DatabasePart::restore)?;
+    databases.iter().try_for_each(DatabasePart::restore)?;
     data.iter().try_for_each(|data| data.restore(may_use_database))?;
 
     steps::next(&roles, args).iter().try_for_each(|line| say(line))

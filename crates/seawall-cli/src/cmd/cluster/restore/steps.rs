@@ -13,7 +13,7 @@ pub(super) fn next(roles: &Roles, args: &RestoreArgs) -> Vec<String> {
     };
 
     add("Complete this command on every other host, with the same options.", &[]);
-    if roles.database.is_none() && roles.patroni.is_empty() {
+    if roles.databases.is_empty() && roles.patroni.is_empty() {
         let moment = args.moment();
         add(&format!("If a provider runs PostgreSQL, have it restore the database to {moment}."), &[]);
         add(
@@ -22,12 +22,12 @@ pub(super) fn next(roles: &Roles, args: &RestoreArgs) -> Vec<String> {
         );
     }
 
-    if roles.database.is_some() && roles.patroni.is_empty() {
+    if !roles.databases.is_empty() && roles.patroni.is_empty() {
         add("Start PostgreSQL:", &["systemctl enable --now postgresql".to_owned()]);
     }
     add("Start all hosts, from the cluster's directory:", &["seawall cluster apply".to_owned()]);
 
-    if let Some(role) = &roles.database {
+    for role in &roles.databases {
         let file = role.file.display();
         let flag = if args.take_over { " --take-over" } else { "" };
         add(
