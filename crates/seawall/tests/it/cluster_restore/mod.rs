@@ -129,7 +129,7 @@ fn what_it_cannot_restore_is_refused_with_the_way_out() {
         ("seawall.toml", "", "@1", 1, "seawall restore"),
         ("seawall.toml", "", "10m ago", 2, "another moment on each host"),
         ("seawall.toml", "store.url = 'host=/nonexistent'", "@1", 1, "no backup.url"),
-        ("backup-us.toml", &member, "@1", 1, "disaster-recovery.md"),
+        ("backup-us.toml", &member, "@1", 1, "members-us"),
         ("backup.toml", &member, "@1", 2, "--patroni"),
     ] {
         let file = dir.path().join(name);
