@@ -168,24 +168,15 @@ fn restore(site: &Site<'_>) -> Vec<Step> {
     steps.extend(if site.topology == Topology::OneMachine { vec![ARCHIVE] } else { back_up(site) });
     steps.extend([Step::Destroy, Step::Apply(&["--no-start"])]);
 
-    if site.topology == Topology::ThreeHosts {
-        steps.push(Step::On(members.clone(), "seawall cluster restore --take-over".to_owned()));
+    if site.topology == Topology::OneMachine {
+        steps.push(on(&members[0], format!("{AS_SEAWALL} restore {CONFIG} --data {DATA} --take-over")));
+        steps.push(Step::Apply(&[]));
     } else {
-        let script = format!("{AS_SEAWALL} restore {CONFIG} --data {DATA} --take-over");
-        steps.extend(members.iter().map(|host| on(host, script.clone())));
-    }
-    if site.topology.has_regions() {
-        let dir = format!("/var/lib/postgresql/seawall-{}", REGIONS[0]);
-        steps.push(on(
-            &members[0],
-            format!("seawall restore {config} --pgdata {dir}; rm -f {dir}/patroni.dynamic.json"),
-        ));
-    }
-
-    steps.push(Step::Apply(&[]));
-    if site.topology != Topology::OneMachine {
+        steps.push(Step::On(members.clone(), "seawall cluster restore --take-over".to_owned()));
+        steps.push(Step::Apply(&[]));
         steps.push(Step::OnPrimary(format!("seawall backup setup --take-over {config}")));
     }
+
     for host in members.iter().filter(|_| site.topology.has_regions()) {
         let server = format!("--addr https://{host}:8081 --ca-file ca.pem --token-file admin.token");
         steps.extend(
