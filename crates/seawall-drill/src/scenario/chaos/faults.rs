@@ -12,8 +12,15 @@ use crate::scenario::DrillError;
 
 const SEAWALL: &str = "seawall";
 const PATRONI: &str = "patroni";
-const ALL_SERVICES: [&str; 6] =
-    [SEAWALL, PATRONI, "seawall-global", "seawall-relay", "seawall-backup", "seawall-renew"];
+const ALL_SERVICES: [&str; 7] = [
+    SEAWALL,
+    PATRONI,
+    "seawall-global",
+    "seawall-relay",
+    "seawall-backup",
+    "seawall-backup-east",
+    "seawall-renew",
+];
 
 type Repair = Box<dyn FnOnce() -> Result<(), RigError> + Send>;
 
