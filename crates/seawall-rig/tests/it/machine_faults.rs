@@ -169,6 +169,8 @@ fn killed_test_leaves_no_loop_device_or_cgroup() {
     let has_cgroup = || cgroups.lines().any(|cgroup| Path::new(cgroup).exists());
     assert!(has_cgroup());
 
+    // As when a temporary directory goes first.
+    fs::remove_dir_all(dir.path().join("host/disk")).unwrap();
     child.kill().unwrap();
     eventually_blocking("the loop device is detached", || fs::read(&device).unwrap() != sequence);
     eventually_blocking("the control groups are gone", || !has_cgroup());

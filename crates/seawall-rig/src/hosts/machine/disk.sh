@@ -7,40 +7,42 @@ PATH=$PATH:/usr/sbin:/sbin
 trap '' HUP INT PIPE TERM
 # The image is sparse, so only what is in use takes memory.
 size=4G
-mkdir -p "$1" && mount --no-mtab --types tmpfs none "$1" && cd "$1" && mkdir root || exit
+# Not inside the tmpfs: if DIR were deleted, the two mounts would keep each other alive for good.
+root=$1/root
+mkdir -p "$root" "$1/images" && mount --no-mtab --types tmpfs none "$1/images" && cd "$1/images" || exit
 
-device() { findmnt --noheadings --output SOURCE --mountpoint root; }
+device() { findmnt --noheadings --output SOURCE --mountpoint "$root"; }
 
 stall_disk() {
     if [ -e stalled ]; then return; fi
     # Otherwise fsfreeze would act on the file system around the directory.
-    mountpoint --quiet root
-    fsfreeze --freeze root
+    mountpoint --quiet "$root"
+    fsfreeze --freeze "$root"
     touch stalled
 }
 
 resume_disk() {
     if [ -e stalled ]; then
-        fsfreeze --unfreeze root
+        fsfreeze --unfreeze /proc/self/fd/3
         rm stalled
     fi
 }
 
 fill_disk() {
-    mountpoint --quiet root
+    mountpoint --quiet "$root"
     # It fails, and ext4 keeps the blocks that it got until then.
-    fallocate --length "$size" root/ballast 2>/dev/null || test -s root/ballast
+    fallocate --length "$size" "$root/ballast" 2>/dev/null || test -s "$root/ballast"
 }
 
-free_disk() { rm -f root/ballast; }
+free_disk() { rm -f "$root/ballast"; }
 
-sync_disk() { sync --file-system root; }
+sync_disk() { sync --file-system "$root"; }
 
 mount_next_image() {
     resume_disk
-    if mountpoint --quiet root; then umount --no-mtab --lazy root; fi
+    if mountpoint --quiet "$root"; then umount --no-mtab --lazy "$root"; fi
     mv next image
-    mount --no-mtab --options loop,noatime,discard image root
+    mount --no-mtab --options loop,noatime,discard image "$root"
 }
 
 format_disk() {
@@ -69,6 +71,8 @@ drop_unsynced() {
 while read -r request; do
     output=$(set -e; "$request" 2>&1 </dev/null)
     case $? in 0) status=ok ;; *) status="exit code $?:" ;; esac
+    # The descriptor leads to the file system even after DIR is deleted.
+    if [ -d "$root" ]; then exec 3<"$root"; fi
     echo "$status $output" | paste -s -d ' '
 done
 # A frozen file system would outlive its mounts, and its writers could not be killed.
