@@ -160,6 +160,7 @@ impl Supervisor {
     fn keep_running(&self, reopenings: &mut Reopenings) -> Event {
         let mut restart = restart::Core::new(restart::Policy::default());
         let (mut has_started, mut starts) = (false, 0);
+        let mut start_retries = 0;
         loop {
             let runtime = match self.runtime() {
                 Ok(runtime) => runtime,
@@ -191,8 +192,23 @@ impl Supervisor {
                     tracing::info!(system = self.system.name(), connections_cut = left, "stopped");
                     return Event::Stopped(self.system);
                 }
-                End::Failed(fault) if fault.is_final() || !(has_started || self.may_retry_start(&fault)) => {
+                End::Failed(fault)
+                    if fault.is_final() || !(has_started || self.may_retry_start(&fault, start_retries)) =>
+                {
                     return Event::StartFailed(self.system, chain(&fault));
+                }
+                // Like the wait for the store, this is part of the start and counts as no restart.
+                End::Failed(fault) if !has_started => {
+                    start_retries += 1;
+                    tracing::warn!(
+                        system = self.system.name(),
+                        error = chain(&fault),
+                        "the store is not ready, retrying the start"
+                    );
+                    if self.wait_before_restart(restart.ended(self.shared.clock.now())) {
+                        continue;
+                    }
+                    return Event::Stopped(self.system);
                 }
                 End::Failed(fault) => format!("failed: {}", chain(&fault)),
                 End::Panicked { task, message } => format!("panicked in {task}: {message}"),
@@ -209,12 +225,12 @@ impl Supervisor {
 
     /// A database server is slow when several hosts start at once, and giving up would also stop this process's
     /// registry and balancer. A local file that fails once will fail again.
-    fn may_retry_start(&self, fault: &Fault) -> bool {
+    fn may_retry_start(&self, fault: &Fault, retries: u64) -> bool {
         // A system opens its shards again if their history has changed since the wait for the store.
         let open_error = std::error::Error::source(fault).and_then(|source| source.downcast_ref());
         (fault.is_transient() || open_error.is_some_and(seawall_store::OpenError::is_transient))
             && !self.live_config.borrow().store.url.is_empty()
-            && self.history.record().restarts < START_RETRIES_MAX
+            && retries < START_RETRIES_MAX
     }
 
     fn runtime(&self) -> io::Result<Runtime> {

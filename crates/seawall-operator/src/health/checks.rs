@@ -68,8 +68,9 @@ checks! {
     BACKUP_OFF = "backup-off", IfDataAtRisk,
         "Set `backup.url`. See docs/storage/backup.md.";
     POSTGRES_BACKUP_UNKNOWN = "postgres-backup-unknown", IfDataAtRisk,
-        "Run `seawall backup schedule` on each database host; `seawall cluster apply` installs it. If something \
-         else takes the backups, add this code to `operator.ignore_findings`.";
+        "Set `backup.url` in `settings.toml` and run `seawall cluster apply`, or without Patroni run `seawall backup \
+         schedule` on each database host. If something else takes the backups, add this code to \
+         `operator.ignore_findings`.";
     POSTGRES_BACKUP_FAILING = "postgres-backup-failing", IfDataAtRisk,
         "On the primary, run `seawall backup setup`, then `seawall backup run` and `seawall backup verify` with \
          `--only postgres`.";

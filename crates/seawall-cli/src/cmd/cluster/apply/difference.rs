@@ -73,8 +73,9 @@ impl Line {
         let is_secret =
             !key.ends_with("_file") && (names_secret(&key) || names_secret(&self.value.to_lowercase()));
         // A URL may have a password, and the path of a webhook is one.
-        let has_private_url =
-            self.value.split_once("://").is_some_and(|(_, rest)| rest.contains(['/', '@', '?']));
+        let has_private_url = self.value.split_once("://").is_some_and(|(scheme, rest)| {
+            rest.contains(['@', '?']) || (rest.contains('/') && scheme != "\"s3")
+        });
         format!("  {sign} {} = {}", self.key, if is_secret || has_private_url { HIDDEN } else { &self.value })
     }
 }
@@ -84,7 +85,8 @@ fn changed_lines(old: &str, new: &str, separator: &str) -> Vec<Line> {
     for change in TextDiff::from_lines(old, new).iter_all_changes() {
         let text = change.value().trim();
         if change.tag() != ChangeTag::Equal && !text.is_empty() && !text.starts_with('#') {
-            let (key, value) = text.split_once(separator).unwrap_or(("", text));
+            let section = text.strip_suffix(':').map(|name| (name, "{…}"));
+            let (key, value) = text.split_once(separator).or(section).unwrap_or(("", text));
             lines.push(Line {
                 is_added: change.tag() == ChangeTag::Insert,
                 key: key.into(),

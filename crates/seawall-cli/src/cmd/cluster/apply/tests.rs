@@ -187,11 +187,19 @@ fn differences_show_no_secret() {
     let found = installed(&cluster.first_host());
     cluster.write("a.test/host.token", "s3cret");
     let route = "[[balancer.route]]\nservice = 'shop'\nheaders = { x-shop = 's3cret' }";
-    cluster.write(settings::FILE, &format!("links.redis.url = 'redis://:s3cret@r.test'\n{route}"));
+    cluster.write(
+        settings::FILE,
+        &format!("backup.url = 's3://bucket/prefix'\nlinks.redis.url = 'redis://:s3cret@r.test'\n{route}"),
+    );
     let host = cluster.with_edit(PATRONI, "password: \"", "password: \"s3cret");
 
     let text = Plan::new(&host, &found, None).describe().join("\n");
-    for part in ["service = \"shop\"", "+ password = (hidden)", "change /etc/seawall/host.token"] {
+    for part in [
+        "s3://bucket/prefix",
+        "service = \"shop\"",
+        "+ password = (hidden)",
+        "change /etc/seawall/host.token",
+    ] {
         assert!(text.contains(part), "{part} in {text}");
     }
     assert!(!text.contains("s3cret") && !text.contains("- balancer.route"), "{text}");
