@@ -103,10 +103,15 @@ impl Draw {
             // The faults that lead to an unplanned failover.
             others.extend([Fault::PowerCut, Fault::PowerCut, Fault::Partition].map(Kind::Fault).repeat(2));
         }
-        for _ in 0..ATTEMPTS_MAX {
-            let mut kinds = required.to_vec();
-            kinds.resize_with(size, || self.pick(&others));
-            let round = self.round(kinds);
+        others.retain(|other| required.iter().all(|kind| rules::may_overlap(*kind, *other)));
+        let mut kinds = required.to_vec();
+        for attempt in 0..ATTEMPTS_MAX {
+            // Drawing the kinds for every attempt would favour those that need no host.
+            if attempt % 100 == 0 {
+                kinds.truncate(required.len());
+                kinds.resize_with(size, || self.pick(&others));
+            }
+            let round = self.round(kinds.clone());
             let is_promised = self.promises_safety(&round);
             self.schedule.rounds.push(round);
             if is_promised && rules::check(&self.schedule).is_ok() {
