@@ -55,10 +55,13 @@ impl Registry {
     /// [`RegistryError::InvalidSnapshot`] if the backup is unusable, [`RegistryError::Invalid`] if another
     /// restore interfered; the state is unchanged in both cases. See [`RaftError`] for the rest.
     pub async fn restore(&self, backup: Vec<u8>) -> Result<()> {
-        let check = move || recovery::parse_backup(&backup).map(|(_, state)| Bytes::copy_from_slice(state));
+        let check = move || {
+            recovery::parse_backup(&backup)
+                .map(|(summary, state)| (summary.voters, Bytes::copy_from_slice(state)))
+        };
         let checked =
             self.tasks.blocking(check).await.map_err(|panicked| RegistryError::Invalid(panicked.0))?;
-        let state = checked.map_err(|error| RegistryError::InvalidSnapshot(chain(&error)))?;
+        let (voters, state) = checked.map_err(|error| RegistryError::InvalidSnapshot(chain(&error)))?;
         let keeps_tokens = self.can_spare(&[TOKENS], "Restores of a registry with tokens").await?;
         let id = uuid(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
         let mut chunks = 0;
@@ -78,6 +81,11 @@ impl Registry {
         // this server.
         if let Err(error) = self.send_heartbeat().await {
             tracing::warn!(?error, "cannot register this server in the restored catalog");
+        } else if let [(_, address)] = &voters[..]
+            && !self.is_sole_voter()
+            && let Err(error) = self.adopt_services(address).await
+        {
+            tracing::warn!(?error, "cannot move the former server's services; register them again");
         }
         Ok(())
     }

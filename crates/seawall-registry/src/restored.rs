@@ -31,7 +31,7 @@ pub(crate) fn remove_own_instances(machine: &Machine) -> Vec<Command> {
 }
 
 /// Goes by the form of the registration, because release 0.2.0 marks only the instances that have a store.
-fn is_own_instance(machine: &Machine, node: &str, service: &Service) -> bool {
+pub(crate) fn is_own_instance(machine: &Machine, node: &str, service: &Service) -> bool {
     let Service { id, name, address, port, .. } = service;
     let heartbeat = machine.check(node, &format!("service:{id}")).filter(|check| check.ttl_ms.is_some());
 

@@ -378,7 +378,7 @@ impl Registry {
         liveness
     }
 
-    fn is_voter(&self, id: &str) -> bool {
+    pub(crate) fn is_voter(&self, id: &str) -> bool {
         self.cluster().members.0.iter().any(|member| member.id.to_string() == id)
     }
 

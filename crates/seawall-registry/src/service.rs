@@ -22,6 +22,7 @@ use crate::servers::{Liveness, ServerInfo};
 use crate::state::State;
 use crate::storage::{RaftError, RaftLog};
 
+mod adoption;
 mod agent;
 mod lock_delay;
 mod locks;

@@ -64,7 +64,7 @@ impl Registry {
         Ok(self.scope(&self.state.machine(), caller).service(id).map(str::to_owned))
     }
 
-    async fn create_shared_node(&self, name: &str) -> Result<()> {
+    pub(super) async fn create_shared_node(&self, name: &str) -> Result<()> {
         if self.state.machine().check(name, OWN_CHECK).is_none() {
             self.propose(servers::register(self.me.node(name), None, true)).await?;
         }

@@ -155,10 +155,14 @@ impl<'a> Scope<'a> {
     pub(super) fn follow_heartbeat(self, check: &str) -> Option<Command> {
         let node = self.check(check).filter(|node| *node != self.own && *node != self.shared)?;
         let service = self.machine.service(node, &self.machine.check(node, check)?.service_id)?;
+        self.share(node, service)
+    }
 
+    /// The command that moves a service from a server's `node` to the shared one, unless it needs that server.
+    pub(super) fn share(self, node: &str, service: &Service) -> Option<Command> {
         let mut probes =
             self.machine.service_checks(node, &service.id).filter_map(|check| check.probe.as_ref());
-        let is_tied_to_server = probes.any(|probe| !probe.origin.is_empty());
+        let is_tied_to_server = service.id == OWN_SERVICE || probes.any(|probe| !probe.origin.is_empty());
         if is_tied_to_server || !self.is_valid_everywhere(&service.address) {
             return None;
         }

@@ -52,6 +52,22 @@ async fn restore_applies_on_all_nodes_and_wakes_watchers() {
     assert_eq!(nodes[0].get("/v1/kv/a?raw").await.text(), "and on");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_adopts_the_services_that_a_single_server_had_for_other_machines() {
+    let single = registry_with(Config { node_name: "laptop".into(), ..Config::default() }).await;
+    for service in [
+        r#"{"Name":"remote","Address":"192.0.2.1","Check":{"TTL":"1h","Status":"passing"}}"#,
+        r#"{"Name":"local","Address":"127.0.0.1"}"#,
+    ] {
+        single.put_ok("/v1/agent/service/register", service).await;
+    }
+
+    let (_fixture, nodes) = start_cluster(3).await;
+    assert_eq!(nodes[1].call("PUT", "/v1/snapshot", &backup(&single).await).await.status, 200);
+    wait_until(&nodes[0], "/v1/health/service/local?passing", has_len(0)).await;
+    assert_eq!(nodes[0].count("/v1/health/service/remote?passing").await, 1);
+}
+
 #[tokio::test]
 async fn corrupt_backup_is_rejected_and_changes_nothing() {
     let r = registry().await;
