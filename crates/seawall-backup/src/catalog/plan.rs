@@ -57,7 +57,9 @@ impl Catalog {
                     spans.iter().min_by_key(|span| span.from),
                 ) {
                     (Some(error), ..) => error.clone(),
-                    (_, Some(id), _) => format!("there is no snapshot {id:?}; see `seawall backup list`"),
+                    (_, Some(id), _) => format!(
+                        "there is no snapshot {id:?}; give a whole id from `seawall backup list`, or none for the newest"
+                    ),
                     (_, _, Some(oldest)) => {
                         format!("the oldest backup is from {}, after {until}", oldest.from)
                     }

@@ -57,7 +57,10 @@ pub(super) fn run(
         let mut lines = restore::describe(&restored, &target, &data);
         let absent = restored.finished.in_postgres.keys();
         lines.extend(absent.map(|set| format!("{set} is in PostgreSQL, and not in this copy.")));
-        lines.push("This copy is read-only. Ctrl-C stops and deletes it.".to_owned());
+        lines.push(
+            "This copy is read-only, and its log is only about itself. Ctrl-C stops and deletes it."
+                .to_owned(),
+        );
         lines.push(format!("Users log in as usual. The only API token is in {}", token_file.display()));
         lines.iter().map(|line| escape(line)).collect::<Vec<_>>().join("\n")
     })?;

@@ -163,6 +163,10 @@ pub(crate) fn upload_problems(
 ) -> Vec<String> {
     match result {
         Ok(report) => report.problems,
+        Err(error @ seawall_backup::Error::Damaged { .. }) => vec![format!(
+            "the backup of uploaded files: {}; `seawall backup run` writes a damaged list of files again",
+            chain(&error)
+        )],
         Err(error) => vec![format!(
             "uploaded files: {}; if their store is lost, see `seawall files restore`",
             chain(&error)
