@@ -10,11 +10,15 @@ use crate::scenario::chaos::site::{REDIS, STORAGE, WITNESS};
 
 /// Keeps the round trip between regions within the supported 250 ms.
 const HARMLESS_DELAY: Duration = Duration::from_millis(100);
+/// A host gives its ranges up when a tenth of its handshakes is lost.
+const NOTICED_LOSS: u8 = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     /// No other server gets a response from it.
     Down,
+    /// It works in part. Seawall notices that and uses other hosts, but Patroni need not.
+    Avoided,
     /// It works in part, so its peers may go on using it. No failover is promised.
     Unreliable,
 }
@@ -67,6 +71,9 @@ fn effect(cause: &PlayedEvent) -> Option<(Process, Mode)> {
         Fault::Silence | Fault::PowerCut => (Process::All, Mode::Down),
         Fault::Partition | Fault::OneWayCut if cause.peers.is_empty() => (Process::All, Mode::Down),
         Fault::Delay(delay) if delay <= HARMLESS_DELAY => return None,
+        Fault::DiskFull | Fault::PacketLoss(NOTICED_LOSS..) if cause.hosts.len() == 1 => {
+            (Process::All, Mode::Avoided)
+        }
         Fault::Partition
         | Fault::OneWayCut
         | Fault::PacketLoss(_)

@@ -32,7 +32,7 @@ pub(super) fn all(record: &Record) -> Findings {
 fn check_leaders(record: &Record, findings: &mut Findings) {
     // SQLite has no second server.
     findings.add(Check::SinglePrimary, Vec::new());
-    for group in groups(record.topology) {
+    for group in Group::all(record.topology) {
         let check = if group == Group::Database { Check::SinglePrimary } else { Check::SingleRegistry };
         let leaders =
             Vec::from_iter(record.samples.leaderships.iter().filter(|leader| leader.group == group));
@@ -49,17 +49,6 @@ fn check_leaders(record: &Record, findings: &mut Findings) {
             }
         }
     }
-}
-
-fn groups(topology: Topology) -> Vec<Group> {
-    let mut groups = vec![Group::Registry(None)];
-    if topology.has_regions() {
-        groups =
-            initial_members(topology).iter().map(|host| Group::Registry(Some((*host).to_owned()))).collect();
-    }
-    groups.extend((topology != Topology::OneMachine).then_some(Group::Database));
-    groups.extend((topology == Topology::TwoRegions).then_some(Group::GlobalRegistry));
-    groups
 }
 
 /// Two servers are rivals if each passed a probe that began after the other had passed one. A handover cannot look like

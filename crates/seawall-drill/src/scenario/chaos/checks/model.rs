@@ -92,6 +92,10 @@ impl<'a> Situation<'a> {
         self.damage.iter().any(|damage| damage.host == host)
     }
 
+    fn is_read(&self) -> bool {
+        self.request.operation == Operation::Read
+    }
+
     /// Whether the request needs no host but the one that it was sent to.
     fn is_local(&self) -> bool {
         let topology = self.record.topology;
@@ -105,9 +109,12 @@ impl<'a> Situation<'a> {
         let mut on_entry =
             self.damage.iter().filter(|damage| Some(damage.host) == entry && damage.hits_seawall());
         on_entry.any(|damage| match damage.cause.event.kind {
-            Kind::Fault(Fault::DiskFull) if self.is_local() => self.request.operation != Operation::Read,
+            // In a cluster, that registry server serves only stale reads.
+            Kind::Fault(Fault::DiskFull) => {
+                !self.is_read() || (self.request.system == System::Registry && !self.is_local())
+            }
             Kind::Fault(Fault::Partition | Fault::OneWayCut) => !self.is_local(),
-            _ => !follows_dns || damage.is_unsettled(self.span, DNS_FAILOVER),
+            _ => !follows_dns || damage.mode != Mode::Down || damage.is_unsettled(self.span, DNS_FAILOVER),
         })
     }
 
@@ -136,8 +143,19 @@ impl<'a> Situation<'a> {
     fn is_host_failing_over(&self) -> bool {
         let time =
             if self.request.operation == Operation::Deliver { SESSION_FAILOVER } else { HOST_FAILOVER };
-        !self.is_local()
-            && self.damage.iter().any(|damage| damage.hits_seawall() && damage.is_unsettled(self.span, time))
+        let mut hosts = self.damage.iter().filter(|damage| damage.hits_seawall() && !self.is_local());
+        hosts.any(|damage| match damage.cause.event.kind {
+            Kind::Fault(Fault::DiskFull) if self.is_read() && self.request.system != System::Registry => {
+                false
+            }
+            // It takes two other hosts in the region to tell whose loss it is.
+            Kind::Fault(Fault::PacketLoss(_))
+                if self.record.topology.has_regions() || self.has_lost_two(Damage::hits_seawall) =>
+            {
+                true
+            }
+            _ => damage.is_unsettled(self.span, time),
+        })
     }
 
     /// A commit needs two servers. A primary without its registry needs all its standbys, or with a witness, two sites.
@@ -154,17 +172,16 @@ impl<'a> Situation<'a> {
             let was_primary = self.primaries().rfind(|primary| primary.first.start <= start);
             if was_primary.is_none_or(|primary| primary.host != damage.host) {
                 let is_synchronous = !topology.has_regions() || regions == Regions::Synchronous;
+                let holds_commits =
+                    damage.mode != Mode::Down || damage.is_unsettled(self.span, STANDBY_FAILOVER);
                 return self.has_begun(&[Action::Switchover])
-                    || (is_synchronous && damage.is_unsettled(self.span, STANDBY_FAILOVER));
+                    || (is_synchronous && holds_commits && !self.is_read());
             }
             let time = if topology.has_regions() { REGION_FAILOVER } else { PRIMARY_FAILOVER };
             let needs_approval = topology.has_regions() && regions == Regions::Approval;
             // A primary that returns before its lease ends has to recover instead.
             let has_returned = damage.cause.event.duration <= time;
-            needs_approval
-                || has_returned
-                || damage.mode == Mode::Unreliable
-                || self.span.start <= start + time
+            needs_approval || has_returned || damage.mode != Mode::Down || self.span.start <= start + time
         })
     }
 

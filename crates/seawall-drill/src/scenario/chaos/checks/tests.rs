@@ -50,7 +50,7 @@ pub(in crate::scenario::chaos) fn run(topology: &str, events: &str) -> Run {
     record
         .samples
         .leaderships
-        .extend(groups(record.topology).into_iter().map(|group| leader(group, members[0], 0, 200)));
+        .extend(Group::all(record.topology).into_iter().map(|group| leader(group, members[0], 0, 200)));
     for second in 0..200 {
         record.history.requests.extend(System::ALL.map(|system| read(system, members[0], second)));
         record.samples.statuses.push(Status {
@@ -142,7 +142,9 @@ fn a_fault_explains_only_what_it_touches_and_only_for_the_promised_time() {
         ("three-hosts", KILL.to_owned(), System::Chat, "node3", 10),
         ("three-hosts", primary.clone(), System::Chat, "node3", 30),
         ("three-hosts", primary.clone(), System::Registry, "node3", 10),
-        ("three-hosts", format!("{KILL}, {standby}"), System::Chat, "node3", 20),
+        ("three-hosts", format!("{KILL}, {standby}"), System::Chat, "node3", 10),
+        ("three-hosts", fault("{ packet-loss = 20 }", "{ host = 2 }"), System::Chat, "node3", 10),
+        ("three-hosts", fault("'disk-full'", "{ host = 2 }"), System::Chat, "node2", 0),
         ("three-hosts", format!("{primary}, {standby}"), System::Chat, "node3", 80),
         ("three-hosts", fault("'silence'", "'redis'"), System::Links, "node1", 0),
         ("three-hosts", fault("'silence'", "'s3'"), System::Chat, "node1", 0),

@@ -16,6 +16,8 @@ use tokio::time::sleep;
 
 use super::Context;
 use crate::scenario::chaos::record::Span;
+use crate::scenario::chaos::schedule::Topology;
+use crate::scenario::chaos::site;
 use crate::scenario::hosts::api::{get, number, parse};
 use crate::scenario::hosts::setup::REGISTRY_PORT;
 
@@ -37,6 +39,27 @@ pub(crate) enum Group {
     /// With regions, that of this host's region.
     Registry(Option<String>),
     GlobalRegistry,
+}
+
+impl Group {
+    pub(crate) fn all(topology: Topology) -> Vec<Group> {
+        let mut groups = vec![Group::Registry(None)];
+        if topology.has_regions() {
+            let members = &site::hosts(topology)[..site::REGIONS.len()];
+            groups = members.iter().map(|host| Group::Registry(Some((*host).to_owned()))).collect();
+        }
+        groups.extend((topology != Topology::OneMachine).then_some(Group::Database));
+        groups.extend((topology == Topology::TwoRegions).then_some(Group::GlobalRegistry));
+        groups
+    }
+
+    /// Also a spare or a removed host.
+    pub(super) fn may_include(&self, host: &str) -> bool {
+        match self {
+            Group::Registry(Some(only)) => only == host,
+            _ => ![site::CLIENT, site::DATABASE, site::REDIS, site::STORAGE].contains(&host),
+        }
+    }
 }
 
 impl fmt::Display for Group {

@@ -70,8 +70,8 @@ impl Observer {
         observer.spawn(site.host(CLIENT), async |context, _| probe_pressure(context).await);
 
         for host in site.network.hosts() {
-            let registry = Group::Registry(site.topology.has_regions().then(|| host.name().to_owned()));
-            for group in [Group::Database, Group::GlobalRegistry, registry] {
+            for group in Group::all(site.topology).into_iter().filter(|group| group.may_include(host.name()))
+            {
                 observer.spawn(host, async move |context, host| leaders::probe(context, host, &group).await);
             }
         }

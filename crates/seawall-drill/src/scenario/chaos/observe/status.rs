@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::Context;
 use crate::scenario::chaos::record::Span;
 
-/// One run makes about 70 TLS connections, so more frequent ones would be a load of their own.
+/// One run connects to every instance and database server, so more frequent ones would be a load of their own.
 const PAUSE: Duration = Duration::from_secs(4);
 /// The command gives each of its few rounds of requests 2 s.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -75,7 +75,8 @@ fn plot_system(plot: &mut Plot, record: &Record, system: System) {
             let error = worst.error.as_deref().unwrap_or_default();
             let text =
                 format!("{} of {} failed ({reason}): {worst}: {error}", failures.len(), requests.len());
-            plot.bar(span, failures.len() as f64 / requests.len() as f64, class, &text);
+            let waited = Span { start, end: span.end.max(worst.end) };
+            plot.bar(waited, failures.len() as f64 / requests.len() as f64, class, &text);
         }
         if let Some(slowest) = requests.iter().filter_map(latency).max() {
             let level = ((slowest.as_secs_f64().log10() + 3.0) / 4.0).clamp(0.0, 1.0);
