@@ -10,7 +10,7 @@
 use std::io;
 use std::ops::{Deref, DerefMut};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
@@ -19,13 +19,17 @@ use seawall_policy::{Clock, Mono};
 use tokio::sync::oneshot;
 
 use super::budget::{Access, Budget, Class};
-use super::server::{Lag, Server, ServerError};
+use super::server::{Lag, Server, ServerError, ServerErrorKind};
 use super::session::Session;
 use crate::limits;
 use crate::metrics::Metrics;
 
 /// Connections of the budget that are not pooled: the monitor's, and the one that opens a set.
 const UNPOOLED: usize = 2;
+
+/// Logins in progress. Each costs the server a process, a TLS handshake and a password check. If all threads log in at
+/// once, a busy server completes none of them within `connect_timeout`, and they start again for good.
+const LOGINS_MAX: usize = 2;
 
 /// How often a waiting thread checks its deadline.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -43,6 +47,8 @@ pub(super) struct Pool {
     pub(super) lag: Option<Arc<Lag>>,
     metrics: Metrics,
     state: Mutex<State>,
+    /// Wakes the checkouts that wait for an idle connection or for their turn to log in.
+    turn: Condvar,
 }
 
 struct State {
@@ -51,13 +57,16 @@ struct State {
     idle: Vec<(Session, Mono)>,
     /// Raised when the server is lost. Connections from earlier generations are not reused.
     generation: u64,
+    logins: usize,
+    /// Raised when a login gets no response. The checkouts that waited behind it fail with it.
+    unanswered_logins: u64,
     /// Dropping it ends the thread that watches the standbys.
     watcher: Option<oneshot::Sender<()>>,
 }
 
 /// Why there is no connection.
 pub(super) enum CheckoutError {
-    /// The budget stayed exhausted until the deadline.
+    /// The budget stayed exhausted, or other logins were in progress, until the deadline.
     Busy,
     Server(ServerError),
 }
@@ -70,14 +79,21 @@ impl Pool {
         clock: &Arc<dyn Clock>,
         metrics: &Metrics,
     ) -> Pool {
-        let state =
-            State { budget: Budget::new(size - UNPOOLED), idle: Vec::new(), generation: 0, watcher: None };
+        let state = State {
+            budget: Budget::new(size - UNPOOLED),
+            idle: Vec::new(),
+            generation: 0,
+            logins: 0,
+            unanswered_logins: 0,
+            watcher: None,
+        };
         Pool {
             server: server.clone(),
             clock: clock.clone(),
             lag,
             metrics: metrics.clone(),
             state: Mutex::new(state),
+            turn: Condvar::new(),
         }
     }
 
@@ -100,9 +116,12 @@ impl Pool {
         self.take_permit(class, deadline)?;
         let mut lease = Lease { pool: self.clone(), class, generation: 0, session: None, is_reusable: false };
         loop {
-            let mut state = self.lock();
+            let mut state = self.wait_for_turn(deadline)?;
             lease.generation = state.generation;
-            let Some((mut session, used_at)) = state.idle.pop() else { break };
+            let Some((mut session, used_at)) = state.idle.pop() else {
+                state.logins += 1;
+                break;
+            };
             drop(state);
             if self.clock.now().since(used_at) > CHECK_AFTER {
                 session.driver.catch_up();
@@ -112,8 +131,36 @@ impl Pool {
                 return Ok(lease);
             }
         }
-        lease.session = Some(self.connect_or_hold(deadline).map_err(CheckoutError::Server)?);
+        let login = self.connect_or_hold(deadline);
+        self.end_login(login.as_ref().err());
+        lease.session = Some(login.map_err(CheckoutError::Server)?);
         Ok(lease)
+    }
+
+    /// Waits until a connection is idle or a login may start. Logins to another region mostly wait for the network, so
+    /// they are not limited.
+    fn wait_for_turn(&self, deadline: Mono) -> Result<MutexGuard<'_, State>, CheckoutError> {
+        let mut state = self.lock();
+        let unanswered = state.unanswered_logins;
+        while state.idle.is_empty() && state.logins >= LOGINS_MAX && !self.server.is_remote() {
+            if state.unanswered_logins != unanswered {
+                return Err(CheckoutError::Server(self.server.no_response()));
+            }
+            if self.clock.now() >= deadline {
+                return Err(CheckoutError::Busy);
+            }
+            let woken = self.turn.wait_timeout(state, DEADLINE_CHECK_INTERVAL);
+            state = woken.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        Ok(state)
+    }
+
+    fn end_login(&self, error: Option<&ServerError>) {
+        let is_unanswered = error.is_some_and(|error| error.kind == ServerErrorKind::NoResponse);
+        let mut state = self.lock();
+        state.logins -= 1;
+        state.unanswered_logins += u64::from(is_unanswered && self.hold_left().is_zero());
+        self.turn.notify_all();
     }
 
     fn take_permit(&self, class: Class, deadline: Mono) -> Result<(), CheckoutError> {
@@ -254,6 +301,9 @@ impl Drop for Lease {
         let is_current = state.generation == self.generation;
         if let Some(session) = session.take_if(|_| is_current) {
             state.idle.push((session, self.pool.clock.now()));
+            if state.logins >= LOGINS_MAX {
+                self.pool.turn.notify_one();
+            }
         }
         drop(session);
         if is_lost && is_current {
@@ -275,5 +325,38 @@ impl Deref for Lease {
 impl DerefMut for Lease {
     fn deref_mut(&mut self) -> &mut Session {
         self.session.as_mut().expect("a lease has a connection")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use seawall_net::clock::SystemClock;
+
+    use super::*;
+
+    #[test]
+    fn checkout_starts_no_login_beyond_the_limit() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!(
+            "postgres://app@{}/app?sslmode=disable&connect_timeout=60",
+            listener.local_addr().unwrap()
+        );
+        let server = Server::parse(&url, None).unwrap();
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
+        let pool = Arc::new(Pool::new(&server, 16, None, &clock, &Metrics::new()));
+        let checkout = || pool.checkout(("test", Access::Read), clock.now()).err();
+
+        // The second round needs the turns that the failed logins of the first gave back.
+        for _ in 0..2 {
+            thread::scope(|scope| {
+                let _unanswered = [(); LOGINS_MAX].map(|()| {
+                    scope.spawn(checkout);
+                    listener.accept().unwrap()
+                });
+                assert!(matches!(checkout(), Some(CheckoutError::Busy)));
+            });
+        }
     }
 }
