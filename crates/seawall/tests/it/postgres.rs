@@ -244,7 +244,7 @@ fn start_is_retried_after_a_query_fails() {
         |from, to| server.psql(format!("ALTER TABLE {}.{from} RENAME TO {to}", schema.trim()).as_bytes());
     rename("links_secret", "hidden").unwrap();
     let mut up = site.up(&["links", "--set", &setting]);
-    eventually("the first start has failed", || up.log().contains("restarting after a pause"));
+    eventually("the first start has failed", || up.log().contains("retrying the start"));
     rename("hidden", "links_secret").unwrap();
     up.wait_ready(&[site.links]);
 }
