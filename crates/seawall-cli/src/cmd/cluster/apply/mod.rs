@@ -82,6 +82,9 @@ struct Options {
 
 pub(super) fn run(args: &ApplyArgs) -> Result<(), Failure> {
     let _lock = directory::lock(&args.existing.dir)?;
+    if let Err(reminder) = super::rotate::refuse_if_unfinished(&args.existing.dir) {
+        eprintln!("seawall: warning: {reminder}");
+    }
     apply(&args.existing.dir, &args.options)
 }
 

@@ -78,6 +78,22 @@ fn relocate(failure: Failure, copy: &Path, original: &Path) -> Failure {
     }
 }
 
+/// The same for a file that was merged with the settings. Its line numbers are those of neither source, and are left out.
+fn name_sources(problem: &str, merged: &Path, original: &Path) -> String {
+    let Some((before, after)) = problem.split_once(&*merged.to_string_lossy()) else {
+        return problem.to_owned();
+    };
+    let is_digit = |c: char| c.is_ascii_digit();
+    let line = after.strip_prefix(':').filter(|rest| rest.starts_with(is_digit));
+    let after = line.map_or(after, |rest| rest.trim_start_matches(is_digit));
+    format!(
+        "{before}{} merged with {}{}",
+        original.display(),
+        settings::FILE,
+        name_sources(after, merged, original)
+    )
+}
+
 /// A role whose files still go by their names.
 struct Draft<'a> {
     host: &'a str,
@@ -167,11 +183,13 @@ impl<'a> Draft<'a> {
 
         source::write_dir(&self.copy, &self.role.files)?;
         let file = self.copy.join(name);
-        let mut origin = self.source.join(name);
-        if !settings.table.is_empty() {
-            origin.as_mut_os_string().push(format!(" merged with {}", settings::FILE));
-        }
-        Config::load_without_environment(&file).map_err(|failure| relocate(failure, &file, &origin))
+        let origin = self.source.join(name);
+        Config::load_without_environment(&file).map_err(|failure| match failure {
+            Failure::Config(problems) if !settings.table.is_empty() => {
+                Failure::Config(problems.iter().map(|text| name_sources(text, &file, &origin)).collect())
+            }
+            other => relocate(other, &file, &origin),
+        })
     }
 
     fn add_database(&mut self, settings: &Settings, topology: Option<&Topology>) -> Result<(), Failure> {

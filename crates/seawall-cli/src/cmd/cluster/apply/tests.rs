@@ -210,6 +210,7 @@ fn bad_settings_are_refused_before_any_connection() {
     let cluster = Cluster::with_backups();
     for (text, part) in [
         ("feed.sign_upp = 'closed'", "sign_upp"),
+        ("feed.sign_upp = 'closed'", "merged with settings.toml)"),
         ("[feed", "settings.toml:1"),
         ("up.advertise = 'x'", "set it in each HOST/seawall.toml"),
         ("backup.identity_file = 'ca.key'", "cannot be sent"),
