@@ -57,6 +57,14 @@ struct Situation<'a> {
 
 impl<'a> Situation<'a> {
     fn explain(&self) -> Option<&'static str> {
+        // A fault is no reason to blame the client, which would then give up.
+        let error = self.request.error.as_deref().unwrap_or_default();
+        let blames_client = error.starts_with("status 4")
+            && !["408", "429"].iter().any(|code| error.contains(&format!("status {code}")));
+        if blames_client && !self.record.loss_allowed.iter().any(|loss| loss.overlaps(self.span)) {
+            return None;
+        }
+
         let system = self.request.system;
         let uses_database = system != System::Registry && self.record.topology != Topology::OneMachine;
         let rules = [

@@ -61,5 +61,11 @@ fn missed_failure<'a>(record: &Record, status: &Status, client: &[&'a Request]) 
         Vec::from_iter(client.iter().copied().filter(|request| status.says_serving() && counts(request)));
     let mut outages = failures.chunk_by(|a, b| b.start <= a.end + OUTAGE_GAP);
     let outage = outages.find(|outage| outage[outage.len() - 1].start >= status.span.end)?;
-    (outage[0].start + UNNOTICED_MAX <= status.span.start).then_some(outage[0])
+    let before = outage.iter().rfind(|request| request.start <= status.span.start)?;
+    let after = outage.iter().find(|request| request.start >= status.span.end)?;
+
+    // The client may have been served between one event and the next.
+    let pause = Span { start: before.start, end: after.end };
+    let is_new_outage = record.events().any(|played| pause.contains(played.span.start));
+    (!is_new_outage && outage[0].start + UNNOTICED_MAX <= status.span.start).then_some(outage[0])
 }

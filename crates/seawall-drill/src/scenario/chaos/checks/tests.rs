@@ -90,6 +90,10 @@ fn failures_are_judged_by_their_time_and_length() {
     assert_eq!(missed(|record| fail(record, 134..150)), [Check::StatusTruth]);
     assert_eq!(missed(|record| fail(record, 140..151)), [Check::Recovery]);
     assert_eq!(missed(|record| fail(record, 195..196)), [Check::Untouched]);
+    assert_eq!(
+        missed(|record| record.history.requests[9].error = Some("status 401".to_owned())),
+        [Check::Untouched]
+    );
     assert_eq!(missed(|record| (0..10).for_each(|n| fail(record, 3 * n..3 * n + 1))), [Check::StatusTruth]);
     assert_eq!(
         missed(|record| record.history.requests[160 * System::ALL.len()].is_stale = true),
@@ -104,6 +108,15 @@ fn status_must_fail_in_an_outage_and_show_full_redundancy_at_the_end() {
         record.samples.statuses[15..90].iter_mut().for_each(|status| status.is_success = false);
     };
     assert_eq!(missed(reported), []);
+    let served_until_the_next_fault = |record: &mut Record| {
+        reported(record);
+        fail(record, 93..94);
+        record.samples.statuses[93].is_success = false;
+        let events = &mut record.rounds[0].events;
+        events.push(PlayedEvent { span: span(93, 94), ..events[0].clone() });
+    };
+    assert_eq!(missed(served_until_the_next_fault), []);
+
     let finding = "no redundancy: a standby is down".to_owned();
     assert_eq!(missed(|record| record.samples.statuses[190].findings.push(finding)), [Check::StatusGreen]);
 }
