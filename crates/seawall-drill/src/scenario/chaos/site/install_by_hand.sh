@@ -14,7 +14,7 @@ for host; do
 chown -R seawall: /etc/seawall
 install -d -o seawall -g seawall -m 711 /srv/shared/backups /srv/shared/files
 if [ -d /etc/patroni ]; then
-    pg_dropcluster --stop "$(ls /etc/postgresql)" main
+    for version in $(ls /etc/postgresql); do pg_dropcluster --stop "$version" main; done
     chown -R postgres: /etc/patroni
     install -d -o postgres -g postgres -m 700 /srv/shared/backups/postgres
 fi
