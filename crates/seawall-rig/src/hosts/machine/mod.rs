@@ -174,12 +174,16 @@ impl Machine {
         program::output(&format!("ssh {}", self.host.name()), &mut ssh)
     }
 
-    /// Has the effect of `apt-get install postgresql patroni pgbackrest`.
+    /// Has the effect of `apt-get install postgresql patroni pgbackrest`. A fallible machine does not get the
+    /// package's own server, which would take most of the time of each reinstallation.
     pub fn install_postgres(&self) -> Result<(), RigError> {
         for program in [POSTGRES, PATRONI, PGBACKREST] {
             program.find()?;
         }
         self.run(include_str!("postgres.sh"))?;
+        if self.state().disk.is_none() {
+            self.run(include_str!("package_server.sh"))?;
+        }
         self.sync()
     }
 
