@@ -22,10 +22,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seawall_policy::{Mono, Rng, Wall};
+use seawall_policy::{Mono, Rng};
 use tokio::sync::oneshot;
 
 use crate::files::ShardLocation;
+use crate::housekeeping::{Ages, Cutoffs};
 use crate::job_state::JobState;
 use crate::limits;
 use crate::queue::TakeResult;
@@ -161,10 +162,10 @@ impl Engine {
     }
 
     /// Deletes some expired rows and returns their number.
-    fn delete_expired(&mut self, epoch: Epoch, wall: Wall) -> usize {
+    fn delete_expired(&mut self, epoch: Epoch, cutoffs: &Cutoffs) -> usize {
         match self {
-            Engine::Sqlite(connection) => connection.delete_expired(epoch, wall),
-            Engine::Postgres(connection) => connection.delete_expired(epoch, wall),
+            Engine::Sqlite(connection) => connection.delete_expired(epoch, cutoffs),
+            Engine::Postgres(connection) => connection.delete_expired(epoch, cutoffs),
         }
     }
 
@@ -187,6 +188,7 @@ pub(crate) struct Writer {
     /// After a slow housekeeping step, the next waits for this time or for enough writes to need it.
     housekeeping_rest_until: Mono,
     batches_since_housekeeping: usize,
+    ages: Ages,
     gather: Gather,
 }
 
@@ -199,6 +201,7 @@ impl Writer {
             has_expired_rows: false,
             housekeeping_rest_until: Mono(0),
             batches_since_housekeeping: 0,
+            ages: Ages::default(),
             gather: Gather::default(),
         }
     }
@@ -219,6 +222,7 @@ impl Writer {
             // A panic loses only the current jobs; their callers see an unknown outcome.
             let round = AssertUnwindSafe(|| {
                 self.write(jobs);
+                self.ages.record(started, *core.newest.borrow());
                 self.delete_expired();
             });
             if catch_unwind(round).is_err() {
@@ -260,7 +264,7 @@ impl Writer {
             return;
         }
         let epoch = Epoch(self.core.epoch.load(Ordering::Acquire));
-        let rows = self.engine.delete_expired(epoch, self.core.clock.wall());
+        let rows = self.engine.delete_expired(epoch, &Cutoffs::at(self.core.clock.wall(), &self.ages));
         self.batches_since_housekeeping = 0;
         // During a move or split, each deleted row is also a change to copy. At full speed, the deletions after a
         // bulk import would outrun the copy, which would then block the writers to catch up.

@@ -565,7 +565,7 @@ async fn trimmed_changes_are_reported_as_missed() {
     assert_eq!(fixture.storage.cursor(0, "follower-x").await.unwrap(), Some(Position(1)));
     assert_eq!(fixture.storage.cursor(0, "follower-y").await.unwrap(), None);
     // Eight days exceeds the retention for any cursor. The store trims once a second.
-    fixture.clock.advance_wall(Duration::from_secs(8 * 24 * 3600));
+    fixture.clock.advance(Duration::from_secs(8 * 24 * 3600));
     for time in 2..1000 {
         fixture.write(add(a, LIKES, b, time)).await;
         if let ChangeBatch::Missed { now } = fixture.storage.changes(0, Position(1), 10).await.unwrap() {

@@ -59,9 +59,11 @@ pub(crate) const MIN_CURSOR: Sql = Sql { name: "the slowest cursor", text: "SELE
 pub(crate) const OLDEST_EVENTS: Sql =
     Sql { name: "the first events", text: "SELECT seq, at FROM sw_log ORDER BY seq LIMIT $1" };
 
-/// Whether any idempotency key is older than `$1`.
-pub(crate) const HAS_EXPIRED_KEY: Sql =
-    Sql { name: "an old key", text: "SELECT 1 FROM sw_idem WHERE at < $1 LIMIT 1" };
+/// Whether the oldest idempotency key is older than `$1`, and not after the position `$2`.
+pub(crate) const HAS_EXPIRED_KEY: Sql = Sql {
+    name: "an old key",
+    text: "SELECT 1 FROM (SELECT seq FROM sw_idem WHERE at < $1 ORDER BY at LIMIT 1) AS k WHERE seq <= $2",
+};
 
 /// Marks events up to `$1` as deleted. Also checks the epoch (`$2`), so that a fenced writer deletes nothing.
 pub(crate) const TRIM: Sql = Sql {
@@ -73,9 +75,9 @@ pub(crate) const TRIM: Sql = Sql {
 pub(crate) const DELETE_EVENTS: Sql =
     Sql { name: "delete events", text: "DELETE FROM sw_log WHERE seq <= $1" };
 
-/// Deletes the oldest keys, at most `$2` of them.
+/// Deletes the oldest keys, at most `$2` of them, except those after the position `$3`.
 pub(crate) const DELETE_KEYS: Sql = Sql {
     name: "delete keys",
     text: "DELETE FROM sw_idem WHERE (hk, key) IN
-               (SELECT hk, key FROM sw_idem WHERE at < $1 ORDER BY at LIMIT $2)",
+               (SELECT hk, key FROM sw_idem WHERE at < $1 ORDER BY at LIMIT $2) AND seq <= $3",
 };

@@ -342,6 +342,21 @@ async fn idempotency_key_expires_after_a_day(e: &Engine) {
     assert_eq!(e.counter().await, 2);
 }
 
+async fn wall_clock_alone_expires_no_key_and_no_unconsumed_event(e: &Engine) {
+    let count_once = || with_key(batch(vec![count()]), 1, 10);
+    e.commit(count_once()).await;
+    let consumed = e.commit(with_events(insert(1), &["one"])).await;
+    e.commit(with_events(insert(2), &["two"])).await;
+    committed_at(&e.shard().cursor_save("follower", consumed).await);
+
+    e.clock.advance_wall(Duration::from_secs(40 * 24 * 3600));
+    e.clock.advance(Duration::from_secs(120));
+    e.commit(insert(3)).await;
+    until_trimmed(e, Position(0), consumed).await;
+    assert_eq!(e.events(consumed).await.len(), 1);
+    assert!(is_replay(&e.write(count_once()).await));
+}
+
 async fn batch_rejected_at_deadline_never_commits(e: &Engine) {
     e.commit(insert(-2)).await;
     // Deadlines spread around the duration of a commit.
@@ -389,6 +404,9 @@ pub(crate) const CASES: &[(&str, Case<Engine>)] = &[
     ("consumed_events_are_deleted_soon", |e| Box::pin(consumed_events_are_deleted_soon(e))),
     ("batch_rejected_at_deadline_never_commits", |e| Box::pin(batch_rejected_at_deadline_never_commits(e))),
     ("idempotency_key_expires_after_a_day", |e| Box::pin(idempotency_key_expires_after_a_day(e))),
+    ("wall_clock_alone_expires_no_key_and_no_unconsumed_event", |e| {
+        Box::pin(wall_clock_alone_expires_no_key_and_no_unconsumed_event(e))
+    }),
 ];
 
 #[test]

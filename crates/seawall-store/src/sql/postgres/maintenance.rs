@@ -98,7 +98,7 @@ pub(super) fn delete_expired(
     deadline: Mono,
 ) -> Result<usize, Abort> {
     let first = |n: usize| call(&statements::OLDEST_EVENTS, vec![Value::Int(n as i64)]);
-    let old_key = call(&statements::HAS_EXPIRED_KEY, vec![cutoffs.keys.into()]);
+    let old_key = call(&statements::HAS_EXPIRED_KEY, vec![cutoffs.keys.into(), cutoffs.position.into()]);
     let cursor = call_no_args(&statements::MIN_CURSOR);
     let calls = [call_no_args(&BEGIN_READ), cursor, first(1), old_key, call_no_args(&END_READ)];
     let results = session.run_all(&calls, deadline)?;
@@ -118,7 +118,10 @@ pub(super) fn delete_expired(
     let calls = [
         call(&statements::TRIM, vec![last.clone(), epoch.to_sql().into()]),
         call(&statements::DELETE_EVENTS, vec![last]),
-        call(&statements::DELETE_KEYS, vec![cutoffs.keys.into(), Value::Int(rows_max as i64)]),
+        call(
+            &statements::DELETE_KEYS,
+            vec![cutoffs.keys.into(), Value::Int(rows_max as i64), cutoffs.position.into()],
+        ),
     ];
     let deleted = session.run_all(&calls, deadline)?;
     match session.commit(deadline) {

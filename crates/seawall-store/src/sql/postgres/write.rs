@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall_policy::{Mono, Rng, Wall};
+use seawall_policy::{Mono, Rng};
 
 use super::budget::Access;
 use super::database::Database;
@@ -301,12 +301,12 @@ impl WriteConnection {
         Vec::new()
     }
 
-    pub(crate) fn delete_expired(&mut self, epoch: Epoch, wall: Wall) -> usize {
+    pub(crate) fn delete_expired(&mut self, epoch: Epoch, cutoffs: &Cutoffs) -> usize {
         let now = self.core.clock.now();
         if !self.housekeeping.is_due(now) {
             return 0;
         }
-        let deleted = self.try_delete_expired(epoch, wall).unwrap_or_else(|abort| {
+        let deleted = self.try_delete_expired(epoch, cutoffs).unwrap_or_else(|abort| {
             match abort {
                 Abort::TimedOut => self.core.record_write_failure(&NO_RESPONSE),
                 // The next write follows the shard, and the next check finds the lock free.
@@ -321,14 +321,14 @@ impl WriteConnection {
         deleted
     }
 
-    fn try_delete_expired(&self, epoch: Epoch, wall: Wall) -> Result<usize, Abort> {
+    fn try_delete_expired(&self, epoch: Epoch, cutoffs: &Cutoffs) -> Result<usize, Abort> {
         let deadline = || self.core.clock.now() + limits::GROUP_TIME_MIN;
         // Writes report a server that is down.
         let Ok((mut session, is_new)) = self.checkout(deadline()) else { return Ok(0) };
         if is_new && forward::should_return_to_file(&self.core, &self.location, false) {
             return Ok(0);
         }
-        let deleted = maintenance::delete_expired(&mut session, epoch, &Cutoffs::at(wall), deadline())?;
+        let deleted = maintenance::delete_expired(&mut session, epoch, cutoffs, deadline())?;
         session.release();
         Ok(deleted)
     }

@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rusqlite::Connection;
-use seawall_policy::{Rng, Wall};
+use seawall_policy::Rng;
 
 use super::checkpoint::{AUTOMATIC_FRAMES, Checkpointer};
 use super::{configure, connect, is_busy, is_read_only, with_advice};
 use crate::archive::descriptors::{self, FileId};
 use crate::files::ShardLocation;
-use crate::housekeeping;
+use crate::housekeeping::{self, Cutoffs};
 use crate::moving::forward;
 use crate::shard::Core;
 use crate::sql::schema::{PrepareError, is_retired};
@@ -102,9 +102,9 @@ impl WriteConnection {
         Ok(())
     }
 
-    pub(crate) fn delete_expired(&mut self, epoch: Epoch, wall: Wall) -> usize {
+    pub(crate) fn delete_expired(&mut self, epoch: Epoch, cutoffs: &Cutoffs) -> usize {
         let Some(connection) = &self.connection else { return 0 };
-        match housekeeping::step(connection, epoch, wall) {
+        match housekeeping::step(connection, epoch, cutoffs) {
             Ok(rows) => {
                 self.checkpointer.after_commit(connection, &self.path);
                 rows
