@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
-use seawall_policy::{Mono, Wall};
 use seawall_store::{Position, Rows, WriteOutcome};
 use serde_json::value::RawValue;
 
@@ -12,7 +12,7 @@ use super::actors::{AttemptError, Envelope, Exit};
 use super::decide::messages::ReplyTarget;
 use super::decide::{self, Plan, RowChange};
 use super::guild_actor::{ActorState, GuildActor};
-use super::limits::{NONCE_CHAIN_MAX, NONCE_TTL, WRITE_TIMEOUT};
+use super::limits::{NONCE_CHAIN_MAX, WRITE_TIMEOUT};
 use super::term::attempt_error;
 use super::writes;
 use crate::command::{CommandResponse, MessageFields};
@@ -67,6 +67,7 @@ impl GuildActor {
             return None;
         };
         let id = message.id;
+        self.term.nonce_ages.record(id, self.term.clock.now());
         self.reopen_direct().await;
         let key = storage::idempotency_key(self.target.hk, draft.key, b"message");
         let batch = writes::batch(&self.target, &plan, key, self.term.clock.wall(), false);
@@ -204,7 +205,7 @@ impl GuildActor {
         at: Position,
     ) -> Result<EarlierMessage, ApiError> {
         let id = ops::returned_id(rows, 0).ok_or(ApiError::Internal)?;
-        if is_older(id, self.term.clock.wall(), NONCE_TTL) {
+        if self.term.nonce_ages.has_expired(id, &*self.term.clock) {
             return Ok(EarlierMessage::Expired(next_key(draft.key, id)));
         }
         let found = self.term.storage.message(self.target.location, draft.channel, id, draft.author).await?;
@@ -252,11 +253,6 @@ enum EarlierMessage {
     Same(CommandResponse),
     /// A message whose nonce has expired. Holds the next key to try.
     Expired([u8; 16]),
-}
-
-fn is_older(id: Id, now: Wall, age: Duration) -> bool {
-    let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-    now.0.saturating_sub(id.time().0) > age
 }
 
 /// Derives a new idempotency key from `key` and the message that used it. The store keeps keys longer than

@@ -30,6 +30,7 @@ mod interest;
 pub mod limits;
 mod links;
 mod lookup_repair;
+mod nonces;
 mod pipeline;
 mod plan_bots;
 mod plan_threads;
@@ -63,6 +64,7 @@ pub(crate) use self::freshness::mark_stale;
 pub use self::interest::Interest;
 use self::limits::Limits;
 pub(crate) use self::lookup_repair::repair_lookups;
+use self::nonces::NonceAges;
 use self::term::Metrics;
 use self::terms::Terms;
 use crate::id::IdGenerator;
@@ -88,6 +90,7 @@ struct Shared {
     /// False in a copy of a backup, where retention would delete what the user came to see.
     runs_cleanup: bool,
     id_generator: Mutex<IdGenerator>,
+    nonce_ages: NonceAges,
     actor_count: AtomicUsize,
     publisher: Publisher,
     /// Wakes the clean-up jobs.
@@ -138,6 +141,7 @@ pub(crate) async fn join(
             panic_failpoint: host.plants.has("panic"),
             runs_cleanup: !host.node().is_isolated,
             id_generator: Mutex::new(IdGenerator::new(0)),
+            nonce_ages: NonceAges::default(),
             actor_count: AtomicUsize::new(0),
             publisher: Publisher::new(),
             cleanup_wake: watch::Sender::new(()),

@@ -118,7 +118,18 @@ async fn nonce_expires_after_ten_minutes() {
         let retry = p.submit(nonce_request(ada, channel, "1")).await;
         assert_eq!((first.replayed, retry.replayed, id(&body(&first))), (false, true, id(&body(&retry))));
         sent.push(id(&body(&first)));
+
         p.clock.advance_wall(Duration::from_secs(601));
+        assert!(
+            p.submit(nonce_request(ada, channel, "1")).await.replayed,
+            "a step of the clock expires nothing"
+        );
+        p.clock.advance_monotonic(Duration::from_secs(601));
+        eventually("the process has its lease again", async || {
+            let change = ChannelFields { rate_limit_per_user: Some(0), ..ChannelFields::default() };
+            p.as_user(ada, Command::UpdateChannel { channel, change }).await.is_ok()
+        })
+        .await;
     }
     assert_eq!(history(&p, guild, channel).await, sent);
     // Slow mode would reject a new message, but a retry returns the original.
