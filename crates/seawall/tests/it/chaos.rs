@@ -25,7 +25,16 @@ fn short_seed_on_one_machine_keeps_the_data_safe() {
     needs!(MACHINES, DISK, FAKETIME, NFTABLES, POSTGRES);
     let dir = tempfile::tempdir().unwrap();
     let html = dir.path().join("chaos.html");
-    let output = chaos(&["--seed", "1", "--quick", "--json", "--report", html.to_str().unwrap()]);
+    // A stalled disk would block other tests' `sync`, and most actions copy the whole debug binary.
+    let schedule = stdout_of(&chaos(&["--seed", "581", "--quick", "--dry-run"]));
+    let kinds: Vec<&str> = schedule.lines().filter_map(|line| line.split('"').nth(3)).collect();
+    assert_eq!(
+        kinds,
+        ["seawall", "seawall", "revoke", "power-cut", "silence", "erase"],
+        "choose another seed"
+    );
+
+    let output = chaos(&["--seed", "581", "--quick", "--json", "--report", html.to_str().unwrap()]);
 
     let report: Report = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     for measure in SAFETY {
