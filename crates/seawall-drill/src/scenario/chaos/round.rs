@@ -43,6 +43,12 @@ impl Player<'_> {
                 self.note(&format!("round {number} of {}", rounds.len()));
                 self.play_round(round, record).await?;
             }
+
+            // A short schedule leaves the clients little time between its faults.
+            let deadline = self.now() + WAIT_MAX;
+            while !self.workload.has_enough_operations() && self.now() < deadline {
+                sleep(POLL_INTERVAL).await;
+            }
             Ok(())
         };
         tokio::select! {

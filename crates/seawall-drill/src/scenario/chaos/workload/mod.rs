@@ -32,6 +32,7 @@ use self::items::Items;
 use self::pool::Pool;
 use self::roles::Role;
 use self::users::Users;
+use super::record::Findings;
 use super::site::{Access, Site};
 use crate::scenario::{DrillError, RunContext};
 
@@ -150,6 +151,13 @@ impl Workload {
         let waiting = roles.iter().find(|role| !role.is_among(&successes))?;
         let via = waiting.via.as_ref().map_or("any host", |host| host.name());
         Some(format!("{}: no recent response through {via}", waiting.system.name()))
+    }
+
+    /// Whether the checkers have enough operations of every kind.
+    pub(super) fn has_enough_operations(&self) -> bool {
+        let mut findings = Findings::default();
+        checks::require_enough_operations(&lock(&self.shared.history), &mut findings);
+        findings.unmeasured.is_empty()
     }
 
     /// Revokes a registry token, a key of links, and a user's token in chat and in the feed.

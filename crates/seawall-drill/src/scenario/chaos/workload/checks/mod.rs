@@ -7,7 +7,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-use super::history::{Operation, Outcome, Request, State, Subject, System};
+use super::history::{History, Operation, Outcome, Request, State, Subject, System};
 use crate::scenario::chaos::record::{Check, Findings, Record, Span};
 use crate::scenario::chaos::schedule::{Action, Kind};
 
@@ -43,17 +43,16 @@ pub(in crate::scenario::chaos) fn check(record: &Record) -> Findings {
             }
         }
     }
-    require_enough_operations(record, &mut findings);
+    require_enough_operations(history, &mut findings);
     findings
 }
 
-fn require_enough_operations(record: &Record, findings: &mut Findings) {
+pub(super) fn require_enough_operations(history: &History, findings: &mut Findings) {
     let mut require = |checks: &[Check], count: usize, min: usize, what: &str| {
         for &check in checks.iter().filter(|_| count < min) {
             findings.not_measured(check, format!("only {count} {what} could be checked"));
         }
     };
-    let history = &record.history;
     for system in System::ALL {
         let counts = |r: &&Request| r.system == system && r.outcome == Outcome::Committed && !r.is_stale;
         let count =
