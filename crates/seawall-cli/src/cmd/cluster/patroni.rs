@@ -21,6 +21,8 @@ use crate::exit::Failure;
 
 const TEMPLATE: &str = include_str!("patroni.yml");
 const BOOTSTRAP: &str = include_str!("bootstrap.yml");
+pub(super) const ARCHIVE_GET_NAME: &str = "archive-get.sh";
+pub(super) const ARCHIVE_GET: &str = include_str!("archive-get.sh");
 const FAILOVER: &str = include_str!("failover.yml");
 
 /// In the operator's directory: the parent of the database hosts' directories, and `USER:PASSWORD` for the REST API.
@@ -44,7 +46,7 @@ const ARCHIVE: &str = r#"        archive_mode: "on"
         archive_command: "{pgbackrest} archive-push %p"
         archive_timeout: 60
       recovery_conf:
-        restore_command: '{pgbackrest} archive-get %f "%p"'
+        restore_command: {restore_command}
 "#;
 
 /// How to reach the REST API of a cluster's Patroni.
@@ -194,6 +196,9 @@ impl<'a> Patroni<'a> {
             self.password
         );
         directory::write(&dir.join("bootstrap.sql"), sql)?;
+        if self.backup_url.is_some() {
+            directory::write(&dir.join(ARCHIVE_GET_NAME), ARCHIVE_GET)?;
+        }
         directory::write_public(&dir.join(CA_CERTIFICATE), self.authority.certificate()).map(|()| dir)
     }
 
@@ -221,6 +226,10 @@ impl<'a> Patroni<'a> {
                     "pgbackrest",
                     format!("pgbackrest --config={work_dir}/pgbackrest.conf --stanza={data_name}"),
                 ),
+                (
+                    "restore_command",
+                    restore_command(&Path::new(&work_dir).join("pgbackrest.conf"), data_name),
+                ),
                 ("scope", server.scope.into()),
                 ("api_port", api_port.to_string()),
                 ("port", port.to_string()),
@@ -239,6 +248,11 @@ impl<'a> Patroni<'a> {
         host::set(&mut table, "backup.url", url)?;
         write_backup_config(&dir.join(backup), table, host)
     }
+}
+
+/// The way back for a standby that fell behind, as YAML. `config` is pgBackRest's.
+pub(super) fn restore_command(config: &Path, stanza: &str) -> String {
+    format!("'/bin/sh /etc/patroni/{ARCHIVE_GET_NAME} {} {stanza} %f \"%p\"'", config.display())
 }
 
 /// `[backup.postgres]` for the server with this stanza.

@@ -233,12 +233,14 @@ impl<'a> Draft<'a> {
             if ARCHIVE_KEYS.iter().any(|key| settings::get(&settings.table, key).is_some()) {
                 self.configure_archiving(file, &config)?;
             }
+            self.configure_recovery(file, &config)?;
         } else if settings::get(&settings.table, "backup.url").is_some() {
             let keys = patroni::backup_keys(&format!("{}{suffix}", patroni::SCOPE), data_dir)?;
             patroni::write_backup_config(&self.copy.join(&name), keys, self.host)?;
             self.role.files.insert(name.clone(), source::read_file(&self.copy.join(&name))?);
             let config = self.add_config(&name, self.table(&name)?, settings)?;
             self.configure_archiving(file, &config)?;
+            self.configure_recovery(file, &config)?;
         } else {
             return Ok(());
         }
@@ -264,18 +266,24 @@ impl<'a> Draft<'a> {
             text = yaml::remove(&text, &format!("postgresql.parameters.{key}"));
             text = yaml::append(&text, "postgresql.parameters", &format!("    {key}: \"{value}\"\n"))?;
         }
-
-        // The way back for a standby that fell behind.
-        if !yaml::has(&text, "postgresql.recovery_conf") {
-            let postgres = &config.backup.postgres;
-            let lines = format!(
-                "  recovery_conf:\n    restore_command: 'pgbackrest --config={} --stanza={} archive-get %f \"%p\"'\n",
-                postgres.config_file().display(),
-                postgres.stanza
-            );
-            text = yaml::append(&text, "postgresql", &lines)?;
-        }
         self.role.files.insert(file.to_owned(), text.into());
+        Ok(())
+    }
+
+    /// Sets `restore_command`, unless the cluster was created with this one or the file has the user's.
+    fn configure_recovery(&mut self, file: &str, config: &Config) -> Result<(), Failure> {
+        self.role
+            .files
+            .entry(patroni::ARCHIVE_GET_NAME.into())
+            .or_insert_with(|| patroni::ARCHIVE_GET.into());
+
+        let postgres = &config.backup.postgres;
+        let command = patroni::restore_command(&postgres.config_file(), &postgres.stanza);
+        let text = self.text(file)?;
+        if !text.contains(&command) && !yaml::has(&text, "postgresql.recovery_conf") {
+            let lines = format!("  recovery_conf:\n    restore_command: {command}\n");
+            self.role.files.insert(file.to_owned(), yaml::append(&text, "postgresql", &lines)?.into());
+        }
         Ok(())
     }
 }

@@ -154,7 +154,23 @@ fn archive_settings_reach_patroni() {
         let text = str::from_utf8(&host.roles[1].files["/etc/patroni/config.yml"]).unwrap();
         let get = |key| crate::cmd::cluster::yaml::get(text, key).unwrap();
         assert_eq!(get("postgresql.parameters.archive_timeout"), "5");
-        assert!(get("postgresql.recovery_conf.restore_command").contains("--stanza=other archive-get"));
+        assert!(get("postgresql.recovery_conf.restore_command").contains("pgbackrest.conf other %f"));
+    }
+}
+
+#[test]
+fn an_archive_is_skipped_only_if_it_does_not_respond() {
+    // The results of pgBackRest's calls, and the exit codes of two requests.
+    for (results, expected) in
+        [("0 1", [0, 1]), ("1 0", [1, 0]), ("124 1 0 0", [0, 0]), ("124 137 0", [1, 1])]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("results"), results).unwrap();
+        let timeout = "timeout() { read -r next rest <results; echo $rest >results; return $next; }";
+        let script = format!("{timeout}\n{}", crate::cmd::cluster::patroni::ARCHIVE_GET);
+        let mut shell = std::process::Command::new("sh");
+        shell.current_dir(&dir).args(["-c", &script, "sh", "config", "stanza", "file", "destination"]);
+        assert_eq!([(); 2].map(|()| shell.status().unwrap().code().unwrap()), expected, "{results}");
     }
 }
 
