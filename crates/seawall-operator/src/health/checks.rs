@@ -28,8 +28,8 @@ macro_rules! checks {
 
 checks! {
     INSTANCE_DOWN = "instance-down", Always,
-        "Start `seawall up` there, or read its log. For a host that is lost, run `seawall cluster replace OLD \
-         NEW`.";
+        "Read its log, and start `seawall up` there; `seawall cluster apply` installs and starts a cluster's hosts. \
+         For a host that is lost, run `seawall cluster replace OLD NEW`.";
     INSTANCE_DEGRADED = "instance-degraded", IfDataAtRisk,
         "Repair the cause that it names. See docs/troubleshooting.md.";
     INSTANCE_UNKNOWN = "instance-unknown", IfDataAtRisk,
@@ -49,9 +49,11 @@ checks! {
     REGISTRY_MEMBER_FAILED = "registry-member-failed", AsProblem,
         "Start it. If it is lost, run `seawall cluster replace OLD NEW` or `seawall cluster remove HOST`.";
     REGISTRY_QUORUM = "registry-quorum", IfDataAtRisk,
-        "Stop no other host. Start the missing voters, or add one with `seawall cluster add HOST`.";
+        "Stop no other host. Start the missing voters with `seawall cluster apply`, or add one with `seawall \
+         cluster add HOST`.";
     DATABASE_UNKNOWN = "database-unknown", IfDataAtRisk,
-        "Pass the hosts' configuration with `--config`, on a machine that reaches PostgreSQL.";
+        "If the primary has just failed, wait for the failover and ask again. Otherwise pass the hosts' \
+         configuration with `--config`, on a machine that reaches PostgreSQL.";
     DATABASE_NO_PRIMARY = "database-no-primary", IfDataAtRisk,
         "Start PostgreSQL or promote a standby. With Patroni, `patronictl list` and its log say what it waits \
          for.";
@@ -60,7 +62,8 @@ checks! {
     DATABASE_ONE_COPY = "database-one-copy", IfDataAtRisk,
         "Start a standby. With synchronous replication, commits wait until then.";
     DATABASE_STANDBY = "database-standby", IfDataAtRisk,
-        "Start it, and check its log, disk and network. If it cannot catch up, run `patronictl reinit`.";
+        "Start it, as `seawall cluster apply` does, and check its log, disk and network. If it cannot catch up, \
+         run `patronictl reinit`.";
     DATABASE_WRITES_HELD = "database-writes-held", IfDataAtRisk,
         "Run `seawall region status`, and repair the link to that region or its standbys.";
     BACKUP_FAILING = "backup-failing", Always,

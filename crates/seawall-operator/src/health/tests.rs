@@ -181,6 +181,7 @@ const CASES: &[(Fault, &str, Verdict, u8)] = {
         (|f| (1..3).for_each(|host| f.stop_standby(host)), "database-one-copy database-standby", DataAtRisk, 1),
         (|f| (1..3).for_each(|host| f.hide_postgres(host)), "database-standby", WithoutRedundancy, 0),
         (|f| (0..3).for_each(|host| f.hide_postgres(host)), "database-unknown", Unknown, 0),
+        (|f| { f.cluster().members[2].voter = false; f.hide_postgres(0) }, "registry-quorum database-unknown", Unknown, 0),
         (|f| f.0.databases.clear(), "database-unknown", Unknown, 0),
         (Fixture::stop_primary, "database-no-primary", Failing, 0),
         (|f| f.postgres(1).is_standby = false, "database-two-primaries", DataAtRisk, 1),

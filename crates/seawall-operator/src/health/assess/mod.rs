@@ -8,7 +8,7 @@ mod settings;
 
 use std::cmp::Reverse;
 
-use super::checks::{Check, Exit};
+use super::checks::{Check, DATABASE_UNKNOWN, Exit};
 use super::{Assessment, Finding, Level, Observation, Verdict};
 
 #[derive(Default)]
@@ -33,9 +33,12 @@ pub fn assess(seen: &Observation, ignore: &[String]) -> Assessment {
     let (ignored, findings): (Vec<_>, Vec<_>) =
         found.0.into_iter().partition(|finding| is_ignored(finding, ignore));
 
+    // For some seconds after a primary has lost power, its standbys still count as replicating.
+    let may_lack_primary = findings.iter().any(|finding| finding.check.code == DATABASE_UNKNOWN.code);
     let verdict = match findings.first().map(|finding| finding.level) {
         Some(Level::Failing) => Verdict::Failing,
         Some(Level::DataAtRisk) => Verdict::DataAtRisk,
+        _ if may_lack_primary => Verdict::Unknown,
         Some(Level::NoRedundancy) => Verdict::WithoutRedundancy,
         Some(Level::Unknown) => Verdict::Unknown,
         _ if seen.cluster.instances.is_empty() => Verdict::Unknown,
