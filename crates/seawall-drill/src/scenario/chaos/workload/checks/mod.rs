@@ -64,8 +64,9 @@ pub(super) fn require_enough_operations(history: &History, findings: &mut Findin
         require(&[Check::StaleRead], count(Operation::Read), OPERATIONS_MIN, &format!("reads in {name}"));
     }
 
-    let deliveries = history.sessions.iter().map(|session| session.deliveries.len()).sum();
-    require(&[Check::ChatOrder], deliveries, OPERATIONS_MIN, "deliveries");
+    let deliveries =
+        history.requests.iter().filter(|r| r.operation == Operation::Deliver && r.error.is_none());
+    require(&[Check::ChatOrder], deliveries.count(), OPERATIONS_MIN, "deliveries");
     let uses = history.all_requests().filter(|r| r.operation == Operation::Read && is_credential(r));
     let refusals = uses.filter(|request| request.state == Some(State::Absent)).count();
     require(&[Check::Revoked], refusals, OPERATIONS_MIN, "uses of revoked credentials");
