@@ -75,7 +75,8 @@ fn by_line(change: &Change<'_>, reloads: fn(&Line) -> bool) -> Option<Action> {
 fn keys_naming(name: &str, role: &Role, config: &str) -> Vec<String> {
     let text = role.files.get(config).and_then(|file| str::from_utf8(file).ok());
     let values = text.and_then(super::difference::flatten).unwrap_or_default();
-    values.into_iter().filter(|(_, value)| value.contains(name)).map(|(key, _)| key).collect()
+    let names_it = |value: &str| value.split(|c| !super::source::is_name_char(c)).any(|word| word == name);
+    values.into_iter().filter(|(_, value)| names_it(value)).map(|(key, _)| key).collect()
 }
 
 fn patroni_reloads(line: &Line) -> bool {

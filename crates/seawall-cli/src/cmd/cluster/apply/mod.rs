@@ -105,8 +105,9 @@ fn apply(dir: &Path, options: &Options) -> Result<(), Failure> {
     let mut history = History::read(dir)?;
     let ssh = Ssh::new(dir)?;
 
-    let surveys = on_each(&hosts, |host| Survey::take(&ssh, host, binary.is_some()))
-        .map_err(advise("Nothing was changed. To go on without a host, name the others."))?;
+    let surveys = on_each(&hosts, |host| Survey::take(&ssh, host, binary.is_some())).map_err(advise(
+        "Nothing was changed. `cluster apply` goes on without a host if you name the others.",
+    ))?;
     let plans: Vec<Plan<'_>> =
         hosts.iter().zip(&surveys).map(|(host, found)| Plan::new(host, found, binary.as_ref())).collect();
     plans.iter().for_each(|plan| show(plan, options.dry_run));

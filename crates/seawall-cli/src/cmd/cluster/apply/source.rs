@@ -12,7 +12,11 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Whether a host's record, which has a line of words for each file, can hold the name.
 pub(super) fn is_plain(name: &str) -> bool {
-    !name.starts_with(['.', '-']) && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-+@".contains(c))
+    !name.starts_with(['.', '-']) && name.chars().all(is_name_char)
+}
+
+pub(super) fn is_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "._-+@".contains(c)
 }
 
 pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, Failure> {

@@ -175,6 +175,19 @@ fn an_archive_is_skipped_only_if_it_does_not_respond() {
 }
 
 #[test]
+fn a_file_affects_only_the_keys_with_its_whole_name() {
+    let cluster = Cluster::with_backups();
+    cluster.write("s3-ca.pem", "");
+    cluster.write(settings::FILE, "backup.s3.ca_file = 's3-ca.pem'");
+    let found = installed(&cluster.first_host());
+    for (file, expected) in
+        [("patroni/a.test/ca.pem", ""), ("s3-ca.pem", "restart seawall, restart seawall-backup")]
+    {
+        assert_eq!(actions(&cluster.with_edit(file, "", "\n"), &found), expected, "{file}");
+    }
+}
+
+#[test]
 fn secrets_that_a_killed_command_has_staged_are_deleted() {
     let cluster = Cluster::with_backups();
     let killed = directory::Staging::new(cluster.0.path()).unwrap();
