@@ -28,12 +28,13 @@ impl Interrupt {
 
     /// Drops `work` at a signal.
     pub(super) async fn guard<T>(
-        mut self,
+        &self,
         work: impl Future<Output = Result<T, DrillError>>,
     ) -> Result<T, DrillError> {
+        let mut signals = self.0.clone();
         tokio::select! {
             biased;
-            _ = self.0.changed() => Err(DrillError::Interrupted),
+            _ = signals.changed() => Err(DrillError::Interrupted),
             result = work => result,
         }
     }

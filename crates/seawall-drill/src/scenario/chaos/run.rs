@@ -32,9 +32,10 @@ pub(super) fn run(schedule: &Schedule, options: &Options, clock: &Arc<dyn Clock>
     let network = Network::create_in(&ctx.dir, site::hosts(schedule.topology))?;
     let client =
         network.hosts().iter().find(|host| host.name() == site::CLIENT).expect("every topology has clients");
-    let result =
-        client.enter(|| crate::block_on(interrupt.clone().guard(Box::pin(play(&ctx, &network, schedule)))));
-    interrupt.check()?;
+    let result = client.enter(|| crate::block_on(Box::pin(play(&ctx, &network, schedule, &interrupt))));
+    if !matches!(result, Ok(Ok(Ok(_)))) {
+        interrupt.check()?;
+    }
 
     let kept = options.keep.as_ref().map(|_| ctx.dir.clone());
     let keep_logs = || kept.clone().or_else(|| logs::keep(network.hosts()));
@@ -60,7 +61,7 @@ pub(super) fn run(schedule: &Schedule, options: &Options, clock: &Arc<dyn Clock>
         write(&dir.join("run.json"), &serde_json::to_string(&run).expect("every map has names as keys"))?;
         progress(&format!("the schedule, the record and the logs are in {}", dir.display()));
     }
-    Ok(run)
+    interrupt.check().map(|()| run)
 }
 
 pub(super) fn not_started(schedule: &Schedule, error: &DrillError) -> Run {
@@ -69,23 +70,34 @@ pub(super) fn not_started(schedule: &Schedule, error: &DrillError) -> Run {
     run
 }
 
-async fn play(ctx: &RunContext, network: &Network, schedule: &Schedule) -> Result<Run, DrillError> {
-    let site = Site::install(ctx, network, schedule).await?;
-    let workload = Workload::start(ctx, &site).await?;
+async fn play(
+    ctx: &RunContext,
+    network: &Network,
+    schedule: &Schedule,
+    interrupt: &Interrupt,
+) -> Result<Run, DrillError> {
+    let site = interrupt.guard(Box::pin(Site::install(ctx, network, schedule))).await?;
+    let workload = interrupt.guard(Box::pin(Workload::start(ctx, &site))).await?;
     let observer = Observer::start(ctx, &site);
     let player = Player { ctx, site: &site, workload: &workload, observer, manual_steps: RefCell::default() };
 
     let mut run = Run::new(schedule);
     let Run { record, findings, .. } = &mut run;
-    let outcome = player.play(&schedule.rounds, record).await;
-    record.load.end = ctx.clock.now();
+    let outcome = interrupt.guard(Box::pin(player.play(&schedule.rounds, record))).await;
+    record.load.end = match outcome {
+        // The record lacks the events that explain the failures of an unfinished round.
+        Err(DrillError::Interrupted) => {
+            record.rounds.last().map_or(record.load.start, |round| round.span.end)
+        }
+        _ => ctx.clock.now(),
+    };
     record.samples = player.observer.samples();
     record.loss_allowed = [site.loss_allowed(), site.restores()].concat();
     drop(player);
     workload.stop().await?;
 
     let outcome = match outcome {
-        Ok(()) => audit(ctx, &site, &workload, findings).await,
+        Ok(()) => interrupt.guard(Box::pin(audit(ctx, &site, &workload, findings))).await,
         stopped => stopped,
     };
     record.history = workload.history();
