@@ -270,7 +270,9 @@ async fn restore_after_a_clean_stop_is_noticed_although_it_loses_only_the_last_c
 
     e.commit(increment(1)).await;
     // Closes the shard, and keeps the data directory.
-    e.set = e.files.open("other", 1, TABLES).unwrap();
+    let other = Engine::new(1);
+    e.set = other.set;
+    e.files = other.files;
     assert_ne!(history_after_restart(&e, &copy), 0);
 }
 
