@@ -124,7 +124,7 @@ async fn nonce_expires_after_ten_minutes() {
             p.submit(nonce_request(ada, channel, "1")).await.replayed,
             "a step of the clock expires nothing"
         );
-        p.clock.advance_monotonic(Duration::from_secs(601));
+        p.clock.advance(Duration::from_secs(601));
         eventually("the process has its lease again", async || {
             let change = ChannelFields { rate_limit_per_user: Some(0), ..ChannelFields::default() };
             p.as_user(ada, Command::UpdateChannel { channel, change }).await.is_ok()
