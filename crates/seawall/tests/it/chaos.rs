@@ -40,7 +40,7 @@ fn short_seed_on_one_machine_keeps_the_data_safe() {
     for measure in SAFETY {
         assert_eq!(report.verdict_of(measure), Verdict::Pass, "{measure}\n{}", report.table());
     }
-    assert_contains(&std::fs::read_to_string(html).unwrap(), &["power-cut", "lost writes"]);
+    assert_contains(&std::fs::read_to_string(html).unwrap(), &["power-cut", "write is lost"]);
 }
 
 #[test]
