@@ -184,7 +184,7 @@ impl Change for TokenChange {
             }
         }
 
-        // The check below compares two times. Taking both anew lets a repetition pass after the clock was set back.
+        // The check below compares two times. Renewing both lets a repetition pass after the clock was set back.
         for server in layout.servers()?.iter().filter(|_| phase == Phase::Use) {
             let unit = patroni::unit(server.file, layout.manifest.regions);
             let script = format!("touch '/etc/patroni/{}'\nhang_up '{unit}'", server.file);
