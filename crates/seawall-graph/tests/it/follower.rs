@@ -145,6 +145,7 @@ async fn other_writes_arrive_by_stream_or_ticket() {
     ticket.record(&leader.try_write(link(a, FOLLOWS, b, 5), None).await.unwrap(), wall);
     eventually("the changes are applied", async || {
         tailing.follower.cached_version(Key::List(b, FOLLOWED_BY)) == Some(Version(1))
+            && tailing.follower.cached_version(Key::List(a, FOLLOWS)) == Some(Version(1))
             && tailing.follower.cached_version(Key::Object(a)).is_none()
     })
     .await;
