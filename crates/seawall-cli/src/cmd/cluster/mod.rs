@@ -12,6 +12,7 @@ mod authority;
 mod database;
 mod directory;
 mod disk_report;
+mod gate;
 mod host;
 mod init;
 mod members;
@@ -79,6 +80,8 @@ pub(crate) enum Verb {
     Restore(restore::RestoreArgs),
     /// Pass Patroni's connections to a registry server that is ready; seawall-relay.service runs this
     Relay(relay::RelayArgs),
+    /// With two sites: start Patroni once it cannot create a second primary; its unit runs this
+    Gate(gate::GateArgs),
 }
 
 #[derive(Args)]
@@ -122,6 +125,7 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
         Verb::Replace(args) => members::replace(&args),
         Verb::Renew(args) => renew::run(&args),
         Verb::Relay(args) => relay::run(&args),
+        Verb::Gate(args) => gate::run(&args),
         Verb::RenewDatabase(args) => renewer::run(&args),
         Verb::Rotate(args) => rotate::run(&args),
         Verb::RotateStep => rotate::step::run(),

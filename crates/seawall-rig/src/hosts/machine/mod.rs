@@ -12,7 +12,7 @@ mod supervisor;
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -45,12 +45,6 @@ impl Machines {
         let shared_dir = admin.dir().join("shared");
         fs::create_dir_all(&shared_dir).map_err(RigError::io("create the shared directory"))?;
         Ok(Machines { admin: admin.clone(), ssh_dir, shared_dir })
-    }
-
-    /// Where [`Machines::SHARED_DIR`] is on the outer machine.
-    #[must_use]
-    pub fn shared_dir(&self) -> &Path {
-        &self.shared_dir
     }
 
     /// Boots `host` and waits for its sshd. It finds the files of an earlier boot.

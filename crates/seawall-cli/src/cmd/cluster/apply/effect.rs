@@ -1,7 +1,7 @@
 //! What a running unit needs for a changed file to take effect. Whatever is not known to reload, restarts.
 
 use super::difference::{Change, Line};
-use super::role::{Purpose, RESTART_DROP_IN, Role, UNIT_DIR, Unit};
+use super::role::{GATE_DROP_IN, Purpose, RESTART_DROP_IN, Role, UNIT_DIR, Unit};
 use crate::cmd::cluster::authority::CA_CERTIFICATE;
 use crate::cmd::cluster::{host, patroni};
 use crate::config::compare::reload_suffices;
@@ -41,10 +41,12 @@ impl Action {
 }
 
 pub(super) fn of(change: &Change<'_>, unit: &Unit, role: &Role) -> Option<Action> {
-    if change.path.starts_with(&format!("{UNIT_DIR}/{}", unit.name)) && change.name() != RESTART_DROP_IN {
+    let name = change.name();
+    if change.path.starts_with(&format!("{UNIT_DIR}/{}", unit.name))
+        && ![RESTART_DROP_IN, GATE_DROP_IN].contains(&name)
+    {
         return by_line(change, |_| false);
     }
-    let name = change.name();
     match &unit.purpose {
         Purpose::Seawall if name == host::CONFIG => by_line(change, |line| reload_suffices(&line.key)),
         Purpose::Seawall if RELOADED.contains(&name) => Some(Action::Reload),

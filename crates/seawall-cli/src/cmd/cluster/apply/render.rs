@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use seawall_operator::regions::topology::{self, Topology};
 use toml::Table;
 
-use super::role::{DIRECTORIES_DROP_IN, Files, Host, Kind, Purpose, RESTART_DROP_IN, Role, Server, Unit};
+use super::role::{
+    DIRECTORIES_DROP_IN, Files, GATE_DROP_IN, Host, Kind, Purpose, RESTART_DROP_IN, Role, Server, Unit,
+};
 use super::settings::{self, Settings};
 use super::source;
 use crate::cmd::cluster::directory::{self, Manifest, Staging};
-use crate::cmd::cluster::{host, members, patroni, yaml};
+use crate::cmd::cluster::{gate, host, members, patroni, yaml};
 use crate::config::{self, Config};
 use crate::exit::Failure;
 
@@ -198,12 +200,22 @@ impl<'a> Draft<'a> {
             let database = topology.map(|_| file.trim_end_matches(".yml"));
             let unit = patroni::unit(&file, topology.is_some());
             let server = self.server(&file, &unit)?;
+            if let Some(topology) = topology.filter(|topology| gate::is_needed(topology)) {
+                self.add_gate(&unit, topology)?;
+            }
             self.role.units.push(Unit { name: unit, purpose: Purpose::Patroni(server.config.clone()) });
 
             let suffix = database.map(|name| format!("-{name}")).unwrap_or_default();
             self.add_backups(&file, &server.data_dir, &suffix, settings)?;
             self.role.servers.push(server);
         }
+        Ok(())
+    }
+
+    fn add_gate(&mut self, unit: &str, topology: &Topology) -> Result<(), Failure> {
+        let text = toml::to_string(topology).map_err(Failure::internal)?;
+        self.role.files.insert(topology::FILE.into(), text.into());
+        self.role.files.insert(format!("{unit}.d/{GATE_DROP_IN}"), gate::DROP_IN.into());
         Ok(())
     }
 

@@ -10,6 +10,8 @@ pub(super) const UNIT_DIR: &str = "/etc/systemd/system";
 pub(super) const DIRECTORIES_DROP_IN: &str = "seawall.service.d/directories.conf";
 /// Keeps a unit restarting after failures. It applies to a running one at once.
 pub(super) const RESTART_DROP_IN: &str = "00-restart.conf";
+/// Starts Patroni through `seawall cluster gate`. One that runs needs no restart.
+pub(super) const GATE_DROP_IN: &str = "00-gate.conf";
 
 /// Contents by name or path.
 pub(super) type Files = BTreeMap<String, Vec<u8>>;

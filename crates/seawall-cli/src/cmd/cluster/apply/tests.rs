@@ -291,3 +291,20 @@ fn regions_get_a_global_registry_and_units_for_each_database() {
     );
     assert_eq!(actions(&hosts[2], &Survey::default()), "start seawall-global");
 }
+
+#[test]
+fn only_two_sites_get_the_gate_and_it_needs_no_restart() {
+    let region =
+        |name| format!("[[region]]\nname = '{name}'\nhosts = ['{name}.test']\ndatabases = ['{name}.test']\n");
+    for (more, has_gate) in [("", true), ("[witness]\nhost = 'witness.test'", false)] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, region("us") + &region("eu") + more).unwrap();
+        let host = Cluster::new(&format!("--regions {}", file.path().display())).first_host();
+
+        let mut found = installed(&host);
+        for path in ["/etc/systemd/system/patroni@us.service.d/00-gate.conf", "/etc/patroni/regions.toml"] {
+            assert_eq!(found.digests.remove(path).is_some(), has_gate, "{path}");
+        }
+        assert_eq!(actions(&host, &found), "");
+    }
+}

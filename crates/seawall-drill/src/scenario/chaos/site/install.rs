@@ -10,7 +10,7 @@ use seawall_rig::hosts::{Host, Machines, Network, Patroni, Postgres, Redis, Regi
 use tokio::sync::watch;
 
 use super::commands::append;
-use super::runbook::{self, Runbook};
+use super::runbook::Runbook;
 use super::steps::Progress;
 use super::{
     Access, CLIENT, DATABASE, REDIS, REGIONS, STORAGE, Site, WITNESS, blocking, find, initial_members,
@@ -160,9 +160,6 @@ impl<'a> Site<'a> {
 
         if self.topology != Topology::OneMachine && name != WITNESS {
             blocking(move || machine.install_postgres()).await?;
-        }
-        if self.topology == Topology::TwoSites {
-            self.ssh(name, &runbook::allow_holding_patroni()).await?;
         }
         Ok(())
     }

@@ -1,19 +1,16 @@
 //! The manual steps of the disaster recovery runbook, and the writes that a failover between regions may lose.
 
 use std::collections::VecDeque;
-use std::fs;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use seawall_policy::Mono;
-use seawall_rig::hosts::Machines;
 use serde_json::Value as Json;
 
 use super::roles::primary_among;
 use super::{REGIONS, Site};
 use crate::scenario::DrillError;
 use crate::scenario::chaos::record::Span;
-use crate::scenario::chaos::schedule::{Regions, Topology};
+use crate::scenario::chaos::schedule::Regions;
 use crate::scenario::hosts::setup::OPERATOR_PORT;
 
 /// The default of `lag_max`: what an automatic failover may lose.
@@ -74,13 +71,6 @@ impl Runbook {
     }
 }
 
-/// A script after which a file in the shared directory keeps Patroni from starting, as a boot parameter would.
-pub(super) fn allow_holding_patroni() -> String {
-    let dir = "/etc/systemd/system/patroni@.service.d";
-    let condition = format!("ConditionPathExists=!{}/hold-%H", Machines::SHARED_DIR);
-    format!("mkdir -p {dir}; printf '%s\\n' '[Unit]' '{condition}' >{dir}/hold.conf; sync -f /")
-}
-
 impl Site<'_> {
     /// The spans in which the database acknowledged writes that a failover may have lost.
     pub(in crate::scenario::chaos) fn loss_allowed(&self) -> Vec<Span> {
@@ -103,44 +93,14 @@ impl Site<'_> {
             let (host, _) = &operators[index];
             let (other, status) = &operators[1 - index];
             // An approval asserts that the region's databases are stopped.
-            if self.machine(host).is_some_and(|machine| machine.is_off()) {
-                if status["regions"][index]["awaiting_approval"].is_string()
-                    && self.approve(region, host, other).await.is_ok()
-                {
-                    steps.push(format!("the failover of {region} is approved"));
-                }
-            } else if self.hold_file(host).exists()
-                && may_start(status, index)
-                && self.release(host).await.is_ok()
+            if self.machine(host).is_some_and(|machine| machine.is_off())
+                && status["regions"][index]["awaiting_approval"].is_string()
+                && self.region(other, &["failover", region, "--approve", "--no-wait"]).await.is_ok()
             {
-                steps.push(format!("Patroni is started on {host}"));
+                steps.push(format!("the failover of {region} is approved"));
             }
         }
         steps
-    }
-
-    async fn approve(&self, region: &str, host: &str, operator: &str) -> Result<(), DrillError> {
-        if self.topology == Topology::TwoSites {
-            self.hold(host)?;
-        }
-        self.region(operator, &["failover", region, "--approve", "--no-wait"]).await
-    }
-
-    fn hold(&self, host: &str) -> Result<(), DrillError> {
-        fs::write(self.hold_file(host), "").map_err(DrillError::setup("hold Patroni"))
-    }
-
-    async fn release(&self, host: &str) -> Result<String, DrillError> {
-        let script = format!(
-            "rm -f {}/hold-{host}; systemctl start --no-block patroni@{}",
-            Machines::SHARED_DIR,
-            REGIONS[0]
-        );
-        self.ssh(host, &script).await.or_else(|error| self.hold(host).and(Err(error)))
-    }
-
-    fn hold_file(&self, host: &str) -> PathBuf {
-        self.admin.shared_dir().join(format!("hold-{host}"))
     }
 
     /// Runs `seawall region ARGS` against the operator on `host`.
@@ -165,15 +125,6 @@ impl Site<'_> {
         }
         Ok(())
     }
-}
-
-/// Whether the region is fenced, or its failover has not taken place.
-fn may_start(status: &Json, region: usize) -> bool {
-    let mut members = list(&status["databases"][0]["members"]);
-    let is_fenced = members.any(|member| member["region"] == REGIONS[region] && member["fenced"] == true);
-    is_fenced
-        || (status["regions"][region]["failed_over"] == false
-            && status["operations"][0]["state"] != "running")
 }
 
 fn list(json: &Json) -> impl Iterator<Item = &Json> {
