@@ -14,6 +14,9 @@ use crate::sql::schema::ShardMeta;
 use crate::sql::statements;
 use crate::value::{Row, Rows, Value};
 
+/// Each table is a column of the result, and PostgreSQL allows 1,664.
+const TABLES_PER_QUERY_MAX: usize = 1000;
+
 /// How much of a table has been copied.
 #[derive(Debug, Clone)]
 pub(crate) enum CopyProgress {
@@ -133,10 +136,28 @@ pub(crate) trait Source {
         self.query_per_table(|table| format!("SELECT count(*) FROM \"{}\"", table.name))
     }
 
-    /// Runs a query that returns one number for each table.
+    /// Runs a query that returns one number for each table. They share a statement, because a move asks after
+    /// every page, and also while it blocks writers.
     fn query_per_table(&self, text: impl Fn(&Table) -> String) -> Result<Vec<u64>, MoveError> {
-        let number = |table| self.query_ints(&text(table)).map(|[number]| number.cast_unsigned());
-        self.tables().iter().map(number).collect()
+        let mut numbers = Vec::new();
+        for tables in self.tables().chunks(TABLES_PER_QUERY_MAX) {
+            let columns: Vec<String> = tables.iter().map(|table| format!("({})", text(table))).collect();
+            let row = self.rows(&format!("SELECT {}", columns.join(", ")), &[], 1, usize::MAX)?.rows.pop();
+            for (at, asked) in columns.into_iter().enumerate() {
+                let number = row.as_ref().and_then(|row| row.int(at).ok());
+                numbers.push(number.ok_or(MoveError::Strange { asked })?.cast_unsigned());
+            }
+        }
+        Ok(numbers)
+    }
+
+    /// The tables whose change log has an entry. Exact, unlike [`Source::pending_changes`].
+    fn changed_tables(&self) -> Result<Vec<usize>, MoveError> {
+        let counts = self.query_per_table(|table| {
+            let log = change_log_name(table);
+            format!("SELECT count(*) FROM (SELECT n FROM \"{log}\" ORDER BY n LIMIT 1) AS f")
+        })?;
+        Ok((0..counts.len()).filter(|table| counts[*table] > 0).collect())
     }
 
     /// A page of rows with keys in `(after, up_to]`.

@@ -441,8 +441,8 @@ fn changes(
     rows_max: usize,
 ) -> Result<Vec<(usize, ChangeBatch)>, MoveError> {
     let mut batches = Vec::new();
-    for (table, progress) in progress.iter().enumerate() {
-        if let Some(changed) = source.read_changes(table, progress, rows_max)? {
+    for table in source.changed_tables()? {
+        if let Some(changed) = source.read_changes(table, &progress[table], rows_max)? {
             batches.push((table, changed));
         }
     }
