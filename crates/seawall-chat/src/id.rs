@@ -36,6 +36,11 @@ const LEAD_MAX: u64 = 10_000 << TIME_SHIFT;
 pub struct Id(pub u64);
 
 impl Id {
+    /// The worker field, which differs between processes that run at the same time.
+    pub(crate) fn worker(self) -> u64 {
+        (self.0 >> INCREMENT_BITS) % (1 << OWNER_BITS)
+    }
+
     /// The creation time.
     #[must_use]
     pub fn time(self) -> Wall {

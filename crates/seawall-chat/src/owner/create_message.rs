@@ -13,13 +13,14 @@ use super::decide::messages::ReplyTarget;
 use super::decide::{self, Plan, RowChange};
 use super::guild_actor::{ActorState, GuildActor};
 use super::limits::{NONCE_CHAIN_MAX, WRITE_TIMEOUT};
+use super::nonces::{NonceAge, has_same_content};
 use super::term::attempt_error;
 use super::writes;
 use crate::command::{CommandResponse, MessageFields};
 use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::Message;
-use crate::storage::{self, ops};
+use crate::storage::{self, Committed, ops};
 
 /// Size limit of the slow-mode table; at the limit, expired entries are evicted.
 const SLOW_MODE_ENTRIES_MAX: usize = 65_536;
@@ -168,14 +169,14 @@ impl GuildActor {
                 Ok(CommandResponse { body, at: Some((self.shard, at)), replayed: false })
             }
             WriteOutcome::Committed { at, rows, again: true } => {
-                match self.earlier_message(&draft, &rows, at).await {
+                match self.earlier_message(&draft, draft.key, &rows, at).await {
                     Ok(EarlierMessage::Same(response)) => Ok(response),
                     Ok(EarlierMessage::Expired(key)) if draft.chain < NONCE_CHAIN_MAX => {
                         let chain = draft.chain + 1;
                         return Box::pin(self.create_message(MessageDraft { key, chain, ..draft })).await;
                     }
                     Ok(EarlierMessage::Expired(_)) => Err(AttemptError::Rejected(ApiError::Overloaded)),
-                    Err(error) => Err(AttemptError::Rejected(error)),
+                    Err(error) => Err(error),
                 }
             }
             WriteOutcome::Unknown => Err(AttemptError::OutcomeUnknown),
@@ -201,14 +202,27 @@ impl GuildActor {
     async fn earlier_message(
         &self,
         draft: &MessageDraft,
+        key: [u8; 16],
         rows: &[Rows],
         at: Position,
-    ) -> Result<EarlierMessage, ApiError> {
+    ) -> Result<EarlierMessage, AttemptError> {
         let id = ops::returned_id(rows, 0).ok_or(ApiError::Internal)?;
-        if self.term.nonce_ages.has_expired(id, &*self.term.clock) {
-            return Ok(EarlierMessage::Expired(next_key(draft.key, id)));
+        let next = next_key(key, id);
+        let age = self.term.nonce_ages.age(id, self.term.started_at, &*self.term.clock);
+        if age == NonceAge::Expired {
+            return Ok(EarlierMessage::Expired(next));
         }
-        let found = self.term.storage.message(self.target.location, draft.channel, id, draft.author).await?;
+
+        let read = self.term.storage.message(self.target.location, draft.channel, id, draft.author);
+        let found = read.await.map_err(ApiError::from)?;
+        if age == NonceAge::Unknown {
+            let is_same = found.as_ref().is_some_and(|message| has_same_content(message, &draft.fields));
+            // A later message in the chain proves that this one has expired.
+            if !is_same || self.find_commit(draft, next).await?.is_some() {
+                return Ok(EarlierMessage::Expired(next));
+            }
+        }
+
         // The message was created and has since been deleted.
         let message = found.ok_or(ApiError::UnknownMessage)?;
         let message = Message { nonce: draft.fields.nonce.clone(), ..message };
@@ -223,19 +237,28 @@ impl GuildActor {
     async fn find_duplicate(&self, draft: &MessageDraft) -> Result<Option<CommandResponse>, AttemptError> {
         let mut key = draft.key;
         for _ in 0..NONCE_CHAIN_MAX {
-            let probe =
-                writes::replay_probe(&self.target, storage::idempotency_key(self.target.hk, key, b"message"));
-            let committed = match self.term.write_resolved(probe, draft.envelope.deadline).await {
-                Ok((committed, _)) => committed,
-                Err(AttemptError::Retry) => return Ok(None),
-                Err(error) => return Err(error),
-            };
-            match self.earlier_message(draft, &committed.rows, committed.at).await? {
+            let Some(committed) = self.find_commit(draft, key).await? else { return Ok(None) };
+            match self.earlier_message(draft, key, &committed.rows, committed.at).await? {
                 EarlierMessage::Same(response) => return Ok(Some(response)),
                 EarlierMessage::Expired(next) => key = next,
             }
         }
         Ok(None)
+    }
+
+    /// The write that has used `key`, if any.
+    async fn find_commit(
+        &self,
+        draft: &MessageDraft,
+        key: [u8; 16],
+    ) -> Result<Option<Committed>, AttemptError> {
+        let probe =
+            writes::replay_probe(&self.target, storage::idempotency_key(self.target.hk, key, b"message"));
+        match self.term.write_resolved(probe, draft.envelope.deadline).await {
+            Ok((committed, _)) => Ok(Some(committed)),
+            Err(AttemptError::Retry) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     fn check_panic_failpoint(&self, draft: &MessageDraft) {

@@ -55,6 +55,7 @@ impl Shared {
 pub(super) struct OwnershipTerm {
     pub(super) client: Client,
     pub(super) actors: Actors,
+    pub(super) started_at: Mono,
     term: Arc<Term>,
     lost: watch::Sender<bool>,
 }
@@ -69,7 +70,8 @@ impl Deref for OwnershipTerm {
 
 impl OwnershipTerm {
     pub(super) fn new(client: Client, term: Arc<Term>) -> OwnershipTerm {
-        OwnershipTerm { client, actors: Actors::default(), term, lost: watch::Sender::new(false) }
+        let started_at = client.0.clock.now();
+        OwnershipTerm { client, actors: Actors::default(), started_at, term, lost: watch::Sender::new(false) }
     }
 
     /// Ends the term. Every actor exits and drops its queued requests.

@@ -29,8 +29,12 @@ use crate::owner_support::{
 
 /// A message request with `enforce_nonce`.
 fn nonce_request(author: Id, channel: Id, nonce: &str) -> CommandRequest {
+    nonce_request_with(author, channel, nonce, "once")
+}
+
+fn nonce_request_with(author: Id, channel: Id, nonce: &str, content: &str) -> CommandRequest {
     let message =
-        MessageFields { content: "once".to_owned(), nonce: Some(json!(nonce)), ..MessageFields::default() };
+        MessageFields { content: content.to_owned(), nonce: Some(json!(nonce)), ..MessageFields::default() };
     let command = Command::CreateMessage { channel, message };
     CommandRequest { key: nonce_key(channel, author, nonce), ..command_request(Some(author), command) }
 }
@@ -107,6 +111,33 @@ async fn nonce_survives_failover_and_lost_permissions() {
     let retry = second.submit(nonce_request(bob, channel, "n")).await;
     assert_eq!((id(&body(&retry)), retry.replayed), (message_id, true));
     assert_eq!(second.send(bob, channel, "hello?").await, Err(ApiError::UnknownChannel));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn content_identifies_a_retry_after_a_restart_with_the_clock_ahead() {
+    let data = tempdir().unwrap();
+    let mut p = Process::start(data.path()).await;
+    let ada = p.user("ada").await;
+    let (guild, channel) = p.guild(ada, "engines").await;
+    let mut sent = Vec::new();
+    for (hours, content) in (1..).zip(["one", "two", "one"]) {
+        let first = p.submit(nonce_request_with(ada, channel, "0", content)).await;
+        assert!(!first.replayed, "a reused nonce with other content is a new message");
+        sent.push(id(&body(&first)));
+
+        p.client.release().await;
+        drop(p);
+        p = Process::start(data.path()).await;
+        p.clock.advance_wall(Duration::from_secs(hours * 3600));
+        settle(&[&p]).await;
+        let clock = p.client.ownership().clock();
+        eventually("the message looks old", async || clock.wall().0 - id(&body(&first)).time().0 > 600_000)
+            .await;
+
+        let retry = p.submit(nonce_request_with(ada, channel, "0", content)).await;
+        assert_eq!((retry.replayed, id(&body(&retry))), (true, id(&body(&first))));
+    }
+    assert_eq!(history(&p, guild, channel).await, sent);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
