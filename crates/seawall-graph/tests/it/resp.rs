@@ -7,7 +7,7 @@ use seawall_policy::shed::{self, Shares, Step};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::support::{Process, TIMEOUT, config};
+use crate::support::{Process, TIMEOUT, config, eventually};
 
 /// A client that formats each reply on one line, like `redis-cli`.
 pub(crate) struct Client(Stream);
@@ -185,22 +185,28 @@ async fn pipelined_replies_stay_in_order() {
 async fn graph_changes_returns_keys_since_the_cursor() {
     let dir = tempfile::tempdir().unwrap();
     let (process, mut c) = start(dir.path()).await;
-    // The change log is reset when tailing starts, so wait for a cursor that stays valid.
-    let cursor = loop {
-        let reply = c.request("GRAPH.CHANGES").await;
-        let cursor = reply.trim_matches(['[', ']']).replace([':', ','], "");
-        let cursor = cursor.strip_suffix(" null").expect("the first poll has no cursor").to_owned();
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        if c.request(&format!("GRAPH.CHANGES {cursor}")).await == reply.replace("null", "[]") {
-            break cursor;
+    // Each of the two shards resets the change log once, when its tail starts.
+    let mut ids = [7, 17, 27].into_iter();
+    let (id, cursor, reply) = loop {
+        let id = ids.next().expect("at most two resets");
+        let mut cursor = String::new();
+        eventually("a cursor has no changes", async || {
+            let reply = c.request("GRAPH.CHANGES").await;
+            let words = reply.trim_matches(['[', ']']).replace([':', ','], "");
+            cursor = String::from(words.strip_suffix(" null").expect("the first poll has no cursor"));
+            c.request(&format!("GRAPH.CHANGES {cursor}")).await == reply.replace("null", "[]")
+        })
+        .await;
+        c.assert_reply(&format!("OBJ.ADD user ID {id} FIELDS name Ann"), &format!(":{id}")).await;
+        c.assert_reply(&format!("ASSOC.ADD {id} likes 8"), ":1").await;
+        let reply = c.request(&format!("graph.changes {cursor}")).await;
+        if !reply.ends_with(", null]") {
+            break (id, cursor, reply);
         }
     };
-    c.assert_reply("OBJ.ADD user ID 7 FIELDS name Ann", ":7").await;
-    c.assert_reply("ASSOC.ADD 7 likes 8", ":1").await;
     // A key may appear twice: from the changeset and from the change stream.
-    let reply = c.request(&format!("graph.changes {cursor}")).await;
-    for change in [":7, null", ":7, likes", ":8, liked_by"] {
-        assert!(reply.contains(change), "{reply}");
+    for change in [format!(":{id}, null"), format!(":{id}, likes"), ":8, liked_by".to_owned()] {
+        assert!(reply.contains(&change), "{reply}");
     }
     let (incarnation, _) = cursor.split_once(' ').unwrap();
     let reply = c.request(&format!("GRAPH.CHANGES {incarnation} 1000")).await;

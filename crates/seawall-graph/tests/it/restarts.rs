@@ -57,7 +57,8 @@ async fn cache_metrics_and_shard_status_are_reported() {
         p.metric(r#"seawall_graph_cache_misses_total{cache="leader"}"#) >= 1
     })
     .await;
-    assert!(p.metric(r#"seawall_graph_cache_bytes{cache="leader"}"#) > 0);
+    let bytes = r#"seawall_graph_cache_bytes{cache="leader"}"#;
+    eventually("bytes of the leader", async || p.metric(bytes) > 0).await;
     assert_eq!(p.metric("seawall_graph_leads"), 1);
     assert_eq!(p.metric(r#"seawall_graph_writes_total{outcome="done"}"#), 1);
     let (status, shards) = p.request("GET", "/v1/shards", "").await;
