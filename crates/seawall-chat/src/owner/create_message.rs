@@ -13,7 +13,7 @@ use super::decide::messages::ReplyTarget;
 use super::decide::{self, Plan, RowChange};
 use super::guild_actor::{ActorState, GuildActor};
 use super::limits::{NONCE_CHAIN_MAX, WRITE_TIMEOUT};
-use super::nonces::{NonceAge, has_same_content};
+use super::nonces::{NonceAge, is_retry};
 use super::term::attempt_error;
 use super::writes;
 use crate::command::{CommandResponse, MessageFields};
@@ -216,7 +216,7 @@ impl GuildActor {
         let read = self.term.storage.message(self.target.location, draft.channel, id, draft.author);
         let found = read.await.map_err(ApiError::from)?;
         if age == NonceAge::Unknown {
-            let is_same = found.as_ref().is_some_and(|message| has_same_content(message, &draft.fields));
+            let is_same = found.as_ref().is_some_and(|message| is_retry(message, &draft.fields));
             // A later message in the chain proves that this one has expired.
             if !is_same || self.find_commit(draft, next).await?.is_some() {
                 return Ok(EarlierMessage::Expired(next));

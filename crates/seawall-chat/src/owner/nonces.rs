@@ -2,7 +2,7 @@
 //!
 //! A message's id has its wall time, by which it looks old if the clock is ahead now or was behind then. So the monotonic
 //! clock must agree: this process remembers when it made its own ids, and any other message is older than the term. Early
-//! in a term that proves nothing, and only the content tells a retry from a client that counts its nonces from 0 again.
+//! in a term that proves nothing, so the request itself must look like a retry.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -62,8 +62,18 @@ fn position(recent: &VecDeque<(Id, Mono)>, message: Id) -> Option<usize> {
     recent.iter().rposition(|(id, _)| key(*id) == key(message))
 }
 
-/// Whether sending `fields` would repeat the stored message.
-pub(super) fn has_same_content(stored: &Message, fields: &MessageFields) -> bool {
+/// Whether sending `fields` repeats the request for a message of [`NonceAge::Unknown`].
+pub(super) fn is_retry(stored: &Message, fields: &MessageFields) -> bool {
+    !fields.nonce.as_ref().is_some_and(is_counter) && has_same_content(stored, fields)
+}
+
+/// A client that restarts with the server may count from 0 and greet with the same words again. To lose that message
+/// is worse than to duplicate a retry under a wrong clock.
+fn is_counter(nonce: &Value) -> bool {
+    nonce.to_string().trim_matches('"').parse::<u32>().is_ok()
+}
+
+fn has_same_content(stored: &Message, fields: &MessageFields) -> bool {
     let embeds = rich::stored_embeds(fields.embeds.clone());
     let components = rich::stored_components(fields.components.clone());
     stored.content == fields.content
@@ -101,6 +111,12 @@ mod tests {
 
         clock.advance(NONCE_TTL * 2);
         assert_eq!(ages.age(other, term_start, &*clock), NonceAge::Expired);
+    }
+
+    #[test]
+    fn only_a_small_number_can_come_from_a_counter() {
+        let nonces = [json!(0), json!("17"), json!("1456019838271488000"), json!("order-17")];
+        assert_eq!(nonces.each_ref().map(is_counter), [true, true, false, false]);
     }
 
     #[test]

@@ -121,9 +121,11 @@ async fn content_identifies_a_retry_after_a_restart_with_the_clock_ahead() {
     let (guild, channel) = p.guild(ada, "engines").await;
     let mut sent = Vec::new();
     for (hours, content) in (1..).zip(["one", "two", "one"]) {
-        let first = p.submit(nonce_request_with(ada, channel, "0", content)).await;
+        let first = p.submit(nonce_request_with(ada, channel, "job", content)).await;
         assert!(!first.replayed, "a reused nonce with other content is a new message");
-        sent.push(id(&body(&first)));
+        let greeting = p.submit(nonce_request_with(ada, channel, "0", "online")).await;
+        assert!(!greeting.replayed, "a client that counts from 0 again sends a new message");
+        sent.extend([id(&body(&first)), id(&body(&greeting))]);
 
         p.client.release().await;
         drop(p);
@@ -134,7 +136,7 @@ async fn content_identifies_a_retry_after_a_restart_with_the_clock_ahead() {
         eventually("the message looks old", async || clock.wall().0 - id(&body(&first)).time().0 > 600_000)
             .await;
 
-        let retry = p.submit(nonce_request_with(ada, channel, "0", content)).await;
+        let retry = p.submit(nonce_request_with(ada, channel, "job", content)).await;
         assert_eq!((retry.replayed, id(&body(&retry))), (true, id(&body(&first))));
     }
     assert_eq!(history(&p, guild, channel).await, sent);
@@ -148,7 +150,9 @@ async fn nonce_expires_after_ten_minutes() {
         let first = p.submit(nonce_request(ada, channel, "1")).await;
         let retry = p.submit(nonce_request(ada, channel, "1")).await;
         assert_eq!((first.replayed, retry.replayed, id(&body(&first))), (false, true, id(&body(&retry))));
-        sent.push(id(&body(&first)));
+        let greeting = p.submit(nonce_request_with(ada, channel, "0", "online")).await;
+        assert!(!greeting.replayed, "a client that counts from 0 again sends a new message");
+        sent.extend([id(&body(&first)), id(&body(&greeting))]);
 
         p.clock.advance_wall(Duration::from_secs(601));
         assert!(
