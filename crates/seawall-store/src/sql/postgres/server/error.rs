@@ -106,7 +106,9 @@ impl Server {
             (None, Some(io::ErrorKind::PermissionDenied))
                 if io.is_some_and(|io| io.raw_os_error().is_none()) =>
             {
-                refused("it is read-only; add the primary to store.url, or promote this one")
+                refused(
+                    "it is read-only; add the primary to store.url, or if it is there, check why it does not respond",
+                )
             }
             (None, Some(_)) => (ServerErrorKind::NoResponse, NO_RESPONSE),
             (None, None) if source.is_closed() => (ServerErrorKind::NoResponse, NO_RESPONSE),
