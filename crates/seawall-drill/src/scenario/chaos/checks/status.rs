@@ -67,5 +67,9 @@ fn missed_failure<'a>(record: &Record, status: &Status, client: &[&'a Request]) 
     // The client may have been served between one event and the next.
     let pause = Span { start: before.start, end: after.end };
     let is_new_outage = record.events().any(|played| pause.contains(played.span.start));
-    (!is_new_outage && outage[0].start + UNNOTICED_MAX <= status.span.start).then_some(outage[0])
+    // Or it was served again, and one more request failed as the system recovered.
+    let has_ended = client.iter().any(|request| request.error.is_none() && pause.contains(request.start))
+        && after.start == outage[outage.len() - 1].start;
+    (!is_new_outage && !has_ended && outage[0].start + UNNOTICED_MAX <= status.span.start)
+        .then_some(outage[0])
 }

@@ -110,12 +110,21 @@ fn status_must_fail_in_an_outage_and_show_full_redundancy_at_the_end() {
     assert_eq!(missed(reported), []);
     let served_until_the_next_fault = |record: &mut Record| {
         reported(record);
-        fail(record, 93..94);
-        record.samples.statuses[93].is_success = false;
+        fail(record, 93..95);
+        record.samples.statuses[93..95].iter_mut().for_each(|status| status.is_success = false);
         let events = &mut record.rounds[0].events;
         events.push(PlayedEvent { span: span(93, 94), ..events[0].clone() });
     };
     assert_eq!(missed(served_until_the_next_fault), []);
+
+    for (later, expected) in [(93..94, vec![]), (93..95, vec![Check::StatusTruth])] {
+        let fails_again = |record: &mut Record| {
+            reported(record);
+            fail(record, later);
+            record.samples.statuses[93..95].iter_mut().for_each(|status| status.is_success = false);
+        };
+        assert_eq!(missed(fails_again), expected);
+    }
 
     let finding = "no redundancy: a standby is down".to_owned();
     assert_eq!(missed(|record| record.samples.statuses[190].findings.push(finding)), [Check::StatusGreen]);
