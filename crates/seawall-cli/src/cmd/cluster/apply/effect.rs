@@ -1,7 +1,7 @@
 //! What a running unit needs for a changed file to take effect. Whatever is not known to reload, restarts.
 
 use super::difference::{Change, Line};
-use super::role::{GATE_DROP_IN, Purpose, RESTART_DROP_IN, Role, UNIT_DIR, Unit};
+use super::role::{CLOCK_MODULE, GATE_DROP_IN, Purpose, RESTART_DROP_IN, Role, UNIT_DIR, Unit};
 use crate::cmd::cluster::authority::CA_CERTIFICATE;
 use crate::cmd::cluster::{host, patroni};
 use crate::config::compare::reload_suffices;
@@ -55,7 +55,7 @@ pub(super) fn of(change: &Change<'_>, unit: &Unit, role: &Role) -> Option<Action
             keys.iter().map(|key| reload_if(reload_suffices(key))).max()
         }
         Purpose::Patroni(config) if change.path == config => by_line(change, patroni_reloads),
-        Purpose::Patroni(_) if name == "env.conf" => Some(Action::Restart),
+        Purpose::Patroni(_) if ["env.conf", CLOCK_MODULE].contains(&name) => Some(Action::Restart),
         Purpose::Patroni(_) => (name == patroni::CERTIFICATE).then_some(Action::Reload),
         Purpose::Backup { config, .. } => {
             (change.path == config || !keys_naming(name, role, config).is_empty()).then_some(Action::Restart)

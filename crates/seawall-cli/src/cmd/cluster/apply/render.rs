@@ -7,7 +7,8 @@ use seawall_operator::regions::topology::{self, Topology};
 use toml::Table;
 
 use super::role::{
-    DIRECTORIES_DROP_IN, Files, GATE_DROP_IN, Host, Kind, Purpose, RESTART_DROP_IN, Role, Server, Unit,
+    CLOCK_MODULE, DIRECTORIES_DROP_IN, Files, GATE_DROP_IN, Host, Kind, Purpose, RESTART_DROP_IN, Role,
+    Server, Unit,
 };
 use super::settings::{self, Settings};
 use super::source;
@@ -17,6 +18,8 @@ use crate::config::{self, Config};
 use crate::exit::Failure;
 
 const RESTART: &str = include_str!("restart.conf");
+const CLOCK: &str = include_str!("sitecustomize.py");
+const CLOCK_DROP_IN: &str = include_str!("clock.conf");
 const BACKUP_UNIT: &str = include_str!("seawall-backup.service");
 /// PostgreSQL's own settings follow from these.
 const ARCHIVE_KEYS: [&str; 3] =
@@ -122,6 +125,8 @@ impl<'a> Draft<'a> {
     fn finish(mut self) -> Role {
         for unit in self.role.units.iter().filter(|unit| matches!(unit.purpose, Purpose::Patroni(_))) {
             self.role.files.insert(format!("{}.d/{RESTART_DROP_IN}", unit.name), RESTART.into());
+            self.role.files.insert(format!("{}.d/00-clock.conf", unit.name), CLOCK_DROP_IN.into());
+            self.role.files.insert(CLOCK_MODULE.into(), CLOCK.into());
         }
 
         let kind = self.role.kind;

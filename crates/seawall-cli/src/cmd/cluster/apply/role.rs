@@ -12,6 +12,8 @@ pub(super) const DIRECTORIES_DROP_IN: &str = "seawall.service.d/directories.conf
 pub(super) const RESTART_DROP_IN: &str = "00-restart.conf";
 /// Starts Patroni through `seawall cluster gate`. One that runs needs no restart.
 pub(super) const GATE_DROP_IN: &str = "00-gate.conf";
+/// Python loads it when Patroni starts.
+pub(super) const CLOCK_MODULE: &str = "sitecustomize.py";
 
 /// Contents by name or path.
 pub(super) type Files = BTreeMap<String, Vec<u8>>;

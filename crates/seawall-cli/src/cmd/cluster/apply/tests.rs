@@ -175,6 +175,23 @@ fn an_archive_is_skipped_only_if_it_does_not_respond() {
 }
 
 #[test]
+fn a_step_of_the_wall_clock_reaches_the_log_but_not_patroni() {
+    seawall_testkit::needs!(PYTHON);
+    let host = Cluster::with_backups().first_host();
+    let module = str::from_utf8(&host.roles[1].files["/etc/patroni/sitecustomize.py"]).unwrap();
+    let script = "
+import sys, time
+wall = 5000
+time.time = lambda: wall
+exec(sys.argv[1], {})
+wall = 1000
+for name in ['patroni.ha', 'logging']:
+    print(eval('time.time() >= 5000', {'__name__': name, 'time': time}))";
+    let output = std::process::Command::new("python3").args(["-c", script, module]).output().unwrap();
+    assert_eq!(output.stdout, b"True\nFalse\n", "{output:?}");
+}
+
+#[test]
 fn a_file_affects_only_the_keys_with_its_whole_name() {
     let cluster = Cluster::with_backups();
     cluster.write("s3-ca.pem", "");
