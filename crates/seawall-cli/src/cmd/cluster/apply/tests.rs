@@ -187,7 +187,7 @@ exec(sys.argv[1], {})
 wall = 1000
 for name in ['patroni.ha', 'logging']:
     print(eval('time.time() >= 5000', {'__name__': name, 'time': time}))";
-    let output = std::process::Command::new("python3").args(["-c", script, module]).output().unwrap();
+    let output = seawall_testkit::needs::command("python3").args(["-c", script, module]).output().unwrap();
     assert_eq!(output.stdout, b"True\nFalse\n", "{output:?}");
 }
 
