@@ -205,22 +205,25 @@ impl<'a> Draft<'a> {
             let database = topology.map(|_| file.trim_end_matches(".yml"));
             let unit = patroni::unit(&file, topology.is_some());
             let server = self.server(&file, &unit)?;
-            if let Some(topology) = topology.filter(|topology| gate::is_needed(topology)) {
-                self.add_gate(&unit, topology)?;
-            }
             self.role.units.push(Unit { name: unit, purpose: Purpose::Patroni(server.config.clone()) });
 
             let suffix = database.map(|name| format!("-{name}")).unwrap_or_default();
             self.add_backups(&file, &server.data_dir, &suffix, settings)?;
             self.role.servers.push(server);
         }
+        if let Some(topology) = topology.filter(|topology| gate::is_needed(topology)) {
+            self.add_gates(topology)?;
+        }
         Ok(())
     }
 
-    fn add_gate(&mut self, unit: &str, topology: &Topology) -> Result<(), Failure> {
+    /// Follows every [`Draft::add_config`], whose copy of the files has no directory for drop-ins.
+    fn add_gates(&mut self, topology: &Topology) -> Result<(), Failure> {
         let text = toml::to_string(topology).map_err(Failure::internal)?;
         self.role.files.insert(topology::FILE.into(), text.into());
-        self.role.files.insert(format!("{unit}.d/{GATE_DROP_IN}"), gate::DROP_IN.into());
+        for server in &self.role.servers {
+            self.role.files.insert(format!("{}.d/{GATE_DROP_IN}", server.unit), gate::DROP_IN.into());
+        }
         Ok(())
     }
 

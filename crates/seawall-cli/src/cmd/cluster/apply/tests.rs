@@ -316,7 +316,8 @@ fn only_two_sites_get_the_gate_and_it_needs_no_restart() {
     for (more, has_gate) in [("", true), ("[witness]\nhost = 'witness.test'", false)] {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, region("us") + &region("eu") + more).unwrap();
-        let host = Cluster::new(&format!("--regions {}", file.path().display())).first_host();
+        let args = format!("--regions {} --backup-url s3://bucket/backups", file.path().display());
+        let host = Cluster::new(&args).first_host();
 
         let mut found = installed(&host);
         for path in ["/etc/systemd/system/patroni@us.service.d/00-gate.conf", "/etc/patroni/regions.toml"] {
