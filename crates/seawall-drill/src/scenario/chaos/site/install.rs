@@ -37,13 +37,15 @@ impl<'a> Site<'a> {
         Site::init(ctx, network, schedule.topology, schedule.regions)?.start("").await
     }
 
-    /// `settings` are sections of `settings.toml`.
+    /// For maintenance without faults. `settings` are sections of `settings.toml`.
     pub(in crate::scenario) async fn install_three_hosts(
         ctx: &'a RunContext,
         network: &'a Network,
         settings: &str,
     ) -> Result<Site<'a>, DrillError> {
-        Site::init(ctx, network, Topology::ThreeHosts, Regions::default())?.start(settings).await
+        let mut site = Site::init(ctx, network, Topology::ThreeHosts, Regions::default())?;
+        site.is_fallible = false;
+        site.start(settings).await
     }
 
     /// Starts the services, and writes the cluster's directory.
@@ -100,6 +102,7 @@ impl<'a> Site<'a> {
             topology,
             dir,
             machines: RefCell::default(),
+            is_fallible: true,
             admin,
             services: Services { redis: redis.map(shared), s3: s3.map(shared), _postgres: postgres },
             access: watch::Sender::new(Arc::new(Access { members, setup, resolver })),
@@ -154,7 +157,8 @@ impl<'a> Site<'a> {
         let host = self.host(name).clone();
         let machine = match self.machine(name) {
             Some(machine) => blocking(move || machine.reinstall().map(|()| machine)).await?,
-            None => Arc::new(blocking(move || admin.boot_fallible(&host)).await?),
+            None if self.is_fallible => Arc::new(blocking(move || admin.boot_fallible(&host)).await?),
+            None => Arc::new(blocking(move || admin.boot(&host)).await?),
         };
         self.machines.borrow_mut().insert(name.to_owned(), machine.clone());
 

@@ -67,6 +67,8 @@ pub(in crate::scenario) struct Site<'a> {
     pub(in crate::scenario) dir: PathBuf,
     /// Removed hosts keep running.
     machines: RefCell<BTreeMap<String, Arc<Machine>>>,
+    /// Whether they can have faults, for which each needs a loop device and libfaketime.
+    is_fallible: bool,
     pub(super) admin: Machines,
     services: Services,
     access: watch::Sender<Arc<Access>>,
