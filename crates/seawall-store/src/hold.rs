@@ -8,19 +8,27 @@ use tokio::time::timeout;
 
 use crate::shard::Shard;
 
+/// One for the shutdown, and one for the promotion.
+const EXTENSIONS_MAX: u32 = 2;
+
 impl Shard {
-    /// Like [`tokio::time::timeout`], for a `call` to this shard. It lasts up to 5 s longer if a primary with
+    /// Like [`tokio::time::timeout`], for a `call` to this shard. It lasts up to 10 s longer if a primary with
     /// standbys has just shut down: the store then holds calls until a standby has taken over, and the delay is no
     /// sign of a failure. A write's own deadline still applies.
     pub async fn timeout<F: Future>(&self, limit: Duration, call: F) -> Result<F::Output, Elapsed> {
         let mut call = pin!(call);
-        let elapsed = match timeout(limit, &mut call).await {
-            Ok(output) => return Ok(output),
-            Err(elapsed) => elapsed,
-        };
-        match self.running.core.databases.hold_left() {
-            Duration::ZERO => Err(elapsed),
-            left => timeout(left, call).await,
+        let mut left = limit;
+        let mut extensions = 0;
+        loop {
+            let elapsed = match timeout(left, &mut call).await {
+                Ok(output) => return Ok(output),
+                Err(elapsed) => elapsed,
+            };
+            left = self.running.core.databases.hold_left();
+            if left.is_zero() || extensions == EXTENSIONS_MAX {
+                return Err(elapsed);
+            }
+            extensions += 1;
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::scenario::{DrillError, Repeat, RunContext, Value};
 
 /// Requests per second to each system. One that is down for longer than the pause before a retry fails some.
 const RATE: f64 = 2.0;
-/// Twice the time for which a switchover may hold a request.
+/// The time for which a switchover may hold a request.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than a step whose commands all take their whole timeout.
 const SCHEDULE_MAX: Duration = Duration::from_secs(2 * 60 * 60);

@@ -24,8 +24,8 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 
 use super::{Connection, Server, ServerError, ServerErrorKind};
 
-/// How long calls are held after the primary began to shut down. Patroni's switchover takes 2 to 4 s until a standby
-/// confirms commits again.
+/// How long calls are held for each half of a switchover: until the promotion, and from then until a standby confirms
+/// commits again. Patroni takes 1 to 3.5 s for each, most of it in fixed pauses.
 const HOLD_MAX: Duration = Duration::from_secs(5);
 /// How often each standby is asked whether it has been promoted.
 const WATCH_EVERY: Duration = Duration::from_millis(250);
@@ -121,6 +121,13 @@ impl Primary {
         }
     }
 
+    /// Starts the second half of a hold. A promotion after a crash starts none.
+    fn note_promotion(&self, now: Mono) {
+        if !self.hold_left(now).is_zero() {
+            self.held_until.fetch_max((now + HOLD_MAX).0, Ordering::AcqRel);
+        }
+    }
+
     /// Makes a refusal transient if the process has just started, or at most one host was up a moment ago.
     fn excuse(&self, mut error: ServerError, hosts_up: usize, now: Mono) -> ServerError {
         if hosts_up <= 1 || error.is_transient() || self.excused_until.load(Ordering::Acquire) == 0 {
@@ -159,7 +166,7 @@ impl Server {
             let promoted = async { drop(changes.wait_for(is_newer).await) };
             if let Either::Left((found, _)) = select(pin!(search), pin!(promoted)).await {
                 let (host, opened) = found?;
-                self.record(primary, Known { host, timeline: opened.2 });
+                self.record(primary, Known { host, timeline: opened.2 }, clock.now());
                 primary.may_hold.store(true, Ordering::Release);
                 return Ok(opened);
             }
@@ -251,13 +258,14 @@ impl Server {
         }
     }
 
-    fn record(&self, primary: &Primary, found: Known) {
+    fn record(&self, primary: &Primary, found: Known, now: Mono) {
         primary.known.send_if_modified(|known| {
             if known.is_some_and(|known| known.timeline > found.timeline) {
                 return false;
             }
             let old = known.replace(found);
             if old.is_some_and(|old| old.timeline < found.timeline) {
+                primary.note_promotion(now);
                 let (host, timeline) = (&self.settings.hosts[found.host].name, found.timeline);
                 tracing::warn!(server = %self, host, timeline, "a standby was promoted; using it as the primary");
             }
@@ -285,7 +293,7 @@ impl Server {
                         .is_none()
                         .then(|| mark.take().unwrap_or_else(|| StandbyMark::new(primary, host)));
                     if let Some(timeline) = timeline.filter(|timeline| *timeline > primary.timeline()) {
-                        self.record(primary, Known { host, timeline });
+                        self.record(primary, Known { host, timeline }, clock.now());
                     }
                     if !is_other(&primary.known.borrow()) {
                         break;
@@ -302,6 +310,16 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn promotion_extends_a_hold_and_starts_none() {
+        let at = |second| Mono(0) + Duration::from_secs(second);
+        for (promoted_at, left) in [(3, 2), (5, 0)] {
+            let primary = Primary { held_until: AtomicU64::new(at(5).0), ..Primary::default() };
+            primary.note_promotion(at(promoted_at));
+            assert_eq!(primary.hold_left(at(6)), Duration::from_secs(left), "promoted at {promoted_at} s");
+        }
+    }
 
     #[test]
     fn rejected_login_is_final_only_once_a_second_host_is_up() {
