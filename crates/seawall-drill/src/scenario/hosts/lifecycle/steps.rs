@@ -20,6 +20,10 @@ use crate::scenario::{DrillError, Mechanism, Options};
 const LIFETIME: Duration = Duration::from_secs(90);
 /// How long the load goes on after a step, on new connections.
 const AFTERMATH: Duration = Duration::from_secs(5);
+/// `--force` alone fails no request: each host drains for long enough that the one before it is back.
+const STOP_WITHOUT_DRAINING: &str = "mkdir -p /run/systemd/system/seawall.service.d
+    printf '%s\\n' '[Service]' KillSignal=SIGKILL >/run/systemd/system/seawall.service.d/kill.conf
+    systemctl daemon-reload";
 
 #[derive(Clone, Copy)]
 pub(super) enum Step {
@@ -75,6 +79,11 @@ async fn upgrade(run: &Lifecycle<'_>) -> Result<(), DrillError> {
     const INSTALLED: &str = "/usr/local/bin/seawall";
     let binary = run.site.new_release().await?;
     let force = run.ctx.options.without.contains(&Mechanism::Handover).then_some("--force");
+    if force.is_some() {
+        for name in &run.site.members() {
+            run.site.ssh(name, STOP_WITHOUT_DRAINING).await?;
+        }
+    }
     run.site.apply(force.as_slice()).await?;
 
     let expected = fs::read(binary).map_err(DrillError::setup("read the binary"))?;
