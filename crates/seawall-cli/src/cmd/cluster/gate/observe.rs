@@ -32,7 +32,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Covers a TLS handshake between regions.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Reads the files anew, because secrets and members can change during a wait.
+/// Reads the files on every call, because secrets and members can change during a wait.
 pub(super) async fn check(config: &Path) -> Result<Verdict, Failure> {
     let text = directory::read(config)?;
     let get =
