@@ -14,6 +14,7 @@ use seawall_testkit::http::{self, Response};
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 
+use crate::cluster::STABLE_ELECTION;
 use crate::harness::{ConsulResponse, deps};
 
 /// Has `all:admin`.
@@ -247,6 +248,7 @@ async fn concurrent_changes_on_two_servers_lose_no_update() {
         address: peer.clone(),
         name: peer.replace(['.', ':'], "-"),
         join: peers.clone(),
+        election: STABLE_ELECTION,
         ..ClusterConfig::default()
     };
     let servers = join_all(peers.iter().map(|peer| secured(Some(cluster(peer)), false))).await;

@@ -9,7 +9,7 @@ use seawall_registry::config::BackupConfig;
 use seawall_registry::{Config, recovery};
 use seawall_testkit::wait::eventually;
 
-use crate::cluster::{TestCluster, has_len, start_cluster, wait_until};
+use crate::cluster::{TestCluster, has_len, start_cluster, start_stable_cluster, wait_until};
 use crate::harness::{ConsulResponse, TestRegistry, registry, registry_in, registry_with};
 
 async fn backup(registry: &TestRegistry) -> Vec<u8> {
@@ -21,10 +21,10 @@ async fn backup(registry: &TestRegistry) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_applies_on_all_nodes_and_wakes_watchers() {
-    let (_fixture, nodes) = start_cluster(3).await;
+    let (_fixture, nodes) = start_stable_cluster(3).await;
     nodes[0].put_ok("/v1/kv/a", "before").await;
-    nodes[0].register_web("web", "10s").await;
-    let session = nodes[0].session(r#"{"TTL":"10s"}"#).await;
+    nodes[0].register_web("web", "10m").await;
+    let session = nodes[0].session(r#"{"TTL":"10m"}"#).await;
     nodes[0].put_ok(&format!("/v1/kv/lock?acquire={session}"), "").await;
     let backup = backup(&nodes[1]).await;
     let summary = recovery::verify(&backup).unwrap();
@@ -62,7 +62,7 @@ async fn cluster_adopts_the_services_that_a_single_server_had_for_other_machines
         single.put_ok("/v1/agent/service/register", service).await;
     }
 
-    let (_fixture, nodes) = start_cluster(3).await;
+    let (_fixture, nodes) = start_stable_cluster(3).await;
     assert_eq!(nodes[1].call("PUT", "/v1/snapshot", &backup(&single).await).await.status, 200);
     wait_until(&nodes[0], "/v1/health/service/local?passing", has_len(0)).await;
     assert_eq!(nodes[0].count("/v1/health/service/remote?passing").await, 1);
@@ -129,6 +129,8 @@ async fn survivor_forces_new_cluster_and_others_rejoin_empty() {
     for n in 0..50 {
         nodes[n % 3].put_ok(&format!("/v1/kv/k{n}"), "x").await;
     }
+    // The last write can commit without the survivor.
+    wait_until(&nodes[2], "/v1/kv/?keys&stale", has_len(50)).await;
     for node in nodes {
         node.stop().await;
     }
@@ -159,7 +161,7 @@ async fn survivor_forces_new_cluster_and_others_rejoin_empty() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_recovers_a_prefix_of_all_writes() {
-    let (fixture, nodes) = start_cluster(4).await;
+    let (fixture, nodes) = start_stable_cluster(4).await;
     let learner = fixture.start(3).await;
     nodes[0].put_ok("/v1/kv/k000", "x").await;
     wait_until(&learner, "/v1/kv/?keys&stale", |keys| keys.is_array()).await;

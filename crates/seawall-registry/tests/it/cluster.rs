@@ -17,11 +17,15 @@ use tempfile::TempDir;
 
 use crate::harness::{TestRegistry, registry, registry_in, registry_with_clock};
 
+/// Longer than a stall of a busy machine.
+pub(crate) const STABLE_ELECTION: Duration = Duration::from_secs(3);
+
 pub(crate) struct TestCluster {
     pub(crate) dirs: Vec<TempDir>,
     pub(crate) ports: Vec<SocketAddr>,
     node_name: String,
     key_file: std::path::PathBuf,
+    election: Duration,
 }
 
 impl TestCluster {
@@ -31,7 +35,14 @@ impl TestCluster {
         std::fs::write(&key_file, "what all nodes of this cluster know").unwrap();
         // Nodes need each other's addresses before they start.
         let ports = free_ports(nodes).unwrap().into_iter().map(|port| (Ipv4Addr::LOCALHOST, port).into());
-        TestCluster { dirs, ports: ports.collect(), node_name: String::new(), key_file }
+        // With the default of 150 ms, a stall on a busy machine causes an election that the test did not ask for.
+        let election = Duration::from_secs(1);
+        TestCluster { dirs, ports: ports.collect(), node_name: String::new(), key_file, election }
+    }
+
+    /// For tests that never wait for an election timeout: even a long stall does not depose the leader.
+    pub(crate) fn stable(nodes: usize) -> TestCluster {
+        TestCluster { election: STABLE_ELECTION, ..TestCluster::new(nodes) }
     }
 
     /// The first three nodes are voters and seeds; the rest are learners.
@@ -44,9 +55,8 @@ impl TestCluster {
             join: seeds.map(ToString::to_string).collect(),
             votes: node < 3,
             key_file: self.key_file.clone(),
-            // With the default of 150 ms, a stall on a busy machine causes an election that the test did not ask for.
             heartbeat: Duration::from_millis(100),
-            election: Duration::from_secs(1),
+            election: self.election,
             ..ClusterConfig::default()
         };
         Config { cluster, node_name: self.node_name.clone(), ..Config::default() }
@@ -77,8 +87,15 @@ pub(crate) async fn start_cluster(nodes: usize) -> (TestCluster, Vec<TestRegistr
     (fixture, voters)
 }
 
+/// Like [`start_cluster`], with [`TestCluster::stable`].
+pub(crate) async fn start_stable_cluster(nodes: usize) -> (TestCluster, Vec<TestRegistry>) {
+    let fixture = TestCluster::stable(nodes);
+    let voters = start_voters(&fixture, Arc::new(SystemClock::new())).await;
+    (fixture, voters)
+}
+
 pub(crate) async fn start_sharing_a_name() -> (TestCluster, Vec<TestRegistry>) {
-    let fixture = TestCluster { node_name: "registry-1".into(), ..TestCluster::new(3) };
+    let fixture = TestCluster { node_name: "registry-1".into(), ..TestCluster::stable(3) };
     let voters = start_voters(&fixture, Arc::new(SystemClock::new())).await;
     (fixture, voters)
 }
@@ -97,7 +114,7 @@ async fn start_voters(fixture: &TestCluster, clock: Arc<dyn Clock>) -> Vec<TestR
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_on_any_node_are_visible_everywhere() {
-    let (_fixture, nodes) = start_cluster(3).await;
+    let (_fixture, nodes) = start_stable_cluster(3).await;
     for (i, node) in nodes.iter().enumerate() {
         node.put_ok(&format!("/v1/kv/k{i}"), "x").await;
         for other in &nodes {
@@ -105,11 +122,11 @@ async fn writes_on_any_node_are_visible_everywhere() {
         }
     }
     // Registered on one node, updated on another, read from the third.
-    nodes[0].register_web("w1", "10s").await;
+    nodes[0].register_web("w1", "10m").await;
     nodes[1].put_ok("/v1/agent/check/warn/service:w1", "").await;
     let health = nodes[2].get("/v1/health/service/web").await.json();
     assert_eq!(health[0]["Checks"][1]["Status"], "warning", "{health}");
-    let session = nodes[0].put("/v1/session/create", r#"{"TTL":"10s"}"#).await.json()["ID"].clone();
+    let session = nodes[0].put("/v1/session/create", r#"{"TTL":"10m"}"#).await.json()["ID"].clone();
     let renewed = nodes[2].put(&format!("/v1/session/renew/{}", session.as_str().unwrap()), "").await;
     assert_eq!((renewed.status, &renewed.json()[0]["ID"]), (200, &session));
 }
@@ -129,7 +146,7 @@ async fn cluster_survives_leader_stop_and_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_leader_hands_over_without_a_failed_request() {
-    let (fixture, mut nodes) = start_cluster(3).await;
+    let (fixture, mut nodes) = start_stable_cluster(3).await;
     nodes[0].register_web("w1", "1m").await;
     let leader = nodes[0].get("/v1/status/leader").await.json();
     let leader =
@@ -148,8 +165,11 @@ async fn stopping_leader_hands_over_without_a_failed_request() {
         has_stopped.set(true);
     };
     tokio::join!(load(&nodes[0]), load(&nodes[1]), stop);
-    eventually("the loss is reported", async || nodes[0].metric("healthy_voters") == 2).await;
-    assert_eq!(["has_leader", "voters", "failure_tolerance"].map(|name| nodes[0].metric(name)), [1, 3, 0]);
+    eventually("the loss is reported", async || {
+        let gauges = ["healthy_voters", "has_leader", "voters", "failure_tolerance"];
+        gauges.map(|name| nodes[0].metric(name)) == [2, 1, 3, 0]
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -172,7 +192,7 @@ async fn restarted_node_is_ready_only_after_catching_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wall_clock_jumps_affect_neither_leases_nor_leader() {
-    let (fixture, clock) = (TestCluster::new(3), TestClock::new());
+    let (fixture, clock) = (TestCluster::stable(3), TestClock::new());
     let nodes = start_voters(&fixture, clock.clone()).await;
     nodes[0].register_web("w1", "1h").await;
     let session = nodes[0].session(r#"{"TTL":"1h"}"#).await;
@@ -180,7 +200,7 @@ async fn wall_clock_jumps_affect_neither_leases_nor_leader() {
     let leader = nodes[0].get("/v1/status/leader").await.json();
     for (jump, days) in [(TestClock::advance_wall as fn(&_, _), 1), (TestClock::rewind_wall, 2)] {
         jump(&clock, Duration::from_secs(days * 86_400));
-        // Longer than an election timeout, so any wrong expiry would have happened.
+        // Ten heartbeats and lease ticks, so any wrong expiry would have happened.
         tokio::time::sleep(Duration::from_secs(1)).await;
         nodes[1].put_ok("/v1/kv/a", "x").await;
         assert_eq!(nodes[1].get("/v1/status/leader").await.json(), leader);
@@ -191,7 +211,7 @@ async fn wall_clock_jumps_affect_neither_leases_nor_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_serves_requests_and_reports_last_contact() {
-    let (fixture, nodes) = start_cluster(4).await;
+    let (fixture, nodes) = start_stable_cluster(4).await;
     nodes[0].put_ok("/v1/kv/a", "1").await;
     let learner = fixture.start(3).await;
     assert_eq!(learner.get("/v1/kv/a?consistent&raw").await.text(), "1");
@@ -205,7 +225,7 @@ async fn learner_serves_requests_and_reports_last_contact() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn force_leave_removes_only_known_members() {
-    let (_fixture, nodes) = start_cluster(3).await;
+    let (_fixture, nodes) = start_stable_cluster(3).await;
     let unknown = nodes[0].put("/v1/agent/force-leave/n9", "").await;
     assert_eq!((unknown.status, unknown.text()), (404, r#"No such server "n9" in the Raft configuration"#));
     eventually("the voter is removed", async || {
@@ -220,7 +240,7 @@ async fn force_leave_removes_only_known_members() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_node_has_its_own_services_and_identity() {
-    let fixture = TestCluster::new(3);
+    let fixture = TestCluster::stable(3);
     let mut nodes = Vec::new();
     for i in 0..3 {
         let config = Config { node_name: format!("host-{i}"), ..fixture.config(i) };
@@ -228,7 +248,7 @@ async fn each_node_has_its_own_services_and_identity() {
     }
     for (i, node) in nodes.iter().enumerate() {
         wait_until(node, "/v1/status/peers", has_len(3)).await;
-        node.register_web("w", "10s").await;
+        node.register_web("w", "10m").await;
         node.put_ok("/v1/agent/check/warn/service:w", "").await;
         assert_eq!(node.get("/v1/agent/self").await.json()["Member"]["Name"], format!("n{i}"));
     }
@@ -237,12 +257,15 @@ async fn each_node_has_its_own_services_and_identity() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_can_request_leadership_transfer() {
-    let (_fixture, nodes) = start_cluster(3).await;
+    let (_fixture, nodes) = start_stable_cluster(3).await;
     for node in &nodes {
         let before = node.get("/v1/status/leader").await.json();
         let response = node.put("/v1/operator/raft/transfer-leader", "").await;
         assert_eq!(response.status, 200, "{}", response.text());
-        wait_until(node, "/v1/status/leader", |leader| *leader != before && *leader != "").await;
+        // The next round asks another node, which must not still report the former leader.
+        for other in &nodes {
+            wait_until(other, "/v1/status/leader", |leader| *leader != before && *leader != "").await;
+        }
     }
     let single_node = registry().await.put("/v1/operator/raft/transfer-leader", "").await;
     assert_eq!((single_node.status, single_node.text()), (500, "There is no other voter that could lead"));

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use seawall_registry::Config;
-use seawall_testkit::clock::{ManualClock, TestClock};
+use seawall_registry::leases::TICK;
+use seawall_testkit::clock::ManualClock;
+use seawall_testkit::wait::eventually;
 use tokio::time::timeout;
 
 use crate::harness::{
@@ -104,13 +106,19 @@ async fn expired_check_invalidates_its_session() {
 #[tokio::test]
 async fn expired_session_deletes_its_keys() {
     let dir = tempfile::tempdir().unwrap();
-    // Any faster, and an ordinary delay would look like a process pause, which renews every session.
-    let clock = TestClock::with_speed(4);
-    let r = registry_with_clock(dir.path(), Config::default(), clock).await.unwrap();
+    let clock = ManualClock::new();
+    let r = registry_with_clock(dir.path(), Config::default(), clock.clone()).await.unwrap();
     let id = r.session(r#"{"TTL":"10s","Behavior":"delete"}"#).await;
     assert!(acquire(&r, "leader", &id, "me").await);
     let index = r.get("/v1/kv/leader").await.index();
-    let deleted = r.get(&format!("/v1/kv/leader?wait=1m&index={index}")).await;
+    let watch = format!("/v1/kv/leader?wait=1m&index={index}");
+    let expire = eventually("the session expires", async || {
+        // One step per tick: over a second between two ticks is a process pause, which renews every session.
+        clock.advance(Duration::from_millis(500));
+        tokio::time::sleep(TICK).await;
+        r.metric("sessions_expired_total") > 0
+    });
+    let (deleted, ()) = tokio::join!(r.get(&watch), expire);
     assert_eq!(deleted.status, 404);
     assert_eq!(r.metric("sessions_expired_total"), 1);
     assert_eq!(r.put(&format!("/v1/session/renew/{id}"), "").await.status, 404);

@@ -35,7 +35,7 @@ async fn start(fixture: &TestCluster, machine: usize, node_name: &str) -> TestRe
 }
 
 async fn start_machines(node_name: &str) -> (TestCluster, Vec<TestRegistry>) {
-    let fixture = TestCluster::new(3);
+    let fixture = TestCluster::stable(3);
     let mut servers = Vec::new();
     for machine in 0..3 {
         servers.push(start(&fixture, machine, node_name).await);

@@ -6,7 +6,9 @@ use seawall_registry::Config;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::cluster::{TestCluster, has_len, start_cluster, start_sharing_a_name, wait_until};
+use crate::cluster::{
+    TestCluster, has_len, start_cluster, start_sharing_a_name, start_stable_cluster, wait_until,
+};
 use crate::harness::{ConsulResponse, TestRegistry, registry, registry_in};
 
 /// Server `i` advertises 10.0.0.`i`; nothing connects to that address.
@@ -25,7 +27,7 @@ pub(crate) fn pluck(list: &Value, pointer: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn service_without_address_stays_with_its_server() {
-    let fixture = TestCluster::new(3);
+    let fixture = TestCluster::stable(3);
     let mut servers = vec![start(&fixture, 0).await, start(&fixture, 1).await, start(&fixture, 2).await];
     for server in &servers {
         wait_ready(server).await;
@@ -162,7 +164,7 @@ async fn leader_loss_fails_blocking_reads_unless_stale() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_server_grants_lock_during_lock_delay() {
-    let (_fixture, servers) = start_cluster(3).await;
+    let (_fixture, servers) = start_stable_cluster(3).await;
     for round in 0..60 {
         let (first, second, key) =
             (&servers[round % 3], &servers[(round + 1 + round / 30) % 3], format!("k{round}"));

@@ -6,7 +6,7 @@ use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 
 use crate::acl::secured;
-use crate::cluster::{start_cluster, start_sharing_a_name};
+use crate::cluster::{start_sharing_a_name, start_stable_cluster};
 use crate::harness::{ConsulResponse, TestRegistry, registry, registry_in};
 
 fn pluck(list: &Value, pointer: &str) -> Value {
@@ -90,7 +90,7 @@ async fn service_changes_neither_add_nor_remove_past_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn event_wakes_only_its_recipients_on_other_servers() {
-    let (_fixture, servers) = start_cluster(3).await;
+    let (_fixture, servers) = start_stable_cluster(3).await;
     let fire = async {
         wait_for_watchers(&servers[1], 1).await;
         for path in ["other", "deploy?node=n2", "deploy?node=n1"] {
@@ -120,7 +120,7 @@ async fn maintenance_of_a_server_spares_the_shared_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn autopilot_reports_learners_and_a_failed_voter() {
-    let (fixture, mut servers) = start_cluster(4).await;
+    let (fixture, mut servers) = start_stable_cluster(4).await;
     let _learner = fixture.start(3).await;
     let stopping = servers.pop().unwrap();
     let wait_for_health = async |status: u16, tolerance: u8, unhealthy: Value| {

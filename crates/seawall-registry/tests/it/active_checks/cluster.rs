@@ -10,7 +10,7 @@ use seawall_testkit::wait::eventually;
 use serde_json::json;
 
 use super::{all_are, register, service};
-use crate::cluster::{start_cluster, wait_until};
+use crate::cluster::{start_stable_cluster, wait_until};
 use crate::harness::{TestRegistry, deps};
 
 const CHECKS: &str = "/v1/health/checks/web";
@@ -27,7 +27,7 @@ async fn wait_until_spread(servers: &[TestRegistry]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopped_checker_changes_no_status_and_its_checks_move() {
-    let ((_fixture, mut servers), target) = (start_cluster(3).await, Receiver::start());
+    let ((_fixture, mut servers), target) = (start_stable_cluster(3).await, Receiver::start());
     for id in 0..COUNT {
         register(&servers[0], &id.to_string(), json!({"HTTP": target.url("/")})).await;
     }

@@ -117,7 +117,8 @@ fn silent_node_loses_a_few_instances_but_not_a_large_share_and_gets_them_back() 
     let status =
         |method, suffix| a.call(method, &format!("/v1/operator/self-preservation{suffix}"), "").json();
     eventually("a preserves them", || status("GET", "")["Groups"][0]["Held"] == 3);
-    assert_eq!((count(), a.registry.metric("gossip_stale_instances")), (12, 3));
+    eventually("a counts them as stale", || a.registry.metric("gossip_stale_instances") == 3);
+    assert_eq!(count(), 12);
     eventually("a counts the silent node", || a.registry.metric("gossip_silent_members") == 1);
     status("PUT", "/release");
     eventually("a evicts them", || count() == 9);
