@@ -249,7 +249,10 @@ proptest! {
             }
             // The listener may have closed the connection already.
             drop(client.write_all(&garbage).await);
-            assert!(connects(a, b).await);
+            a.peers.dial(&b.addr.to_string());
+            // Any later, and a listener that the garbage blocks would have been freed by its own timeout.
+            let limit = HANDSHAKE_TIMEOUT * 4 / 5;
+            assert!(tokio::time::timeout(limit, a.events.connected()).await.is_ok());
         });
     }
 }
