@@ -158,8 +158,9 @@ async fn timeout_discards_data() {
 
 #[tokio::test]
 async fn timeout_closes_the_connection_after_its_delay() {
-    let mut pair = Pair::with(Stream::Down, Toxic::Timeout { after: ms(200) }).await;
+    let mut pair = Pair::new().await;
     let start = Instant::now();
+    pair.proxy.set(Stream::Down, Toxic::Timeout { after: ms(200) });
     assert_eq!(timeout(HANG, pair.client.read(&mut [0; 8])).await.unwrap().unwrap(), 0);
     assert!(start.elapsed() >= ms(190), "{:?}", start.elapsed());
 }
