@@ -1,7 +1,5 @@
 //! Sends HTTP requests to nginx in each role.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
@@ -10,10 +8,11 @@ use seawall_testkit::needs;
 use seawall_testkit::servers::Server;
 use seawall_testkit::servers::nginx::{self, ORIGIN_BODY, Role};
 use seawall_testkit::servers::seawall::{Seawall, Setup, System};
+use seawall_testkit::wait::HANG;
 
 async fn get(server: &Server, path: &str) -> Response<Bytes> {
     let request = Request::get(path).header("host", "test").body(Full::default()).unwrap();
-    Client::new(server.address(), Duration::from_secs(5)).send(request, Duration::from_secs(5)).await.unwrap()
+    Client::new(server.address(), HANG).send(request, HANG).await.unwrap()
 }
 
 fn location(response: &Response<Bytes>) -> &str {
