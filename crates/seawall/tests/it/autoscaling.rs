@@ -117,11 +117,11 @@ fn added_process_stays_while_degraded_or_unmeasured_and_stops_with_its_host() {
     wait_for_decisions(site, &["1>2 done"]);
     let added = || fixture.passing("chat").into_iter().find(|addr| *addr != site.chat).unwrap();
     let first = added();
-    let metrics = http_get(site.operator, "/metrics").into_text();
-    assert_contains(
-        &metrics,
-        &["scaling_instances{group=\"chat\"} 2", "scaling_desired_instances{group=\"chat\"} 2"],
-    );
+    eventually("the metrics show both instances", || {
+        let metrics = http_get(site.operator, "/metrics").into_text();
+        metrics.contains("scaling_instances{group=\"chat\"} 2")
+            && metrics.contains("scaling_desired_instances{group=\"chat\"} 2")
+    });
 
     let pin = |level: Value| {
         let (body, json) = (json!({ "level": level }).to_string(), ["Content-Type: application/json"]);

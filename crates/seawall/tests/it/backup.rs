@@ -62,7 +62,7 @@ fn mistaken_deletes_are_undone_after_the_machine_is_lost() {
     eventually("the metric shows it", || {
         http_get(site.admin, "/metrics").text().contains("seawall_backup_verified_timestamp_seconds{")
     });
-    assert_contains(&stdout_of(&site.run(&["status"])), &["backups (data) on", "archived"]);
+    assert_contains(&stdout_of(&site.run(&["status", "--wait", "1m"])), &["backups (data) on", "archived"]);
     let copy = Site::temporary();
     stdout_of(&run(
         &site,

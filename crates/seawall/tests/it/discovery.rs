@@ -72,7 +72,9 @@ async fn watch_tracks_instances_and_survives_registry_restart() {
     assert!(empty.instances.is_empty(), "the service is known to have no instances");
 
     let (one, two) = (host(), host());
-    start_client(&site, &one).register(registration("web-1", 7001));
+    // This one must stay passing even if the test's process stalls.
+    let survivor = Registration { ttl: Duration::from_secs(10), ..registration("web-1", 7001) };
+    start_client(&site, &one).register(survivor);
     start_client(&site, &two).register(registration("web-2", 7002));
     let both = wait_until(&mut web, "both instances are listed", |s| s.instances.len() == 2).await;
     assert_eq!(both.instances[0].id, "web-1");
@@ -195,7 +197,8 @@ fn process_with_another_store_stays_out_of_the_service() {
     eventually("one process has withdrawn", || (0..2).any(|i| is_refused(i) && is_only_instance(1 - i)));
     let refused = usize::from(is_refused(1));
     assert_eq!(http_get(sites[refused].links, "/-/ready").status, 503);
-    assert_contains(&processes[refused].log(), &["different store", &sites[1 - refused].links.to_string()]);
+    eventually("the refusal is logged", || processes[refused].log().contains("different store"));
+    assert_contains(&processes[refused].log(), &[&sites[1 - refused].links.to_string()]);
 
     processes[1 - refused].process.terminate().unwrap();
     eventually("the other one has joined", || !is_refused(refused) && is_only_instance(refused));

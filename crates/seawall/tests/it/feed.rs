@@ -13,6 +13,9 @@ use serde_json::{Value, json};
 use crate::feed_delivery::metric;
 use crate::harness::{Site, UpProcess, assert_contains, eventually, http_get, request};
 
+/// A busy machine exceeds the default of 150 ms, and the feed is then cached in chronological order.
+const LONG_RANK_TIMEOUT: &str = "--set=feed.rank_timeout=3s";
+
 /// A registry, a graph and a feed.
 pub(crate) struct FeedFixture {
     pub(crate) site: Site,
@@ -32,8 +35,8 @@ impl FeedFixture {
     }
 
     fn start_in(site: Site, args: &[&str]) -> FeedFixture {
-        let up =
-            site.start(&[&["registry", "graph", "feed", "--set", "feed.shed.steps=[{}]"], args].concat());
+        let common = ["registry", "graph", "feed", "--set", "feed.shed.steps=[{}]", LONG_RANK_TIMEOUT];
+        let up = site.start(&[&common[..], args].concat());
         FeedFixture { site, up }
     }
 

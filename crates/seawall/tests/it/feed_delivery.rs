@@ -199,7 +199,7 @@ fn degradation_endpoint_shares_its_pin_with_the_ladder_route() {
 
 #[test]
 fn seen_posts_rank_lower_after_on_demand_build() {
-    let fixture = FeedFixture::start(&["--set", "feed.rank_timeout=3s"]);
+    let fixture = FeedFixture::start(&[]);
     let [ada, bob, eve] = fixture.create_users(["ada", "bob", "eve"]);
     for text in ["one", "two"] {
         fixture.post(&ada, text);

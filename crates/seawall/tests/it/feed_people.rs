@@ -22,7 +22,9 @@ fn people_are_found_and_suggested() {
     for (from, to) in [(&eve, &adam), (&jo, &adam), (&bob, &jo)] {
         f.follow(from, to);
     }
-    eventually("the followers are counted", || f.get(&ada, "/users/adam_smith")["followers"] == 2);
+    eventually("the followers are counted", || {
+        f.get(&ada, "/users/adam_smith")["followers"] == 2 && f.get(&ada, "/users/jo")["followers"] == 1
+    });
     for (query, expected) in [
         ("ad", &["jo", "adam_smith", "ada"][..]),
         ("ada", &["ada", "adam_smith"]),

@@ -1,7 +1,7 @@
 //! Tests each `seawall graph` subcommand, including an audit that must detect an injected fault.
 
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -295,8 +295,16 @@ fn import_retries_temporary_rejections_and_loses_nothing() {
     };
     pin_level("3");
 
-    let mut other = TcpStream::connect(graph.addr).unwrap();
-    other.write_all(b"POST /v1/import HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n").unwrap();
+    // The interim response shows that this request holds the permit. Polling before it could take the permit first.
+    let head = b"POST /v1/import HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n";
+    let mut other = None;
+    eventually("another import is admitted", || {
+        let stream = other.insert(TcpStream::connect(graph.addr).unwrap());
+        stream.write_all(head).unwrap();
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).unwrap();
+        &status == b"HTTP/1.1 100"
+    });
     eventually("the only permit is taken", || http_get(graph.addr, "/v1/schema").status == 503);
     let rejected_before = graph.metric("seawall_graph_requests_refused_total{");
     let mut import = graph.command(&["import", file.to_str().unwrap(), "--json"]);

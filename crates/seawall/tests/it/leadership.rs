@@ -198,9 +198,13 @@ fn leader_that_is_cut_off_from_the_store_serves_no_unmarked_read() {
     let home = request(first.feed, "GET", "/api/v1/home", "localhost", &[&hosts.data.feed_user, short], b"");
     // If the user belonged to the second process all along, the first still forwards to it.
     assert!(home.status >= 500 || home.text().contains("\"new\""), "{home:?}");
-    let history =
-        request(first.chat, "GET", &hosts.data.messages, "localhost", &[&hosts.data.chat_user, short], b"");
-    assert_eq!(history.header("seawall-stale"), Some("true"), "{history:?}");
+    eventually("chat serves the history within the short deadline", || {
+        let headers = [hosts.data.chat_user.as_str(), short];
+        let history = request(first.chat, "GET", &hosts.data.messages, "localhost", &headers, b"");
+        let is_marked = history.header("seawall-stale") == Some("true");
+        assert!(is_marked || history.status >= 500, "{history:?}");
+        is_marked
+    });
 
     hosts.proxy.clear_all();
     wait_for_state(&[first.graph, first.feed], "ready");

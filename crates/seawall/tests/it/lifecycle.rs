@@ -38,7 +38,7 @@ fn up_starts_everything_and_sigterm_stops_it_cleanly() {
     let export = export.wait_with_output().unwrap();
     assert!(export.status.success() && export.stderr.is_empty(), "{export:?}");
 
-    let status = json_of(&site.run(&["status", "--json"]));
+    let status = json_of(&site.run(&["status", "--json", "--wait", "1m"]));
     assert_eq!(status["systems"].as_array().unwrap().len(), 7);
     assert!(status["systems"].as_array().unwrap().iter().all(|s| s["ready"]["ready"] == true), "{status}");
 

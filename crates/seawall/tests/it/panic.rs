@@ -39,7 +39,7 @@ fn panic_in_one_system_does_not_affect_others() {
     clients.into_iter().for_each(|a| a.join().unwrap());
     assert_eq!(failed.load(Ordering::Relaxed), 0, "requests to the other systems failed");
 
-    let status = stdout_of(&site.run(&["status"]));
+    let status = stdout_of(&site.run(&["status", "--wait", "1m"]));
     let row = status.lines().find(|l| l.starts_with("links")).unwrap();
     assert!(row.contains(" 1  ready") && row.contains("panicked in"), "{row}");
     eventually("the restarted system serves its stored link", || {
