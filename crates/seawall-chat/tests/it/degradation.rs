@@ -12,6 +12,8 @@ use tokio::time::Instant;
 use crate::gateway_support::{ALL_INTENTS, Client, Process, TestUser, config};
 use crate::rest_support::{chat, fixture};
 
+const PRESENCES_SHED: &str = r#"seawall_chat_events_shed_total{event="PRESENCE_UPDATE"}"#;
+
 async fn set_level(server: &Process, level: Value) -> Value {
     server.call_ok("PUT", "admin/ladder", "", json!({ "level": level })).await
 }
@@ -182,12 +184,14 @@ async fn level_3_withholds_presences_but_not_messages() {
     let mut recipient = server.session(&ann, ALL_INTENTS).await;
     let mut sender = server.session(&ben, ALL_INTENTS).await;
     set_presence(&mut sender, "online").await;
-    recipient.next_dispatch("PRESENCE_UPDATE").await;
+    while recipient.next_dispatch("PRESENCE_UPDATE").await["user"]["id"] != ben.id {}
     set_level(&server, json!(3)).await;
     recipient.heartbeat().await;
-    set_presence(&mut sender, "dnd").await;
-    set_presence(&mut sender, "idle").await;
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    for status in ["dnd", "idle"] {
+        let before = server.metric(PRESENCES_SHED);
+        set_presence(&mut sender, status).await;
+        eventually("the presence is withheld", async || server.metric(PRESENCES_SHED) > before).await;
+    }
     server.send_message(&guild, &ben, "heard all the same").await;
     let received = recipient.dispatches_until("MESSAGE_CREATE").await;
     assert!(!received.iter().any(|event| is_event_for(event, "PRESENCE_UPDATE", &ben)), "{received:?}");
@@ -246,13 +250,14 @@ async fn shed_events_are_absent_from_replays() {
     let mut recipient = server.session(&ann, ALL_INTENTS).await;
     let resuming = server.session(&ann, ALL_INTENTS).await;
     let mut sender = server.session(&ben, ALL_INTENTS).await;
-    for n in 0..10 {
+    // The owner merges the changes that arrive during a stall, so ten may be too few.
+    for n in (0..50).take_while(|n| *n < 10 || server.metric(PRESENCES_SHED) < 3) {
         set_presence(&mut sender, if n % 2 == 0 { "dnd" } else { "idle" }).await;
         tokio::time::sleep(Duration::from_millis(150)).await;
     }
     server.send_message(&guild, &ben, "the end").await;
     let live = recipient.dispatches_until("MESSAGE_CREATE").await;
-    let dropped = server.metric(r#"seawall_chat_events_shed_total{event="PRESENCE_UPDATE"}"#);
+    let dropped = server.metric(PRESENCES_SHED);
     assert!(dropped >= 3, "only {dropped} presences were dropped");
     let mut replayed = resuming.resume(server.addr, &ann).await;
     let replay = replayed.dispatches_until("MESSAGE_CREATE").await;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use seawall_chat::Config;
 use seawall_testkit::http::request;
+use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -52,7 +53,8 @@ async fn each_client_error_gets_its_close_code() {
 
     server.send_message(&guild, &ann, "still here").await;
     assert_eq!(other.next_content().await, "still here");
-    assert!(server.metric(r#"seawall_chat_closes_total{code="4002"}"#) >= 5);
+    let closes = r#"seawall_chat_closes_total{code="4002"}"#;
+    eventually("the closes are counted", async || server.metric(closes) >= 5).await;
 }
 
 #[tokio::test]

@@ -41,6 +41,12 @@ async fn expect_invalid_session(client: &mut Client) {
     assert_eq!((&response["op"], &response["d"]), (&json!(9), &json!(false)), "{response}");
 }
 
+/// The gateway counts a resume after it has sent the replay.
+async fn expect_resumes(server: &Process, outcome: &str, count: u64) {
+    let series = format!(r#"seawall_chat_resumes_total{{outcome="{outcome}"}}"#);
+    eventually(&format!("{series} is {count}"), async || server.metric(&series) == count).await;
+}
+
 #[tokio::test]
 async fn resume_after_disconnect_delivers_exactly_once() {
     let server = Process::standalone(config()).await;
@@ -59,7 +65,7 @@ async fn resume_after_disconnect_delivers_exactly_once() {
     client.heartbeat().await;
     let mut client = client.resume(server.addr, &ben).await;
     expect_replay(&mut client, 0..0).await;
-    assert_eq!(server.metric(r#"seawall_chat_resumes_total{outcome="memory"}"#), 2);
+    expect_resumes(&server, "memory", 2).await;
 }
 
 #[tokio::test]
@@ -69,7 +75,7 @@ async fn resume_after_kill_and_restart_delivers_exactly_once() {
     let (ann, ben, guild) = server.seed().await;
     let mut client = server.session(&ben, NO_PRESENCES).await;
     let mut sent = 0;
-    for restart in 0..3 {
+    for _ in 0..3 {
         send_messages(&server, &guild, &ann, sent..sent + 6).await;
         for n in sent..sent + 3 {
             assert_eq!(client.next_content().await, n.to_string());
@@ -79,7 +85,7 @@ async fn resume_after_kill_and_restart_delivers_exactly_once() {
         client = client.resume(server.addr, &ben).await;
         expect_replay(&mut client, sent + 3..sent + 6).await;
         sent += 6;
-        assert_eq!(server.metric(r#"seawall_chat_resumes_total{outcome="adopted"}"#), 1, "restart {restart}");
+        expect_resumes(&server, "adopted", 1).await;
     }
     send_messages(&server, &guild, &ann, sent..sent + 1).await;
     assert_eq!(client.next_content().await, sent.to_string());
@@ -194,7 +200,7 @@ async fn slow_consumer_is_disconnected_and_resumes_from_journal() {
     let mut slow = slow.resume(server.addr, &ben).await;
     let caught_up = slow.dispatches_until("RESUMED").await;
     assert_eq!(caught_up.iter().filter(|(t, _)| t == "MESSAGE_CREATE").count(), sent);
-    assert_eq!(server.metric(r#"seawall_chat_resumes_total{outcome="journal"}"#), 1);
+    expect_resumes(&server, "journal", 1).await;
     send_messages(&server, &guild, &ann, 0..1).await;
     assert_eq!(slow.next_content().await, "0");
 }

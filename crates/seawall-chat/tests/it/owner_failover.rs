@@ -560,11 +560,17 @@ async fn unknown_write_outcome_is_retried_until_resolved() {
     const REPAIR: Sql = Sql { name: "mend", text: "ALTER TABLE sw_idem RENAME COLUMN lost TO answer" };
     let (p, ada, guild, channel) = Process::with_guild(1).await;
     inject_fault(&p, &BREAK).await;
-    let short = CommandRequest { timeout_ms: 300, ..command_request(Some(ada), message(channel, "short")) };
-    assert_eq!(p.client.submit(short).await.unwrap_err(), ApiError::OutcomeUnknown);
-    let short =
-        CommandRequest { timeout_ms: 300, ..command_request(Some(ada), Command::DeleteGuild { guild }) };
-    assert_eq!(p.client.submit(short).await.unwrap_err(), ApiError::OutcomeUnknown);
+    for command in [message(channel, "short"), Command::DeleteGuild { guild }] {
+        // A stall can use up the timeout before the write starts.
+        let mut error = ApiError::Overloaded;
+        eventually("a write starts in time", async || {
+            let short = CommandRequest { timeout_ms: 300, ..command_request(Some(ada), command.clone()) };
+            error = p.client.submit(short).await.unwrap_err();
+            error != ApiError::Overloaded
+        })
+        .await;
+        assert_eq!(error, ApiError::OutcomeUnknown);
+    }
     let role = Command::CreateRole { guild, role: Default::default() };
     let (sent, role, ()) = tokio::join!(p.send(ada, channel, "long"), p.as_user(ada, role), async {
         tokio::time::sleep(Duration::from_millis(300)).await;
