@@ -83,6 +83,15 @@ impl TestFollower {
     }
 }
 
+/// A host on which no stall takes a follower past its staleness bound. For short tests only: the leader's clock
+/// runs, so all deadlines end [`TIMEOUT`] after its start.
+fn host_with_stopped_clock() -> Host {
+    let clock = TestClock::with_speed(0);
+    // A follower that has never tailed measures its lag from zero.
+    clock.advance_monotonic(Duration::from_millis(1));
+    Host { clock, ..host() }
+}
+
 fn rename(id: Id, name: &str) -> Write {
     set_fields(id, &[("name", name)])
 }
@@ -124,7 +133,8 @@ async fn follower_reads_its_own_writes_immediately() {
 async fn other_writes_arrive_by_stream_or_ticket() {
     let dir = tempfile::tempdir().unwrap();
     let leader = TestLeader::new(2, dir.path()).await;
-    let tailing = TestFollower::new(&leader.upstream);
+    let tailing = TestFollower::detached(&leader.upstream, false, host_with_stopped_clock());
+    tailing.start_tailing(&leader.upstream);
     let detached = TestFollower::detached(&leader.upstream, false, host());
     let a = detached.add_user("Ada").await;
     let b = detached.add_user("Bob").await;
@@ -170,9 +180,9 @@ async fn other_writes_arrive_by_stream_or_ticket() {
     assert_eq!(detached.count(a, FOLLOWS, None).await, 0);
     assert_eq!(detached.follower.count(a, FOLLOWS, &critical).await.unwrap().value, 1);
     assert_eq!(detached.count(a, FOLLOWS, None).await, 1, "the critical read refreshed the cache");
-    let at = tailing.follower.applied(0);
     eventually("the cursor is saved", async || {
-        leader.upstream.cursor(0, "follower-local").await.unwrap().is_some_and(|saved| saved <= at)
+        let saved = leader.upstream.cursor(0, "follower-local").await.unwrap();
+        saved.is_some_and(|saved| saved <= tailing.follower.applied(0))
     })
     .await;
 }
@@ -181,7 +191,7 @@ async fn other_writes_arrive_by_stream_or_ticket() {
 async fn overflowed_ticket_bypasses_cache_until_caught_up() {
     let dir = tempfile::tempdir().unwrap();
     let leader = TestLeader::new(1, dir.path()).await;
-    let detached = TestFollower::detached(&leader.upstream, false, host());
+    let detached = TestFollower::detached(&leader.upstream, false, host_with_stopped_clock());
     let a = detached.add_user("Ada").await;
     assert_eq!(detached.name(a, None).await.0, Version(1));
     let mut ticket = Ticket::default();
@@ -443,11 +453,13 @@ async fn change_log_reports_missed_changes() {
 async fn dropped_invalidations_leave_detectably_stale_versions() {
     let dir = tempfile::tempdir().unwrap();
     let leader = TestLeader::new(1, dir.path()).await;
-    let faulty = TestFollower::detached(&leader.upstream, true, host());
+    let faulty = TestFollower::detached(&leader.upstream, true, host_with_stopped_clock());
     faulty.start_tailing(&leader.upstream);
     let mut stale = 0;
     for n in 0..40 {
-        let a = faulty.add_user(&n.to_string()).await;
+        // The failpoint chooses keys by hash, so random ids would give a random count.
+        let a = leader.id(0, n + 1);
+        faulty.write(new_user(&n.to_string(), Placement::Exactly(a))).await;
         faulty.name(a, None).await;
         faulty.write(rename(a, "somebody else")).await;
         faulty.write(rename(a, "and again")).await;

@@ -77,7 +77,12 @@ impl Client {
 
 async fn start(dir: &std::path::Path) -> (Process, Client) {
     let process = Process::start(config(2), dir).await;
-    let client = Client::connect(&process).await;
+    let mut client = Client::connect(&process).await;
+    // The first poll of each shard clears its cache entries and resets the change log, which takes one number.
+    eventually("both shards are tailed", async || {
+        client.request("GRAPH.CHANGES").await.ends_with(", :2, null]")
+    })
+    .await;
     (process, client)
 }
 
@@ -185,25 +190,18 @@ async fn pipelined_replies_stay_in_order() {
 async fn graph_changes_returns_keys_since_the_cursor() {
     let dir = tempfile::tempdir().unwrap();
     let (process, mut c) = start(dir.path()).await;
-    // Each of the two shards resets the change log once, when its tail starts.
-    let mut ids = [7, 17, 27].into_iter();
-    let (id, cursor, reply) = loop {
-        let id = ids.next().expect("at most two resets");
-        let mut cursor = String::new();
-        eventually("a cursor has no changes", async || {
-            let reply = c.request("GRAPH.CHANGES").await;
-            let words = reply.trim_matches(['[', ']']).replace([':', ','], "");
-            cursor = String::from(words.strip_suffix(" null").expect("the first poll has no cursor"));
-            c.request(&format!("GRAPH.CHANGES {cursor}")).await == reply.replace("null", "[]")
-        })
-        .await;
-        c.assert_reply(&format!("OBJ.ADD user ID {id} FIELDS name Ann"), &format!(":{id}")).await;
-        c.assert_reply(&format!("ASSOC.ADD {id} likes 8"), ":1").await;
-        let reply = c.request(&format!("graph.changes {cursor}")).await;
-        if !reply.ends_with(", null]") {
-            break (id, cursor, reply);
-        }
-    };
+    let first = c.request("GRAPH.CHANGES").await;
+    let words = first.trim_matches(['[', ']']).replace([':', ','], "");
+    let cursor = words.strip_suffix(" null").expect("the first poll has no cursor");
+    eventually("the cursor has no changes", async || {
+        c.request(&format!("GRAPH.CHANGES {cursor}")).await == first.replace("null", "[]")
+    })
+    .await;
+
+    let id = 7;
+    c.assert_reply(&format!("OBJ.ADD user ID {id} FIELDS name Ann"), &format!(":{id}")).await;
+    c.assert_reply(&format!("ASSOC.ADD {id} likes 8"), ":1").await;
+    let reply = c.request(&format!("graph.changes {cursor}")).await;
     // A key may appear twice: from the changeset and from the change stream.
     for change in [format!(":{id}, null"), format!(":{id}, likes"), ":8, liked_by".to_owned()] {
         assert!(reply.contains(&change), "{reply}");

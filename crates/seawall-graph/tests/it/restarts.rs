@@ -7,6 +7,7 @@ use seawall_net::host::{Host, chain};
 use seawall_net::listener_config::ListenerConfig;
 use seawall_store::{Batch, Expect, Op, Sql};
 use seawall_testkit::clock::ManualClock;
+use seawall_testkit::free_address;
 use serde_json::json;
 use tempfile::tempdir;
 
@@ -118,15 +119,14 @@ async fn survivor_takes_over_after_kill_without_losing_writes() {
 #[tokio::test]
 async fn restart_on_same_address_skips_the_lease_wait() {
     let dir = tempdir().unwrap();
-    let first = Process::start(config(1), dir.path()).await;
-    let (http, resp) = (first.http, first.resp);
-    let ann = add(&first, "ann").await;
-    first.kill();
     let same_ports = Config {
-        listener: ListenerConfig { listen: http, ..config(1).listener },
-        resp_listen: resp,
+        listener: ListenerConfig { listen: free_address().unwrap(), ..config(1).listener },
+        resp_listen: free_address().unwrap(),
         ..config(1)
     };
+    let first = Process::start(same_ports.clone(), dir.path()).await;
+    let ann = add(&first, "ann").await;
+    first.kill();
     // The ports are freed only once the runtime has dropped them.
     let mut started = None;
     eventually("the ports", async || {
