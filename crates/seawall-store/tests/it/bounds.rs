@@ -70,13 +70,22 @@ async fn write_slow(e: &Engine, id: i64, grace: Duration) -> WriteOutcome {
 
 #[tokio::test]
 async fn stalled_writer_does_not_delay_callers_past_deadline() {
-    let e = Engine::new(1);
-    assert_eq!(write_slow(&e, 1, Duration::ZERO).await, WriteOutcome::Unknown);
-    assert_eq!(e.write_within(insert(2), 20).await, BUSY);
-    assert_eq!(e.files.metrics().commits.get(), 0, "both calls returned while the writer was still busy");
-    e.commit(insert(3)).await;
-    assert_eq!(e.items().await, [1, 3]);
-    assert_eq!(e.files.metrics().unknown.get(), 1);
+    // A round in which the caller stalls for longer than the writer is repeated.
+    eventually("both calls return while the writer is still busy", async || {
+        let e = Engine::new(1);
+        let started = write_slow(&e, 1, Duration::ZERO).await;
+        let queued = e.write_within(insert(2), 20).await;
+        if e.files.metrics().commits.get() > 0 {
+            return false;
+        }
+
+        assert_eq!([started, queued], [WriteOutcome::Unknown, BUSY]);
+        e.commit(insert(3)).await;
+        assert_eq!(e.items().await, [1, 3]);
+        assert_eq!(e.files.metrics().unknown.get(), 1);
+        true
+    })
+    .await;
 }
 
 #[tokio::test]

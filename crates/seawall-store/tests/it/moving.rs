@@ -2,7 +2,6 @@
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use seawall_policy::Clock;
 use seawall_store::moving::{Move, MoveError, MoveFailpoints, Phase, Progress};
@@ -326,7 +325,8 @@ fn copy_finishes_despite_faster_inserts() {
             })
         });
         let _stop_guard = StopOnDrop(&stop);
-        let end = e.clock.now() + Duration::from_secs(60);
+        // Only ends a copy that chases the writer forever. A correct one can take most of `HANG`.
+        let end = e.clock.now() + 5 * HANG;
         let moved = job(&e, &to).run(|progress| {
             // The copy finished although rows kept arriving.
             stop.fetch_or(progress.phase == Phase::Comparing, Ordering::Relaxed);

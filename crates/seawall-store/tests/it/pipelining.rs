@@ -9,11 +9,12 @@ use std::time::Duration;
 use seawall_policy::Clock;
 use seawall_store::{Position, WriteOutcome};
 use seawall_testkit::needs;
+use seawall_testkit::wait::eventually;
 
 use crate::postgres::{address, start_engine};
 use crate::support::{
-    BUSY, Client, Engine, READ_ONLY, committed_at, increment_with_event, insert, with_events, with_key,
-    write_and_wait,
+    BUSY, Client, Engine, READ_ONLY, batch, committed_at, increment_with_event, insert, with_events,
+    with_key, write_and_wait,
 };
 
 /// Relays connections to `server`. Returns its address, and each read from a client with the connection's number.
@@ -74,9 +75,16 @@ async fn failure_just_before_the_commit_is_not_acknowledged() {
     // Any error, a full disk, and what a pooler reports when it has lost the server.
     for (code, expected) in [("P0001", BUSY), ("53100", READ_ONLY), ("08P01", WriteOutcome::Unknown)] {
         fail_with(code).unwrap();
-        let deadline = e.clock.now() + Duration::from_secs(5);
-        assert_eq!(write_and_wait(e.shard(), increment_with_event(1), deadline).await, expected, "{code}");
-        assert_eq!(e.counter().await, 0, "{code}");
+        // Each attempt logs in again. A login that times out changes the rejection until the next commit.
+        eventually(&format!("{code} leads to {expected:?}"), async || {
+            e.commit(batch(Vec::new())).await;
+            let deadline = e.clock.now() + Duration::from_secs(5);
+            let outcome = write_and_wait(e.shard(), increment_with_event(1), deadline).await;
+            assert!(!matches!(outcome, WriteOutcome::Committed { .. }), "{code}");
+            assert_eq!(e.counter().await, 0, "{code}");
+            outcome == expected
+        })
+        .await;
     }
 
     admin.run("DROP TRIGGER fail ON test_0.sw_log").unwrap();

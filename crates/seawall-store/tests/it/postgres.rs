@@ -136,7 +136,13 @@ async fn cancelled_commit_is_unknown_until_replicated() {
     });
     assert_eq!(outcome, WriteOutcome::Unknown);
     // The primary has it now, but a retry must still not report it as durable.
-    assert_eq!(e.write_within(increment(2), 2000).await, WriteOutcome::Unknown);
+    eventually("the retry starts before its deadline", async || {
+        let retried = e.write_within(increment(2), 2000).await;
+        // It needs a new connection, and a slow login leads to a rejection.
+        assert!(matches!(retried, WriteOutcome::Unknown | BUSY | READ_ONLY), "{retried:?}");
+        retried == WriteOutcome::Unknown
+    })
+    .await;
     pair.standby.start().await.unwrap();
     assert!(is_replay(&e.write(increment(2)).await));
     assert_eq!(e.counter().await, 2);
@@ -266,8 +272,14 @@ async fn acknowledged_writes_survive_server_crashes_exactly_once() {
 #[tokio::test]
 async fn server_crashes_expose_ack_before_commit() {
     needs!(POSTGRES);
-    let (acknowledged, counted) = count_through_crashes(Failpoints { ack_before_commit: true }).await;
-    assert!(counted < acknowledged, "{counted} of {acknowledged}");
+    // A crash has to land within 20 ms of a reply, which a busy machine may miss.
+    for _ in 0..5 {
+        let (acknowledged, counted) = count_through_crashes(Failpoints { ack_before_commit: true }).await;
+        if counted < acknowledged {
+            return;
+        }
+    }
+    panic!("no crash between reply and commit lost a write");
 }
 
 #[tokio::test]

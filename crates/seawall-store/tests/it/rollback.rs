@@ -205,13 +205,23 @@ fn file_stays_inactive_until_standby_has_the_rollback() {
     m.roll_back_halfway();
     let wait_for = |standby: &str| {
         m.run(&format!("ALTER SYSTEM SET synchronous_standby_names = '{standby}'"));
-        m.run("SELECT pg_reload_conf(), pg_sleep(1)");
+        m.run("SELECT pg_reload_conf()");
     };
+    let is_commit_blocked =
+        || m.client.number("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'") > Some(0);
+    let probe = Client::new(&m.server.url());
+
     wait_for("away");
+    eventually_blocking("commits wait for the standby", || {
+        drop(probe.start("SELECT pg_logical_emit_message(true, '', '')"));
+        is_commit_blocked()
+    });
     let rejected = block_on(write_and_wait(m.e.shard(), insert(3), m.e.clock.now() + Duration::from_secs(1)));
     assert!(matches!(rejected, WriteOutcome::Rejected(_)), "{rejected:?}");
     assert_eq!(m.e.in_file(ITEMS), None);
+
     wait_for("");
+    eventually_blocking("no commit waits", || !is_commit_blocked());
     m.insert(3);
     assert_eq!(m.e.in_file(ITEMS), Some(3));
 }

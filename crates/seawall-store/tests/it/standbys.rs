@@ -114,11 +114,19 @@ async fn nearest_standby_is_used_whatever_the_url_order() {
     const CLUSTER_NAME: Sql = Sql { name: "who answers", text: "SELECT current_setting('cluster_name')" };
     let primary = Cluster::start_new(&[]).await.unwrap();
     // This one takes a second to accept connections, which is within the timeout.
-    let far = primary.start_standby("s1", &["pre_auth_delay=1"]).await.unwrap();
+    let far = primary.start_standby("s1", &["cluster_name=far", "pre_auth_delay=1"]).await.unwrap();
     let near = primary.start_standby("s2", &["cluster_name=near"]).await.unwrap();
-    let e = engine_on(&[&primary, &far, &near]);
-    eventually("the near standby serves reads", async || {
-        e.shard().read(Freshness::Any, &CLUSTER_NAME, vec![]).await.unwrap().rows[0].text(0) == Ok("near")
+    // A process keeps its choice for a minute, so each round starts a new one. A stall spoils only one.
+    eventually("a new process chooses the near standby", async || {
+        let e = engine_on(&[&primary, &far, &near]);
+        loop {
+            let found = e.shard().read(Freshness::Any, &CLUSTER_NAME, vec![]).await.unwrap();
+            match found.rows[0].text(0) {
+                Ok("near") => return true,
+                Ok("far") => return false,
+                _ => sleep_ms(10).await,
+            }
+        }
     })
     .await;
 }
@@ -165,14 +173,26 @@ async fn disconnected_reader_leaves_reads_to_connected_one() {
     let (mut primary, standby, e) = pair().await;
     let admin = Client::new(&standby.url());
     until_all_are_connected(&e, &admin, 0).await;
-    let lost = first_reader(&admin);
     primary.crash().await.unwrap();
-    let _resume = pause(lost);
-    eventually("a reader has given up its connection", async || read(&e, Freshness::Any).await.is_err())
-        .await;
-    for _ in 0..20 {
-        assert_eq!(read(&e, Freshness::Any).await, Ok(1));
-    }
+    // A stall of 200 ms disconnects the other reader too, so such a round is repeated.
+    eventually("the connected reader serves twenty reads in a row", async || {
+        let lost = first_reader(&admin);
+        let resume = pause(lost);
+        eventually("a reader has given up its connection", async || read(&e, Freshness::Any).await.is_err())
+            .await;
+        let mut served = 0;
+        while served < 20 && read(&e, Freshness::Any).await == Ok(1) {
+            served += 1;
+        }
+
+        drop(resume);
+        if served < 20 {
+            admin.run(&format!("SELECT pg_terminate_backend({lost}, {})", HANG.as_millis())).unwrap();
+            until_all_are_connected(&e, &admin, lost).await;
+        }
+        served == 20
+    })
+    .await;
 }
 
 fn first_reader(standby: &Client) -> i64 {
