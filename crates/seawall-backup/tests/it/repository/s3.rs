@@ -68,6 +68,10 @@ fn outage_delays_changes_and_leaves_no_gap() {
     site.config.s3.endpoint = format!("http://{}", proxy.address());
     let archiver = site.start();
     site.archive("first");
+    // The snapshot can be restored before the archiver has the response to its last upload.
+    eventually_blocking("the archiver has stored its snapshot", || {
+        site.metric("archived_timestamp_seconds{source=\"data\"}") > 1e9
+    });
     // Requests arrive and responses do not, so uploads succeed and are repeated.
     proxy.set(Stream::Down, Toxic::Timeout { after: std::time::Duration::from_millis(50) });
     let spooled = || site.metric("spooled_bytes{source=\"data\"}");
