@@ -170,9 +170,9 @@ impl Store {
     ) -> WriteOutcome {
         let (hk, owned) = (set.get(shard).hk_min(), term.map(|term| term.fence(shard)));
         let ops = vec![Op { sql, args: vec![hk.into()], expect: Expect::Any }];
-        set.get(shard)
-            .write(Batch { hk, key: None, owned, ops, tell: Vec::new() }, self.clock.now() + HANG)
-            .await
+        // The set may have a running clock, on which this counts from the start of its process.
+        let deadline = self.clock.now() + 10 * HANG;
+        set.get(shard).write(Batch { hk, key: None, owned, ops, tell: Vec::new() }, deadline).await
     }
 }
 
