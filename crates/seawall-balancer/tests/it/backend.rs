@@ -60,8 +60,9 @@ struct State {
 }
 
 impl Backend {
+    /// The port is reserved, so no other test takes it after [`Backend::kill`].
     pub(crate) fn start(behavior: Behavior) -> Backend {
-        Backend::start_at(SocketAddr::from(([127, 0, 0, 1], 0)), behavior)
+        Backend::start_at(seawall_testkit::free_address().unwrap(), behavior)
     }
 
     pub(crate) fn start_at(addr: SocketAddr, behavior: Behavior) -> Backend {

@@ -112,7 +112,7 @@ fn connection_failure_is_retried_for_any_method() {
         assert_eq!((response.status, response.text()), (200, second.addr.port().to_string().as_str()));
     }
     assert_eq!(second.requests(), 20);
-    assert!(fixture.backend_status(&first).why_not.is_some());
+    wait_until("the dead backend is excluded", || fixture.backend_status(&first).why_not.is_some());
 }
 
 #[test]

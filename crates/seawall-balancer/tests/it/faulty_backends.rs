@@ -39,7 +39,9 @@ fn idempotent_requests_survive_a_faulty_backend() {
         raw("HTTP/1.1 200 OK\r\ncontent-length: 2\r\ncontent-length: 3\r\n\r\nbad"),
     ] {
         let (faulty, healthy) = (Backend::start(behavior.clone()), Backend::start(Behavior::Respond));
-        let fixture = pool_of(&[&faulty, &healthy], "algorithm = 'round-robin'\nprobe.path = '/-/ready'");
+        let keys =
+            "algorithm = 'round-robin'\nprobe = { path = '/-/ready', interval = '1m', timeout = '30s' }";
+        let fixture = pool_of(&[&faulty, &healthy], keys);
         assert_all_served(&fixture, &format!("{behavior:?}"), |body| body == healthy.addr.port().to_string());
         assert!(faulty.requests() > 0, "{behavior:?}");
     }

@@ -11,6 +11,7 @@ use seawall_cluster::{Deps, Settings, discovery};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::{End, Host, Running};
 use seawall_store::{Files, Options};
+use seawall_testkit::clock::ManualClock;
 use seawall_testkit::http::Response;
 use seawall_testkit::http::blocking::Connection;
 use seawall_testkit::wait::HANG;
@@ -54,6 +55,18 @@ pub(crate) fn parse(text: &str) -> Config {
     config
 }
 
+/// Advances `clock` at about real speed from now on. A single jump could precede the start of a timeout.
+pub(crate) fn run_clock(clock: &Arc<ManualClock>) {
+    const STEP: Duration = Duration::from_millis(20);
+    let clock = Arc::downgrade(clock);
+    std::thread::spawn(move || {
+        while let Some(clock) = clock.upgrade() {
+            clock.advance(STEP);
+            std::thread::sleep(STEP);
+        }
+    });
+}
+
 impl Fixture {
     /// Starts a balancer that routes `one.test` to `backends`.
     pub(crate) fn with(backends: &[&Backend]) -> Fixture {
@@ -91,6 +104,15 @@ impl Fixture {
         fixture
     }
 
+    /// Like [`Fixture::from_toml`], but a stalled backend does not fail its health checks.
+    pub(crate) fn without_probe_timeout(text: &str) -> Fixture {
+        let mut config = parse(text);
+        config.probe.timeout = HANG;
+        let fixture = Fixture::launch(config, discovery::Config::default());
+        fixture.wait_until_checked();
+        fixture
+    }
+
     /// Replaces the configuration. Returns before the balancer has applied it.
     pub(crate) fn reload_toml(&self, text: &str) {
         self.changes.send_replace(Arc::new(parse(text)));
@@ -105,6 +127,8 @@ impl Fixture {
         // A file could not set a timeout above the interval, but here a stall must not mark a backend as down.
         config.probe.interval = Duration::from_millis(100);
         config.probe.timeout = HANG;
+        // Nor may it close a backend connection that a test expects to be reused.
+        config.backend_keepalive = HANG;
         Fixture::launch(for_test(config), discovery)
     }
 
@@ -180,6 +204,10 @@ impl Fixture {
 
     pub(crate) fn metrics(&self) -> String {
         self.admin_get("/metrics").into_text()
+    }
+
+    pub(crate) fn wait_for_metric(&self, text: &str) {
+        wait_until(text, || self.metrics().contains(text));
     }
 
     pub(crate) fn wait_for_pools(&self, description: &str, condition: impl Fn(&[Pool]) -> bool) {

@@ -11,6 +11,7 @@ use seawall_testkit::wait::HANG;
 
 use crate::backend::{Backend, Behavior};
 use crate::fixture::{Fixture, wait_until};
+use crate::pool_rules::pool_of;
 
 #[test]
 fn hop_by_hop_headers_are_stripped_both_ways() {
@@ -106,7 +107,10 @@ fn large_bodies_are_forwarded_both_ways() {
 #[test]
 fn concurrent_clients_are_served_without_leaks() {
     let backends = [Behavior::Respond, Behavior::Respond, Behavior::Respond].map(Backend::start);
-    let fixture = Fixture::with(&backends.each_ref());
+    // Balancing by load or latency would move traffic off a backend whose threads stall.
+    let keys =
+        "algorithm = 'round-robin'\nlatency_weighting = false\nconnect_timeout = '30s'\nprobe.kind = 'none'";
+    let fixture = pool_of(&backends.each_ref(), keys);
     std::thread::scope(|s| {
         for i in 0..64 {
             let fixture = &fixture;
@@ -123,7 +127,7 @@ fn concurrent_clients_are_served_without_leaks() {
     assert_eq!(requests.iter().sum::<usize>(), 64 * 25);
     assert!(requests.iter().all(|n| *n > 200), "{requests:?}");
     wait_until("no request is in flight", || fixture.in_flight() == 0);
-    assert!(fixture.metrics().contains("seawall_balancer_requests_total{outcome=\"Passed\"} 1600"));
+    fixture.wait_for_metric("seawall_balancer_requests_total{outcome=\"Passed\"} 1600");
 }
 
 #[test]
@@ -137,7 +141,7 @@ fn disconnect_mid_response_releases_in_flight_count() {
     assert_eq!(fixture.in_flight(), 8);
     drop(clients);
     wait_until("the in-flight count drops to zero", || fixture.in_flight() == 0);
-    assert!(fixture.metrics().contains("outcome=\"Abandoned\"} 8"));
+    fixture.wait_for_metric("outcome=\"Abandoned\"} 8");
 }
 
 #[test]

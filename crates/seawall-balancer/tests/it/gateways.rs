@@ -46,7 +46,9 @@ fn peer(stream: TcpStream) -> Peer {
 
 impl Gateway {
     fn start() -> Gateway {
-        let (listener, shared) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Shared::default()));
+        // A reserved port, so that no other test answers for an unreachable gateway.
+        let listener = TcpListener::bind(seawall_testkit::free_address().unwrap()).unwrap();
+        let shared = Arc::new(Shared::default());
         let gateway = Gateway { addr: listener.local_addr().unwrap(), shared: shared.clone() };
         std::thread::spawn(move || {
             for mut peer in listener.incoming().flatten().map(peer) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use seawall_balancer::Config;
 use seawall_balancer::config::Route;
 use seawall_cluster::discovery;
+use tokio::time::Instant;
 
 use crate::backend::{Backend, Behavior};
 use crate::fixture::{Fixture, route, wait_until};
@@ -67,6 +68,7 @@ fn panic_mode_ignores_health_and_is_reported() {
         });
     }
     wait_until("the metric shows it", || fixture.metrics().contains("seawall_balancer_pools_in_panic 1"));
+    wait_until("readiness shows it", || fixture.admin_get("/-/ready").json()["state"] != "ready");
     let ready = fixture.admin_get("/-/ready");
     assert_eq!(ready.status, 200);
     assert!(ready.json()["state"].as_str().unwrap().contains("routes to all backends"), "{}", ready.text());
@@ -85,7 +87,9 @@ fn only_ready_instance_of_an_own_service_gets_all_traffic() {
     let config = Config { route: vec![links], ..Config::default() };
     let fixture =
         Fixture::start(config, discovery::Config { registry, fixed, ..discovery::Config::default() });
-    fixture.wait_for_pools("none is ready", |pools| pools[0].backends.iter().all(|b| b.health == "down"));
+    fixture.wait_for_pools("none is ready", |pools| {
+        pools[0].backends.iter().filter(|b| b.health == "down").count() == backends.len()
+    });
     assert_eq!(fixture.pools()[0].mode, "panic");
     backends[1].set_ready(true);
     fixture.wait_for_pools("one is ready", |pools| pools[0].mode == "normal");
@@ -172,6 +176,8 @@ fn discovered_backends_are_kept_when_registry_dies() {
 
 #[test]
 fn startup_waits_for_initial_discovery() {
+    /// How long the balancer waits for the registry.
+    const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(250);
     let backend = Backend::start(Behavior::Respond);
     let port = backend.addr.port();
     let entry =
@@ -185,15 +191,26 @@ fn startup_waits_for_initial_discovery() {
     let addr = registry.local_addr().unwrap();
     std::thread::spawn(move || {
         for mut stream in registry.incoming().map_while(Result::ok) {
-            std::thread::sleep(Duration::from_millis(50));
-            drop(stream.read(&mut [0; 4096]));
-            drop(stream.write_all(response.as_bytes()));
+            let response = response.clone();
+            std::thread::spawn(move || {
+                std::thread::sleep(Duration::from_millis(50));
+                drop(stream.read(&mut [0; 4096]));
+                drop(stream.write_all(response.as_bytes()));
+            });
         }
     });
-    let discovery = discovery::Config { registry: vec![addr], ..discovery::Config::default() };
-    let fixture = Fixture::start(Config::default(), discovery);
-    let first = fixture.client().call("GET", "/", "Host: links.localhost\r\n", b"").unwrap();
-    assert_eq!((first.status, first.text()), (200, port.to_string().as_str()));
+    wait_until("the registry responds within the timeout", || {
+        let discovery = discovery::Config { registry: vec![addr], ..discovery::Config::default() };
+        let started = Instant::now();
+        let fixture = Fixture::start(Config::default(), discovery);
+        let may_have_timed_out = started.elapsed() >= DISCOVERY_TIMEOUT;
+        let first = fixture.client().call("GET", "/", "Host: links.localhost\r\n", b"").unwrap();
+        if first.status == 503 && may_have_timed_out {
+            return false;
+        }
+        assert_eq!((first.status, first.text()), (200, port.to_string().as_str()));
+        true
+    });
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! Bodies as streams: backpressure, trailers, interim and early responses, and timeouts that measure silence.
 
 use std::io::{self, Read, Write};
-use std::thread::sleep;
 use std::time::Duration;
 
-use crate::fixture::wait_until;
+use seawall_testkit::clock::ManualClock;
+
+use crate::fixture::{run_clock, wait_until};
 use crate::script::{Peer, Script};
 
 const CHUNKED: &str = "transfer-encoding: chunked\r\n";
@@ -116,32 +117,36 @@ fn upload_continues_after_an_early_success() {
 #[test]
 fn transfer_may_outlast_the_timeouts_while_it_makes_progress() {
     const STEPS: usize = 25;
-    let script = Script::start("idle_timeout = '2s'\ntry_timeout = '2s'");
+    let clock = ManualClock::new();
+    let script = Script::with_clock("idle_timeout = '2s'\ntry_timeout = '2s'", clock.clone());
     let length = format!("content-length: {STEPS}\r\n");
     let (mut uploader, mut receiver) = script.forward("POST /", &length);
     let (mut downloader, mut sender) = script.forward("GET /", "");
     sender.send(&format!("HTTP/1.1 200 OK\r\n{length}\r\n"));
+    assert_eq!(downloader.status(), 200);
     for _ in 0..STEPS {
-        sleep(Duration::from_millis(130));
+        clock.advance(Duration::from_millis(250));
         uploader.send("x");
+        receiver.read_to("x");
         sender.send("x");
+        downloader.read_to("x");
     }
-    receiver.read_to(&"x".repeat(STEPS));
     receiver.respond("");
-    assert_eq!([uploader.status(), downloader.status()], [200, 200]);
-    downloader.read_to(&"x".repeat(STEPS));
+    assert_eq!(uploader.status(), 200);
 }
 
 #[test]
 fn idle_timeout_is_per_route_and_a_silent_stream_is_no_failure() {
-    let script =
-        Script::start("route = [{ pool = 'app' }, { path = '/short', pool = 'app', idle_timeout = '1s' }]");
+    let keys = "route = [{ pool = 'app' }, { path = '/short', pool = 'app', idle_timeout = '1s' }]";
+    let clock = ManualClock::new();
+    let script = Script::with_clock(keys, clock.clone());
     let [mut long, mut short] = ["GET /", "GET /short"].map(|request| {
         let (mut client, mut backend) = script.forward(request, "");
         backend.send(STREAM_START);
         client.read_to("first\r\n");
         (client, backend)
     });
+    run_clock(&clock);
     assert_eq!(short.0.rest(), "", "cut off, without a last chunk");
     long.1.send("4\r\nlate\r\n");
     long.0.read_to("late");

@@ -2,10 +2,11 @@
 
 use std::net::TcpStream;
 
+use seawall_testkit::clock::ManualClock;
 use seawall_testkit::wait::HANG;
 use tokio_tungstenite::tungstenite::{self, Message};
 
-use crate::fixture::wait_until;
+use crate::fixture::{run_clock, wait_until};
 use crate::script::{Peer, Script};
 
 const UPGRADE: &str = "connection: upgrade\r\nupgrade: custom/1\r\n";
@@ -70,8 +71,10 @@ fn burst_of_closes_is_passed_on() {
 
 #[test]
 fn silent_tunnel_is_closed_on_both_sides() {
-    let script = Script::start("idle_timeout = '1s'");
+    let clock = ManualClock::new();
+    let script = Script::with_clock("idle_timeout = '1s'", clock.clone());
     let (mut client, mut backend) = tunnel(&script);
+    run_clock(&clock);
     assert_eq!([client.rest(), backend.rest()], ["", ""]);
 }
 

@@ -184,5 +184,5 @@ fn client_that_opens_no_window_is_closed() {
     let stream = wire::send(fixture.data, &[frames::PREFACE, &frames::encode(script)].concat());
     assert!(is_served(fixture.data, "a"));
     assert_eq!(errors(&stream)[..2], ["RST_STREAM INTERNAL_ERROR", "GOAWAY NO_ERROR"]);
-    assert_eq!(fixture.in_flight(), 0);
+    wait_until("no request is in flight", || fixture.in_flight() == 0);
 }

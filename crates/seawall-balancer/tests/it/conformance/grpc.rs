@@ -19,13 +19,14 @@ fn grpcio_calls_work_through_the_balancer() {
         .unwrap();
     let mut lines = BufReader::new(python.stdout.take().unwrap()).lines().map(Result::unwrap);
     let (server, nobody) = (lines.next().unwrap(), free_address().unwrap());
-    let fixture = Fixture::from_toml(&format!(
+    let fixture = Fixture::without_probe_timeout(&format!(
         "route = [
             {{ host = '*', path_prefix = '/test.Echo', pool = 'up' }},
             {{ host = '*', path_prefix = '/test.Down', pool = 'down' }},
             {{ host = '*', path_prefix = '/test.Sick', pool = 'sick' }},
         ]
-        probe = {{ kind = 'grpc', interval = '1s', timeout = '1s', rise = 1, fall = 1 }}
+        connect_timeout = '30s'
+        probe = {{ kind = 'grpc', interval = '1s', rise = 1, fall = 1 }}
         pool.up = {{ protocol = 'http2', backends = ['{server}'] }}
         pool.down = {{ protocol = 'http2', backends = ['{nobody}'] }}
         pool.sick = {{ protocol = 'http2', backends = ['{server}'], probe.service = 'sick' }}"

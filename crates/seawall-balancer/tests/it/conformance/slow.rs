@@ -37,7 +37,7 @@ fn clients_that_stop_sending_are_closed() {
         assert!(received.starts_with(response.as_bytes()), "{name}: {}", table::show(&received));
     }
     assert!(origin.take_requests().is_empty());
-    assert_eq!(fixture.in_flight(), 0);
+    wait_until("no request is in flight", || fixture.in_flight() == 0);
 }
 
 #[test]

@@ -49,7 +49,8 @@ struct Origin {
 
 impl Origin {
     fn new() -> Origin {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        // A reserved port keeps refusing connections after the drop.
+        let listener = TcpListener::bind(seawall_testkit::free_address().unwrap()).unwrap();
         listener.set_nonblocking(true).unwrap();
         Origin { addr: listener.local_addr().unwrap(), listener }
     }

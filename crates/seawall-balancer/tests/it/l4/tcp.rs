@@ -55,7 +55,7 @@ fn bulk_data_reaches_slow_readers_intact_in_both_directions() {
     wait_for_ends(&fixture, "Closed", 2);
     let total = 2 * pattern(0, 12 << 20).len();
     for name in ["received", "sent"] {
-        assert!(fixture.metrics().contains(&format!("l4_{name}_bytes_total {total}\n")));
+        fixture.wait_for_metric(&format!("l4_{name}_bytes_total {total}\n"));
     }
 }
 

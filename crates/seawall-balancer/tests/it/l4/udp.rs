@@ -120,8 +120,10 @@ fn session_moves_when_its_backend_fails_its_probe() {
     let pairs = std::iter::repeat_with(Origin::new).filter_map(|o| Some((UdpSocket::bind(o.addr).ok()?, o)));
     let (backends, mut origins): (Vec<_>, Vec<_>) = pairs.take(2).unzip();
     let addrs: Vec<_> = origins.iter().map(|origin| origin.addr).collect();
-    let probe = "probe = { kind = 'tcp', interval = '200ms', timeout = '200ms' }";
-    let fixture = Fixture::from_toml(&single("udp", "", &addrs, probe));
+    let probe = "probe = { kind = 'tcp', interval = '200ms' }";
+    // Validation requires a timeout within the interval.
+    let config = format!("probe.timeout = '200ms'\n{}", single("udp", "", &addrs, probe));
+    let fixture = Fixture::without_probe_timeout(&config);
     let client = client(&fixture);
     let first = find_backend(&client, &backends);
     origins.remove(first);
