@@ -201,8 +201,10 @@ async fn slow_request_body_releases_its_permit() {
         }
     };
     tokio::select! {
-        () = trickle => panic!("the server did not time out the slow body"),
+        // After a stall both are ready, because the close also ends the writes.
+        biased;
         () = released => {}
+        () = trickle => panic!("the server did not time out the slow body"),
     }
 }
 

@@ -176,10 +176,11 @@ async fn connection_over_the_limit_gets_an_error() {
 async fn idle_timeout_closes_only_idle_connections() {
     let server = TestServer::start(Limits { idle_max: SHORT, ..Limits::default() }).await;
     let idle = server.connect().await;
-    let mut busy = server.connect().await;
     let clock = &server.host.clock;
+    let begin = clock.now();
+    let mut busy = server.connect().await;
     let keep_alive = async {
-        let (begin, mut last) = (clock.now(), clock.now());
+        let mut last = begin;
         while clock.now().since(begin) < 5 * SHORT {
             let sent_at = clock.now();
             if !busy.ping().await {
