@@ -87,34 +87,36 @@ mod tests {
     /// One tick of the slowest kernels (100 Hz).
     const TICK_MAX: Duration = Duration::from_millis(10);
 
+    /// How far it lags is up to the kernel, whose ticks come late on a busy virtual machine.
     #[test]
-    fn coarse_clock_lags_by_at_most_one_tick() {
+    fn coarse_clock_is_the_kernels_and_shares_the_origin() {
         let clock = SystemClock::new();
-        let mut max_lag = Duration::ZERO;
-        // Allow a few outliers: preemption between two readings exaggerates the lag.
-        let mut within = 0;
-        for _ in 0..100_000 {
-            let (before, coarse, after) = (clock.now(), clock.coarse(), clock.now());
-            assert!(coarse <= after, "{coarse:?} {after:?}");
-            max_lag = max_lag.max(before.since(coarse));
-            within += usize::from(before.since(coarse) <= TICK_MAX);
+        let kernel = |id| clock.since_zero(clock_gettime(id));
+        for _ in 0..1000 {
+            let readings = [
+                kernel(ClockId::MonotonicCoarse),
+                clock.coarse(),
+                kernel(ClockId::MonotonicCoarse),
+                kernel(ClockId::Monotonic),
+                clock.now(),
+                kernel(ClockId::Monotonic),
+            ];
+            assert!(readings.is_sorted(), "{readings:?}");
         }
-        assert!(within >= 99_000, "{within} of 100000; maximum lag {max_lag:?}");
     }
 
     #[test]
     fn both_clocks_are_monotonic_and_advance() {
         let clock = SystemClock::new();
-        // In this order, a stall between the readings only adds to the coarse interval.
-        let first_coarse = clock.coarse();
         let first = clock.now();
-        let (mut now, mut coarse) = (first, first_coarse);
-        while now.since(first) < 5 * TICK_MAX {
+        let (mut now, mut coarse) = (first, clock.coarse());
+        while coarse.since(first) < 3 * TICK_MAX {
             let (next, next_coarse) = (clock.now(), clock.coarse());
             assert!(next >= now && next_coarse >= coarse, "{now:?} {next:?} {coarse:?} {next_coarse:?}");
+            assert!(next.since(first) < Duration::from_secs(60), "the coarse clock stands still");
             (now, coarse) = (next, next_coarse);
         }
-        assert!(coarse.since(first_coarse) >= 3 * TICK_MAX, "{first_coarse:?} {coarse:?}");
+        assert!(clock.now() >= coarse);
     }
 
     #[test]
