@@ -4,9 +4,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use seawall_store::{Failpoints, Freshness, ReadError, WriteOutcome};
+use seawall_testkit::fault::proxy::Proxy;
 use seawall_testkit::needs;
-use seawall_testkit::servers::postgres::Cluster;
-use seawall_testkit::wait::eventually;
+use seawall_testkit::servers::postgres::{Cluster, USER};
+use seawall_testkit::wait::{HANG, eventually};
 use tokio::time::timeout;
 
 use crate::postgres::{engine_on, multi_host_url};
@@ -95,27 +96,47 @@ async fn commit_that_a_promotion_interrupts_is_applied_exactly_once() {
 }
 
 #[tokio::test]
-async fn calls_are_held_after_a_shutdown_and_not_after_a_crash() {
+async fn calls_are_held_after_a_shutdown() {
     needs!(POSTGRES);
-    for is_planned in [true, false] {
-        let (mut primary, standby, _e) = pair().await;
-        // On a clock that stands still, a hold lasts however long the promotion takes.
-        let (url, data) = (multi_host_url(&[&primary, &standby]), tempfile::tempdir().unwrap());
-        let files = files_on(Some(&url), data.path(), &TestClock::with_speed(0), Failpoints::default());
-        let set = files.open("test", 1, TABLES).unwrap();
-        let read = || set.get(0).read(Freshness::Primary, &ITEMS, vec![]);
-        read().await.unwrap();
-        if !is_planned {
-            primary.crash().await.unwrap();
-            assert!(matches!(read().await, Err(ReadError::Engine(_))));
-            continue;
-        }
-        primary.stop().await.unwrap();
-        let mut held = pin!(set.get(0).timeout(Duration::from_millis(1500), read()));
-        assert!(timeout(Duration::from_secs(2), &mut held).await.is_err(), "the read was not held");
-        standby.promote();
-        // On a slow machine the read's own limit may come first.
-        assert!(!matches!(held.await, Ok(Err(ReadError::Engine(_)))));
-        assert_eq!(counter_value(set.get(0)).await, 1);
-    }
+    let (mut primary, standby, _e) = pair().await;
+    // On a clock that stands still, a hold lasts however long the promotion takes.
+    let (clock, data) = (TestClock::with_speed(0), tempfile::tempdir().unwrap());
+    let url = format!("{}?connect_timeout=60", multi_host_url(&[&primary, &standby]));
+    let files = files_on(Some(&url), data.path(), &clock, Failpoints::default());
+    let set = files.open("test", 1, TABLES).unwrap();
+    let read = || set.get(0).read(Freshness::Primary, &ITEMS, vec![]);
+    read().await.unwrap();
+
+    primary.stop().await.unwrap();
+    // The pool checks a connection for the server's goodbye once it has been idle for a moment.
+    clock.advance(Duration::from_millis(100));
+    let mut held = pin!(set.get(0).timeout(Duration::from_millis(1500), read()));
+    assert!(timeout(Duration::from_secs(2), &mut held).await.is_err(), "the read was not held");
+
+    standby.promote();
+    // On a slow machine the read's own limit may come first.
+    assert!(!matches!(held.await, Ok(Err(ReadError::Engine(_)))));
+    assert_eq!(timeout(HANG, counter_value(set.get(0))).await, Ok(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_are_not_held_after_a_crash() {
+    needs!(POSTGRES);
+    let (primary, standby, _e) = pair().await;
+    // `Cluster::crash` will not do: until the server has exited, it tells new clients that it is shutting down.
+    let proxy = Proxy::start(primary.address(), 1, TestClock::new()).await.unwrap();
+    let hosts = format!("{},{}", proxy.address(), standby.address());
+    let url = format!("postgres://{USER}@{hosts}/postgres?connect_timeout=60");
+    // On a clock that stands still, a hold would never end.
+    let (clock, data) = (TestClock::with_speed(0), tempfile::tempdir().unwrap());
+    let files = files_on(Some(&url), data.path(), &clock, Failpoints::default());
+    let set = files.open("test", 1, TABLES).unwrap();
+    let read = || set.get(0).read(Freshness::Primary, &ITEMS, vec![]);
+    read().await.unwrap();
+
+    drop(proxy);
+    eventually("reads fail", async || {
+        matches!(timeout(HANG, read()).await.expect("the read was held"), Err(ReadError::Engine(_)))
+    })
+    .await;
 }
