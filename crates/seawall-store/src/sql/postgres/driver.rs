@@ -50,7 +50,7 @@ pub(super) struct Link {
     /// Whether another connection's notification arrived since the last reset.
     pub(super) is_notified: bool,
     /// Whether a wait timed out after at least [`limits::POLL_TIME_MAX`].
-    is_silent: bool,
+    pub(super) is_silent: bool,
     /// The error with which the server ended the connection while no request was pending.
     pub(super) goodbye: Option<tokio_postgres::Error>,
     /// The server's timeline, if it is the primary among several hosts; otherwise 0.
@@ -136,9 +136,9 @@ impl Driver {
         });
     }
 
-    /// Whether the server closed the connection, went silent or is superseded, so that its other connections are suspect.
+    /// Whether the server closed the connection or is superseded, so that its other connections are suspect.
     pub(super) fn is_lost(&self) -> bool {
-        self.link.messages.is_none() || self.link.is_silent || self.link.is_superseded()
+        self.link.messages.is_none() || self.link.is_superseded()
     }
 }
 

@@ -242,8 +242,13 @@ impl Poller {
         self.log_change(result.as_ref().err());
         let Ok(has_new_events) = result else {
             shards.iter().for_each(|shard| shard.core.tail.record_failure());
-            if self.session.take().is_some() {
-                self.pool.discard_all();
+            match self.session.take() {
+                // A process that only reads may go on to another host, and the pool must follow.
+                Some(session) if session.is_silent() && !self.pool.server.is_read_only() => {
+                    self.pool.discard_quiet();
+                }
+                Some(_) => self.pool.discard_all(),
+                None => {}
             }
             return limits::CONNECT_PAUSE_MAX;
         };

@@ -2,7 +2,8 @@
 //!
 //! A thread checks a connection out for one transaction. The most recently used one is reused first, so the
 //! surplus after a burst grows old and is closed. When one connection finds the server gone, all others are
-//! discarded too: after a restart or a failover each would otherwise cost a caller its deadline.
+//! discarded too: after a restart or a failover each would otherwise cost a caller its deadline. A timeout
+//! spares those that have just had a response, because replacing them would make a slow server slower.
 //!
 //! During a switchover a checkout waits for the new primary instead of failing. The shards' queues bound the number
 //! of calls that wait behind it.
@@ -36,6 +37,10 @@ const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A connection that was idle for longer is checked before use. The check is a system call, not a query.
 const CHECK_AFTER: Duration = Duration::from_millis(10);
+
+/// A connection that was in use this recently survives another's timeout. Half of [`limits::POLL_TIME_MAX`], so that
+/// its response came well after the other's silence began.
+const RECENT_USE: Duration = Duration::from_millis(500);
 
 /// How often a held checkout tries again, in case the old primary comes back. It learns of a promotion at once.
 const HELD_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -270,6 +275,15 @@ impl Pool {
         drop(state);
     }
 
+    /// Closes the idle connections that have had no recent response.
+    pub(super) fn discard_quiet(&self) {
+        let now = self.clock.now();
+        let mut state = self.lock();
+        let count = state.idle.partition_point(|(_, used_at)| now.since(*used_at) > RECENT_USE);
+        let _closed: Vec<_> = state.idle.drain(..count).collect();
+        drop(state);
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -295,6 +309,9 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         let is_lost = self.session.as_ref().is_some_and(Session::is_lost);
+        if self.session.take_if(|session| session.is_silent()).is_some() {
+            self.pool.discard_quiet();
+        }
         // Closed before the permit is returned, so that the budget holds.
         let mut session = self.session.take().filter(|_| self.is_reusable && !is_lost);
         let mut state = self.pool.lock();
@@ -333,8 +350,38 @@ mod tests {
     use std::net::TcpListener;
 
     use seawall_net::clock::SystemClock;
+    use seawall_testkit::clock::TestClock;
+    use seawall_testkit::needs;
+    use seawall_testkit::servers::postgres::Cluster;
 
     use super::*;
+
+    #[test]
+    fn timeout_spares_connections_that_respond() {
+        needs!(POSTGRES);
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let cluster = runtime.block_on(Cluster::start_new(&[])).unwrap();
+        let server = Server::parse(&format!("{}?connect_timeout=60", cluster.url()), None).unwrap();
+        let stopped = TestClock::with_speed(0);
+        let clock: Arc<dyn Clock> = stopped.clone();
+        let pool = Arc::new(Pool::new(&server, 32, None, &clock, &Metrics::new()));
+        let [mut silent, quiet, recent, busy] =
+            [(); 4].map(|()| pool.checkout(("test", Access::Read), clock.now()).ok().unwrap());
+        let spared = [recent.driver.link.pid, busy.driver.link.pid];
+
+        quiet.release();
+        let wait = async |_: &tokio_postgres::Client| {
+            stopped.advance(limits::POLL_TIME_MAX);
+            std::future::pending::<()>().await;
+        };
+        silent.with_client(wait, clock.now() + limits::POLL_TIME_MAX).unwrap_err();
+        recent.release();
+        silent.release();
+        busy.release();
+
+        let idle: Vec<_> = pool.lock().idle.iter().map(|(session, _)| session.driver.link.pid).collect();
+        assert_eq!(idle, spared);
+    }
 
     #[test]
     fn checkout_starts_no_login_beyond_the_limit() {

@@ -146,6 +146,11 @@ impl Session {
         self.has_lost_server || self.driver.is_lost()
     }
 
+    /// Whether a long wait has timed out on a connection that is still open. The server is either gone or slow.
+    pub(super) fn is_silent(&self) -> bool {
+        self.driver.link.is_silent && !self.is_lost()
+    }
+
     /// Selects the shard of the following transactions. Returns whether it is new to this session.
     pub(super) fn use_schema(&mut self, schema: &str) -> bool {
         schema.clone_into(&mut self.schema);
