@@ -71,7 +71,7 @@ pub(super) async fn run_microbench(
         async move {
             loop {
                 let sent_at = context.clock.now().0;
-                if sent_at >= deadline {
+                if sent_at >= deadline && !tally.borrow().latencies.is_empty() {
                     return Ok::<_, LabError>(());
                 }
                 for _ in 0..repeats {
@@ -103,7 +103,7 @@ pub(super) async fn run_mix(
         async move {
             loop {
                 let sent_at = context.clock.now().0;
-                if sent_at >= deadline {
+                if sent_at >= deadline && !tally.borrow().latencies.is_empty() {
                     return Ok::<_, LabError>(());
                 }
                 let mut op = dataset.next(mix, &mut rng);
