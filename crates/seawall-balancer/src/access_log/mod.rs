@@ -149,15 +149,16 @@ impl AccessLog {
 
     /// Waits until all queued lines are written, for at most `CLOSE_TIMEOUT`.
     pub async fn close(&self) {
-        let (flushed_tx, flushed_rx) = oneshot::channel();
-        let flushed = async {
-            if self.queue.send(Entry::Flush(flushed_tx)).await.is_ok() {
-                // A closed channel means that the writer has exited with nothing left to write.
-                drop(flushed_rx.await);
-            }
-        };
-        if timeout(CLOSE_TIMEOUT, flushed).await.is_err() {
+        if timeout(CLOSE_TIMEOUT, self.flush()).await.is_err() {
             tracing::warn!("timed out flushing the access log");
+        }
+    }
+
+    async fn flush(&self) {
+        let (flushed_tx, flushed_rx) = oneshot::channel();
+        if self.queue.send(Entry::Flush(flushed_tx)).await.is_ok() {
+            // A closed channel means that the writer has exited with nothing left to write.
+            drop(flushed_rx.await);
         }
     }
 }

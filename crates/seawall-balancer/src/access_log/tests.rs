@@ -53,7 +53,7 @@ async fn queue_overflow_drops_and_counts_excess_lines() {
 
     tokio::select! {
         () = writing => panic!("the writer exited"),
-        () = log.close() => {}
+        () = log.flush() => {}
     }
     let text = std::fs::read_to_string(&config.access_log.path).unwrap();
     assert_eq!(paths(&text), (0..QUEUE_MAX).map(|n| format!("/{n}")).collect::<Vec<_>>());
@@ -71,7 +71,7 @@ async fn renaming_the_file_rotates_the_log() {
             std::fs::rename(&path, to).unwrap();
         }
         log_request(&log, &config, name);
-        log.close().await;
+        log.flush().await;
     }
     assert_eq!(paths(&std::fs::read_to_string(&old).unwrap()), ["/a"]);
     assert_eq!(paths(&std::fs::read_to_string(&path).unwrap()), ["/b", "/c"]);
@@ -84,7 +84,7 @@ async fn torn_line_is_terminated_before_next_write() {
     std::fs::write(&config.access_log.path, "{\"path\":\"/whole\"}\n{\"path\":\"/to").unwrap();
     let log = start_log(&config).await;
     log_request(&log, &config, "/a");
-    log.close().await;
+    log.flush().await;
     let text = std::fs::read_to_string(&config.access_log.path).unwrap();
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!((lines.len(), lines[1]), (3, "{\"path\":\"/to"));
@@ -100,7 +100,7 @@ async fn full_disk_only_drops_lines() {
         log_request(&log, &full, "/lost");
     }
     log_request(&log, &good, "/kept");
-    log.close().await;
+    log.flush().await;
     assert_eq!(log.dropped.get(), 3);
     assert_eq!(paths(&std::fs::read_to_string(&good.access_log.path).unwrap()), ["/kept"]);
 }

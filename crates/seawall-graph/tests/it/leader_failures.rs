@@ -182,8 +182,9 @@ const BREAK_KEYS: Sql =
 const RESTORE_KEYS: Sql =
     Sql { name: "have keys again", text: "ALTER TABLE sw_idem RENAME COLUMN lost TO answer" };
 
-/// Starts a cross-shard write whose second shard fails after the first has recorded the intent.
-async fn interrupt(leader: &TestLeader, dir: &Path) -> (Id, Id, Write) {
+/// Starts a cross-shard write whose second shard fails after the first has recorded the intent. The caller
+/// restores that shard.
+async fn interrupt(leader: &TestLeader, dir: &Path) -> (Id, Id, Write, seawall_store::Shard) {
     let (one, other) = (leader.id(0, 1), leader.id(1, 1));
     // The intent is on the lower id's shard; the other side is written first.
     let (a, b) = (one.min(other), one.max(other));
@@ -192,16 +193,17 @@ async fn interrupt(leader: &TestLeader, dir: &Path) -> (Id, Id, Write) {
     let write = link(a, FOLLOWS, b, 5);
     assert_eq!(leader.try_write(write.clone(), Some(key(9))).await, Err(GraphError::OutcomeUnknown));
     assert!(leader.id2s(a, FOLLOWS).await.is_empty());
-    sabotage(&second, &RESTORE_KEYS).await;
-    (a, b, write)
+    (a, b, write, second)
 }
 
 #[tokio::test]
 async fn next_leader_repairs_an_interrupted_write() {
     let dir = tempdir().unwrap();
     let leader = TestLeader::new(2, dir.path()).await;
-    let (a, b, write) = interrupt(&leader, dir.path()).await;
+    let (a, b, write, broken) = interrupt(&leader, dir.path()).await;
+    // In this order, a late scan of the first leader cannot repair the write.
     leader.stop().await;
+    sabotage(&broken, &RESTORE_KEYS).await;
     let leader = TestLeader::new(2, dir.path()).await;
     eventually("the repair", async || leader.metric("seawall_graph_links_repaired_total") == 1).await;
     assert_eq!((leader.id2s(a, FOLLOWS).await, leader.id2s(b, FOLLOWED_BY).await), (vec![b], vec![a]));
@@ -216,7 +218,8 @@ async fn next_leader_repairs_an_interrupted_write() {
 async fn next_write_of_the_pair_completes_an_interrupted_one() {
     let dir = tempdir().unwrap();
     let leader = TestLeader::new(2, dir.path()).await;
-    let (a, b, _) = interrupt(&leader, dir.path()).await;
+    let (a, b, _, broken) = interrupt(&leader, dir.path()).await;
+    sabotage(&broken, &RESTORE_KEYS).await;
     assert!(!leader.link(a, FOLLOWS, b, 6).await, "the interrupted write was completed first");
     assert_eq!((leader.id2s(a, FOLLOWS).await, leader.id2s(b, FOLLOWED_BY).await), (vec![b], vec![a]));
     assert_eq!(leader.head(a, FOLLOWS).await.version, Version(2));

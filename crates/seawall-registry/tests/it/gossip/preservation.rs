@@ -56,9 +56,13 @@ async fn mass_loss_is_held_and_released_at_any_node() {
     }
     eventually("c's metric covers them", async || c.metric("self_preservation_held") == 12).await;
 
-    c.put_ok(&format!("{STATUS}/release"), "").await;
     for node in [&a, &b, &c] {
-        eventually("they are evicted", async || passing(node).await == 6).await;
+        eventually("they are evicted", async || {
+            // A stall of a second renews all leases, and their next expiry is held again.
+            c.put_ok(&format!("{STATUS}/release"), "").await;
+            passing(node).await == 6
+        })
+        .await;
         eventually("nothing is held", async || status(node).await["Held"] == 0).await;
     }
 }
