@@ -1,6 +1,7 @@
 //! The connection pool and the monitor: the budget, idle load, other processes' changes, restarts, and hosts
 //! that go silent. Most run both directly and through PgBouncer.
 
+use std::collections::HashSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -195,6 +196,38 @@ async fn calls_recover_from_a_restart_behind_the_pooler() {
     server.start().await.unwrap();
     e.commit(insert(2)).await;
     assert_eq!(e.items().await, [1, 2]);
+}
+
+#[tokio::test]
+async fn lock_timeouts_cost_no_connection() {
+    needs!(POSTGRES);
+    const BACKEND: Sql = Sql { name: "backend", text: "SELECT pg_backend_pid()::int8" };
+    let server = Cluster::start_new(&[]).await.unwrap();
+    let (data, clock) = (tempfile::tempdir().unwrap(), TestClock::with_speed(0));
+    let files = files_on(Some(&server.url()), data.path(), &clock, Failpoints::default());
+    let set = files.open("test", 1, TABLES).unwrap();
+    let backend = async || {
+        let outcome =
+            set.get(0).write_repeatable(batch(vec![op(&BACKEND, vec![])]), clock.now() + HANG).await;
+        crate::support::rows(outcome)
+    };
+    let before = backend().await;
+    let (admin, holder) = (Client::new(&server.url()), Client::new(&server.url()));
+    holder.run("BEGIN; SELECT FROM test_0.sw_shard FOR UPDATE").unwrap();
+
+    // The first attempt takes one round trip, and the later ones are ordinary transactions.
+    let release = async {
+        let started = "(extract(epoch FROM xact_start) * 1000)::int8";
+        let mut attempts = HashSet::new();
+        eventually("the third attempt waits", async || {
+            attempts
+                .extend(admin.number(&format!("SELECT max({started}) {OURS} AND wait_event_type = 'Lock'")));
+            attempts.len() == 3
+        })
+        .await;
+        holder.run("ROLLBACK").unwrap();
+    };
+    assert_eq!(tokio::join!(backend(), release).0, before);
 }
 
 #[tokio::test]

@@ -51,6 +51,8 @@ pub(super) struct Link {
     pub(super) is_notified: bool,
     /// Whether a wait timed out after at least [`limits::POLL_TIME_MAX`].
     pub(super) is_silent: bool,
+    /// When the server last responded.
+    pub(super) responded_at: Mono,
     /// The error with which the server ended the connection while no request was pending.
     pub(super) goodbye: Option<tokio_postgres::Error>,
     /// The server's timeline, if it is the primary among several hosts; otherwise 0.
@@ -74,6 +76,7 @@ impl Driver {
             has_echo: false,
             is_notified: false,
             is_silent: false,
+            responded_at: clock.now(),
             goodbye: None,
             timeline,
             primary: server.primary().cloned(),
@@ -102,7 +105,10 @@ impl Driver {
                     tick.as_mut().poll(cx).map(|()| None)
                 });
                 match step.await {
-                    Some(output) => return Ok(output),
+                    Some(output) => {
+                        link.responded_at = link.clock.now();
+                        return Ok(output);
+                    }
                     None if link.clock.now() >= deadline => break,
                     None => {}
                 }

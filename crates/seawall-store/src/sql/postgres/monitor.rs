@@ -1,8 +1,8 @@
 //! One thread and one connection per database that report other processes' commits to all its shards.
 //!
 //! Each round is one transaction that reads every shard's position. It doubles as the heartbeat: a round
-//! without a response discards the pool's connections. Rounds are at least [`limits::WATCH_EVERY`] apart, and
-//! one runs
+//! without a response discards the pool's connections that have had none either. Rounds are at least
+//! [`limits::WATCH_EVERY`] apart, and one runs
 //!
 //! - when another process sends a notification, which it does after committing events;
 //! - to send that notification. Writers do not, because NOTIFY serializes commits on one lock;

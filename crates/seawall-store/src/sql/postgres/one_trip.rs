@@ -11,7 +11,7 @@ use seawall_policy::Mono;
 use super::history::{GUARD, Stamp, WRITE_STAMP, guard_args};
 use super::session::{Call, PipelineOutput, Session, call, call_no_args};
 use super::transaction::{BEGIN, COMMIT, first_int};
-use super::{Failure, has_aborted};
+use super::{Failure, has_aborted, is_lock_timeout};
 use crate::shard::Core;
 use crate::sql::statements;
 use crate::types::{Expect, Position, WriteOutcome};
@@ -37,6 +37,8 @@ pub(super) enum Attempt {
     Committed(Vec<WriteOutcome>),
     /// Nothing was written. The ordinary way finds out why.
     RolledBack,
+    /// Nothing was written, because another transaction held the shard's lock for too long.
+    Locked,
     /// The session must be closed.
     Unknown,
 }
@@ -56,6 +58,9 @@ pub(super) fn commit(session: &mut Session, core: &Core, group: &[Job], deadline
     let Ok(PipelineOutput { results, failed }) = session.run(&calls, deadline) else {
         return Attempt::Unknown;
     };
+    if results.len() < PREAMBLE && matches!(&failed, Some(Failure::Engine(error)) if is_lock_timeout(error)) {
+        return Attempt::Locked;
+    }
     // After an error that the server has reported, it turns the COMMIT into a ROLLBACK.
     let is_reported = |failure: Failure| match failure {
         Failure::Engine(error) => has_aborted(&error),

@@ -38,9 +38,9 @@ const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A connection that was idle for longer is checked before use. The check is a system call, not a query.
 const CHECK_AFTER: Duration = Duration::from_millis(10);
 
-/// A connection that was in use this recently survives another's timeout. Half of [`limits::POLL_TIME_MAX`], so that
-/// its response came well after the other's silence began.
-const RECENT_USE: Duration = Duration::from_millis(500);
+/// A connection with a response this recent survives another's timeout. Half of [`limits::POLL_TIME_MAX`], so that
+/// the response came well after the other's silence began.
+const RECENT_RESPONSE: Duration = Duration::from_millis(500);
 
 /// How often a held checkout tries again, in case the old primary comes back. It learns of a promotion at once.
 const HELD_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -279,8 +279,8 @@ impl Pool {
     pub(super) fn discard_quiet(&self) {
         let now = self.clock.now();
         let mut state = self.lock();
-        let count = state.idle.partition_point(|(_, used_at)| now.since(*used_at) > RECENT_USE);
-        let _closed: Vec<_> = state.idle.drain(..count).collect();
+        let is_quiet = |session: &Session| now.since(session.driver.link.responded_at) > RECENT_RESPONSE;
+        let _closed: Vec<_> = state.idle.extract_if(.., |(session, _)| is_quiet(session)).collect();
         drop(state);
     }
 
@@ -365,17 +365,18 @@ mod tests {
         let stopped = TestClock::with_speed(0);
         let clock: Arc<dyn Clock> = stopped.clone();
         let pool = Arc::new(Pool::new(&server, 32, None, &clock, &Metrics::new()));
-        let [mut silent, quiet, recent, busy] =
+        let [mut silent, quiet, mut recent, busy] =
             [(); 4].map(|()| pool.checkout(("test", Access::Read), clock.now()).ok().unwrap());
         let spared = [recent.driver.link.pid, busy.driver.link.pid];
 
-        quiet.release();
         let wait = async |_: &tokio_postgres::Client| {
             stopped.advance(limits::POLL_TIME_MAX);
             std::future::pending::<()>().await;
         };
         silent.with_client(wait, clock.now() + limits::POLL_TIME_MAX).unwrap_err();
+        recent.execute("SELECT").unwrap();
         recent.release();
+        quiet.release();
         silent.release();
         busy.release();
 

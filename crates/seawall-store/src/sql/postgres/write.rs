@@ -182,6 +182,11 @@ impl WriteConnection {
                 group.iter().for_each(|job| job.state.requeue());
                 return group;
             }
+            Attempt::Locked => {
+                group.iter().for_each(|job| job.state.requeue());
+                self.evict_silent_writer(session);
+                return group;
+            }
             Attempt::Unknown => vec![WriteOutcome::Unknown; group.len()],
         };
         group.into_iter().zip(outcomes).for_each(|(job, outcome)| core.send_reply((job.reply, outcome)));
@@ -328,9 +333,13 @@ impl WriteConnection {
         if is_new && forward::should_return_to_file(&self.core, &self.location, false) {
             return Ok(0);
         }
-        let deleted = maintenance::delete_expired(&mut session, epoch, cutoffs, deadline())?;
-        session.release();
-        Ok(deleted)
+        let deleted = maintenance::delete_expired(&mut session, epoch, cutoffs, deadline());
+        match deleted {
+            Ok(_) => session.release(),
+            Err(Abort::Locked) => self.evict_silent_writer(session),
+            Err(_) => {}
+        }
+        deleted
     }
 }
 
