@@ -279,6 +279,7 @@ impl Failpoints {
     /// The name and effect of every failpoint.
     pub const KNOWN: &'static [(&'static str, &'static str)] = &[
         ("ack-before-commit", "the store acknowledges before COMMIT: a kill loses acknowledged writes"),
+        ("ack-before-log", "the registry alone acknowledges writes before it logs them: a kill loses them"),
         (
             "backups-by-clock",
             "the wall clock orders backups: after it steps back, a restore misses later writes",

@@ -32,7 +32,7 @@ const FORMAT: u8 = 2;
 /// The legacy format: the same structures as JSON.
 const FORMAT_JSON: u8 = 1;
 
-/// How many acknowledged writes the `ack-before-commit` failpoint withholds from the log.
+/// How many acknowledged writes the failpoints `ack-before-commit` and `ack-before-log` withhold from the log.
 const WITHHELD_MAX: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
@@ -173,7 +173,8 @@ pub async fn open(
     let machine = RaftStateMachine { state: state.clone(), metrics: metrics.clone() };
     let (node, incoming_calls) =
         seawall_consensus::node::start(&dir, machine, raft_config, listener, secret, host).await?;
-    let withheld = host.plants.has("ack-before-commit").then(Arc::default);
+    let acks_early = host.plants.has("ack-before-commit") || host.plants.has("ack-before-log");
+    let withheld = acks_early.then(Arc::default);
     Ok((RaftLog { node, withheld }, incoming_calls))
 }
 

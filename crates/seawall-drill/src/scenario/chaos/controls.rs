@@ -18,7 +18,7 @@ macro_rules! controls {
 }
 
 controls! {
-    "ack-before-commit" breaks Lost | Linearizable,
+    "ack-before-log" breaks Lost | Linearizable,
     "backups-by-clock" breaks Restore,
     "stop-on-disk-error" breaks Untouched,
     "keep-comments" breaks Resurrected,
