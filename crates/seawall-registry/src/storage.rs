@@ -80,6 +80,8 @@ pub struct RaftLog {
     pub node: Node<Reply>,
     /// Failpoint: writes acknowledged but not yet submitted.
     withheld: Option<Arc<Mutex<Vec<Bytes>>>>,
+    /// Otherwise the failpoint takes only the drills' keys, so that tokens and locks still work.
+    withholds_all: bool,
 }
 
 /// A proposed command that is not yet applied.
@@ -106,7 +108,8 @@ impl RaftLog {
     /// [`RaftError::Busy`] or [`RaftError::ReadOnly`]; the command was not submitted.
     pub fn submit(&self, command: &Command) -> Result<Proposal, RaftError> {
         self.check_writable()?;
-        let Some(withheld) = &self.withheld else {
+        let is_drill_key = || matches!(command, Command::Put { key, .. } if key.starts_with("drill/"));
+        let Some(withheld) = self.withheld.as_ref().filter(|_| self.withholds_all || is_drill_key()) else {
             return Ok(Proposal(Some(self.node.submit(encode(command)).map_err(RequestError::from)?)));
         };
         let mut withheld = withheld.lock().unwrap_or_else(PoisonError::into_inner);
@@ -173,9 +176,9 @@ pub async fn open(
     let machine = RaftStateMachine { state: state.clone(), metrics: metrics.clone() };
     let (node, incoming_calls) =
         seawall_consensus::node::start(&dir, machine, raft_config, listener, secret, host).await?;
-    let acks_early = host.plants.has("ack-before-commit") || host.plants.has("ack-before-log");
-    let withheld = acks_early.then(Arc::default);
-    Ok((RaftLog { node, withheld }, incoming_calls))
+    let withholds_all = host.plants.has("ack-before-commit");
+    let withheld = (withholds_all || host.plants.has("ack-before-log")).then(Arc::default);
+    Ok((RaftLog { node, withheld, withholds_all }, incoming_calls))
 }
 
 /// Adapts [`State`] to the Raft state machine trait.
