@@ -192,7 +192,8 @@ async fn restarted_node_is_ready_only_after_catching_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wall_clock_jumps_affect_neither_leases_nor_leader() {
-    let (fixture, clock) = (TestCluster::stable(3), TestClock::new());
+    let fixture = TestCluster::stable(3);
+    let clock = TestClock::new();
     let nodes = start_voters(&fixture, clock.clone()).await;
     nodes[0].register_web("w1", "1h").await;
     let session = nodes[0].session(r#"{"TTL":"1h"}"#).await;

@@ -100,7 +100,8 @@ async fn calls_are_held_after_a_shutdown() {
     needs!(POSTGRES);
     let (mut primary, standby, _e) = pair().await;
     // On a clock that stands still, a hold lasts however long the promotion takes.
-    let (clock, data) = (TestClock::with_speed(0), tempfile::tempdir().unwrap());
+    let clock = TestClock::with_speed(0);
+    let data = tempfile::tempdir().unwrap();
     let url = format!("{}?connect_timeout=60", multi_host_url(&[&primary, &standby]));
     let files = files_on(Some(&url), data.path(), &clock, Failpoints::default());
     let set = files.open("test", 1, TABLES).unwrap();
@@ -128,7 +129,8 @@ async fn calls_are_not_held_after_a_crash() {
     let hosts = format!("{},{}", proxy.address(), standby.address());
     let url = format!("postgres://{USER}@{hosts}/postgres?connect_timeout=60");
     // On a clock that stands still, a hold would never end.
-    let (clock, data) = (TestClock::with_speed(0), tempfile::tempdir().unwrap());
+    let clock = TestClock::with_speed(0);
+    let data = tempfile::tempdir().unwrap();
     let files = files_on(Some(&url), data.path(), &clock, Failpoints::default());
     let set = files.open("test", 1, TABLES).unwrap();
     let read = || set.get(0).read(Freshness::Primary, &ITEMS, vec![]);

@@ -203,7 +203,8 @@ async fn lock_timeouts_cost_no_connection() {
     needs!(POSTGRES);
     const BACKEND: Sql = Sql { name: "backend", text: "SELECT pg_backend_pid()::int8" };
     let server = Cluster::start_new(&[]).await.unwrap();
-    let (data, clock) = (tempfile::tempdir().unwrap(), TestClock::with_speed(0));
+    let data = tempfile::tempdir().unwrap();
+    let clock = TestClock::with_speed(0);
     let files = files_on(Some(&server.url()), data.path(), &clock, Failpoints::default());
     let set = files.open("test", 1, TABLES).unwrap();
     let backend = async || {
@@ -212,7 +213,8 @@ async fn lock_timeouts_cost_no_connection() {
         crate::support::rows(outcome)
     };
     let before = backend().await;
-    let (admin, holder) = (Client::new(&server.url()), Client::new(&server.url()));
+    let admin = Client::new(&server.url());
+    let holder = Client::new(&server.url());
     holder.run("BEGIN; SELECT FROM test_0.sw_shard FOR UPDATE").unwrap();
 
     // The first attempt takes one round trip, and the later ones are ordinary transactions.

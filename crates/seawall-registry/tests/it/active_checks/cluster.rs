@@ -27,7 +27,8 @@ async fn wait_until_spread(servers: &[TestRegistry]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopped_checker_changes_no_status_and_its_checks_move() {
-    let ((_fixture, mut servers), target) = (start_stable_cluster(3).await, Receiver::start());
+    let (_fixture, mut servers) = start_stable_cluster(3).await;
+    let target = Receiver::start();
     for id in 0..COUNT {
         register(&servers[0], &id.to_string(), json!({"HTTP": target.url("/")})).await;
     }
