@@ -48,11 +48,12 @@ pub(super) async fn run(
         None => access.balanced(role.system.service()),
     };
     let caller = Caller::new(&shared.clock, &access, role.system, role.via.as_ref(), endpoint.clone());
-    let mut ticks = interval(role.period());
+    let period = role.period(access.members.len() > 1);
+    let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     // Contenders stay in step, so that their calls overlap.
     if role.work != Work::Contend {
-        ticks.reset_after(role.period().mul_f64(rng.unit()));
+        ticks.reset_after(period.mul_f64(rng.unit()));
     }
 
     let mut client = Client { shared, caller, rng, ticks, running };

@@ -37,7 +37,7 @@ use super::site::{Access, Site};
 use crate::scenario::{DrillError, RunContext};
 
 /// How long no request must have failed for everything to count as serving. Every client sends one in that time.
-const STEADY: Duration = Duration::from_secs(4);
+const STEADY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Audit {

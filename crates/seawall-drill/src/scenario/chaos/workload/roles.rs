@@ -61,9 +61,12 @@ impl Role {
             .any(|r| r.system == self.system && r.via.as_deref() == via && operations.contains(&r.operation))
     }
 
-    /// About 45 requests a second with three hosts.
-    pub(super) fn period(&self) -> Duration {
+    /// About 25 requests a second on one machine and on three hosts. Twice as many saturate two slow cores, and the
+    /// timeouts that follow cannot be told from faults of the product.
+    pub(super) fn period(&self, is_cluster: bool) -> Duration {
         let seconds = match (self.work, self.system) {
+            (Work::Listen | Work::Write | Work::Authenticate, _) | (_, System::Files) if is_cluster => 4,
+            _ if is_cluster => 2,
             (Work::Listen, _) | (Work::Write, System::Files) => 3,
             (Work::Write | Work::Contend | Work::Authenticate, _) | (_, System::Files) => 2,
             (Work::Read, _) => 1,
