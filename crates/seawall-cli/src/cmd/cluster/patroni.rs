@@ -23,6 +23,7 @@ const TEMPLATE: &str = include_str!("patroni.yml");
 const BOOTSTRAP: &str = include_str!("bootstrap.yml");
 pub(super) const ARCHIVE_GET_NAME: &str = "archive-get.sh";
 pub(super) const ARCHIVE_GET: &str = include_str!("archive-get.sh");
+const CATCH_UP: &str = include_str!("catch-up.py");
 const FAILOVER: &str = include_str!("failover.yml");
 
 /// In the operator's directory: the parent of the database hosts' directories, and `USER:PASSWORD` for the REST API.
@@ -47,6 +48,11 @@ const ARCHIVE: &str = r#"        archive_mode: "on"
         archive_timeout: 60
       recovery_conf:
         restore_command: {restore_command}
+"#;
+
+/// 4 s is what remains of the 30 s in which writes return. Patroni would not promote after a failure.
+const PRE_PROMOTE: &str = r#"  # Fetches WAL that only another standby has, so that commits need not wait until that one is rewound.
+  pre_promote: "/bin/sh -c 'timeout 4 python3 -I /etc/patroni/catch-up.py || true'"
 "#;
 
 /// How to reach the REST API of a cluster's Patroni.
@@ -128,7 +134,7 @@ pub(super) struct Server<'a> {
     /// for its `postgresql.parameters`.
     pub(super) bootstrap: Option<(&'a str, &'a str)>,
     /// Further lines for `postgresql`.
-    pub(super) replica_methods: &'a str,
+    pub(super) postgresql_lines: &'a str,
     /// The names of Patroni's configuration and of that for `seawall backup`.
     pub(super) files: [&'a str; 2],
 }
@@ -215,7 +221,7 @@ impl<'a> Patroni<'a> {
             ("{bootstrap}\n", bootstrap.as_str()),
             ("{failover}\n", failover),
             ("{more}\n", &more),
-            ("{clone}\n", server.replica_methods),
+            ("{clone}\n", server.postgresql_lines),
         ]
         .iter()
         .fold(TEMPLATE.to_owned(), |text, (line, lines)| text.replace(line, lines));
@@ -274,6 +280,7 @@ pub(super) fn write(cluster: &NewCluster<'_>, databases: &mut Databases) -> Resu
     for host in hosts {
         let dir = patroni.write_host(host)?;
         directory::write(&dir.join(MEMBERS), hosts.join("\n") + "\n")?;
+        directory::write(&dir.join("catch-up.py"), CATCH_UP)?;
         relay::write_files(&dir, host, registries, Config::default().registry.listen.port())?;
         patroni.write_server(&Server {
             host,
@@ -282,7 +289,7 @@ pub(super) fn write(cluster: &NewCluster<'_>, databases: &mut Databases) -> Resu
             port: PORT,
             api_port: API_PORT,
             bootstrap: Some((FAILOVER, "")),
-            replica_methods: "",
+            postgresql_lines: PRE_PROMOTE,
             files: ["config.yml", "backup.toml"],
         })?;
     }

@@ -144,6 +144,15 @@ async fn fail_over(
         run.cluster.network.cut(&[host], &standbys.iter().map(|m| &hosts[*m]).collect::<Vec<_>>())?;
         sleep(UNREPLICATED).await;
     }
+    if fault == Fault::Silent {
+        // The other standby then has more WAL than the one that Patroni promotes.
+        let standby = run.cluster.members()?.synchronous_standby(primary).await;
+        let standby = standby
+            .ok_or_else(|| DrillError::not_serving("Patroni named no synchronous standby", Duration::ZERO))?;
+        run.begin(format!("the primary {} is cut off from its synchronous standby", host.name()));
+        run.cluster.network.cut(&[host], &[&hosts[standby]])?;
+        sleep(UNREPLICATED).await;
+    }
     let began = run.begin(format!("the primary {} {}", host.name(), fault.describe()));
     match fault {
         Fault::Killed => host.kill(),
@@ -174,7 +183,10 @@ async fn fail_over(
             run.cluster.network.heal()?;
             run.cluster.restart_member(primary)?;
         }
-        Fault::Silent => host.restore()?,
+        Fault::Silent => {
+            host.restore()?;
+            run.cluster.network.heal()?;
+        }
         Fault::Frozen | Fault::PatroniFrozen => host.resume()?,
     }
     run.cluster.members()?.wait_settled(is_async).await?;

@@ -45,6 +45,13 @@ impl Members {
         is_primary(&self.endpoints[member]).await
     }
 
+    pub(super) async fn synchronous_standby(&self, primary: usize) -> Option<usize> {
+        let cluster = self.get(primary, "/cluster").await;
+        let standby =
+            cluster["members"].as_array()?.iter().find(|member| member["role"] == "sync_standby")?;
+        self.all.iter().position(|member| standby["name"] == member.host().name())
+    }
+
     /// Waits until all standbys stream from the primary, one of them synchronously unless `is_async`. Returns the
     /// primary.
     pub(super) async fn wait_settled(&self, is_async: bool) -> Result<usize, DrillError> {

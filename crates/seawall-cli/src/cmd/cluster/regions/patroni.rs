@@ -56,7 +56,7 @@ pub(super) fn write(
                     // Otherwise the first primary could be in a synchronous region.
                     bootstrap: (member.region == cluster.regions[0])
                         .then_some((settings.as_str(), parameters.as_str())),
-                    replica_methods: CLONE_METHOD,
+                    postgresql_lines: CLONE_METHOD,
                     files: [&format!("{name}.yml"), &format!("backup-{name}.toml")],
                 })?;
             }
