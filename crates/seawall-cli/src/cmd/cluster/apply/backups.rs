@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::plan::Step;
 use super::role::Purpose;
-use super::ssh::Ssh;
+use super::ssh::{Ssh, on_each};
 use super::{report, survey};
 use crate::exit::Failure;
 
@@ -26,9 +26,11 @@ pub(super) fn set_up(ssh: &Ssh, steps: &[&Step<'_>]) -> Result<(), Failure> {
             }
         }
     }
-    // A primary creates the repository.
-    schedules.sort_by_key(|schedule| !schedule.is_primary);
-    schedules.iter().try_for_each(|schedule| schedule.start(ssh))
+    // A primary creates the repository, which a standby only reads.
+    let (primaries, standbys): (Vec<Schedule<'_>>, Vec<_>) =
+        schedules.into_iter().partition(|schedule| schedule.is_primary);
+    primaries.iter().try_for_each(|schedule| schedule.start(ssh))?;
+    on_each(&standbys, |schedule| schedule.start(ssh)).map(drop)
 }
 
 impl Schedule<'_> {

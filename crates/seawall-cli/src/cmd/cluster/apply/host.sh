@@ -60,21 +60,36 @@ describe_binary() {
     fi
 }
 
+# describe_role ROLE WANTED_PATH...
 describe_role() {
-    [ ! -e "$STATE/$1.unconfirmed" ] || echo "unconfirmed $1"
-    [ -e "$STATE/$1.files" ] || return 0
-    while read -r sum path; do
-        echo "recorded $1 $sum $path"
-        describe_file "$path"
-    done <"$STATE/$1.files"
+    role=$1
+    shift
+    [ ! -e "$STATE/$role.unconfirmed" ] || echo "unconfirmed $role"
+    if [ -e "$STATE/$role.files" ]; then
+        while read -r sum path; do
+            echo "recorded $role $sum $path"
+            case " $* " in
+            *" $path "*) ;;
+            *) set -- "$@" "$path" ;;
+            esac
+        done <"$STATE/$role.files"
+    fi
+    describe_files "$@"
 }
 
-describe_file() {
-    [ -f "$1" ] || return 0
-    echo "file $1 $(digest "$1")"
-    case $1 in
-    *.toml | *.yml | /etc/systemd/*) echo "text $1 $(head -c $TEXT_BYTES_MAX "$1" | base64 -w0)" ;;
-    esac
+# One process hashes all files that exist: on a busy host, one for each takes seconds.
+describe_files() {
+    for path; do
+        shift
+        [ -f "$path" ] || continue
+        set -- "$@" "$path"
+        case $path in
+        *.toml | *.yml | /etc/systemd/*) echo "text $path $(head -c $TEXT_BYTES_MAX "$path" | base64 -w0)" ;;
+        esac
+    done
+    [ $# != 0 ] || return 0
+    sums=$(sha256sum "$@")
+    echo "$sums" | while read -r sum path; do echo "file $path $sum"; done
 }
 
 describe_unit() {
@@ -183,7 +198,7 @@ free_port() {
 
 # stage PATH OWNER MODE BASE64
 stage() {
-    mkdir -p "$STAGE${1%/*}"
+    [ -d "$STAGE${1%/*}" ] || mkdir -p "$STAGE${1%/*}"
     printf %s "$4" | base64 -d >"$STAGE$1"
     chown "$2:" "$STAGE$1"
     chmod "$3" "$STAGE$1"
@@ -219,7 +234,7 @@ set_pending() {
 }
 
 install_file() {
-    mkdir -p "${1%/*}"
+    [ -d "${1%/*}" ] || mkdir -p "${1%/*}"
     cp -p "$STAGE$1" "$STAGE/next"
     sync "$STAGE/next"
     mv -TZ "$STAGE/next" "$1"

@@ -28,7 +28,7 @@ impl Rollout<'_> {
     pub(super) fn run(&self, mut steps: Vec<&Step<'_>>) -> Result<(), Failure> {
         steps.sort_by_key(|step| step.order());
         if !self.starts_units {
-            return steps.iter().try_for_each(|step| self.install(step));
+            return self.install_at_once(&steps);
         }
 
         // New hosts can become healthy only together, and add the redundancy that a restart needs.
@@ -55,13 +55,25 @@ impl Rollout<'_> {
         let (later, first): (Vec<&Step<'_>>, Vec<_>) = steps
             .iter()
             .partition(|step| step.role.kind == Kind::Database && step.restored_servers().is_empty());
-        first.iter().try_for_each(|step| self.install(step))?;
-        for step in first {
+        self.install_at_once(&first)?;
+        for step in &first {
             for server in step.restored_servers() {
                 patronictl::wait_for_primary(self.ssh, &step.host.name, server)?;
             }
         }
+        if first.iter().any(|step| step.role.kind == Kind::Database) {
+            return self.install_at_once(&later);
+        }
+        // In order, so that the members of a new database do not race to create it.
         later.iter().try_for_each(|step| self.install(step))
+    }
+
+    /// One role after the other, each on all its hosts at once. Forced restarts do not overlap.
+    fn install_at_once(&self, steps: &[&Step<'_>]) -> Result<(), Failure> {
+        for group in steps.chunk_by(|a, b| a.role.kind == b.role.kind && !self.is_forced) {
+            on_each(group, |step| self.install(step))?;
+        }
+        Ok(())
     }
 
     /// Waits until the cluster can do without the role, and moves its primaries away.
@@ -123,24 +135,24 @@ impl Rollout<'_> {
         let role = step.role.kind.name();
         self.wait_until_back(step)
             .map_err(|reasons| Failure::Failed(format!("{role} on {host} is not healthy\n{reasons}")))?;
-
-        let mut script = self.ssh.locked();
-        script.call(&["confirm", role]);
-        self.ssh.run(host, &script)?;
         report(host, &format!("{role} is healthy"));
         Ok(())
     }
 
+    /// The login that checks the units for the last time also records that the role is healthy.
     fn wait_until_back(&self, step: &Step<'_>) -> Result<(), Failure> {
-        let mut check_units = Script::default();
-        for unit in step.role.units.iter().filter(|unit| !unit.is_backup()) {
-            check_units.call(&["require_active", &unit.name]);
-        }
-
         let mut left = self.timeout;
         loop {
             let health = self.ask(step, "--is-back", left.min(UNIT_CHECK_INTERVAL));
-            self.ssh.run(&step.host.name, &check_units)?;
+            let mut script = if health.is_ok() { self.ssh.locked() } else { Script::default() };
+            for unit in step.role.units.iter().filter(|unit| !unit.is_backup()) {
+                script.call(&["require_active", &unit.name]);
+            }
+            if health.is_ok() {
+                script.call(&["confirm", step.role.kind.name()]);
+            }
+            self.ssh.run(&step.host.name, &script)?;
+
             left = left.saturating_sub(UNIT_CHECK_INTERVAL);
             if health.is_ok() || left.is_zero() {
                 return health;

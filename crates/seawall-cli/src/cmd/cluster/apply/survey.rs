@@ -60,8 +60,9 @@ impl Survey {
             script.call(&["describe_binary"]);
         }
         for role in &host.roles {
-            script.call(&["describe_role", role.kind.name()]);
-            role.files.keys().for_each(|path| script.call(&["describe_file", path]));
+            let mut describe = vec!["describe_role", role.kind.name()];
+            describe.extend(role.files.keys().map(String::as_str));
+            script.call(&describe);
             role.units.iter().for_each(|unit| script.call(&["describe_unit", &unit.name]));
             role.servers.iter().for_each(|server| script.call(&["describe_server", &server.data_dir]));
         }
@@ -112,4 +113,31 @@ impl Survey {
 /// Whether the server in `data_dir` accepts writes at this moment.
 pub(super) fn is_primary(ssh: &Ssh, host: &str, data_dir: &str) -> Result<bool, Failure> {
     Ok(!Survey::parse(&ssh.call(host, &["describe_server", data_dir])?).primaries.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn each_wanted_or_recorded_file_is_described_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let calls = r#"cd "$0"; STATE=.
+            for name in old both.toml new; do printf $name >$name; done
+            printf '1 %s\n' old both.toml deleted >seawall.files
+            describe_role seawall missing both.toml new
+            describe_role database missing"#;
+        let script = [include_str!("host.sh"), calls].concat();
+        let output = Command::new("sh").args(["-c", &script]).arg(dir.path()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+
+        let text = String::from_utf8(output.stdout).unwrap();
+        let survey = Survey::parse(&text);
+        let digests = ["old", "both.toml", "new"].map(|name| (name.to_owned(), digest(name.as_bytes())));
+        assert_eq!(survey.digests, BTreeMap::from(digests));
+        assert_eq!(survey.texts["both.toml"], b"both.toml");
+        assert_eq!(text.matches("file ").count(), 3);
+    }
 }
