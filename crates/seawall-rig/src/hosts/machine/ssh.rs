@@ -39,6 +39,8 @@ ConnectTimeout 30
 ServerAliveInterval 10
 # The default, post-quantum exchange takes far more CPU time.
 KexAlgorithms curve25519-sha256
+# So does the default cipher, which has no CPU instructions of its own.
+Ciphers aes128-gcm@openssh.com
 "#,
         dir = dir.display()
     );
