@@ -11,6 +11,7 @@ mod bulk;
 mod control;
 mod database;
 mod driver;
+mod fast_poll;
 mod group;
 pub(crate) mod history;
 mod maintenance;

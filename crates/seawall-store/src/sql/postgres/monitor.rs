@@ -29,9 +29,11 @@ use seawall_policy::Mono;
 use tokio::sync::Notify;
 
 use super::driver::TimedOut;
+use super::fast_poll::FastPoll;
 use super::history::{self, Source, Stamp};
 use super::pool::Pool;
 use super::session::Session;
+use super::transaction::Abort;
 use super::{Failure, is_lock_timeout, replica};
 use crate::shard::Core;
 use crate::types::Position;
@@ -126,7 +128,7 @@ impl Monitor {
             session: None,
             used_at: Mono(0),
             renew_at: Some(pool.clock.now() + limits::REGISTRATION_EVERY),
-            fast_until: Mono(0),
+            fast_poll: FastPoll::default(),
             is_failing: false,
         };
         let thread = thread::Builder::new().name("store-monitor".to_owned()).spawn(|| poller.run())?;
@@ -175,8 +177,7 @@ struct Poller {
     used_at: Mono,
     /// When to renew the registrations; `None` while the process is idle and has ended them.
     renew_at: Option<Mono>,
-    /// Until when to poll at the minimum interval.
-    fast_until: Mono,
+    fast_poll: FastPoll,
     is_failing: bool,
 }
 
@@ -252,13 +253,16 @@ impl Poller {
             }
             return limits::CONNECT_PAUSE_MAX;
         };
-        // The notification for these events may have arrived during the round.
         let link = self.session.as_ref().map(|session| &session.driver.link);
+        if is_notified || (announce && link.is_some_and(|link| link.has_echo)) {
+            self.fast_poll.record_announcement(now);
+        }
+        // The notification for these events may have arrived during the round.
         if has_new_events && !is_notified && !link.is_some_and(|link| link.is_notified) {
-            self.fast_until = now + limits::FAST_POLL_FOR;
+            self.fast_poll.record_events(now);
         }
         match link {
-            _ if now < self.fast_until => limits::WATCH_EVERY,
+            _ if self.fast_poll.is_active(now) => limits::WATCH_EVERY,
             // The round trip between regions takes its share of the time for which a poll is valid.
             _ if self.pool.server.is_remote() => {
                 limits::POLL_EVERY.saturating_sub(self.pool.clock.now().since(now))
@@ -327,7 +331,11 @@ impl Poller {
         for (shard, source) in unadmitted.into_iter().filter(|(shard, _)| !shard.core.is_outdated()) {
             session.use_schema(&shard.schema);
             let deadline = self.pool.clock.now() + limits::CONNECT_TIME_MAX;
-            history::try_admit(session, &shard.core, source, deadline).map_err(history::describe)?;
+            if let Err(abort) = history::try_admit(session, &shard.core, source, deadline) {
+                // Its round trips share the deadline, so the last wait may be too short to count as silence.
+                session.driver.link.is_silent |= matches!(abort, Abort::TimedOut);
+                return Err(history::describe(abort));
+            }
             // To read its position if it was admitted, and otherwise to try again.
             self.monitor.raise(&self.monitor.is_poll_due);
         }

@@ -10,7 +10,7 @@ use super::database::Database;
 use super::history::{self, READ_STAMP, Stamp};
 use super::pool::{CheckoutError, Lease};
 use super::session::{Call, Session, StatementResult, call, call_no_args};
-use super::transaction::{BEGIN_READ, END_READ};
+use super::transaction::{Abort, BEGIN_READ, END_READ};
 use super::{Failure, SchemaLocation, chain, is_inactive, replica, with_advice};
 use crate::changes::ChangesError;
 use crate::limits;
@@ -96,6 +96,12 @@ impl ReadConnection {
             match history::admit(&mut session, &self.core, stamp.source, deadline) {
                 Ok(()) => session.release(),
                 Err(_) if self.core.is_outdated() => return Err(ReadError::Busy),
+                // A slow admission is no sign that the other connections lead to the wrong server.
+                Err(abort @ Abort::Unadmitted) => {
+                    session.release();
+                    return Err(ReadError::Engine(history::describe(abort)));
+                }
+                Err(Abort::TimedOut) if self.core.clock.now() >= deadline => return Err(ReadError::Deadline),
                 Err(_) if std::mem::take(&mut may_retry) => self.database.discard_connections(),
                 Err(abort) => return Err(ReadError::Engine(history::describe(abort))),
             }

@@ -25,6 +25,8 @@ pub(super) enum Abort {
     TimedOut,
     /// Another transaction held a lock for too long.
     Locked,
+    /// A new primary was not admitted in time. The session is outside a transaction, and can be used again.
+    Unadmitted,
     /// The server's disk is full.
     DiskFull(String),
     /// The shard has moved away, or has not fully arrived yet.

@@ -132,6 +132,10 @@ impl WriteConnection {
                 }
                 Err(Abort::TimedOut) => self.core.record_write_failure(&NO_RESPONSE),
                 Err(Abort::Locked) => self.evict_silent_writer(session),
+                Err(Abort::Unadmitted) => {
+                    session.release();
+                    self.back_off();
+                }
                 // The next round rejects the jobs.
                 Err(Abort::Inactive(_)) if self.core.file.is_none() => self.core.record_retired(),
                 Err(Abort::Inactive(error)) => {
@@ -315,7 +319,7 @@ impl WriteConnection {
             match abort {
                 Abort::TimedOut => self.core.record_write_failure(&NO_RESPONSE),
                 // The next write follows the shard, and the next check finds the lock free.
-                Abort::Inactive(_) | Abort::Locked => {}
+                Abort::Inactive(_) | Abort::Locked | Abort::Unadmitted => {}
                 Abort::Failed(error) | Abort::DiskFull(error) => {
                     tracing::warn!(shard = self.core.name, error, "cannot delete expired rows");
                 }

@@ -165,7 +165,7 @@ fn missing_row() -> Abort {
 }
 
 /// Waits until the session's server, which gave a result from `source`, is admitted for a running shard. The session
-/// must be outside a transaction, and must be closed after an error.
+/// must be outside a transaction, and must be closed after any error but [`Abort::Unadmitted`].
 pub(super) fn admit(session: &mut Session, core: &Core, source: Source, deadline: Mono) -> Result<(), Abort> {
     retry(&*core.clock, deadline, || match try_admit(session, core, source, deadline)? {
         false if core.is_outdated() => Err(Abort::Failed("the shard must be opened again".to_owned())),
@@ -211,7 +211,7 @@ fn retry<T>(
             return Ok(result);
         }
         if clock.now() + limits::VOUCH_PAUSE >= deadline {
-            return Err(Abort::Failed("waiting for other processes to check the new primary".to_owned()));
+            return Err(Abort::Unadmitted);
         }
         thread::sleep(limits::VOUCH_PAUSE);
     }
@@ -220,6 +220,7 @@ fn retry<T>(
 pub(super) fn describe(abort: Abort) -> String {
     match abort {
         Abort::TimedOut => "the server does not respond".to_owned(),
+        Abort::Unadmitted => "waiting for other processes to check the new primary".to_owned(),
         Abort::Locked => "the shard is locked".to_owned(),
         Abort::DiskFull(error) | Abort::Inactive(error) | Abort::Failed(error) => error,
     }
