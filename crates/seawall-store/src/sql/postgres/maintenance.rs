@@ -90,6 +90,10 @@ impl Schedule {
     }
 }
 
+/// A lost deletion is repeated, so it need not hold the shard's lock until a standby has it.
+const COMMIT_LOCALLY: Sql =
+    Sql { name: "commit a deletion locally", text: "SELECT set_config('synchronous_commit', 'local', true)" };
+
 /// Runs one housekeeping step, and returns the number of rows deleted.
 pub(super) fn delete_expired(
     session: &mut Session,
@@ -122,9 +126,11 @@ pub(super) fn delete_expired(
             &statements::DELETE_KEYS,
             vec![cutoffs.keys.into(), Value::Int(rows_max as i64), cutoffs.position.into()],
         ),
+        call_no_args(&COMMIT_LOCALLY),
     ];
     let deleted = session.run_all(&calls, deadline)?;
-    match session.commit(deadline) {
+    // The statements may have used up the time, and an abandoned COMMIT costs the connection.
+    match session.commit(deadline + limits::GROUP_TIME_MIN) {
         CommitOutcome::Durable => Ok((deleted[1].row_count + deleted[2].row_count) as usize),
         CommitOutcome::Unknown(_) => Err(Abort::TimedOut),
     }
