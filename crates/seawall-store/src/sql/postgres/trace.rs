@@ -55,6 +55,7 @@ impl Trace {
         let mut session = pool.checkout(class, deadline).ok()?;
         // After a second promotion the replayed position belongs to another timeline.
         if session.driver.link.timeline != timeline + 1 {
+            session.release();
             return None;
         }
         let ask = async |client: &tokio_postgres::Client| {

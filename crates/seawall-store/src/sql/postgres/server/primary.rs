@@ -52,6 +52,8 @@ pub(in crate::sql::postgres) type Opened = (Client, Connection, i64);
 pub(in crate::sql::postgres) struct Primary {
     known: watch::Sender<Option<Known>>,
     held_until: AtomicU64,
+    /// The end of the last hold that a failed login or a promotion has confirmed.
+    confirmed_until: AtomicU64,
     /// Cleared by a hold and set by the next connection, so that a server that stays down causes only one hold.
     may_hold: AtomicBool,
     /// Until when a refusal may come from a server that is still being created.
@@ -124,8 +126,28 @@ impl Primary {
     /// Starts the second half of a hold. A promotion after a crash starts none.
     fn note_promotion(&self, now: Mono) {
         if !self.hold_left(now).is_zero() {
+            self.confirmed_until.fetch_max((now + HOLD_MAX).0, Ordering::AcqRel);
             self.held_until.fetch_max((now + HOLD_MAX).0, Ordering::AcqRel);
         }
+    }
+
+    fn confirm_hold(&self) {
+        self.confirmed_until.fetch_max(self.held_until.load(Ordering::Acquire), Ordering::AcqRel);
+    }
+
+    /// Ends an unconfirmed hold after a login; `held_until` is from before the login. `pg_terminate_backend` gives the
+    /// same error as a shutdown, but a server that is shutting down accepts no login.
+    fn note_login(&self, held_until: u64) {
+        let confirmed = self.confirmed_until.load(Ordering::Acquire);
+        if confirmed < held_until
+            && self
+                .held_until
+                .compare_exchange(held_until, confirmed, Ordering::AcqRel, Ordering::Acquire)
+                .is_ok()
+        {
+            tracing::info!("the primary accepts connections; no longer holding calls");
+        }
+        self.may_hold.store(true, Ordering::Release);
     }
 
     /// Makes a refusal transient if the process has just started, or at most one host was up a moment ago.
@@ -156,6 +178,7 @@ impl Server {
         // Each further round needs a promotion, or another thread's first connection.
         loop {
             let known = *changes.borrow_and_update();
+            let held_until = primary.held_until.load(Ordering::Acquire);
             let search = async {
                 match known {
                     Some(known) => self.race_hosts(known, primary, clock).await,
@@ -165,9 +188,9 @@ impl Server {
             let is_newer = |new: &Option<Known>| new.map(|new| new.timeline) > known.map(|old| old.timeline);
             let promoted = async { drop(changes.wait_for(is_newer).await) };
             if let Either::Left((found, _)) = select(pin!(search), pin!(promoted)).await {
-                let (host, opened) = found?;
+                let (host, opened) = found.inspect_err(|_| primary.confirm_hold())?;
                 self.record(primary, Known { host, timeline: opened.2 }, clock.now());
-                primary.may_hold.store(true, Ordering::Release);
+                primary.note_login(held_until);
                 return Ok(opened);
             }
         }
@@ -319,6 +342,21 @@ mod tests {
             primary.note_promotion(at(promoted_at));
             assert_eq!(primary.hold_left(at(6)), Duration::from_secs(left), "promoted at {promoted_at} s");
         }
+    }
+
+    #[test]
+    fn login_ends_only_an_earlier_unconfirmed_hold() {
+        let until = (Mono(0) + HOLD_MAX).0;
+        let left_after = |event: fn(&Primary), before_login| {
+            let primary = Primary { held_until: AtomicU64::new(until), ..Primary::default() };
+            event(&primary);
+            primary.note_login(before_login);
+            primary.hold_left(Mono(0))
+        };
+        assert_eq!(left_after(|_| (), until), Duration::ZERO);
+        assert_eq!(left_after(|_| (), 0), HOLD_MAX);
+        assert_eq!(left_after(Primary::confirm_hold, until), HOLD_MAX);
+        assert_eq!(left_after(|primary| primary.note_promotion(Mono(0)), until), HOLD_MAX);
     }
 
     #[test]
