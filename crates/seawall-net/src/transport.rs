@@ -79,7 +79,7 @@ impl Connector {
         }
         let (config, name) = match &self.tls {
             None => return Ok(Stream::Plain(tcp)),
-            Some(Trust::Peer(node)) => (node.client(), node.peer_name().clone()),
+            Some(Trust::Peer(node)) => (node.client_for(addr), node.peer_name().clone()),
             Some(Trust::Name(config, name)) => (config.clone(), name.clone()),
         };
         // Boxed, so that the futures of callers without TLS stay small.

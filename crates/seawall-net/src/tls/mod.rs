@@ -15,6 +15,7 @@ mod pem;
 pub mod renewal;
 mod resolver;
 mod server;
+mod sessions;
 mod subject;
 mod tickets;
 mod validity;

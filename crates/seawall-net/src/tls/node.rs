@@ -4,6 +4,7 @@
 //! certificate therefore carries one shared name, which both sides verify. Another certificate from the same CA,
 //! such as a user's, does not make its holder a peer.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, CommonState, ServerConfig};
 use seawall_policy::{Clock, Wall};
 
+use super::sessions::PeerSessions;
 use super::{
     Certificate, Certificates, ClientAuth, ClientOptions, ServerOptions, TicketKeys, TlsError, client_config,
     server_config,
@@ -20,6 +22,9 @@ use super::{
 
 /// The default name that marks a node's certificate. `.internal` is reserved, so no public CA issues it.
 pub const PEER_NAME: &str = "peer.seawall.internal";
+/// A client uses a ticket once. Without spare ones, concurrent connections and the connection after a timeout would
+/// need full handshakes, just when the server is busy.
+const TICKETS_PER_HANDSHAKE: usize = 2;
 
 /// Where a node's identity is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +50,8 @@ pub struct NodeTls {
 struct Loaded {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    /// Empty at each load, so that peers are verified against the new CAs.
+    sessions: PeerSessions,
     not_after: Wall,
 }
 
@@ -94,6 +101,12 @@ impl NodeTls {
         self.current.load().client.clone()
     }
 
+    /// The same with the session cache of the peer at `addr`.
+    pub(crate) fn client_for(&self, addr: SocketAddr) -> Arc<ClientConfig> {
+        let current = self.current.load();
+        current.sessions.config(&current.client, addr, self.clock.now())
+    }
+
     /// When the certificate expires.
     #[must_use]
     pub fn not_after(&self) -> Wall {
@@ -116,19 +129,21 @@ impl Loaded {
         let not_after = certificate.not_after();
         let certificates = Arc::new(Certificates::default());
         certificates.replace(vec![certificate]);
-        let server = server_config(&ServerOptions {
+        let mut server = server_config(&ServerOptions {
             certificates,
             // New keys at each load, so that no session outlives a change of the CAs.
             tickets: TicketKeys::random(clock.clone()),
             client_auth: Some(ClientAuth { ca_file: files.ca_file.clone(), required: false }),
             alpn: Vec::new(),
         })?;
+        Arc::make_mut(&mut server).send_tls13_tickets = TICKETS_PER_HANDSHAKE;
+
         let client = client_config(&ClientOptions {
             ca_file: Some(files.ca_file.clone()),
             identity: Some((files.cert_file.clone(), files.key_file.clone())),
             ..ClientOptions::default()
         })?;
-        Ok(Loaded { server, client, not_after })
+        Ok(Loaded { server, client, sessions: PeerSessions::default(), not_after })
     }
 }
 

@@ -11,6 +11,7 @@ mod listeners;
 mod node;
 mod probe;
 mod resp;
+mod resumption;
 mod server;
 mod simple;
 mod tls;
