@@ -208,6 +208,25 @@ for name in ['patroni.ha', 'logging']:
 }
 
 #[test]
+fn a_stopping_primary_does_not_claim_to_lead() {
+    seawall_testkit::needs!(PATRONI);
+    let script = "
+import sys
+from unittest.mock import Mock
+exec(sys.argv[1], {})
+from patroni.ha import Ha
+for state in ['running', 'stopping']:
+    ha = Mock(is_paused=lambda: False)
+    ha.state_handler.state = state
+    Ha._handle_dcs_error(ha)
+    print(ha.check_failsafe_topology.called)";
+    // Debian's interpreter, which has Patroni's modules.
+    let mut python = seawall_testkit::needs::command("/usr/bin/python3");
+    let output = python.args(["-c", script, include_str!("sitecustomize.py")]).output().unwrap();
+    assert_eq!(output.stdout, b"True\nFalse\n", "{output:?}");
+}
+
+#[test]
 fn a_file_affects_only_the_keys_with_its_whole_name() {
     let cluster = Cluster::with_backups();
     cluster.write("s3-ca.pem", "");
