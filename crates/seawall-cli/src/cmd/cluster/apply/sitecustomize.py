@@ -44,9 +44,14 @@ class _HaLoader(SourceFileLoader):
 
 class _HaFinder:
     def find_spec(
-        self, name: str, path: "Sequence[str] | None", target: "ModuleType | None" = None
+        self,
+        name: str,
+        path: "Sequence[str] | None",
+        target: "ModuleType | None" = None,
     ) -> "ModuleSpec | None":
-        spec = PathFinder.find_spec(name, path, target) if name == "patroni.ha" else None
+        spec = (
+            PathFinder.find_spec(name, path, target) if name == "patroni.ha" else None
+        )
         if spec and isinstance(spec.loader, SourceFileLoader):
             spec.loader = _HaLoader(name, spec.loader.path)
         return spec
