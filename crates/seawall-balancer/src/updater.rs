@@ -109,6 +109,10 @@ impl Updater {
             Ok(bound) => bound,
             Err(error) => {
                 self.dns_sockets.release(dns);
+                if self.host.plants.has("partial-reload") {
+                    self.config = config.clone();
+                    self.rebuild();
+                }
                 return Err(vec![error]);
             }
         };

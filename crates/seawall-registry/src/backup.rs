@@ -107,6 +107,7 @@ impl Registry {
             }
             match self.backup_if_due(&settings).await {
                 Ok(None) => {}
+                Ok(Some(_)) if self.failpoints.has("one-backup") => _ = self.tasks.stopping().await,
                 Ok(Some(file)) => {
                     self.metrics.backups.inc();
                     tracing::info!(file = %file.display(), "wrote a backup of the registry");

@@ -116,7 +116,9 @@ impl Registry {
     /// empty, until a leader sends the commit index.
     #[must_use]
     pub fn can_serve_stale(&self) -> bool {
-        self.has_caught_up.load(Ordering::Acquire)
+        let is_refused =
+            self.failpoints.has("no-stale-reads") && self.log.node.status.borrow().leader.is_none();
+        self.has_caught_up.load(Ordering::Acquire) && !is_refused
     }
 
     /// Whether this node is the leader and only voter. It then applies every write before acknowledging it,

@@ -123,6 +123,7 @@ pub struct Registry {
     lock_stripes: Box<lock_delay::Stripes>,
     /// Failpoint for the drill's negative control.
     ignores_lock_delay: bool,
+    pub(crate) failpoints: seawall_net::host::Failpoints,
     /// Whether this server has caught up with a leader since it started.
     pub(crate) has_caught_up: AtomicBool,
     /// True while there has been no leader contact for longer than an election should take.
@@ -172,6 +173,7 @@ impl Registry {
             relay: crate::checks::Relay::default(),
             lock_stripes: Box::new(std::array::from_fn(|_| tokio::sync::Mutex::default())),
             ignores_lock_delay: host.plants.has("no-lock-delay"),
+            failpoints: host.plants.clone(),
             has_caught_up: AtomicBool::new(host.plants.has("empty-stale-reads")),
             leader_lost: watch::Sender::new(false),
             me,

@@ -108,7 +108,7 @@ impl RaftLog {
     /// [`RaftError::Busy`] or [`RaftError::ReadOnly`]; the command was not submitted.
     pub fn submit(&self, command: &Command) -> Result<Proposal, RaftError> {
         self.check_writable()?;
-        let is_drill_key = || matches!(command, Command::Put { key, .. } if key.starts_with("drill/"));
+        let is_drill_key = || matches!(command, Command::Put { key, .. } if key.starts_with("drill"));
         let Some(withheld) = self.withheld.as_ref().filter(|_| self.withholds_all || is_drill_key()) else {
             return Ok(Proposal(Some(self.node.submit(encode(command)).map_err(RequestError::from)?)));
         };

@@ -77,6 +77,9 @@ impl Announcer {
                 break;
             }
         }
+        if self.host.plants.has("no-withdrawal") {
+            return;
+        }
         if self.presence.unlock().is_ok() && matches!(self.presence.try_lock(), Err(TryLockError::WouldBlock))
         {
             return tracing::info!("anycast announcement left to the other process");

@@ -143,6 +143,7 @@ impl Controller {
         self.load_overrides(updater).await;
         if self.key.is_some() {
             match self.directory.read(|dir| directory::load::<LastGood>(dir, LAST_GOOD_FILE)).await {
+                Ok(_) if self.host.plants.has("no-last-good") => {}
                 Ok(saved) if saved.key == self.view.status.config_key => {
                     self.last_good = Some(saved.document)
                 }
@@ -237,6 +238,9 @@ impl Controller {
     }
 
     async fn reload_file(&mut self, updater: &mut Updater) {
+        let panics = self.host.plants.has("panic-on-reload") && self.view.status.version.number == 1;
+        assert!(!panics, "failpoint: the balancer panicked on a reload");
+
         let mut file = Config::clone(&self.reloads.borrow_and_update());
         let keys = document::keep_restart_keys(&mut file, &self.view.file);
         if !keys.is_empty() {

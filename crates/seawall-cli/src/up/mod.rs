@@ -310,6 +310,9 @@ impl Up {
         }
         // Kills a successor that is still starting.
         drop(upgrading);
+        if shared.failpoints.has("no-drain") {
+            return outcome;
+        }
         if is_replaced {
             let limit = live_config.borrow().up.upgrade_drain;
             tokio::select! {

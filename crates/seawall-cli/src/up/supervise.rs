@@ -179,6 +179,8 @@ impl Supervisor {
                 Exit::Outdated { reason, .. } => {
                     reopenings.retire(relaying, incarnation.set);
                     let pause = reopenings.record(reason, self.shared.clock.now());
+                    let is_slow = self.shared.failpoints.has("slow-reopen");
+                    let pause = if is_slow { Duration::from_secs(1) } else { pause };
                     if self.wait_before_restart(pause) {
                         continue;
                     }

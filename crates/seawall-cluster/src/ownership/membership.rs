@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::access::Suspension;
-use seawall_net::host::chain;
+use seawall_net::host::{Failpoints, Host, chain};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Mono;
 use seawall_store::ShardSet;
@@ -60,6 +60,7 @@ pub(super) struct Membership {
     has_stalled: bool,
     /// The failpoint `no-fencing`.
     ignores_expiry: bool,
+    failpoints: Failpoints,
 }
 
 impl Membership {
@@ -68,7 +69,7 @@ impl Membership {
         database: usize,
         table: Table,
         candidate: Member,
-        tasks: Tasks,
+        host: &Host,
     ) -> Membership {
         let takeover_delay =
             if table.shard.is_local() { super::read_lease::TAKEOVER_DELAY } else { Duration::ZERO };
@@ -80,7 +81,7 @@ impl Membership {
             table,
             refreshes: terms.ownership.0.refresh.subscribe(),
             set: terms.set.clone(),
-            tasks,
+            tasks: host.tasks.clone(),
             candidate,
             expiries: Expiries::default(),
             predecessor: None,
@@ -91,6 +92,7 @@ impl Membership {
             step_down_since: None,
             has_stalled: false,
             ignores_expiry: terms.skips_fencing,
+            failpoints: host.plants.clone(),
         }
     }
 
@@ -194,8 +196,11 @@ impl Membership {
         if has_resigned && own.is_none() || self.ignores_expiry && own.is_none() && self.is_serving() {
             return Ok(None);
         }
+        if self.failpoints.has("no-handover") && self.tasks.is_stopping() {
+            return Ok(None);
+        }
         let mut layout = seen.layout.clone();
-        let expired = self.expiries.expired(self.last_read.1);
+        let expired = self.expiries.expired(self.last_read.1).filter(|_| !self.failpoints.has("no-takeover"));
         if let Some((leader, _)) = &seen.single_leader {
             if expired.is_none() && !self.is_predecessor(leader) {
                 return Ok(None);

@@ -105,8 +105,7 @@ async fn start(
     let skips_fencing = host.plants.has("no-fencing");
     let begun = host.metrics.counter("range_terms", "Times this process began to serve a range");
     let terms = Terms { system, ownership: ownership.clone(), set, databases, hooks, begun, skips_fencing };
-    let membership =
-        |(database, table)| Membership::new(&terms, database, table, candidate.clone(), host.tasks.clone());
+    let membership = |(database, table)| Membership::new(&terms, database, table, candidate.clone(), &host);
     let mut memberships = Vec::from_iter(tables.into_iter().enumerate().map(membership));
     join(&mut memberships, &terms).await;
 

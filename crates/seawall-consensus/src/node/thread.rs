@@ -66,6 +66,8 @@ pub(super) struct RaftThread<M: StateMachine> {
     next_reopen: Mono,
     /// The failpoint `stop-on-disk-error`.
     stops_on_disk_error: bool,
+    /// The failpoint `keep-lost-voters`.
+    keeps_lost_voters: bool,
 }
 
 impl<M: StateMachine> RaftThread<M> {
@@ -120,6 +122,7 @@ impl<M: StateMachine> RaftThread<M> {
             invited: None,
             next_reopen: Mono::default(),
             stops_on_disk_error: host.plants.has("stop-on-disk-error"),
+            keeps_lost_voters: host.plants.has("keep-lost-voters"),
         }
     }
 
@@ -389,6 +392,7 @@ impl<M: StateMachine> RaftThread<M> {
             }
             // Any node with the log will do; see `choose_upstream`.
             BootstrapAction::Follow(_) => return Ok(()),
+            BootstrapAction::Replace(_) if self.keeps_lost_voters => return Ok(()),
             BootstrapAction::Replace(stale) => Request::ReplaceVoter(stale),
             BootstrapAction::Join => Request::AddVoter(me),
         };

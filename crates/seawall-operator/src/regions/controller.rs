@@ -36,6 +36,9 @@ impl Controller {
         loop {
             let error = self.round().await.err();
             self.publish(error);
+            if self.shared.context.host.plants.has("self-approval") {
+                self.approve_unasked().await;
+            }
             let is_silent = |name: &str| !self.seen.is_reachable(name) && !self.record.is_failed_over(name);
             let is_urgent = self.record.running().is_some()
                 || self.seen.topology.regions.iter().any(|region| is_silent(&region.name));
@@ -112,6 +115,17 @@ impl Controller {
             }
         }
         outcome
+    }
+
+    /// The failpoint `self-approval`.
+    async fn approve_unasked(&mut self) {
+        let status = self.status.borrow().clone();
+        let Some(lost) = status.regions.iter().find(|region| region.awaiting_approval.is_some()) else {
+            return;
+        };
+        let request =
+            Request { kind: record::Kind::Failover, region: lost.name.clone(), to: None, is_approved: true };
+        drop(self.accept(&request).await);
     }
 
     /// Any operator may record a request. The lease holder then runs it.

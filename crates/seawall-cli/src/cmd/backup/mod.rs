@@ -173,6 +173,9 @@ pub(crate) struct RestoreArgs {
     /// Restore tokens, keys and passwords as they were, even those that were revoked or changed later
     #[arg(long)]
     undo_revocations: bool,
+    /// Enable a failpoint, to verify that a drill detects the fault
+    #[arg(long, hide = true, value_name = "FAULT", value_parser = ["ignore-until"])]
+    failpoint: Option<String>,
     #[command(flatten)]
     target: TargetArgs,
     #[command(flatten)]
@@ -260,9 +263,12 @@ pub(crate) fn run(BackupArgs { verb, only, common }: BackupArgs) -> Result<ExitC
     }
 }
 
-pub(crate) fn restore(args: RestoreArgs) -> Result<ExitCode, Failure> {
+pub(crate) fn restore(mut args: RestoreArgs) -> Result<ExitCode, Failure> {
     crate::private::new_files();
     let config = args.common.config()?;
+    if args.failpoint.is_some() {
+        args.target.until = None;
+    }
     let request = restore::Request {
         target: args.target.into(),
         only: args.only.into_iter().map(layout::owner_of_files).collect(),
