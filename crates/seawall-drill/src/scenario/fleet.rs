@@ -437,6 +437,7 @@ impl DisableArgs {
                 | Mechanism::Reconnect
                 | Mechanism::Probe
                 | Mechanism::Fence
+                | Mechanism::Failover
                 | Mechanism::Isolation
                 | Mechanism::Bfd
                 | Mechanism::Withdrawal

@@ -42,6 +42,7 @@ pub mod report;
 mod restore;
 mod shard_split;
 mod traffic;
+mod variants;
 pub mod verdict;
 
 use std::fmt;
@@ -183,7 +184,8 @@ pub enum Mechanism {
     Fence,
     /// The registry evicts every instance whose TTL expires.
     Preservation,
-    /// The operator probes instances only every 20 s, or the balancers and GeoDNS probe nothing.
+    /// The operator probes instances only every 20 s, the balancers and GeoDNS probe nothing, or an open breaker
+    /// probes the store only after 15 s.
     Probe,
     /// The operator's faults also hit the other systems on its host.
     Isolation,
@@ -191,6 +193,8 @@ pub enum Mechanism {
     Autoscaling,
     /// A rotation stops while the hosts accept both the old secrets and the new.
     Revocation,
+    /// The failover of a region waits for approval.
+    Failover,
 }
 
 impl fmt::Display for Mechanism {
@@ -224,6 +228,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Synchronous => "synchronous",
             Mechanism::Hold => "hold",
             Mechanism::Fence => "fence",
+            Mechanism::Failover => "failover",
             Mechanism::Preservation => "preservation",
             Mechanism::Probe => "probe",
             Mechanism::Isolation => "isolation",
@@ -266,6 +271,7 @@ impl FromStr for Mechanism {
             "synchronous" => Ok(Mechanism::Synchronous),
             "hold" => Ok(Mechanism::Hold),
             "fence" => Ok(Mechanism::Fence),
+            "failover" => Ok(Mechanism::Failover),
             "preservation" => Ok(Mechanism::Preservation),
             "autoscaling" => Ok(Mechanism::Autoscaling),
             "revocation" => Ok(Mechanism::Revocation),
@@ -274,7 +280,7 @@ impl FromStr for Mechanism {
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, fallback, shed, journal, repair, \
                      fsync, gossip, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
-                     probe, isolation, autoscaling, bfd, withdrawal, maglev, hold, fence, revocation, \
+                     probe, isolation, autoscaling, bfd, withdrawal, maglev, hold, fence, failover, revocation, \
                      timeout, reload, validation, handover, consistency, reconnect, synchronous, preservation"
             ))),
         }
@@ -298,7 +304,7 @@ pub struct Options {
     /// Use fewer processes, shorter phases and one repeat, fast enough for every change. Targets stay the
     /// same.
     pub quick: bool,
-    /// Mechanisms to disable. Each must be a negative control of the scenario.
+    /// Mechanisms to disable. Each must be a negative control or a variant of the scenario.
     pub without: Vec<Mechanism>,
     /// A failpoint to enable. Must be a negative control of the scenario.
     pub failpoint: Option<String>,
@@ -505,7 +511,8 @@ impl Scenario {
         }
         let is_supported = |control: Control| self.controls.iter().any(|c| c.control == control);
         for mechanism in &options.without {
-            if !is_supported(Control::Without(*mechanism)) {
+            let is_variant = variants::VARIANTS.contains(&(self.name, *mechanism));
+            if !is_supported(Control::Without(*mechanism)) && !is_variant {
                 return Err(DrillError::Usage(format!("{} does not depend on {mechanism}", self.name)));
             }
         }
