@@ -179,7 +179,7 @@ impl Client {
             let is_completed =
                 |call: &&RegistryCall| matches!(call.outcome, linearizable::Outcome::Completed(_));
             let completed = lock(&self.shared.history).registry.iter().filter(is_completed).count();
-            let key = format!("contended/{registry}/{}", completed / CALLS_PER_KEY);
+            let key = format!("drill-contended/{registry}/{}", completed / CALLS_PER_KEY);
             let index = match self.call_registry(client, &key, key::Operation::Read).await {
                 linearizable::Outcome::Completed(key::KeyResponse::Value(Some(entry))) => entry.index,
                 _ => 0,
