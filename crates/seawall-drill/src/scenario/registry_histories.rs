@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use super::common::{LOST, UNKNOWN, random_duration};
 use super::fleet::{ClusterOptions, Fault, RegistryCluster};
-use super::{Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value};
+use super::{Control, DrillError, NegativeControl, Repeat, RunContext, Scenario, Target, Value};
 use crate::check::linearizable::{CheckResult, Violation};
 use crate::registry::{Load, Plan, Probes, Recording, Tally};
 
@@ -40,7 +40,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     promise: "consistent reads and writes are linearizable; no acknowledged write is lost (RPO 0)",
     targets: TARGETS,
     controls: &[
-        NegativeControl { control: Control::Without(Mechanism::Fsync), breaks: &[VIOLATIONS] },
+        NegativeControl { control: Control::Failpoint("ack-before-log"), breaks: &[VIOLATIONS] },
         NegativeControl { control: Control::Failpoint("empty-stale-reads"), breaks: &[EMPTY_STALE_READS] },
         NegativeControl { control: Control::Failpoint("no-lock-delay"), breaks: &[EARLY_LOCKS] },
     ],
@@ -53,7 +53,7 @@ pub(super) const DISKS: Scenario = Scenario {
     title: "full disks and fsync failures in a three-node registry while clients contend for keys (needs root)",
     promise: "consistent reads and writes are linearizable; no acknowledged write is lost (RPO 0)",
     targets: TARGETS,
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Fsync), breaks: &[VIOLATIONS] }],
+    controls: &[NegativeControl { control: Control::Failpoint("ack-before-log"), breaks: &[VIOLATIONS] }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(run_once(ctx, &DISK_FAULTS)),
 };

@@ -6,8 +6,8 @@
 //! registry recover`) or the newest backup (`seawall registry restore`). Writes missing from it are lost, and
 //! the age of the oldest is the RPO.
 //!
-//! The RTO targets allow for a paged operator following a runbook. The drill runs each command immediately,
-//! so it measures only the machine's share.
+//! The promised RTOs allow for a paged operator following a runbook. The drill runs each command immediately,
+//! so its targets bound only the machine's share.
 
 use std::time::Duration;
 
@@ -43,13 +43,21 @@ pub(super) const NODE: Scenario = Scenario {
     title: "one of three registry nodes is lost with its disk and replaced by an empty one",
     promise: "writes continue; all nodes vote again within 5 min (RTO); no acknowledged write is lost (RPO 0)",
     targets: &[
-        Target::at_most(GAP, 0.5, "s", "the cluster stays available; 0.5 s allows for the client's failover"),
-        Target::at_most(FULL_RECOVERY, 300.0, "s", "RTO of 5 minutes"),
+        Target::at_most(
+            GAP,
+            0.25,
+            "s",
+            "the cluster stays available; 0.25 s allows for the client's failover",
+        ),
+        Target::at_most(FULL_RECOVERY, 20.0, "s", "a start, and two changes of membership"),
         Target::at_most(LOST, 0.0, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
         informational(LOSSES, "losses"),
         informational(WRITES, "keys"),
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Spare), breaks: &[GAP] }],
+    controls: &[NegativeControl {
+        control: Control::Failpoint("keep-lost-voters"),
+        breaks: &[FULL_RECOVERY],
+    }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(run_once(ctx, Loss { nodes: 3, dead: 1, survivor: Survivor::Majority })),
 };
@@ -59,13 +67,21 @@ pub(super) const MINORITY: Scenario = Scenario {
     title: "two of five registry nodes are lost with their disks and replaced one at a time",
     promise: "writes continue; all nodes vote again within 15 min (RTO); no acknowledged write is lost (RPO 0)",
     targets: &[
-        Target::at_most(GAP, 0.5, "s", "the cluster stays available; 0.5 s allows for the client's failover"),
-        Target::at_most(FULL_RECOVERY, 900.0, "s", "RTO of 15 minutes"),
+        Target::at_most(
+            GAP,
+            0.25,
+            "s",
+            "the cluster stays available; 0.25 s allows for the client's failover",
+        ),
+        Target::at_most(FULL_RECOVERY, 25.0, "s", "two starts, and four changes of membership"),
         Target::at_most(LOST, 0.0, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
         informational(LOSSES, "losses"),
         informational(WRITES, "keys"),
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Spare), breaks: &[GAP] }],
+    controls: &[NegativeControl {
+        control: Control::Failpoint("keep-lost-voters"),
+        breaks: &[FULL_RECOVERY],
+    }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(run_once(ctx, Loss { nodes: 5, dead: 2, survivor: Survivor::Majority })),
 };
@@ -75,15 +91,18 @@ pub(super) const MAJORITY: Scenario = Scenario {
     title: "two of three registry nodes are lost; the survivor is recovered and empty nodes join it",
     promise: "stale reads continue; all nodes vote again within 30 min (RTO); at most 1 s of writes is lost (RPO)",
     targets: &[
-        Target::at_most(FULL_RECOVERY, 1_800.0, "s", "RTO of 30 minutes"),
-        Target::at_most(RPO, 1.0, "s", "near zero, because the log is replicated continuously"),
+        Target::at_most(FULL_RECOVERY, 10.0, "s", "the command, three starts and two joins"),
+        Target::at_most(RPO, 0.25, "s", "near zero, because the log is replicated continuously"),
         Target::at_most(STALE_READS_FAILED, 0.0, "reads", "a node without a leader still serves stale reads"),
         informational(GAP, "s"),
         informational(LOST, "keys"),
         informational(LOSSES, "losses"),
         informational(WRITES, "keys"),
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Recovery), breaks: &[FULL_RECOVERY] }],
+    controls: &[NegativeControl {
+        control: Control::Failpoint("no-stale-reads"),
+        breaks: &[STALE_READS_FAILED],
+    }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(run_once(ctx, Loss { nodes: 3, dead: 2, survivor: Survivor::OneNode })),
 };
@@ -94,14 +113,14 @@ pub(super) const ALL: Scenario = Scenario {
     promise: "all nodes vote again within 30 min (RTO); with a backup every second, at most 2 s of writes are \
          lost (RPO)",
     targets: &[
-        Target::at_most(FULL_RECOVERY, 1_800.0, "s", "RTO of 30 minutes"),
+        Target::at_most(FULL_RECOVERY, 15.0, "s", "the restore, three starts and two joins"),
         Target::at_most(RPO, 2.0, "s", "writes since the last backup; the drill takes one every second"),
         informational(GAP, "s"),
         informational(LOST, "keys"),
         informational(LOSSES, "losses"),
         informational(WRITES, "keys"),
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Backup), breaks: &[RPO] }],
+    controls: &[NegativeControl { control: Control::Failpoint("one-backup"), breaks: &[RPO] }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(run_once(ctx, Loss { nodes: 3, dead: 3, survivor: Survivor::Backup })),
 };
@@ -116,8 +135,8 @@ const LOSSES_DEFAULT: u32 = 3;
 const STEADY: Duration = Duration::from_secs(1);
 /// The same when restoring a backup: long enough that restoring the first one would exceed the RPO.
 const STEADY_BACKED_UP: Duration = Duration::from_secs(4);
-/// How long a replacement may take to become a voter. Generous, and not a target.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a replacement may take to become a voter. Longer than any target.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same without a quorum: long enough to show that nothing happens.
 const JOIN_TIMEOUT_NO_QUORUM: Duration = Duration::from_secs(4);
 
