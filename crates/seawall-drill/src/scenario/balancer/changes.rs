@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{ERRORS, Load, NO_ERRORS, NO_WRONG_BYTES, PER_SECOND, conclude, without};
+use super::{ERRORS, Load, NO_ERRORS, NO_WRONG_BYTES, PER_SECOND, conclude, failpoint};
 use crate::balancer::websockets::WebSockets;
 use crate::scenario::fleet::{Balanced, Layout, free_addresses, poll};
 use crate::scenario::{DrillError, Mechanism, REPEATS, Repeat, RunContext, Scenario, Target, Value};
@@ -26,7 +26,7 @@ pub(in crate::scenario) const RELOADS: Scenario = Scenario {
         Target::at_most(DROPPED, 0.0, "connections", "also those whose backend a change removes"),
         Target::at_most(CHANGES_TIME, 10.0, "s", "a client sees each change before the next is made"),
     ],
-    controls: &[without(Mechanism::Reload, &[DROPPED])],
+    controls: &[failpoint("panic-on-reload", &[DROPPED])],
     repeats: REPEATS,
     run_repeat: |ctx| Box::pin(reloads(ctx)),
 };
@@ -40,9 +40,9 @@ pub(in crate::scenario) const BAD_CONFIG: Scenario = Scenario {
         NO_WRONG_BYTES,
         Target::at_most(APPLIED, 0.0, "files", "the valid parts of an invalid file must not apply either"),
         Target::at_most(UNREPORTED, 0.0, "files", "the operator must learn of a rejection"),
-        Target::at_most(CORRECTED, 5.0, "s", "a rejection must not block later changes"),
+        Target::at_most(CORRECTED, 0.25, "s", "a rejection must not block later changes"),
     ],
-    controls: &[without(Mechanism::Validation, &[ERRORS])],
+    controls: &[failpoint("partial-reload", &[APPLIED])],
     repeats: REPEATS,
     run_repeat: |ctx| Box::pin(bad_config(ctx)),
 };
@@ -54,9 +54,9 @@ pub(in crate::scenario) const UPGRADE: Scenario = Scenario {
     targets: &[
         NO_ERRORS,
         NO_WRONG_BYTES,
-        Target::at_most(UPGRADE_TIME, 15.0, "s", "the successor's start, and a drain of at most 10 s"),
+        Target::at_most(UPGRADE_TIME, 5.0, "s", "the successor's start, and the drain of short requests"),
     ],
-    controls: &[without(Mechanism::Handover, &[ERRORS])],
+    controls: &[failpoint("no-drain", &[ERRORS])],
     repeats: REPEATS,
     run_repeat: |ctx| Box::pin(upgrade(ctx)),
 };

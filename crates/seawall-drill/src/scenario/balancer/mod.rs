@@ -35,6 +35,10 @@ const fn without(mechanism: Mechanism, breaks: &'static [&'static str]) -> Negat
     NegativeControl { control: Control::Without(mechanism), breaks }
 }
 
+const fn failpoint(name: &'static str, breaks: &'static [&'static str]) -> NegativeControl {
+    NegativeControl { control: Control::Failpoint(name), breaks }
+}
+
 impl RunContext {
     fn has(&self, mechanism: Mechanism) -> bool {
         !self.options.without.contains(&mechanism)

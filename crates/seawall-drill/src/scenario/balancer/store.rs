@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{Load, NO_ERRORS, NO_WRONG_BYTES, PER_SECOND, conclude, without};
+use super::{Load, NO_ERRORS, NO_WRONG_BYTES, PER_SECOND, conclude, failpoint};
 use crate::scenario::fleet::{Balanced, Layout};
 use crate::scenario::{DrillError, Mechanism, REPEATS, Repeat, RunContext, Scenario, Target, Value};
 
@@ -24,9 +24,9 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         NO_WRONG_BYTES,
         Target::at_most(LOST_RUNNING, 0.0, "times", "the registry's last document is an invalid one"),
         Target::at_most(LOST_RESTARTED, 0.0, "times", "the first response comes from the copy on disk"),
-        Target::at_most(FOLLOWS_AGAIN, 30.0, "s", "from the first write to the restarted registry"),
+        Target::at_most(FOLLOWS_AGAIN, 5.0, "s", "from the first write to the restarted registry"),
     ],
-    controls: &[without(Mechanism::Cache, &[LOST_RESTARTED])],
+    controls: &[failpoint("no-last-good", &[LOST_RESTARTED])],
     repeats: REPEATS,
     run_repeat: |ctx| Box::pin(run(ctx)),
 };
