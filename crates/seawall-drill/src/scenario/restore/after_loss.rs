@@ -24,7 +24,7 @@ const LINKS_FULL: usize = 260_000;
 const fn targets(rpo: f64, rationale: &'static str) -> [Target; 7] {
     [
         Target::at_most(RPO, rpo, "s", rationale),
-        Target::at_most(RESTORE, 60.0, "s per GB", "of `seawall restore`; less than 0.5 GB counts as 0.5 GB"),
+        Target::at_most(RESTORE, 40.0, "s per GB", "of `seawall restore`; less than 0.5 GB counts as 0.5 GB"),
         Target::at_most(DUPLICATED, 0.0, "writes", "each id identifies one item"),
         Target::informational(RTO, "s", "from the loss until links, chat and the graph accept writes"),
         Target::informational(SIZE, "GB", "the size of the restored files"),

@@ -149,8 +149,9 @@ impl<'a> Machine<'a> {
     /// Restores everything, and returns its size in bytes.
     pub(super) async fn restore(&self, until: Option<Wall>) -> Result<u64, DrillError> {
         let until = until.map(|time| time.to_string());
-        let args: Vec<&str> =
+        let mut args: Vec<&str> =
             ["restore"].into_iter().chain(until.iter().flat_map(|time| ["--until", time])).collect();
+        args.extend(self.ctx.options.failpoint.iter().flat_map(|name| ["--failpoint", name.as_str()]));
         let pgdata = self.postgres.iter().map(|postgres| ("--pgdata", postgres.data()));
         let mut bytes = 0;
         for target in pgdata.chain([("--data", self.data())]) {

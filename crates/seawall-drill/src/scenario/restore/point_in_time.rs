@@ -37,7 +37,7 @@ pub(in crate::scenario) const EMBEDDED: Scenario = Scenario {
     title: "links, messages and objects are deleted by mistake, and restored with --until",
     promise: "the delete is undone, and at most the last second before the chosen time is missing",
     targets: &targets(1.0, "before the chosen time"),
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Recovery), breaks: &[STILL_DELETED] }],
+    controls: &[NegativeControl { control: Control::Failpoint("ignore-until"), breaks: &[STILL_DELETED] }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(run_once(ctx, Engine::Embedded)),
 };
@@ -77,8 +77,8 @@ async fn run_once(ctx: RunContext, engine: Engine) -> Result<Repeat, DrillError>
     machine.stop().await?;
     machine.destroy().await?;
 
-    let is_control = ctx.options.without.contains(&Mechanism::Recovery);
-    machine.restore(Some(until).filter(|_| !is_control)).await?;
+    let omits_until = ctx.options.without.contains(&Mechanism::Recovery);
+    machine.restore(Some(until).filter(|_| !omits_until)).await?;
     machine.start().await?;
     Writes::create(&machine, &apis, 1, &mut rng).await?;
     let serving = ctx.clock.now();

@@ -61,7 +61,7 @@ pub(super) const SQLITE: Scenario = Scenario {
         Target::informational(KILLS, "kills", "of the store commands"),
         Target::informational(UNKNOWN, "writes", "outcome unknown after a retry with the same key"),
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Handover), breaks: &[ERRORS_WRITE] }],
+    controls: &[NegativeControl { control: Control::Failpoint("slow-reopen"), breaks: &[PAUSE] }],
     // Loading the rows takes minutes, and one run has three cutovers.
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { run(&ctx, None).await }),
