@@ -47,7 +47,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     promise: "sessions resume within 60 s (RTO); no message is lost (RPO 0), duplicated or reordered",
     targets: &[
         Target::informational(KILLS, "kills", "number performed"),
-        Target::at_most(RTO, 60.0, "s", "from the kill until the last session is live"),
+        Target::at_most(RTO, 10.0, "s", "from the kill until the last session is live"),
         Target::at_most(LOST, 0.0, "events", "RPO 0: every session receives every message"),
         Target::at_most(DUPLICATED, 0.0, "events", "sequence numbers give exactly-once delivery"),
         Target::at_most(PHANTOM, 0.0, "events", "events are published only after the commit"),

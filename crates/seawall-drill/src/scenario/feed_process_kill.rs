@@ -42,10 +42,10 @@ pub(super) const SCENARIO: Scenario = Scenario {
          5 s",
     targets: &[
         Target::informational(KILLS, "kills", "of the feed, the graph, or both"),
-        Target::at_most(RTO, 10.0, "s", "from the kill until every author gets a response"),
+        Target::at_most(RTO, 2.5, "s", "from the kill until every author gets a response"),
         Target::at_most(MISSING, 0.0, "posts in feeds", "RPO 0: acknowledged posts are durable"),
         Target::at_most(DUPLICATED, 0.0, "posts in feeds", "each post appears once per feed"),
-        Target::at_most(FRESHNESS, 5.0, "s", "slowest time from post to feed, after the last kill"),
+        Target::at_most(FRESHNESS, 1.0, "s", "slowest time from post to feed, after the last kill"),
         Target::informational(ACKNOWLEDGED, "posts", "all of them are verified"),
     ],
     controls: &[

@@ -46,7 +46,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     promise: "requests recover within 5 s (RTO); no acknowledged write is lost (RPO 0) or applied twice",
     targets: &[
         Target::informational(KILLS, "kills", "number performed"),
-        Target::at_most(RTO, 5.0, "s", "from the kill until every client gets a reply"),
+        Target::at_most(RTO, 2.5, "s", "from the kill until every client gets a reply"),
         Target::at_most(LOST, 0.0, "objects, lists", "RPO 0: acknowledged writes are durable"),
         Target::at_most(DUPLICATED, 0.0, "objects, lists", "a retry with the same key is deduplicated"),
         Target::at_most(

@@ -38,7 +38,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     promise: "clients see no errors; recovery within 30 s (RTO); no acknowledged link is lost (RPO 0)",
     targets: &[
         Target::informational(DETECTION, "s", "from the kill until the registry or balancer detects it"),
-        Target::at_most(RTO, 30.0, "s", "from the kill until the success ratio is back to normal"),
+        Target::at_most(RTO, 5.0, "s", "from the kill until the success ratio is back to normal"),
         Target::informational(FULL_STRENGTH, "s", "from the kill until all processes serve"),
         Target::at_most(LOST, 0.0, "writes", "acknowledged links are durable"),
         Target::at_most(RPO, 0.0, "s", "process crash: RPO 0"),

@@ -36,8 +36,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "Redis is flushed, then killed, under redirect load",
     promise: "redirect p99 returns to within 2x of normal in 30 s (RTO); 99.9 % succeed; store reads stay bounded",
     targets: &[
-        Target::at_most(FLUSHED, 30.0, "s", "RTO of 30 s after the flush"),
-        Target::at_most(LOST, 30.0, "s", "RTO of 30 s after the loss"),
+        Target::at_most(FLUSHED, 10.0, "s", "the caches refill; latency is sampled once per second"),
+        Target::at_most(LOST, 10.0, "s", "the breaker opens; latency is sampled once per second"),
         Target::at_most(
             READS_FLUSHED,
             STORE_PERMITS as f64,
