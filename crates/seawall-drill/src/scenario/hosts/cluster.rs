@@ -21,6 +21,10 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for a command, and for a region, whose database is copied first.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// For `--without probe`.
+const SLOW_BREAKERS: [&str; 4] =
+    ["--set", "links.store_breaker.open.for=15s", "--set", "graph.store_breaker.open.for=15s"];
+
 /// Dropping it kills every process.
 pub(super) struct Cluster<'a> {
     ctx: &'a RunContext,
@@ -166,7 +170,10 @@ impl<'a> Cluster<'a> {
         let operator: &[&str] = if self.sites().is_ok() { &["operator"] } else { &[] };
         let args = self.setup.up_args(host, &[&setup::SYSTEMS[..], operator].concat());
         let failpoint = self.ctx.options.failpoint.iter().flat_map(|name| ["--failpoint", name]);
-        let args: Vec<&str> = args.iter().map(String::as_str).chain(failpoint).collect();
+        let mut args: Vec<&str> = args.iter().map(String::as_str).chain(failpoint).collect();
+        if self.ctx.options.without.contains(&Mechanism::Probe) {
+            args.extend(SLOW_BREAKERS);
+        }
         self.processes[node] = Some(host.start("seawall", &self.ctx.options.binary, &args)?);
         Ok(())
     }

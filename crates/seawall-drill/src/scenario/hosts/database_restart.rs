@@ -29,7 +29,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         Target::informational(FAILED_REQUESTS, "requests", "after the retry on another balancer"),
         audit::ACKNOWLEDGED,
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Reconnect), breaks: &[LAST_ERROR] }],
+    controls: &[NegativeControl { control: Control::Without(Mechanism::Probe), breaks: &[LAST_ERROR] }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
 };

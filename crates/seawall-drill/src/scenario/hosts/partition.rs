@@ -13,7 +13,7 @@ use super::journal::System;
 use super::setup::CHAT_PORT;
 use super::staleness::Readers;
 use super::{FAILED_REQUESTS, NODES, Run, audit, outage};
-use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
+use crate::scenario::{Control, DrillError, NegativeControl, Scenario, Target, Value};
 
 const STALE: &str = "unmarked stale reads";
 const CHECKED: &str = "reads checked";
@@ -42,7 +42,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         audit::ACKNOWLEDGED,
     ],
     controls: &[
-        NegativeControl { control: Control::Without(Mechanism::Consistency), breaks: &[STALE] },
+        NegativeControl { control: Control::Failpoint("drop-invalidation"), breaks: &[STALE] },
         NegativeControl { control: Control::Failpoint("no-fencing"), breaks: &[FENCED] },
     ],
     repeats: 1,
@@ -90,10 +90,10 @@ struct Outcome {
 async fn script(run: &mut Run<'_>) -> Result<(), DrillError> {
     let readers = Readers::start(run.ctx, &run.cluster).await?;
     let mut outcomes = Vec::new();
-    let faults: &[Fault] = match run.ctx.options.failpoint {
+    let faults: &[Fault] = match run.ctx.options.failpoint.as_deref() {
         // That owner never steps down, so there can be one fault only. This one leaves it its database.
-        Some(_) => &[Fault::Pause],
-        None => &[Fault::Database, Fault::Partition, Fault::OneWay, Fault::Pause],
+        Some("no-fencing") => &[Fault::Pause],
+        _ => &[Fault::Database, Fault::Partition, Fault::OneWay, Fault::Pause],
     };
     let injecting = async {
         // Time for the readers to fill the caches.

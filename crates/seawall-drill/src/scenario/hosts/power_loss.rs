@@ -3,12 +3,14 @@
 use super::journal::System;
 use super::{FAILED_REQUESTS, NODES, Run, audit, outage};
 use crate::scenario::traffic::{CREATE, FOLLOW};
-use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
+use crate::scenario::{Control, DrillError, NegativeControl, Scenario, Target, Value};
 
 const REDIRECTS: &str = "failed redirects";
 const CREATES: &str = "failed keyed creates";
 /// In seconds.
 const RTO: Option<f64> = Some(10.0);
+/// For a system that waits for no lease: both attempts of a request, and the next request.
+const RTO_NO_LEASE: Option<f64> = Some(5.0);
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "host-power-loss",
@@ -16,9 +18,9 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     promise: "every system serves again within 10 s (RTO); no redirect or keyed create of a link fails; no \
               acknowledged write is lost (RPO 0)",
     targets: &[
-        outage(System::Balancer, RTO),
-        outage(System::Registry, RTO),
-        outage(System::Links, RTO),
+        outage(System::Balancer, RTO_NO_LEASE),
+        outage(System::Registry, RTO_NO_LEASE),
+        outage(System::Links, RTO_NO_LEASE),
         outage(System::Chat, RTO),
         outage(System::Graph, RTO),
         outage(System::Feed, RTO),
@@ -35,8 +37,8 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         audit::ACKNOWLEDGED,
     ],
     controls: &[NegativeControl {
-        control: Control::Without(Mechanism::Retry),
-        breaks: &[REDIRECTS, CREATES],
+        control: Control::Failpoint("no-takeover"),
+        breaks: &[System::Chat.outage_measure(), System::Graph.outage_measure()],
     }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),

@@ -3,7 +3,7 @@
 
 use super::journal::System;
 use super::{FAILED_REQUESTS, NAMES, NODES, Run, audit, outage};
-use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target};
+use crate::scenario::{Control, DrillError, NegativeControl, Scenario, Target};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "rolling-restart",
@@ -27,7 +27,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         outage(System::Feed, None),
         audit::ACKNOWLEDGED,
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Retry), breaks: &[FAILED_REQUESTS] }],
+    controls: &[NegativeControl { control: Control::Failpoint("no-handover"), breaks: &[FAILED_REQUESTS] }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
 };
