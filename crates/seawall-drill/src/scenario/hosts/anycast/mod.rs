@@ -47,7 +47,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     ],
     controls: &[
         NegativeControl { control: Control::Without(Mechanism::Bfd), breaks: &[SILENT] },
-        NegativeControl { control: Control::Without(Mechanism::Withdrawal), breaks: &[DRAINED] },
+        NegativeControl { control: Control::Failpoint("no-withdrawal"), breaks: &[DRAINED] },
         NegativeControl { control: Control::Without(Mechanism::Maglev), breaks: &[BROKEN] },
     ],
     repeats: 3,

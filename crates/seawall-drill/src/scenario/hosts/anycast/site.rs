@@ -79,7 +79,8 @@ impl<'a> Site<'a> {
         );
         let [config, data] = ["seawall.toml", "data"].map(|name| host.dir().join(name).display().to_string());
         fs::write(&config, text).map_err(DrillError::setup("write a configuration"))?;
-        let args = ["up", "balancer", "--config", &config, "--data", &data];
+        let mut args = vec!["up", "balancer", "--config", &config, "--data", &data];
+        args.extend(self.ctx.options.failpoint.iter().flat_map(|name| ["--failpoint", name.as_str()]));
         self.balancers.insert(host.name(), host.start("seawall", &self.ctx.options.binary, &args)?);
         Ok(())
     }
