@@ -9,7 +9,7 @@ use seawall_rig::hosts::{Host, Patroni, S3};
 use super::super::cluster::{Cluster, succeed};
 use super::super::setup::Setup;
 use super::EAST;
-use crate::scenario::{DrillError, RunContext};
+use crate::scenario::{DrillError, Mechanism, RunContext};
 
 /// In place of a minute, so that a short run has writes on both sides of it.
 pub(super) const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -21,9 +21,12 @@ pub(super) fn url() -> String {
 }
 
 /// Adds the S3 settings to the files of `host`, as its administrator would.
-pub(super) fn configure(setup: &Setup, s3: &S3, host: &Host) -> Result<(), DrillError> {
-    let (own, patroni, seconds) =
-        (setup.dir.join(host.name()), setup.patroni_dir(host), ARCHIVE_TIMEOUT.as_secs());
+pub(super) fn configure(ctx: &RunContext, setup: &Setup, s3: &S3, host: &Host) -> Result<(), DrillError> {
+    let own = setup.dir.join(host.name());
+    let patroni = setup.patroni_dir(host);
+    let is_archiving = !ctx.options.without.contains(&Mechanism::Backup);
+    let seconds = if is_archiving { ARCHIVE_TIMEOUT.as_secs() } else { 3600 };
+
     let edit =
         |file: &Path, from: &str, to: &str| fs::write(file, fs::read_to_string(file)?.replace(from, to));
     let add_s3 = |dir: &Path, file: &str, prefix: &str| {

@@ -69,8 +69,8 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         audit::ACKNOWLEDGED,
     ],
     controls: &[NegativeControl {
-        control: Control::Without(Mechanism::Recovery),
-        breaks: &[STANDBY.rto.name],
+        control: Control::Without(Mechanism::Backup),
+        breaks: &[BACKUP.span.name, audit::LOST.name],
     }],
     repeats: 1,
     run_repeat: |ctx| {

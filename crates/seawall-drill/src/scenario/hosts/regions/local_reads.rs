@@ -16,7 +16,7 @@ use crate::scenario::traffic::{TIMEOUT, Traffic};
 use crate::scenario::{DrillError, Target, Value};
 
 const fn local(name: &'static str, rationale: &'static str) -> Target {
-    Target::at_most(name, DELAY.as_millis() as f64, "ms", rationale)
+    Target::at_most(name, DELAY.as_millis() as f64 / 4.0, "ms", rationale)
 }
 
 pub(super) const REDIRECT: Target = local("remote redirect, median", "the first request for each link");

@@ -48,10 +48,6 @@ const IN_FLIGHT: Duration = Duration::from_secs(2);
 /// How long both regions are tried once the new home takes writes.
 const OVERLAP: Duration = Duration::from_secs(5);
 
-const CONTROLS: &[NegativeControl] = &[NegativeControl {
-    control: Control::Without(Mechanism::Fence),
-    breaks: &[TWO_PRIMARIES.name, LATE_WRITES.name],
-}];
 pub(super) const TWO_SITES: Layout = Layout { is_synchronous: false, third_site: None, settings: "" };
 
 const fn targets(first: Target, second: Target) -> [Target; 12] {
@@ -78,12 +74,13 @@ pub(in crate::scenario) const WITH_WITNESS: Scenario = Scenario {
     promise: "a stall causes no failover; in the partition the other region takes over within 45 s, and there are \
               never two writable homes, also when the link returns",
     targets: &targets(STALL_FAILOVERS, TAKEOVER),
-    controls: CONTROLS,
+    controls: &[NegativeControl { control: Control::Without(Mechanism::Failover), breaks: &[TAKEOVER.name] }],
     repeats: 1,
     run_repeat: |ctx| {
         let has_fence = !ctx.options.without.contains(&Mechanism::Fence);
-        let with_witness =
-            Layout { third_site: Some(ThirdSite::Witness), settings: "failover = 'automatic'", ..TWO_SITES };
+        let needs_approval = ctx.options.without.contains(&Mechanism::Failover);
+        let settings = if needs_approval { "failover = 'approval'" } else { "failover = 'automatic'" };
+        let with_witness = Layout { third_site: Some(ThirdSite::Witness), settings, ..TWO_SITES };
         Box::pin(async move {
             let layout = if has_fence { with_witness } else { TWO_SITES };
             super::run(&ctx, &WITH_WITNESS, layout, async |run| witnessed(run, has_fence).await)
@@ -97,7 +94,10 @@ pub(in crate::scenario) const WITHOUT_WITNESS: Scenario = Scenario {
     promise: "nothing is promoted until a person approves, and there are never two writable homes, also when the old \
               home restarts",
     targets: &targets(UNAPPROVED, APPROVED),
-    controls: CONTROLS,
+    controls: &[NegativeControl {
+        control: Control::Failpoint("self-approval"),
+        breaks: &[UNAPPROVED.name, TWO_PRIMARIES.name],
+    }],
     repeats: 1,
     run_repeat: |ctx| {
         let has_fence = !ctx.options.without.contains(&Mechanism::Fence);
@@ -132,7 +132,9 @@ async fn witnessed(run: &mut Run<'_>, has_fence: bool) -> Result<(), DrillError>
     let cut_at = run.begin("east is cut off from west and the witness".to_owned());
     run.cluster.network.partition(east, others)?;
     let homes = Homes::watch(run)?;
-    if !has_fence {
+    // The control approves only after the wait has failed, so that the audit has a database.
+    let needs_approval = run.ctx.options.without.contains(&Mechanism::Failover);
+    if !has_fence || (needs_approval && homes.first_write_in(run, WEST).await.is_err()) {
         approve(run).await?;
     }
     let first = homes.first_write_in(run, WEST).await?;
@@ -150,7 +152,8 @@ async fn unwitnessed(run: &mut Run<'_>, has_fence: bool) -> Result<(), DrillErro
     let cut_at = run.begin("east is cut off from west".to_owned());
     run.cluster.network.partition(&[east], &[west])?;
     let homes = Homes::watch(run)?;
-    let is_asked = |status: &Json| status["regions"][EAST]["awaiting_approval"].is_string();
+    let is_asked =
+        |status: &Json| status["regions"][EAST]["awaiting_approval"].is_string() || homes.was_west_primary();
     wait_for(run, WEST, "west did not ask for approval", is_asked).await?;
     run.note("west asks for approval".to_owned());
     sleep((cut_at + UNAPPROVED_FOR).since(run.now())).await;

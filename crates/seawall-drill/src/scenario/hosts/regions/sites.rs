@@ -47,7 +47,7 @@ impl Sites {
         let setup = Setup::init_on(ctx, &hosts[CLIENT], &[&flags[..], backup].concat())?;
         let nodes = &hosts[..layout.regions()];
         if let Some(s3) = &s3 {
-            nodes.iter().try_for_each(|node| backups::configure(&setup, s3, node))?;
+            nodes.iter().try_for_each(|node| backups::configure(ctx, &setup, s3, node))?;
         }
 
         let resolver = Resolver::start(nodes.iter().map(Host::ip).collect(), format!("links.{DOMAIN}"));
