@@ -26,7 +26,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "kill -9 of the registry's leader and followers during writes, then of all nodes at once",
     promise: "writes resume within 1 s of a leader crash and 5 s of a full outage (RTO); none is lost (RPO 0)",
     targets: &[
-        Target::at_most(LEADER_GAP, 1.0, "s", "RTO of 1 s, including the election"),
+        Target::at_most(LEADER_GAP, 0.7, "s", "two election timeouts of up to 300 ms, and a write"),
         Target::at_most(
             FOLLOWER_GAP,
             0.25,

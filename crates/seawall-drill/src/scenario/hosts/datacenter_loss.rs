@@ -39,6 +39,8 @@ const FAR_DELAY: Duration = Duration::from_millis(100);
 const TOKEN: &str = "a-token-for-the-drill-0123456789";
 /// In seconds.
 const RTO: f64 = 30.0;
+/// In seconds: a request that was sent into the silence times out, and the next follows within 2 s.
+const RETURN_MAX: f64 = 10.0;
 const WAIT_MAX: Duration = Duration::from_secs(35);
 /// A look-up has moved once it gives the same datacenter this many times in a row.
 const STEADY: u32 = 10;
@@ -64,7 +66,12 @@ const fn falls_back(client: usize) -> Target {
 }
 
 const fn returns(client: usize) -> Target {
-    Target::at_most(CLIENTS[client].2, RTO, "s", "from the return until it leads to the nearest datacenter")
+    Target::at_most(
+        CLIENTS[client].2,
+        RETURN_MAX,
+        "s",
+        "from the return until it leads to the nearest datacenter",
+    )
 }
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
