@@ -12,6 +12,10 @@ use crate::scenario::chaos::site::{REDIS, STORAGE, WITNESS};
 const HARMLESS_DELAY: Duration = Duration::from_millis(100);
 /// A host gives its ranges up when a tenth of its handshakes is lost.
 const NOTICED_LOSS: u8 = 10;
+/// PostgreSQL's `wal_sender_timeout` and `wal_receiver_timeout`, which it measures by the wall clock.
+const REPLICATION_TIMEOUT_SECONDS: u64 = 10;
+/// Until a standby has reconnected and Patroni has recorded it as synchronous again.
+const STANDBY_REASSIGNMENT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -60,6 +64,18 @@ impl Damage<'_> {
         let repair = Span { start: start + self.cause.event.duration, end: end + time };
         self.mode == Mode::Unreliable || during.start <= start + time || during.overlaps(repair)
     }
+}
+
+/// When Patroni may have no standby to promote, because a clock jumped forward and PostgreSQL dropped replication.
+/// That alone fails no request.
+pub(super) fn without_successor(cause: &PlayedEvent) -> Option<Span> {
+    let Kind::Fault(Fault::ClockOffset(seconds) | Fault::ClockStep(seconds)) = cause.event.kind else {
+        return None;
+    };
+    // A clock that was set back jumps forward at its repair.
+    let start = if seconds > 0 { cause.span.start } else { cause.span.start + cause.event.duration };
+    let end = start + STANDBY_REASSIGNMENT;
+    (seconds.unsigned_abs() >= REPLICATION_TIMEOUT_SECONDS).then_some(Span { start, end })
 }
 
 fn effect(cause: &PlayedEvent) -> Option<(Process, Mode)> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::damage::{Damage, Mode};
+use super::damage::{Damage, Mode, without_successor};
 use super::entry_host;
 use crate::scenario::chaos::observe::{Group, Leadership};
 use crate::scenario::chaos::record::{Outcome, PlayedEvent, RECOVERY_MAX, Record, Span};
@@ -175,16 +175,21 @@ impl<'a> Situation<'a> {
 
     fn is_database_failing_over(&self) -> bool {
         let Record { topology, regions, .. } = *self.record;
+        let is_synchronous = !topology.has_regions() || regions == Regions::Synchronous;
         self.damage.iter().filter(|damage| damage.hits_database()).any(|damage| {
             let start = damage.cause.span.start;
             let was_primary = self.primaries().rfind(|primary| primary.first.start <= start);
             if was_primary.is_none_or(|primary| primary.host != damage.host) {
-                let is_synchronous = !topology.has_regions() || regions == Regions::Synchronous;
                 let holds_commits =
                     damage.mode != Mode::Down || damage.is_unsettled(self.span, STANDBY_FAILOVER);
                 return self.has_begun(&[Action::Switchover])
                     || (is_synchronous && holds_commits && !self.is_read());
             }
+            let mut gaps = self.events.iter().copied().filter_map(without_successor);
+            if is_synchronous && gaps.any(|gap| (gap.start..=gap.end).contains(&start)) {
+                return true;
+            }
+
             let time = if topology.has_regions() { REGION_FAILOVER } else { PRIMARY_FAILOVER };
             let needs_approval = topology.has_regions() && regions == Regions::Approval;
             // A primary that returns before its lease ends has to recover instead.

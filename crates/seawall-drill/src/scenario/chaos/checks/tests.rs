@@ -159,6 +159,12 @@ fn a_fault_explains_only_what_it_touches_and_only_for_the_promised_time() {
     let fault = |name: &str, on: &str| format!("{{ fault = {name}, on = {on}, for = '90s' }}");
     let primary = fault("'silence'", "{ host = 1 }");
     let standby = fault("{ kill = 'database' }", "{ host = 2 }");
+    let after_step = |seconds: i64, at: u64| {
+        format!(
+            "{{ fault = {{ clock-step = {seconds} }}, on = {{ host = 2 }}, for = '10s' }}, \
+             {{ at = '{at}s', fault = 'silence', on = {{ host = 1 }}, for = '80s' }}"
+        )
+    };
     for (topology, events, system, via, explained_seconds) in [
         ("three-hosts", KILL.to_owned(), System::Chat, "node1", 80),
         ("three-hosts", KILL.to_owned(), System::Chat, "node3", 10),
@@ -168,6 +174,10 @@ fn a_fault_explains_only_what_it_touches_and_only_for_the_promised_time() {
         ("three-hosts", fault("{ packet-loss = 20 }", "{ host = 2 }"), System::Chat, "node3", 10),
         ("three-hosts", fault("'disk-full'", "{ host = 2 }"), System::Chat, "node2", 0),
         ("three-hosts", format!("{primary}, {standby}"), System::Chat, "node3", 80),
+        ("three-hosts", after_step(600, 5), System::Chat, "node3", 76),
+        ("three-hosts", after_step(600, 15), System::Chat, "node3", 31),
+        ("three-hosts", after_step(9, 5), System::Chat, "node3", 31),
+        ("three-hosts", after_step(-20, 15), System::Chat, "node3", 66),
         ("three-hosts", fault("'silence'", "'redis'"), System::Links, "node1", 0),
         ("three-hosts", fault("'silence'", "'s3'"), System::Chat, "node1", 0),
         ("three-hosts", fault("'silence'", "'s3'"), System::Files, "node1", 80),
