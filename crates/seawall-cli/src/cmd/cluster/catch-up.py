@@ -6,70 +6,82 @@ time and ignores a failure.
 """
 
 import json
+import os
+import signal
 import ssl
-import subprocess
 import sys
 import tempfile
 import time
-from collections import namedtuple
 from http.client import HTTPSConnection
+from typing import IO, Any, NamedTuple
 
-import psycopg2
-import yaml
+import psycopg2  # type: ignore[import-untyped]
+import yaml  # type: ignore[import-untyped]
 
 CONFIG = "/etc/patroni/config.yml"
 # In seconds. libpq accepts no shorter timeout.
 CONNECT_TIMEOUT = 2
 POLL_INTERVAL = 0.05
+# Patroni 3.0.4 added the last two.
+RUNNING_STATES = ("running", "streaming", "in archive recovery")
 
-Position = namedtuple("Position", "system timeline lsn")
+Table = dict[str, Any]
 
 
-def other_standbys(config):
+class Position(NamedTuple):
+    system: str
+    timeline: int
+    lsn: list[int]
+
+
+def other_members(config: Table) -> list[Table]:
     api = config["restapi"]
     connection = HTTPSConnection(api["connect_address"], context=ssl.create_default_context(cafile=api["cafile"]))
     connection.request("GET", "/cluster")
     members = json.load(connection.getresponse())["members"]
-    return [member for member in members if member["name"] != config["name"] and member["state"] == "running"]
+    return [member for member in members if member["name"] != config["name"]]
 
 
-def login(postgres, host, port):
+def login(postgres: Table, host: str, port: int) -> Table:
     options = dict(postgres["authentication"]["replication"], host=host, port=port)
     options["user"] = options.pop("username")
     return options
 
 
-def connect(options):
+def connect(options: Table) -> Any:
     connection = psycopg2.connect(**options, replication="true", connect_timeout=CONNECT_TIMEOUT)
     connection.autocommit = True
     return connection.cursor()
 
 
-def position(cursor):
+def position(cursor: Any) -> Position:
     cursor.execute("IDENTIFY_SYSTEM")
     system, timeline, lsn, _ = cursor.fetchone()
     return Position(system, timeline, [int(part, 16) for part in lsn.split("/")])
 
 
-def follow(postgres, options, passfile):
+def follow(postgres: Table, options: Table, passfile: IO[str]) -> None:
     """Needs no undoing: a primary ignores the setting, and Patroni rewrites the file."""
-    # PostgreSQL logs the setting, so it must not contain the password.
-    options = dict(options, passfile=passfile.name, application_name="catch-up")
+    # PostgreSQL logs the setting, so it must not contain the password. A named file would remain after a kill.
+    options = dict(options, passfile=f"/proc/{os.getpid()}/fd/{passfile.fileno()}", application_name="catch-up")
     password = options.pop("password").replace("\\", "\\\\").replace(":", "\\:")
     print(f"*:*:*:*:{password}", file=passfile, flush=True)
 
     conninfo = psycopg2.extensions.make_dsn(**options).replace("\\", "\\\\").replace("'", "''")
     with open(f"{postgres['data_dir']}/postgresql.conf", "a") as file:
         file.write(f"primary_conninfo = '{conninfo}'\n")
-    subprocess.run([f"{postgres['bin_dir']}/pg_ctl", "reload", "--silent", "-D", postgres["data_dir"]], check=True)
+    with open(f"{postgres['data_dir']}/postmaster.pid") as file:
+        os.kill(int(file.readline()), signal.SIGHUP)
 
 
-def catch_up(postgres, standbys):
-    port = postgres["listen"].rpartition(":")[2]
+def catch_up(postgres: Table, standbys: list[Table]) -> None:
+    port = int(postgres["listen"].rpartition(":")[2])
     local = connect(login(postgres, postgres["parameters"]["unix_socket_directories"], port))
     own = position(local)
 
     for standby in standbys:
+        if standby["state"] not in RUNNING_STATES:
+            continue
         options = login(postgres, standby["host"], standby["port"])
         try:
             other = position(connect(options))
@@ -81,7 +93,7 @@ def catch_up(postgres, standbys):
 
         if other.lsn > own.lsn:
             print(f"streaming WAL from {standby['name']} before the promotion", file=sys.stderr)
-            with tempfile.NamedTemporaryFile("w") as passfile:
+            with tempfile.TemporaryFile("w") as passfile:
                 follow(postgres, options, passfile)
                 while position(local).lsn < other.lsn:
                     time.sleep(POLL_INTERVAL)
@@ -92,4 +104,4 @@ def catch_up(postgres, standbys):
 if __name__ == "__main__":
     with open(CONFIG) as file:
         config = yaml.safe_load(file)
-    catch_up(config["postgresql"], other_standbys(config))
+    catch_up(config["postgresql"], other_members(config))

@@ -9,6 +9,8 @@
 
 mod apply;
 mod authority;
+#[cfg(test)]
+mod catch_up_tests;
 mod database;
 mod directory;
 mod disk_report;

@@ -52,7 +52,9 @@ const ARCHIVE: &str = r#"        archive_mode: "on"
 
 /// 4 s is what remains of the 30 s in which writes return. Patroni would not promote after a failure.
 const PRE_PROMOTE: &str = r#"  # Fetches WAL that only another standby has, so that commits need not wait until that one is rewound.
-  pre_promote: "/bin/sh -c 'timeout 4 python3 -I /etc/patroni/catch-up.py || true'"
+  # WAL from the last 5 s means a switchover, which does not need that.
+  pre_promote: "/bin/sh -c 'find {data_dir}/pg_wal/ -maxdepth 1 -type f -newermt -5seconds | grep -q .
+    || timeout 4 /usr/bin/python3 -I /etc/patroni/catch-up.py || true'"
 "#;
 
 /// How to reach the REST API of a cluster's Patroni.
@@ -259,6 +261,17 @@ impl<'a> Patroni<'a> {
 /// The way back for a standby that fell behind, as YAML. `config` is pgBackRest's.
 pub(super) fn restore_command(config: &Path, stanza: &str) -> String {
     format!("'/bin/sh /etc/patroni/{ARCHIVE_GET_NAME} {} {stanza} %f \"%p\"'", config.display())
+}
+
+/// Updates a file of release 0.2.0, whose `pg_basebackup` used a slot and so could act as the synchronous standby.
+pub(super) fn copy_without_slot(file: &mut Vec<u8>) {
+    let Ok(text) = str::from_utf8(file) else { return };
+    let mut text = text.replace("--checkpoint=fast && exit", "--checkpoint=fast --no-slot && exit");
+    // Further options are the user's, and would not fit into a list.
+    if text.contains("  basebackup:\n    checkpoint: fast\n") && !text.contains("checkpoint: fast\n   ") {
+        text = text.replace("\n    checkpoint: fast\n", "\n    - checkpoint: fast\n    - no-slot\n");
+    }
+    *file = text.into_bytes();
 }
 
 /// `[backup.postgres]` for the server with this stanza.

@@ -53,8 +53,10 @@ postgresql:
     ssl: "on"
     ssl_cert_file: /etc/patroni/server.pem
     ssl_key_file: /etc/patroni/server.pem
+  # With a slot, an unfinished copy would confirm commits while there is no synchronous standby.
   basebackup:
-    checkpoint: fast
+    - checkpoint: fast
+    - no-slot
 {clone}
   pg_hba:
     - local all postgres peer

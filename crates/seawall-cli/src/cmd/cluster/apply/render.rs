@@ -201,6 +201,7 @@ impl<'a> Draft<'a> {
 
     fn add_database(&mut self, settings: &Settings, topology: Option<&Topology>) -> Result<(), Failure> {
         self.add_units(None)?;
+        self.role.files.values_mut().for_each(patroni::copy_without_slot);
         for file in patroni::config_files(topology) {
             let database = topology.map(|_| file.trim_end_matches(".yml"));
             let unit = patroni::unit(&file, topology.is_some());

@@ -175,19 +175,13 @@ fn an_archive_is_skipped_only_if_it_does_not_respond() {
 }
 
 #[test]
-fn a_promotion_waits_only_for_a_standby_that_is_ahead_on_the_same_timeline() {
-    seawall_testkit::needs!(PYTHON);
-    let host = Cluster::with_backups().first_host();
-    let text = |path: &str| str::from_utf8(&host.roles[1].files[path]).unwrap();
-    let script = "/etc/patroni/catch-up.py";
-    let hook = crate::cmd::cluster::yaml::get(text("/etc/patroni/config.yml"), "postgresql.pre_promote");
-    assert!(hook.unwrap().contains(script));
-
-    let dir = tempfile::tempdir().unwrap();
-    let mut python = seawall_testkit::needs::command("python3");
-    python.current_dir(&dir).args(["-c", include_str!("../catch-up-test.py"), text(script)]);
-    let output = python.output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+fn a_copy_in_progress_has_no_slot_even_in_an_older_cluster() {
+    let cluster = Cluster::with_backups();
+    let older = cluster.with_edit(PATRONI, "- checkpoint: fast\n    - no-slot", "checkpoint: fast");
+    for host in [older, cluster.first_host()] {
+        let text = str::from_utf8(&host.roles[1].files["/etc/patroni/config.yml"]).unwrap();
+        assert!(text.contains("  basebackup:\n    - checkpoint: fast\n    - no-slot\n"));
+    }
 }
 
 #[test]

@@ -18,9 +18,10 @@ wait_for_source() {
   done
 }
 # A copy fails if its source is promoted or restarted meanwhile. pg_basebackup then empties the directory.
+# With a slot, it would confirm commits while there is no synchronous standby.
 for _ in 1 2 3 4 5; do
   wait_for_source
-  "$bin_dir/pg_basebackup" --no-password --dbname="$source" --pgdata="$data" --wal-method=stream --checkpoint=fast && exit 0
+  "$bin_dir/pg_basebackup" --no-password --dbname="$source" --pgdata="$data" --wal-method=stream --checkpoint=fast --no-slot && exit 0
   sleep 2
 done
 exit 1
