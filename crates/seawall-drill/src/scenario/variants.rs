@@ -1,7 +1,7 @@
 //! The `--without` flags that change a drill's own steps or clients.
 //!
 //! They make the drill fail, but do not show that it detects a fault of the product. So they are accepted, and are
-//! not negative controls.
+//! not negative controls. A few others remain controls, because nothing else makes their measure fail.
 
 use super::Mechanism;
 
@@ -24,11 +24,7 @@ pub(super) const VARIANTS: &[(&str, Mechanism)] = &[
     ("host-partition", Mechanism::Consistency),
     ("database-restart", Mechanism::Reconnect),
     ("rolling-restart", Mechanism::Retry),
-    ("cluster-lifecycle", Mechanism::Revocation),
-    ("operator-loss", Mechanism::Isolation),
-    ("scale-out", Mechanism::Balancing),
     ("anycast-node-loss", Mechanism::Withdrawal),
-    ("region-partition", Mechanism::Fence),
     ("region-partition-two-sites", Mechanism::Fence),
     ("disaster-recovery", Mechanism::Recovery),
 ];

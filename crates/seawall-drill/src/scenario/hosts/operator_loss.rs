@@ -58,6 +58,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     controls: &[
         NegativeControl { control: Control::Without(Mechanism::Probe), breaks: &[DETECTION] },
         NegativeControl { control: Control::Without(Mechanism::Spare), breaks: &[TAKEOVER] },
+        NegativeControl { control: Control::Without(Mechanism::Isolation), breaks: &[CHANGES] },
     ],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),

@@ -57,10 +57,10 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         Target::informational(SLOWEST, "s", "with its retry; a switchover holds requests"),
         audit::ACKNOWLEDGED,
     ],
-    controls: &[NegativeControl {
-        control: Control::Without(Mechanism::Handover),
-        breaks: &[FAILED_REQUESTS],
-    }],
+    controls: &[
+        NegativeControl { control: Control::Without(Mechanism::Handover), breaks: &[FAILED_REQUESTS] },
+        NegativeControl { control: Control::Without(Mechanism::Revocation), breaks: &[ACCEPTED_SECRETS] },
+    ],
     repeats: 1,
     run_repeat: |ctx| {
         Box::pin(async move {

@@ -74,7 +74,13 @@ pub(in crate::scenario) const WITH_WITNESS: Scenario = Scenario {
     promise: "a stall causes no failover; in the partition the other region takes over within 45 s, and there are \
               never two writable homes, also when the link returns",
     targets: &targets(STALL_FAILOVERS, TAKEOVER),
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Failover), breaks: &[TAKEOVER.name] }],
+    controls: &[
+        NegativeControl { control: Control::Without(Mechanism::Failover), breaks: &[TAKEOVER.name] },
+        NegativeControl {
+            control: Control::Without(Mechanism::Fence),
+            breaks: &[TWO_PRIMARIES.name, LATE_WRITES.name],
+        },
+    ],
     repeats: 1,
     run_repeat: |ctx| {
         let has_fence = !ctx.options.without.contains(&Mechanism::Fence);

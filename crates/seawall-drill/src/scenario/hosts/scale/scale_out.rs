@@ -17,7 +17,7 @@ use super::feed::{Posting, Reading, Users};
 use super::graph_loss::create_objects;
 use super::pacer::{Caller, Pacer, Work, with_header};
 use super::site::{APPS, Site};
-use crate::scenario::{Control, DrillError, NegativeControl, Scenario, Target, Value};
+use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
 const FAILED: &str = "failed requests";
 const MOVED: &str = "ranges moved, 3 to 4: off 25 %";
@@ -91,7 +91,10 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         cpu(2, 3),
         cpu(2, 4),
     ],
-    controls: &[NegativeControl { control: Control::Failpoint("no-handover"), breaks: &[FAILED] }],
+    controls: &[
+        NegativeControl { control: Control::Failpoint("no-handover"), breaks: &[FAILED] },
+        NegativeControl { control: Control::Without(Mechanism::Balancing), breaks: &[BUSIEST] },
+    ],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
 };
