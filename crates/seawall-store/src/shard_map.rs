@@ -24,7 +24,7 @@ use crate::installation::GenerationId;
 use crate::layout::control::set_meta_sql;
 use crate::layout::{Layout, Storage, Survey};
 use crate::limits;
-use crate::sql::postgres::{self, SchemaLocation, Server};
+use crate::sql::postgres::{self, RemotePools, SchemaLocation, Server};
 use crate::sql::schema::{Identity, check_version};
 use crate::types::Epoch;
 
@@ -194,13 +194,14 @@ impl Servers {
         spread: Spread,
         shards: u32,
         schema: &[Migration],
+        pools: Option<RemotePools<'_>>,
     ) -> Result<(Layout, Vec<SchemaLocation>), OpenError> {
         // Read the map first, so that the shards cannot be older unless they have lost commits.
         let stored = (self.maps)(set, None, Duration::ZERO).ok().flatten();
         if let Some(map) = &stored {
             check_version(&format!("the shard map of {set}"), "format", map.format.into(), FORMAT)?;
         }
-        let survey = Survey::settle(&Storage::Databases(&self.all), set, &options.clock)?;
+        let survey = Survey::settle_with(&Storage::Databases(&self.all), set, &options.clock, pools)?;
         if survey.layout().is_none() && stored.as_ref().is_none_or(|map| map.resharded.is_none()) {
             let map = stored.map_or_else(|| self.derive_map(options, set, shards), Ok)?;
             return Ok((
@@ -215,7 +216,7 @@ impl Servers {
         };
         layout.check_count(set, shards)?;
         let identity = Identity { set, index: 0, shards: layout.created, spread };
-        let locations = self.open_resharded(options, stored, (&survey, &layout), identity, schema)?;
+        let locations = self.open_resharded(options, stored, (&survey, &layout), identity, schema, pools)?;
         Ok((layout, locations))
     }
 
@@ -227,6 +228,7 @@ impl Servers {
         (survey, layout): (&Survey, &Layout),
         mut identity: Identity,
         schema: &[Migration],
+        pools: Option<RemotePools<'_>>,
     ) -> Result<Vec<SchemaLocation>, OpenError> {
         let (set, id, clock) = (identity.set, survey.set_id().unwrap_or(-1), &options.clock);
         let known = stored.as_ref().and_then(|map| Some((map, map.layout()?)));
@@ -234,7 +236,8 @@ impl Servers {
             let place = survey.found[0].location.to_string();
             return Err(OpenError::OtherSet { place, database: map.shards[0].database.clone() });
         }
-        let (mut epochs, mut shards, mut locations) = (postgres::Epochs::default(), Vec::new(), Vec::new());
+        let mut epochs = postgres::Epochs::new(pools);
+        let (mut shards, mut locations) = (Vec::new(), Vec::new());
         for entry in &layout.entries {
             let recorded = known
                 .as_ref()

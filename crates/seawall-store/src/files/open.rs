@@ -13,7 +13,7 @@ use crate::layout::{Layout, Placement, Storage};
 use crate::outdated::{Outdated, OutdatedFlag};
 use crate::read_only;
 use crate::shard::{RunningShard, Shard};
-use crate::sql::postgres;
+use crate::sql::postgres::{self, RemotePools};
 use crate::sql::schema::Identity;
 
 pub(super) struct OpenSet {
@@ -60,12 +60,17 @@ impl Inner {
         let outdated = open.take_if(|open| open.outdated().get().is_some());
         let resharded = outdated.as_ref().filter(|old| old.outdated().get() == Some(Outdated::Resharded));
         let kept_identity = resharded.and_then(|old| old.identity.clone());
+        let uses_pools = self.servers.is_some() && !self.is_read_only;
+        let pools = uses_pools.then_some(RemotePools { databases: &self.databases, set });
+        // After a change of history, pooled connections may lead to a former primary until the shards are admitted.
+        let cutover_pools = resharded.and(pools);
         let _outdated = CloseInBackground(outdated.map(|old| old.shards));
         let OpenSet { spread: found, layout, identity, shards: open_shards } = match &*open {
             Some(open) => open,
             None => {
                 let opening = installation.map(|installation| self.check(installation, set, kept_identity));
-                let located = self.locate(set, spread, shards, schema, opening.transpose()?)?;
+                let located =
+                    self.locate(set, spread, shards, schema, opening.transpose()?, cutover_pools)?;
                 open.insert(self.start_all(set, spread, located)?)
             }
         };
@@ -79,7 +84,8 @@ impl Inner {
             let found = found.as_str().to_owned();
             return Err(OpenError::Spread { place: place(), found, asked: spread.as_str() });
         }
-        let (placement, mut epochs) = (Arc::new(Placement::new(spread, layout)), postgres::Epochs::default());
+        let placement = Arc::new(Placement::new(spread, layout));
+        let mut epochs = postgres::Epochs::new(pools);
         let handles = (0..).zip(open_shards).map(|(index, OpenShard { location, running })| {
             let epoch = prepare::epoch(&self.options, location, self.is_read_only, &mut epochs);
             let epoch = epoch.inspect_err(|error| {
@@ -122,6 +128,7 @@ impl Inner {
         shards: u32,
         schema: &'static [Migration],
         opening: Option<Opening<'_>>,
+        pools: Option<RemotePools<'_>>,
     ) -> Result<Located, OpenError> {
         let data = &self.options.data;
         create_dir_durably(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
@@ -142,6 +149,7 @@ impl Inner {
                     spread,
                     shards,
                     schema,
+                    pools,
                 )?;
                 (layout, schema_locations.into_iter().map(ShardLocation::Schema).collect())
             }

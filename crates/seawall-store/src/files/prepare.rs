@@ -65,7 +65,7 @@ pub(super) fn epoch(
     options: &Options,
     location: &ShardLocation,
     is_read_only: bool,
-    epochs: &mut postgres::Epochs,
+    epochs: &mut postgres::Epochs<'_>,
 ) -> Result<Epoch, OpenError> {
     let Options { clock, seed, .. } = options;
     match location {

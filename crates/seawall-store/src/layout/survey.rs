@@ -14,7 +14,7 @@ use crate::error::OpenError;
 use crate::files::{ShardLocation, retry_while_locked};
 use crate::limits;
 use crate::moving::forward;
-use crate::sql::postgres::{self, SchemaLocation, Server};
+use crate::sql::postgres::{self, RemotePools, SchemaLocation, Server};
 use crate::sql::schema::{self, FileKind, ShardMeta};
 use crate::sql::sqlite;
 
@@ -81,12 +81,21 @@ impl Survey {
         set: &str,
         clock: &Arc<dyn Clock>,
     ) -> Result<Survey, OpenError> {
+        Survey::take_with(storage, set, clock, None)
+    }
+
+    fn take_with(
+        storage: &Storage<'_>,
+        set: &str,
+        clock: &Arc<dyn Clock>,
+        pools: Option<RemotePools<'_>>,
+    ) -> Result<Survey, OpenError> {
         let mut found = Vec::new();
         match storage {
             Storage::Directory(data) => found = files(data, set)?,
             Storage::Databases(all) => {
                 for (database, server) in all.iter().enumerate() {
-                    for (id, tables, meta) in postgres::schemas(server, clock, set)? {
+                    for (id, tables, meta) in postgres::schemas(server, clock, set, pools)? {
                         let location = storage.location(set, id, database);
                         found.push(Found { id, location, database, meta, tables, is_readable: true });
                     }
@@ -117,9 +126,19 @@ impl Survey {
         set: &str,
         clock: &Arc<dyn Clock>,
     ) -> Result<Survey, OpenError> {
+        Survey::settle_with(storage, set, clock, None)
+    }
+
+    /// Like [`Survey::settle`], but reads through `pools` where it can.
+    pub(crate) fn settle_with(
+        storage: &Storage<'_>,
+        set: &str,
+        clock: &Arc<dyn Clock>,
+        pools: Option<RemotePools<'_>>,
+    ) -> Result<Survey, OpenError> {
         let mut place = String::new();
         for _ in 0..limits::SURVEYS_MAX {
-            let survey = Survey::take(storage, set, clock)?;
+            let survey = Survey::take_with(storage, set, clock, pools)?;
             match survey.repair(clock)? {
                 None => return Ok(survey),
                 Some(unsettled) => place = unsettled,

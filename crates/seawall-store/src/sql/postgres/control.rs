@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use seawall_policy::Clock;
 
 use super::schema::{SchemaSession, connect, lock_timeout_sql, transaction_until};
-use super::session::call;
-use super::{SchemaLocation, Server};
+use super::session::{Session, call};
+use super::{RemotePools, SchemaLocation, Server};
 use crate::error::OpenError;
 use crate::layout::ShardId;
 use crate::layout::control::Control;
@@ -44,24 +45,40 @@ pub(crate) fn schemas(
     server: &Server,
     clock: &Arc<dyn Clock>,
     set: &str,
+    pools: Option<RemotePools<'_>>,
 ) -> Result<Vec<(ShardId, Vec<String>, ShardMeta)>, OpenError> {
-    let deadline = || clock.now() + limits::OPEN_TIME_MAX;
+    let read_pooled =
+        |session: &mut Session| read_schemas(session, server, clock, set, limits::POLL_TIME_MAX);
+    if let Some(found) = pools.and_then(|pools| pools.read(server, read_pooled)) {
+        return Ok(found);
+    }
+
     let public = SchemaLocation { server: server.clone(), schema: "public".to_owned() };
-    let mut session = connect(&public, clock)?;
+    read_schemas(&mut connect(&public, clock)?, server, clock, set, limits::OPEN_TIME_MAX)
+}
+
+fn read_schemas(
+    session: &mut Session,
+    server: &Server,
+    clock: &Arc<dyn Clock>,
+    set: &str,
+    query_timeout: Duration,
+) -> Result<Vec<(ShardId, Vec<String>, ShardMeta)>, OpenError> {
+    let deadline = || clock.now() + query_timeout;
+    let public = SchemaLocation { server: server.clone(), schema: "public".to_owned() };
+    session.use_schema(&public.schema);
     let mut found = Vec::new();
-    for (schema, names) in
-        tables(&mut SchemaSession::new(&mut session, &public, deadline()), &format!("{set}_"))?
+    for (schema, names) in tables(&mut SchemaSession::new(session, &public, deadline()), &format!("{set}_"))?
     {
         let id = ShardId::parse(&schema, set, '_').filter(|_| names.iter().any(|name| name == "sw_meta"));
         let Some(id) = id else { continue };
         session.use_schema(&schema);
         let location = SchemaLocation { server: server.clone(), schema };
-        match SchemaSession::new(&mut session, &location, deadline()).meta() {
+        match SchemaSession::new(session, &location, deadline()).meta() {
             Ok(meta) => found.push((id, names, meta)),
             Err(error) => {
                 // A cancelled copy may have been dropped since it was listed.
-                let left =
-                    tables(&mut SchemaSession::new(&mut session, &public, deadline()), &location.schema);
+                let left = tables(&mut SchemaSession::new(session, &public, deadline()), &location.schema);
                 if !left.is_ok_and(|left| !left.contains_key(&location.schema)) {
                     return Err(error);
                 }

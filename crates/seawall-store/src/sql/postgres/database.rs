@@ -51,7 +51,12 @@ impl Databases {
 
     /// The lag of the database at `server`, if it is in use and has regions.
     pub(crate) fn lag(&self, server: &Server) -> Option<Arc<Lag>> {
-        self.by_name.lock().unwrap_or_else(PoisonError::into_inner).get(&server.to_string())?.lag()
+        self.find(server)?.lag()
+    }
+
+    /// The database at `server`, if it is in use.
+    pub(super) fn find(&self, server: &Server) -> Option<Arc<Database>> {
+        self.by_name.lock().unwrap_or_else(PoisonError::into_inner).get(&server.to_string()).cloned()
     }
 
     /// The database at `server`, with a share of its connections kept for `set`.

@@ -14,7 +14,7 @@ use super::move_target::ARRIVING;
 use super::server::{Server, ServerError, ServerErrorKind};
 use super::session::{Call, Session, TimedOut, call, call_no_args};
 use super::transaction::{BEGIN_READ, END_READ, first_int};
-use super::{Failure, SchemaLocation, is_inactive};
+use super::{Failure, RemotePools, SchemaLocation, is_inactive};
 use crate::error::OpenError;
 use crate::files::Migration;
 use crate::limits;
@@ -87,19 +87,21 @@ pub(crate) fn open_shard(
     migrations: &[Migration],
 ) -> Result<(), OpenError> {
     let mut session = connect(location, clock)?;
+    let mut applied = 0;
     transaction(&mut session, location, |shard| {
         shard.create(identity, map.id(), map.is_colocated())?;
         let meta = shard.meta()?;
         meta.check(&location.to_string(), identity, migrations)?;
         map.record_shard(location, identity.index, meta.number("id"), shard.epoch()?)?;
-        if migrations.last().is_some_and(|last| meta.number("schema") < i64::from(last.version)) {
+        applied = meta.number("schema");
+        if migrations.last().is_some_and(|last| applied < i64::from(last.version)) {
             // A move's triggers assume the old schema. Drop them before the migration, or their locks would
             // block clients until it ends.
             shard.execute(&format!("{}; {DROP_CAPTURE}", lock_timeout_sql()))?;
         }
         Ok(())
     })?;
-    for migration in migrations {
+    for migration in migrations.iter().filter(|migration| applied < i64::from(migration.version)) {
         transaction(&mut session, location, |shard| {
             let meta = shard.meta()?;
             if meta.number("schema") < i64::from(migration.version) {
@@ -116,16 +118,30 @@ pub(crate) fn open_shard(
 }
 
 /// Reads the current epochs of shards, with one connection to each database.
-#[derive(Default)]
-pub(crate) struct Epochs(HashMap<String, Session>);
+pub(crate) struct Epochs<'a> {
+    pools: Option<RemotePools<'a>>,
+    sessions: HashMap<String, Session>,
+}
 
-impl Epochs {
+impl<'a> Epochs<'a> {
+    pub(crate) fn new(pools: Option<RemotePools<'a>>) -> Self {
+        Epochs { pools, sessions: HashMap::new() }
+    }
+
     pub(crate) fn get(
         &mut self,
         location: &SchemaLocation,
         clock: &Arc<dyn Clock>,
     ) -> Result<Epoch, OpenError> {
-        let session = match self.0.entry(location.server.to_string()) {
+        let read_pooled = |session: &mut Session| {
+            session.use_schema(&location.schema);
+            SchemaSession::new(session, location, clock.now() + limits::POLL_TIME_MAX).epoch()
+        };
+        if let Some(epoch) = self.pools.and_then(|pools| pools.read(&location.server, read_pooled)) {
+            return Ok(epoch);
+        }
+
+        let session = match self.sessions.entry(location.server.to_string()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(connect(location, clock)?),
         };

@@ -2,6 +2,7 @@
 
 mod databases;
 mod files;
+mod remote;
 mod site;
 
 use std::ops::ControlFlow;
