@@ -1,5 +1,6 @@
 //! Drills that change a balancer under load: many valid configurations, invalid ones, and a new process.
 
+use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -104,8 +105,8 @@ async fn reloads(ctx: RunContext) -> Result<Repeat, DrillError> {
 
 /// Configurations that differ from a valid one in one mistake each, from the parser's to those that show only
 /// when a port or a file is opened.
-fn invalid_configs(fleet: &Balanced, valid: &str) -> Result<Vec<String>, DrillError> {
-    let ([free], taken) = (free_addresses()?, fleet.backends[0][0].address);
+fn invalid_configs(taken: SocketAddr, valid: &str) -> Result<Vec<String>, DrillError> {
+    let [free] = free_addresses()?;
     let listener = "[[balancer.listener]]\nname = \"extra\"\nlisten";
     let mistakes = [
         "[[balancer.route".to_owned(),
@@ -123,8 +124,11 @@ fn invalid_configs(fleet: &Balanced, valid: &str) -> Result<Vec<String>, DrillEr
 async fn bad_config(ctx: RunContext) -> Result<Repeat, DrillError> {
     let mut fleet = Balanced::start(&ctx, Layout::default()).await?;
     let valid = fleet.config(1, None);
+    // A backend's port would be rejected as a loop, before the balancer tries to open it.
+    let [taken] = free_addresses()?;
+    let _holder = TcpListener::bind(taken).map_err(DrillError::setup("occupy a port"))?;
     let configs = match ctx.has(Mechanism::Validation) {
-        true => invalid_configs(&fleet, &valid)?,
+        true => invalid_configs(taken, &valid)?,
         // Stands for a mistake that validation misses: the route is for the wrong host.
         false => vec![valid.replace("host = \"app\"", "host = \"ap\"")],
     };

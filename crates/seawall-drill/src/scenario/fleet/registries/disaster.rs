@@ -114,7 +114,8 @@ impl Node {
     async fn run(&self, subcommand: &[OsString]) -> Result<(), DrillError> {
         let up = &self.member.spec;
         // Reuse the data and configuration arguments that follow `up registry`.
-        let args = [&["registry".into()][..], subcommand, &up.args[2..]].concat();
+        let end = up.args.iter().position(|arg| arg == "--failpoint").unwrap_or(up.args.len());
+        let args = [&["registry".into()][..], subcommand, &up.args[2..end]].concat();
         let mut command = Process::start(&Spec { name: format!("{}-command", up.name), args, ..up.clone() })?;
         if !command.wait_exit(READY_TIMEOUT).await?.success() {
             command.check_alive()?;
