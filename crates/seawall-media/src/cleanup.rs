@@ -64,6 +64,7 @@ impl Media {
             tokio::select! {
                 () = cleanup.run() => {}
                 () = cleanup.keep_claim() => {}
+                () = cleanup.probe_store() => {}
                 _ = tasks.stopping() => {}
             }
         });
@@ -97,6 +98,12 @@ impl Cleanup {
             let any_commit = select_all(watched.iter_mut().map(|commits| Box::pin(commits.changed())));
             tokio::time::sleep(BUSY_INTERVAL).await;
             drop(tokio::time::timeout(full_pass_at.since(clock.now()), any_commit).await);
+        }
+    }
+
+    async fn probe_store(&self) {
+        loop {
+            self.media.outage.probe(Box::pin(self.media.location.responds())).await;
         }
     }
 

@@ -22,6 +22,7 @@ mod deadline;
 mod error;
 mod file;
 mod location;
+mod outage;
 mod picture;
 mod receive;
 mod serve;
@@ -39,6 +40,7 @@ use tokio::sync::Semaphore;
 
 use self::cdn::Purges;
 use self::location::{FileStore, SharedLocation};
+use self::outage::Outage;
 use self::table::Table;
 
 pub use cleanup::SubjectExists;
@@ -57,6 +59,7 @@ pub struct Media {
     config: Config,
     table: Table,
     location: SharedLocation,
+    outage: Outage,
     purges: Arc<Purges>,
     backup: Option<Arc<dyn UploadBackup>>,
     /// Bytes of request bodies in memory.
@@ -104,6 +107,9 @@ impl Media {
             purges: Arc::new(Purges::new(config, setup.system, host)?),
             backup: setup.files.upload_backup().get().cloned(),
             location: SharedLocation::new(config, setup, host)?,
+            outage: Outage::new(
+                host.metrics.gauge("files_unreachable", "1 while the file store cannot be read"),
+            ),
             buffered: Arc::new(Semaphore::new(buffered)),
             metrics: Metrics {
                 stored: counter("files_stored", "Uploaded files that this process stored"),

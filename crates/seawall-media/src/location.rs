@@ -97,6 +97,19 @@ impl SharedLocation {
         self.verified.get_or_try_init(|| Box::pin(self.open(table))).await
     }
 
+    /// Needs no database, so it also works before the store is opened. A missing object is a response.
+    pub(crate) async fn responds(&self) -> bool {
+        let connected;
+        let (objects, key) = if let Some(store) = self.opened() {
+            (&store.objects, store.marker.as_str())
+        } else {
+            connected = self.connect(self.location.clone()).await;
+            let Ok(objects) = &connected else { return false };
+            (objects, "probe")
+        };
+        objects.download(key).await.err().is_none_or(|error| error.is_not_found())
+    }
+
     /// Acquires or renews the claim when that is due. One process renews it for an idle system.
     pub(crate) async fn keep_claim(&self) -> Result<(), Error> {
         if let Some(access) = self.access.get()

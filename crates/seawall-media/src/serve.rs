@@ -48,12 +48,11 @@ impl Media {
         signed_for: Option<Duration>,
         head: &Parts,
     ) -> Option<Response> {
-        Box::pin(self.respond(key, name.starts_with("thumbnail/"), signed_for, head)).await.unwrap_or_else(
-            |error| {
-                self.report("download", &error);
-                Some(uncached(error.into()))
-            },
-        )
+        let response = Box::pin(self.respond(key, name.starts_with("thumbnail/"), signed_for, head));
+        self.outage.watch(response).await.unwrap_or_else(|error| {
+            self.report("download", &error);
+            Some(uncached(error.into()))
+        })
     }
 
     #[must_use]

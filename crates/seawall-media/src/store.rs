@@ -23,7 +23,8 @@ impl Media {
         name: &str,
         bytes: Bytes,
     ) -> Result<(Key, File), Error> {
-        let stored = Box::pin(self.check_and_store(owner, purpose, clean_name(name), bytes)).await;
+        let stored =
+            self.outage.watch(Box::pin(self.check_and_store(owner, purpose, clean_name(name), bytes))).await;
         stored.inspect_err(|error| self.report("upload", error))
     }
 

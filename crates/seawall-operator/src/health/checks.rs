@@ -40,6 +40,8 @@ checks! {
         "Check that its instances reach the database, and that not all are `follower_only`.";
     FILE_STORE_BLOCKED = "file-store-blocked", AsProblem,
         "Read the log, then run `seawall files restore` or `seawall installation take-over`.";
+    FILE_STORE_UNREACHABLE = "file-store-unreachable", IfDataAtRisk,
+        "Read that host's log, and check the storage at `chat.files.url` or `feed.files.url`.";
     SHARD_MISSING = "shard-missing", AsProblem,
         "Put the file back, or restore a backup. See docs/storage/restore.md.";
     REGISTRY_UNREADABLE = "registry-unreadable", AsProblem,

@@ -8,6 +8,7 @@ use crate::backups::Backups;
 pub struct Signals {
     pub backups: Vec<Backups>,
     pub is_file_store_blocked: bool,
+    pub is_file_store_unreachable: bool,
     pub is_balancer_config_rejected: bool,
     pub are_writes_held: bool,
     /// Of the process's certificate and the balancer's, whichever is first.
@@ -30,6 +31,8 @@ impl Signals {
                 signals.is_balancer_config_rejected |= value == "1";
             } else if series.ends_with("_files_blocked") {
                 signals.is_file_store_blocked |= value == "1";
+            } else if series.ends_with("_files_unreachable") {
+                signals.is_file_store_unreachable |= value == "1";
             } else if series.ends_with("_certificate_expiry_timestamp_seconds") {
                 // A balancer without certificates reports 0.
                 expiries.extend(value.parse::<i64>().ok().filter(|seconds| *seconds > 0));

@@ -170,6 +170,7 @@ const CASES: &[(Fault, &str, Verdict, u8)] = {
         (|f| f.feed(0).is_passing = None, "instance-not-routed", Serving, 1),
         (|f| f.cluster().instances[1].state = "pool feed has no backends".into(), "instance-not-routed", Failing, 1),
         (|f| f.metrics("seawall_feed_files_blocked 1"), "file-store-blocked", Failing, 1),
+        (|f| f.metrics("seawall_feed_files_unreachable 1"), "file-store-unreachable", Failing, 0),
         (|f| f.process().missing_shards.push("feed-0.db".into()), "shard-missing", DataAtRisk, 1),
         (|f| f.cluster().error = Some("refused".into()), "registry-unreadable", Unknown, 1),
         (|f| f.cluster().members[0].leader = false, "registry-no-leader", Failing, 1),

@@ -15,6 +15,12 @@ pub(super) fn check(seen: &Observation, found: &mut Findings) {
         let message = format!("{system} on {host}: the file store is lost, or another copy holds it");
         found.add(checks::FILE_STORE_BLOCKED, Level::Failing, host, message);
     }
+    for (instance, _) in seen.instance_signals().filter(|(_, signals)| signals.is_file_store_unreachable) {
+        let Instance { system, host, .. } = instance;
+        let message =
+            format!("{system} on {host}: cannot reach the file store, so uploads and downloads fail");
+        found.add(checks::FILE_STORE_UNREACHABLE, Level::Failing, host, message);
+    }
     if seen.is_cluster() {
         check_registry(seen, found);
         for system in SYSTEMS {
