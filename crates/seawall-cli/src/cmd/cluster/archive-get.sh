@@ -5,7 +5,7 @@
 # if the repository is away. That must not hold up a failover, so such a repository is skipped for a while.
 config=$1 stanza=$2 file=$3 destination=$4
 # In seconds.
-USUAL_TIMEOUT=5
+USUAL_TIMEOUT=2
 PROBE_TIMEOUT=3
 SLOW_TIMEOUT=120
 SKIP_FOR=60

@@ -5,7 +5,8 @@ which it neither renews its lease nor stops its primary. Log lines keep the wall
 
 A primary that has lost the registry stops, which takes long if the WAL archive is away too. If it
 reaches the standbys meanwhile, it claims in failsafe mode that it still leads, and they hold no
-election for another lease period.
+election for another lease period. If it reaches the registry, it renews its lease until it has
+stopped, started and been promoted again.
 """
 
 import sys
@@ -26,9 +27,35 @@ def _time() -> float:
     return _wall()
 
 
+def _hand_over_when_shut_down(ha_class: Any) -> None:
+    original = getattr(ha_class, "handle_long_action_in_progress", None)
+    if original is None:
+        return
+
+    def handle_long_action(ha: Any) -> Any:
+        postgres = ha.state_handler
+        if (
+            "DCS is not accessible" in (ha._async_executor.scheduled_action or "")
+            and ha.has_lock(False)
+            # A standby has every acknowledged commit, and is in the same region.
+            and ha.is_synchronous_mode()
+            and ha.is_failsafe_mode()
+            and postgres.controldata().get("Database cluster state") == "shut down"
+            and postgres.state == "stopping"
+        ):
+            # Only the archiver still works. Patroni does the same in a switchover.
+            postgres.set_role("demoted")
+            ha.release_leader_key_voluntarily()
+            return "released the leader lock because PostgreSQL has shut down"
+        return original(ha)
+
+    ha_class.handle_long_action_in_progress = handle_long_action
+
+
 class _HaLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
+        _hand_over_when_shut_down(module.Ha)
         original = getattr(module.Ha, "_handle_dcs_error", None)
         if original is None:
             return
