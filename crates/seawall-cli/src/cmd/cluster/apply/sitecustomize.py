@@ -12,6 +12,7 @@ stopped, started and been promoted again.
 import sys
 import time
 from collections.abc import Sequence
+from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 from typing import Any
@@ -55,6 +56,10 @@ def _hand_over_when_shut_down(ha_class: Any) -> None:
 class _HaLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
+        # These are Patroni's internals, so other releases are left alone.
+        if not import_module("patroni.version").__version__.startswith("3.0."):
+            return
+
         _hand_over_when_shut_down(module.Ha)
         original = getattr(module.Ha, "_handle_dcs_error", None)
         if original is None:
