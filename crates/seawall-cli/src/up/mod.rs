@@ -276,11 +276,11 @@ impl Up {
                         threads.remove(&system);
                         if threads.is_empty() { break }
                     }
-                    Some(Event::Stuck(system)) => {
+                    Some(Event::Stuck(system, limit)) => {
                         return Err(Failure::Internal(format!(
-                            "{} did not shut down within {:?}; exiting so that a service manager can \
+                            "{} did not shut down within {limit:?}; exiting so that a service manager can \
                                  restart the process",
-                            system.name(), supervise::SHUTDOWN_MAX)));
+                            system.name())));
                     }
                     None => break,
                 },
@@ -411,7 +411,7 @@ async fn stop_all(
                 Some(Event::Stopped(system) | Event::StartFailed(system, _)) => {
                     threads.remove(&system);
                 }
-                Some(Event::Stuck(system)) => {
+                Some(Event::Stuck(system, _)) => {
                     let message = format!("{} did not shut down when requested", system.name());
                     return Err(Failure::Internal(message));
                 }

@@ -31,7 +31,11 @@ use reopen::Reopenings;
 use store_wait::SystemStore;
 
 /// If a runtime takes longer than this to shut down, it is considered stuck and the process exits.
-pub(super) const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
+const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
+
+/// The same limit before a reopening. A cancelled start may still be opening its shards on the blocking pool, which
+/// can take half a minute during a failover.
+const REOPEN_SHUTDOWN_MAX: Duration = Duration::from_secs(60);
 
 /// Time to drain before a system restarts on a newly opened shard set. Requests fail at once on the old one.
 const REOPEN_GRACE: Duration = Duration::from_millis(100);
@@ -64,8 +68,8 @@ pub(super) enum Event {
     /// The first start failed, or another process has taken over. The system is not restarted.
     StartFailed(System, String),
     Stopped(System),
-    /// The system's runtime did not shut down in time.
-    Stuck(System),
+    /// The system's runtime did not shut down within this limit.
+    Stuck(System, Duration),
 }
 
 /// The main thread's handle to a system's thread.
@@ -129,6 +133,15 @@ enum Exit {
     },
 }
 
+impl Exit {
+    fn shutdown_limit(&self) -> Duration {
+        match self {
+            Exit::Ended(_) => SHUTDOWN_MAX,
+            Exit::Outdated { .. } => REOPEN_SHUTDOWN_MAX,
+        }
+    }
+}
+
 /// What the supervisor knows of one incarnation.
 struct Incarnation {
     /// Counts all starts.
@@ -169,10 +182,11 @@ impl Supervisor {
             let mut incarnation = Incarnation { number: starts, set: None };
             starts += 1;
             let exit = self.run_once(&runtime, &mut incarnation, &mut restart, &mut has_started);
+            let limit = exit.shutdown_limit();
             let relaying = match exit {
                 Exit::Outdated { is_relaying: true, .. } => Some(runtime),
-                _ if self.shut_down(runtime) => None,
-                _ => return Event::Stuck(self.system),
+                _ if self.shut_down(runtime, limit) => None,
+                _ => return Event::Stuck(self.system, limit),
             };
             let end = match exit {
                 Exit::Ended(end) => end,
@@ -363,10 +377,10 @@ impl Supervisor {
     }
 
     /// Returns true if the runtime shut down in time.
-    fn shut_down(&self, runtime: Runtime) -> bool {
+    fn shut_down(&self, runtime: Runtime, limit: Duration) -> bool {
         let started_at = self.shared.clock.now();
-        runtime.shutdown_timeout(SHUTDOWN_MAX);
-        self.shared.clock.now() - started_at < SHUTDOWN_MAX
+        runtime.shutdown_timeout(limit);
+        self.shared.clock.now() - started_at < limit
     }
 
     /// Sleeps before a restart. Returns false if a stop is requested meanwhile.
