@@ -38,7 +38,7 @@ fn wait_for_state(machine: &Machine, state: char) {
 #[test]
 #[ignore = "cargo xtask verify scenarios"]
 fn power_cut_loses_only_unsynced_writes() {
-    needs!(MACHINES, DISK, FAKETIME);
+    needs!(MACHINES, DISK);
     let machine = boot();
     // Another program's `sync` can save the write, so a loss in any attempt counts.
     eventually_blocking("the unsynced write is lost", || {
@@ -58,7 +58,7 @@ fn power_cut_loses_only_unsynced_writes() {
 #[test]
 #[ignore = "cargo xtask verify scenarios"]
 fn full_and_stalled_disks_outlast_a_power_cut_and_end_separately() {
-    needs!(MACHINES, DISK, FAKETIME);
+    needs!(MACHINES, DISK);
     let machine = boot();
     start_service(&machine, "sh -c 'while sleep 0.1; do echo >/var/lib/tick; done'");
     machine.begin(&DiskStall).unwrap();
@@ -82,7 +82,7 @@ fn full_and_stalled_disks_outlast_a_power_cut_and_end_separately() {
 #[test]
 #[ignore = "cargo xtask verify scenarios"]
 fn clock_shifts_add_up_and_move_only_the_wall_clock() {
-    needs!(MACHINES, DISK, FAKETIME, PATRONI);
+    needs!(MACHINES, DISK, PATRONI);
     let machine = boot();
     let program = "from time import *
 wall, mono = time(), monotonic()
@@ -106,7 +106,7 @@ while True:
 #[test]
 #[ignore = "cargo xtask verify scenarios"]
 fn service_stays_frozen_or_down_until_its_own_fault_ends() {
-    needs!(MACHINES, DISK, FAKETIME);
+    needs!(MACHINES, DISK);
     let machine = boot();
     start_service(&machine, "tail -f /dev/null");
     wait_for_state(&machine, 'S');
@@ -146,7 +146,7 @@ fn stall_until_killed(dir: &Path) {
 #[test]
 #[ignore = "cargo xtask verify scenarios"]
 fn killed_test_leaves_no_loop_device_or_cgroup() {
-    needs!(MACHINES, DISK, FAKETIME);
+    needs!(MACHINES, DISK);
     if let Some(dir) = env::var_os(CHILD_DIR) {
         return stall_until_killed(dir.as_ref());
     }

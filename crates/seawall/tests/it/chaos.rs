@@ -22,7 +22,7 @@ fn chaos(args: &[&str]) -> std::process::Output {
 
 #[test]
 fn short_seed_on_one_machine_keeps_the_data_safe() {
-    needs!(MACHINES, DISK, FAKETIME, NFTABLES, POSTGRES);
+    needs!(MACHINES, DISK, NFTABLES, POSTGRES);
     let dir = tempfile::tempdir().unwrap();
     let html = dir.path().join("chaos.html");
     // A stalled disk would block other tests' `sync`, and most actions copy the whole debug binary.

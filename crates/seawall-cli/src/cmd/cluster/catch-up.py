@@ -7,11 +7,11 @@ time and ignores a failure.
 
 import json
 import os
-import select
 import signal
 import ssl
 import sys
 import tempfile
+import time
 from http.client import HTTPSConnection
 from typing import IO, Any, NamedTuple
 
@@ -96,8 +96,7 @@ def catch_up(postgres: Table, standbys: list[Table]) -> None:
             with tempfile.TemporaryFile("w") as passfile:
                 follow(postgres, options, passfile)
                 while position(local).lsn < other.lsn:
-                    # time.sleep fails under libfaketime, which the drills use.
-                    select.select([], [], [], POLL_INTERVAL)
+                    time.sleep(POLL_INTERVAL)
         # Commits need only one standby that can follow.
         return
 

@@ -36,21 +36,11 @@ END
 
 # Makes services and logins obey the files in /srv/faults.
 install_faults() {
-    clock="LD_PRELOAD=$(faketime -m now printenv LD_PRELOAD) FAKETIME_TIMESTAMP_FILE=/srv/faults/clock"
-    clock="$clock FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_FORCE_MONOTONIC_FIX=0"
-    clock="$clock NO_FAKE_STAT=1 FAKE_UTIME=0 PYTHONUSERBASE=/etc/faketime"
-    # Their event loop fails under libfaketime.
-    clock="$clock FAKETIME_SKIP_CMDS=systemctl,systemd-run,journalctl"
+    gcc -shared -fPIC -O2 -Wall -Wextra -Werror -DOFFSET_FILE='"/srv/faults/clock"' -o etc/clock.so "$dir/clock.c"
+    clock=LD_PRELOAD=/etc/clock.so
     echo "SetEnv $clock" >>etc/ssh/sshd_config
 
-    modules=.$(PYTHONUSERBASE=/etc/faketime /usr/bin/python3 -m site --user-site || echo /etc/faketime)
-    mkdir -p "$modules" etc/systemd/system/service.d
-    # Under libfaketime 0.9.10, Python's sleep until a monotonic time fails with EINVAL.
-    cat >"$modules/usercustomize.py" <<END
-import select, time
-def sleep(seconds): select.select([], [], [], seconds)
-time.sleep = sleep
-END
+    mkdir -p etc/systemd/system/service.d
     cat >etc/systemd/system/service.d/faults.conf <<END
 [Service]
 Environment=$clock

@@ -1,7 +1,7 @@
 //! The faults of one machine. Any may overlap, also with an equal one, and they may end in any order.
 
-use std::fs::{self, Permissions};
-use std::io;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -17,7 +17,7 @@ pub enum MachineFault {
     Freeze(Processes),
     /// A start of this service waits, so that it stays down after a kill.
     BlockStart(&'static str),
-    /// Adds seconds to the wall clock of services and logins, within two seconds. The monotonic clock, the journal and
+    /// Adds seconds to the wall clock of services and logins. The monotonic clock, the journal and
     /// the times of files are not affected.
     ClockShift(i64),
     /// Writes that need space fail, except in `/var/log`.
@@ -121,13 +121,16 @@ pub(super) fn publish(host_dir: &Path, faults: &[MachineFault]) -> Result<(), Ri
     let write = || -> io::Result<()> {
         fs::create_dir_all(&dir)?;
         fs::set_permissions(&dir, Permissions::from_mode(0o755))?;
-        for (name, text) in [("clock", format!("{offset:+}\n")), ("blocked", blocked)] {
-            let next = dir.join("next");
-            fs::write(&next, text)?;
-            fs::set_permissions(&next, Permissions::from_mode(0o644))?;
-            fs::rename(next, dir.join(name))?;
-        }
-        Ok(())
+
+        // In place, because the processes have mapped it.
+        let mut clock = File::options().write(true).create(true).truncate(false).open(dir.join("clock"))?;
+        clock.write_all(&offset.to_ne_bytes())?;
+        clock.set_permissions(Permissions::from_mode(0o644))?;
+
+        let next = dir.join("next");
+        fs::write(&next, blocked)?;
+        fs::set_permissions(&next, Permissions::from_mode(0o644))?;
+        fs::rename(next, dir.join("blocked"))
     };
     write().map_err(RigError::io(format!("write to {}", dir.display())))
 }

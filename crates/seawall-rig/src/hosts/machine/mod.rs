@@ -21,7 +21,7 @@ use self::cgroups::Cgroups;
 use self::disk::Disk;
 pub use self::faults::MachineFault;
 use super::host::spawn;
-use super::program::{self, FAKETIME, NSPAWN, PATRONI, PGBACKREST, POSTGRES, SSHD};
+use super::program::{self, GCC, NSPAWN, PATRONI, PGBACKREST, POSTGRES, SSHD};
 use super::{Host, RigError, wait_until};
 use crate::fault::process::Process;
 
@@ -54,7 +54,9 @@ impl Machines {
 
     /// Boots a new machine that can have a [`MachineFault`]. Its files are in memory and go with it, except `/var/log`.
     pub fn boot_fallible(&self, host: &Host) -> Result<Machine, RigError> {
-        FAKETIME.find()?;
+        GCC.find()?;
+        fs::write(host.dir().join("clock.c"), include_str!("clock.c"))
+            .map_err(RigError::io("write clock.c"))?;
         self.boot_from(host, Some(Disk::create(&host.dir().join("disk"))?))
     }
 

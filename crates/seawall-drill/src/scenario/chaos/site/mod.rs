@@ -67,7 +67,7 @@ pub(in crate::scenario) struct Site<'a> {
     pub(in crate::scenario) dir: PathBuf,
     /// Removed hosts keep running.
     machines: RefCell<BTreeMap<String, Arc<Machine>>>,
-    /// Whether they can have faults, for which each needs a loop device and libfaketime.
+    /// Whether they can have faults, for which each needs a loop device and a preloaded clock.
     is_fallible: bool,
     pub(super) admin: Machines,
     services: Services,
