@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
 
 use serde::Deserialize;
 
@@ -11,8 +10,6 @@ use super::record::Outcome;
 use super::server::Server;
 use super::{Error, PgBackRest, Stage};
 
-/// The script through which the servers of `seawall cluster apply` run their `archive_command`.
-pub const ARCHIVE_WRAPPER: &str = "/etc/patroni/archive-push.sh";
 /// Polls for a reloaded configuration to take effect: at least 10 s.
 const RELOAD_POLLS_MAX: usize = 500;
 
@@ -54,10 +51,7 @@ impl State {
     }
 
     fn has(&self, settings: &[(&str, String); 3]) -> bool {
-        let wrapped = self.command.strip_prefix(&format!("/bin/sh {ARCHIVE_WRAPPER} "));
-        let command = wrapped.filter(|_| Path::new(ARCHIVE_WRAPPER).exists()).unwrap_or(&self.command);
-        let wanted = settings.each_ref().map(|(_, value)| value.as_str());
-        [self.mode.as_str(), command, self.timeout.as_str()] == wanted
+        [&self.mode, &self.command, &self.timeout] == settings.each_ref().map(|(_, value)| value)
     }
 }
 

@@ -84,14 +84,6 @@ fn keys_naming(name: &str, role: &Role, config: &str) -> Vec<String> {
 fn patroni_reloads(line: &Line) -> bool {
     let is_access_rule = line.value.starts_with("- host") || line.value.starts_with("- local");
     is_access_rule
-        || [
-            "token",
-            "username",
-            "password",
-            "archive_command",
-            "archive_timeout",
-            "recovery_conf",
-            "restore_command",
-        ]
-        .contains(&line.key.as_str())
+        || ["token", "username", "password", "archive_timeout", "recovery_conf", "restore_command"]
+            .contains(&line.key.as_str())
 }

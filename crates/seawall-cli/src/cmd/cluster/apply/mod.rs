@@ -4,7 +4,6 @@
 //! checks the files on all hosts, and `rollout` puts them into effect. Each host records what is left to do there
 //! (`host.sh`), so the same command continues after any interruption.
 
-mod archive_push;
 mod backups;
 mod binary;
 mod difference;

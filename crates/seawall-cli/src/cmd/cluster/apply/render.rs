@@ -11,7 +11,7 @@ use super::role::{
     Server, Unit,
 };
 use super::settings::{self, Settings};
-use super::{archive_push, source};
+use super::source;
 use crate::cmd::cluster::directory::{self, Manifest, Staging};
 use crate::cmd::cluster::{gate, host, members, patroni, yaml};
 use crate::config::{self, Config};
@@ -249,26 +249,22 @@ impl<'a> Draft<'a> {
         settings: &Settings,
     ) -> Result<(), Failure> {
         let name = format!("backup{suffix}.toml");
-        let config = if self.role.files.contains_key(&name) {
+        if self.role.files.contains_key(&name) {
             let config = self.add_config(&name, self.table(&name)?, settings)?;
             if ARCHIVE_KEYS.iter().any(|key| settings::get(&settings.table, key).is_some()) {
                 self.configure_archiving(file, &config)?;
             }
-            config
+            self.configure_recovery(file, &config)?;
         } else if settings::get(&settings.table, "backup.url").is_some() {
             let keys = patroni::backup_keys(&format!("{}{suffix}", patroni::SCOPE), data_dir)?;
             patroni::write_backup_config(&self.copy.join(&name), keys, self.host)?;
             self.role.files.insert(name.clone(), source::read_file(&self.copy.join(&name))?);
             let config = self.add_config(&name, self.table(&name)?, settings)?;
             self.configure_archiving(file, &config)?;
-            config
+            self.configure_recovery(file, &config)?;
         } else {
             return Ok(());
-        };
-        self.configure_recovery(file, &config)?;
-        let text = archive_push::configure(&self.text(file)?, &config.backup.postgres)?;
-        self.role.files.insert(file.to_owned(), text.into());
-        self.role.files.insert(archive_push::NAME.into(), archive_push::SCRIPT.into());
+        }
 
         let config = Kind::Database.path(&name);
         let name = format!("seawall-backup{suffix}.service");

@@ -155,11 +155,6 @@ fn archive_settings_reach_patroni() {
         let get = |key| crate::cmd::cluster::yaml::get(text, key).unwrap();
         assert_eq!(get("postgresql.parameters.archive_timeout"), "5");
         assert!(get("postgresql.recovery_conf.restore_command").contains("pgbackrest.conf other %f"));
-
-        let wrapper = seawall_backup::pgbackrest::ARCHIVE_WRAPPER;
-        let command = get("postgresql.parameters.archive_command");
-        assert!(command.starts_with(&format!("/bin/sh {wrapper} pgbackrest ")), "{command}");
-        assert!(host.roles[1].files.contains_key(wrapper));
     }
 }
 
