@@ -50,7 +50,3 @@ pub const STATE_DIR: &str = "backup";
 
 /// Receives the bytes done and the expected total.
 pub type Progress<'a> = &'a dyn Fn(u64, u64);
-
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}

@@ -12,11 +12,12 @@
 
 use std::io::{self, Read, Write};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
 use seawall_store::objects::{Location, Object, ObjectError, Objects, Upload};

@@ -15,11 +15,12 @@
 //! An ejection lasts 1 s, doubles each time the next connection is refused too, and ends at the first passing
 //! health check. It covers the seconds that health checks need to detect the failure.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::breaker::{self, Breaker, Permit, Transition};
 use seawall_policy::probe::{self, CheckResult, HealthChange};
 use seawall_policy::retry::Class;
@@ -365,7 +366,7 @@ impl Backend {
     }
 
     fn cold(&self) -> MutexGuard<'_, ColdState> {
-        self.cold.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cold.lock()
     }
 }
 

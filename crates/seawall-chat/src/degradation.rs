@@ -18,9 +18,10 @@
 //! Sending works at every level. The load shedder (`gateway::shedder`) acts independently, on the current load;
 //! where both cover a feature, the stricter one applies.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::admission::Admission;
 use seawall_net::degradation::{Controller, Report};
 use seawall_net::host::{Host, State};
@@ -202,7 +203,7 @@ impl Degradation {
     }
 
     fn lock(&self) -> MutexGuard<'_, Evaluator> {
-        self.0.evaluator.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.evaluator.lock()
     }
 
     fn apply(&self, evaluator: &mut Evaluator, now: Mono) {

@@ -22,8 +22,9 @@
 //! signals. So while ranking is degraded the ranker is probed, and a cache with almost no lookups counts as
 //! healthy.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use seawall_net::degradation::{Controller, Report};
 use seawall_net::host::State;
 use seawall_policy::Mono;
@@ -31,7 +32,7 @@ use seawall_policy::degradation::condition::{Signal, Value};
 use seawall_policy::degradation::{Core, Policy, UnknownLevel};
 use tokio::sync::watch;
 
-use crate::{lock, send_if_changed};
+use crate::send_if_changed;
 
 /// TTL multiplier for `cache-ttl=4x`.
 const TTL_MULTIPLIER: u32 = 4;
@@ -165,7 +166,7 @@ impl Degradation {
 
     /// Evaluates the signals once. Takes effect before it returns.
     pub fn step(&self, now: Mono, signals: Signals) {
-        let mut guard = lock(&self.0.core);
+        let mut guard = self.0.core.lock();
         guard.1 = signals;
         self.apply(&mut guard, now);
     }
@@ -173,12 +174,12 @@ impl Degradation {
     /// Restarts the grace period of levels that have one. Call it for deliberate actions that look like
     /// failures, such as clearing the cache.
     pub fn restart_grace(&self, now: Mono) {
-        lock(&self.0.core).0.restart_grace(now);
+        self.0.core.lock().0.restart_grace(now);
     }
 
     /// Ends every level that is not pinned, without its hold time. A level whose cause persists starts again.
     pub fn reset(&self, now: Mono) {
-        let mut guard = lock(&self.0.core);
+        let mut guard = self.0.core.lock();
         if guard.0.pinned_level().is_none() {
             *guard = (Core::new(self.0.policy.clone(), now), Signals::default());
             self.apply(&mut guard, now);
@@ -191,7 +192,7 @@ impl Degradation {
     /// # Errors
     /// The level does not exist. The error lists the valid levels.
     pub fn pin(&self, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
-        let mut guard = lock(&self.0.core);
+        let mut guard = self.0.core.lock();
         guard.0.pin_level(level)?;
         self.apply(&mut guard, now);
         Ok(())
@@ -200,13 +201,13 @@ impl Degradation {
     /// Returns the status of every level.
     #[must_use]
     pub fn report(&self) -> Report {
-        Report::from(&lock(&self.0.core).0)
+        Report::from(&self.0.core.lock().0)
     }
 
     /// Returns the `/-/ready` state for a process that is otherwise ready.
     #[must_use]
     pub fn state(&self) -> State {
-        let guard = lock(&self.0.core);
+        let guard = self.0.core.lock();
         let describe = |level: &seawall_policy::degradation::Level| {
             format!("level {}, {}: {}", level.level, level.name, level.effects.join(", "))
         };

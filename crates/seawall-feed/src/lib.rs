@@ -49,7 +49,7 @@ mod text;
 pub mod time;
 pub mod warming;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_cluster::ownership::{Ownership, Settings};
@@ -373,9 +373,4 @@ fn publish_state(
 /// Wakes the receivers only if the value differs from the current one.
 fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
     sender.send_if_modified(|current| std::mem::replace(current, value) != *current);
-}
-
-/// Locks a mutex, ignoring poisoning.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

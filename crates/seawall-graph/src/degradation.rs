@@ -24,10 +24,11 @@
 
 use std::future::Future;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::degradation::{Controller, Report};
 use seawall_net::host::State;
 use seawall_net::tasks::Tasks;
@@ -159,7 +160,7 @@ impl ShardHealth {
     }
 
     fn policy_state(&self) -> MutexGuard<'_, PolicyState> {
-        self.policy_state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.policy_state.lock()
     }
 }
 
@@ -208,7 +209,7 @@ impl Degradation {
     }
 
     fn problems(&self) -> MutexGuard<'_, [Option<&'static str>; 2]> {
-        self.0.problems.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.problems.lock()
     }
 
     /// Records whether a shard's change stream can be read. Idempotent.

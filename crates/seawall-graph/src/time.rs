@@ -4,8 +4,7 @@
 //! microseconds, so associations added within one second keep their order; ids are random and cannot break
 //! the tie.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Wall};
 use serde::{Deserialize, Serialize};
 
@@ -75,7 +74,7 @@ pub(crate) struct TimeSource(Mutex<Time>);
 
 impl TimeSource {
     pub(crate) fn next(&self, clock: &dyn Clock) -> Time {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         *last = successor(*last, clock.wall());
         *last
     }

@@ -14,7 +14,8 @@
 //! until one maps to that shard; the others go to a short spare queue per shard and are used first.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::codes::Codes;
 use crate::name::Name;
@@ -171,7 +172,7 @@ impl Allocator {
     }
 
     fn state(&self) -> MutexGuard<'_, AllocatorState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -212,7 +213,7 @@ mod tests {
         }
 
         async fn lease(&self, shard: u32) -> Result<Block, Infallible> {
-            let mut counters = self.0.lock().unwrap();
+            let mut counters = self.0.lock();
             let next = counters[shard as usize];
             counters[shard as usize] += self.1;
             Ok(Block { counter: shard, next, end: next + self.1 })
@@ -274,7 +275,7 @@ mod tests {
             names.insert(allocator.allocate(Some(i % 2), |s| counters.lease(s)).await.unwrap());
         }
         assert_eq!(names.len(), 90);
-        let leased = counters.0.lock().unwrap().iter().sum::<u64>();
+        let leased = counters.0.lock().iter().sum::<u64>();
         assert!(leased <= 200, "{leased} ids leased for 90 codes");
     }
 

@@ -17,9 +17,10 @@
 //! prefer one that can reach it. It still serves the requests that it gets.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use seawall_net::host::State;
 use tokio::sync::watch;
 
@@ -123,7 +124,7 @@ impl Degradation {
         let degradation = self.clone();
         move |problem| {
             degradation.update(|_| {
-                *degradation.0.redis_problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+                *degradation.0.redis_problem.lock() = problem;
                 // Degraded counts as ready, which a process that is still starting is not.
                 !matches!(*degradation.0.state.borrow(), State::Starting(_))
             });
@@ -158,10 +159,10 @@ impl Degradation {
     }
 
     fn update(&self, apply: impl FnOnce(&mut BTreeSet<(Capability, u32)>) -> bool) -> bool {
-        let mut lost = self.0.lost.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lost = self.0.lost.lock();
         let changed = apply(&mut lost);
         if changed {
-            let redis_problem = self.0.redis_problem.lock().unwrap_or_else(PoisonError::into_inner);
+            let redis_problem = self.0.redis_problem.lock();
             self.0.state.send_replace(readiness(&lost, redis_problem.as_deref()));
         }
         changed

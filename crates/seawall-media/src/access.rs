@@ -5,7 +5,7 @@
 //! A clone of a directory with SQLite shards has the same generation, so only one directory deletes.
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::host::chain;
@@ -54,7 +54,7 @@ pub(crate) struct Access {
     poll_interval: Duration,
     /// Whether a store without a claim may still be in use.
     distrusts_absence: bool,
-    last: std::sync::Mutex<Option<(Permission, Mono)>>,
+    last: parking_lot::Mutex<Option<(Permission, Mono)>>,
     blocked: Gauge,
     clock: Arc<dyn Clock>,
 }
@@ -81,7 +81,7 @@ impl Access {
 
     /// As of the last renewal; `None` before the first.
     pub(crate) fn last(&self) -> Option<Permission> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone().map(|(permission, _)| permission)
+        self.last.lock().clone().map(|(permission, _)| permission)
     }
 
     /// Renews the claim if it is older than `age_max`. After a refusal, asks again only at the claim's poll interval.
@@ -113,8 +113,7 @@ impl Access {
             }
         }
         self.blocked.set(i64::from(permission != Permission::Full));
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some((permission.clone(), self.clock.now()));
+        *self.last.lock() = Some((permission.clone(), self.clock.now()));
         Ok(permission)
     }
 
@@ -130,7 +129,7 @@ impl Access {
     }
 
     fn recent(&self, age_max: Duration) -> Option<Permission> {
-        let (permission, at) = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let (permission, at) = self.last.lock().clone()?;
         let age_max = if permission == Permission::Full { age_max } else { self.poll_interval };
         (self.clock.now().since(at) < age_max).then_some(permission)
     }

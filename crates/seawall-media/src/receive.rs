@@ -3,7 +3,7 @@
 //! A request holds one file at a time. It reserves memory as its bytes arrive, not by its `Content-Length`, so a slow
 //! client holds only what it has sent.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, HttpBody};
@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, StreamExt, stream};
 use http::HeaderMap;
 use http::header::{CONTENT_TYPE, EXPECT};
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use tokio::sync::Semaphore;
 
@@ -78,10 +79,6 @@ pub fn is_multipart(headers: &HeaderMap) -> bool {
 
 fn content_type(headers: &HeaderMap) -> &str {
     headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default()
-}
-
-fn lock(reservation: &Mutex<Reservation>) -> MutexGuard<'_, Reservation> {
-    reservation.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Media {
@@ -156,7 +153,7 @@ impl Media {
             // The parser would otherwise read ahead for as long as chunks are ready.
             tokio::task::yield_now().await;
             let chunk = chunk.map_err(|_| Error::Malformed)?;
-            self.reserve(&mut lock(&reservation), chunk.len(), part_max).map(|()| chunk)
+            self.reserve(&mut reservation.lock(), chunk.len(), part_max).map(|()| chunk)
         });
         let mut form = multer::Multipart::new(metered, boundary.ok_or(Error::Malformed)?);
         let (mut received, mut text_bytes) = (Received::default(), 0);
@@ -173,7 +170,7 @@ impl Media {
                 Some(name) => {
                     let (key, file) = self.store(expected.owner, expected.purpose, &name, bytes).await?;
                     received.files.push((field, key, file));
-                    lock(&reservation).clear();
+                    reservation.lock().clear();
                 }
                 None if text_bytes + bytes.len() > expected.text_bytes_max => {
                     return Err(Error::TooLarge(self.config.size_max()));

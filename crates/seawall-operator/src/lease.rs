@@ -5,11 +5,12 @@
 //! which covers a session that is destroyed before its TTL. A call that is already on its way can still arrive late:
 //! [`Records`](crate::Records) fences its writes against that.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::host::Host;
 use seawall_policy::Mono;
 use serde_json::{Value, json};
@@ -120,7 +121,7 @@ impl Lease {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 
     fn current(&self) -> Option<MutexGuard<'_, State>> {

@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::lookup::Owner;
 use crate::machine::{Effects, Machine, Topic};
@@ -25,7 +27,7 @@ struct Index {
 
 impl Addresses {
     pub(crate) fn owner(&self, state: &State, address: IpAddr) -> Option<Owner> {
-        let mut index = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.0.lock();
         let machine = state.machine();
         let index = index.get_or_insert_with(|| Index::new(&machine));
         let holders = index.by_address.range((address, Holder::default())..);
@@ -36,7 +38,7 @@ impl Addresses {
     }
 
     pub(crate) fn record(&self, state: &State, effects: &Effects) {
-        let mut index = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.0.lock();
         index.take_if(|_| effects.restored);
         let Some(index) = index.as_mut() else { return };
         let machine = state.machine();

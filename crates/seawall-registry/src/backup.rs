@@ -9,7 +9,7 @@
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -63,7 +63,7 @@ impl Registry {
             self.tasks.blocking(check).await.map_err(|panicked| RegistryError::Invalid(panicked.0))?;
         let (voters, state) = checked.map_err(|error| RegistryError::InvalidSnapshot(chain(&error)))?;
         let keeps_tokens = self.can_spare(&[TOKENS], "Restores of a registry with tokens").await?;
-        let id = uuid(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
+        let id = uuid(&mut self.rng.lock());
         let mut chunks = 0;
         for chunk in state.chunks(RESTORE_CHUNK_BYTES) {
             let part = Command::RestorePart { id: id.clone(), sequence: chunks, bytes: chunk.to_vec() };

@@ -1,8 +1,8 @@
 //! Tells background tasks which services and checks have changed, so that they never scan the catalog for it.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::machine::Effects;
@@ -33,7 +33,7 @@ impl ChangeFeed {
 
     /// Takes the unread changes, which may be none.
     pub fn take(&self) -> Changes {
-        std::mem::take(&mut self.unread.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.unread.lock())
     }
 
     /// Waits for changes and takes them. Cancelling loses none.
@@ -51,7 +51,7 @@ impl ChangeFeed {
         if !effects.restored && effects.services.is_empty() && effects.checks.is_empty() {
             return;
         }
-        let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unread = self.unread.lock();
         if effects.restored || unread.services.len() + unread.checks.len() > IDS_MAX {
             *unread = Changes { everything: true, ..Changes::default() };
         } else if !unread.everything {

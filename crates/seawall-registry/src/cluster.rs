@@ -5,8 +5,8 @@
 //! Only the leader tracks leases (TTL deadlines), because 10,000 no-op heartbeats a second do not belong in
 //! the log. Heartbeats are therefore sent to the leader as a [`ForwardedRequest`].
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -161,7 +161,7 @@ impl Registry {
     /// a follower receives no heartbeats and its leases are stale.
     pub(crate) fn sync_leadership(&self) -> bool {
         let Some(term) = self.log.node.leader_term() else { return false };
-        let mut lease_term = self.lease_term.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lease_term = self.lease_term.lock();
         if *lease_term != term {
             let now = self.now();
             self.state.leases().reset_all(&self.state.machine(), now);

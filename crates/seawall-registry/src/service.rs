@@ -1,9 +1,10 @@
 //! The registry's operations, independent of HTTP and storage.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use seawall_policy::inflight::Full;
@@ -319,7 +320,7 @@ impl Registry {
     /// Adds up to 1/16 of jitter, so clients that arrived together do not return together.
     #[must_use]
     pub fn jittered(&self, wait: Duration) -> Duration {
-        let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rng = self.rng.lock();
         wait + (wait / JITTER_DIVISOR).mul_f64(rng.unit())
     }
 

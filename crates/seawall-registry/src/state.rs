@@ -1,7 +1,8 @@
 //! The state that the Raft log updates: the state machine, its leases and its watchers.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use seawall_policy::Clock;
 
 use crate::changes::ChangeFeed;
@@ -38,7 +39,7 @@ impl State {
         // Lock the leases first, so a KV lock never appears free before its lock delay has begun.
         let mut leases = self.leases();
         let last = {
-            let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
+            let mut machine = self.machine.write();
             let mut indexes = self.indexes_mut();
             for (index, command) in commands {
                 let (reply, effects) = machine.apply(*index, command);
@@ -67,7 +68,7 @@ impl State {
     pub fn replace(&self, machine: Machine) {
         let index = machine.index();
         {
-            let mut current = self.machine.write().unwrap_or_else(PoisonError::into_inner);
+            let mut current = self.machine.write();
             (*current, *self.indexes_mut()) = (machine, TopicIndexes::default());
         }
         self.reset_leases();
@@ -78,7 +79,7 @@ impl State {
     /// [`Machine::index_of`], but cheap for a topic that was queried before. `machine` is the guard from
     /// [`State::machine`].
     pub fn index_of(&self, machine: &RwLockReadGuard<'_, Machine>, topic: &Topic) -> u64 {
-        let known = self.indexes.read().unwrap_or_else(PoisonError::into_inner).get(machine, topic);
+        let known = self.indexes.read().get(machine, topic);
         known.unwrap_or_else(|| {
             let index = machine.index_of(topic);
             self.indexes_mut().insert(machine, topic, index);
@@ -87,19 +88,19 @@ impl State {
     }
 
     fn indexes_mut(&self) -> RwLockWriteGuard<'_, TopicIndexes> {
-        self.indexes.write().unwrap_or_else(PoisonError::into_inner)
+        self.indexes.write()
     }
 
     /// Follows the changes to services and checks until the feed is dropped.
     pub fn follow(&self) -> Arc<ChangeFeed> {
         let feed = Arc::new(ChangeFeed::new());
-        self.feeds.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&feed));
+        self.feeds.lock().push(Arc::downgrade(&feed));
         feed
     }
 
     fn publish(&self, effects: &Effects) {
         self.addresses.record(self, effects);
-        let mut feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut feeds = self.feeds.lock();
         feeds.retain(|feed| feed.upgrade().inspect(|feed| feed.record(effects)).is_some());
     }
 
@@ -110,12 +111,12 @@ impl State {
 
     /// Read-locks the state machine. Never hold it across an await, or while calling [`State::leases`].
     pub fn machine(&self) -> RwLockReadGuard<'_, Machine> {
-        self.machine.read().unwrap_or_else(PoisonError::into_inner)
+        self.machine.read()
     }
 
     /// Locks the leases. Lock order: leases, then the machine.
     pub fn leases(&self) -> MutexGuard<'_, Leases> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leases.lock()
     }
 }
 

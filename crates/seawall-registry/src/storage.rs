@@ -7,9 +7,10 @@
 //! added as in JSON, but binary values avoid base64, which costs a third more space and CPU on every node.
 
 use std::io::{BufWriter, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use seawall_consensus::message::Rejection;
 use seawall_consensus::node::{IncomingCall, Pending};
 use seawall_consensus::recovery::is_empty;
@@ -112,7 +113,7 @@ impl RaftLog {
         let Some(withheld) = self.withheld.as_ref().filter(|_| self.withholds_all || is_drill_key()) else {
             return Ok(Proposal(Some(self.node.submit(encode(command)).map_err(RequestError::from)?)));
         };
-        let mut withheld = withheld.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut withheld = withheld.lock();
         withheld.push(encode(command));
         if withheld.len() > WITHHELD_MAX {
             withheld.drain(..).for_each(|command| drop(self.node.submit(command)));

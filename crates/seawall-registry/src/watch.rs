@@ -5,8 +5,9 @@
 //! there are.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::inflight::{Full, Limit, OwnedPermit};
 use tokio::sync::watch;
 
@@ -101,7 +102,7 @@ impl WatchHub {
     }
 
     fn topics(&self) -> MutexGuard<'_, Topics> {
-        self.topics.lock().unwrap_or_else(PoisonError::into_inner)
+        self.topics.lock()
     }
 }
 

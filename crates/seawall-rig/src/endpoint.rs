@@ -5,10 +5,11 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustls::ClientConfig;
 use seawall_net::tls::{ClientOptions, client_config};
 use seawall_net::transport::Connector;
@@ -177,7 +178,7 @@ impl Endpoint {
     }
 
     fn preference(&self) -> MutexGuard<'_, VecDeque<(usize, bool)>> {
-        self.selection.preference.lock().unwrap_or_else(PoisonError::into_inner)
+        self.selection.preference.lock()
     }
 
     /// Connects within `timeout`, including the TLS handshake.

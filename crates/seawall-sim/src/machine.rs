@@ -1,9 +1,10 @@
 //! Wraps the registry's state machine to check that all nodes reach the same state.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use seawall_consensus::{Failpoint, SnapshotWriter, StateMachine};
 use seawall_registry::machine::{Command, Reply};
 use seawall_registry::state::State;
@@ -52,7 +53,7 @@ pub(crate) struct Fingerprints(Arc<Mutex<BTreeMap<u64, u64>>>);
 impl Fingerprints {
     /// Records a fingerprint. Returns false if another node had a different one at `index`.
     fn record(&self, index: u64, fingerprint: u64) -> bool {
-        let mut fingerprints = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fingerprints = self.0.lock();
         *fingerprints.entry(index).or_insert(fingerprint) == fingerprint
     }
 }

@@ -10,8 +10,8 @@ use seawall_store::objects::Location;
 
 use super::FailureLog;
 use super::series::Shared;
+use crate::Error;
 use crate::catalog::{Manifest, Series};
-use crate::{Error, lock};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the head object is written while there are changes.
@@ -60,7 +60,7 @@ impl Keeper<'_> {
     fn step(&mut self, is_last: bool) -> Result<bool, Error> {
         let Shared { context, repository, term, .. } = self.shared;
         let now = context.clock.now();
-        let head = *lock(&self.shared.head);
+        let head = *self.shared.head.lock();
         let due_head = head.filter(|head| is_last || self.is_head_due(head.checkpoint, now));
 
         // Reading a directory costs nothing.
@@ -92,11 +92,11 @@ impl Keeper<'_> {
     }
 
     fn has_snapshot(&self) -> Result<bool, Error> {
-        let Some(key) = lock(&self.shared.newest_manifest).clone() else { return Ok(true) };
+        let Some(key) = self.shared.newest_manifest.lock().clone() else { return Ok(true) };
         match self.shared.repository.get::<Manifest>(&key) {
             Ok(Some(_)) => Ok(true),
             // Pruning may have deleted it in favour of one that was stored since.
-            Ok(None) | Err(Error::Damaged { .. }) => Ok(*lock(&self.shared.newest_manifest) != Some(key)),
+            Ok(None) | Err(Error::Damaged { .. }) => Ok(*self.shared.newest_manifest.lock() != Some(key)),
             Err(error) => Err(error),
         }
     }

@@ -10,7 +10,7 @@ use super::{Context, catch_panic, spawn};
 use crate::catalog::{Target, VERIFIED, Verified};
 use crate::metrics::SourceMetrics;
 use crate::verify::Extent;
-use crate::{Error, Repository, STATE_DIR, lock};
+use crate::{Error, Repository, STATE_DIR};
 
 /// The longest time between rounds, and so before a failed test restore is repeated.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(3600);
@@ -43,7 +43,7 @@ fn run(context: &Context, repository: &Repository, metrics: &SourceMetrics) {
 
     let mut due = context.clock.now();
     while context.stop.sleep(POLL_INTERVAL) {
-        let series = lock(&context.series).clone();
+        let series = context.series.lock().clone();
         let Some(series) = series.filter(|_| context.clock.now() >= due) else { continue };
 
         if let Err(error) = catch_panic(|| verify_if_due(context, repository, metrics, verifies)) {

@@ -23,12 +23,13 @@ mod upload;
 use std::fs::{self, File};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{self, Receiver};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use seawall_net::host::{Failpoints, chain};
 use seawall_net::tasks::panic_text;
 use seawall_policy::Clock;
@@ -226,19 +227,19 @@ struct Stop {
 
 impl Stop {
     fn request(&self) {
-        *self.is_requested.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.is_requested.lock() = true;
         self.changed.notify_all();
     }
 
     fn is_requested(&self) -> bool {
-        *crate::lock(&self.is_requested)
+        *self.is_requested.lock()
     }
 
     /// Returns false, without waiting further, once a stop is requested.
     fn sleep(&self, time: Duration) -> bool {
-        let is_requested = self.is_requested.lock().unwrap_or_else(PoisonError::into_inner);
-        let woken = self.changed.wait_timeout_while(is_requested, time, |is_requested| !*is_requested);
-        !*woken.unwrap_or_else(PoisonError::into_inner).0
+        let mut is_requested = self.is_requested.lock();
+        self.changed.wait_while_for(&mut is_requested, |is_requested| !*is_requested, time);
+        !*is_requested
     }
 }
 

@@ -1,10 +1,11 @@
 //! One series: a first snapshot, then a checkpoint at every tick.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use seawall_net::host::chain;
 
 use super::schedule::Schedule;
@@ -18,7 +19,7 @@ use crate::format::Checkpoint;
 use crate::metrics::SourceMetrics;
 use crate::ownership::Term;
 use crate::snapshot::Placement;
-use crate::{Error, Repository, STATE_DIR, lock};
+use crate::{Error, Repository, STATE_DIR};
 
 /// Half of the second that a loss may cost. The other half is for the upload.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
@@ -73,7 +74,7 @@ pub(super) fn run(
     };
     let result = shared.start_file_backup().and_then(|()| catch_panic(|| shared.archive()));
 
-    *lock(&context.series) = None;
+    *context.series.lock() = None;
     shared.ended.request();
     if let Err(error) = join(keeper) {
         metrics.archived.clear();
@@ -136,7 +137,7 @@ impl Shared {
             }
 
             // While uploads are behind, a snapshot would only delay them further.
-            let keeps_up = spool.is_short() && lock(&self.head).is_some();
+            let keeps_up = spool.is_short() && self.head.lock().is_some();
             let wants_snapshot = !is_last && keeps_up && schedule.is_due(context, last.number);
             let mut snapshot = None;
             let (time, changes) = spool.append(|sink| {
@@ -173,9 +174,9 @@ impl Shared {
 
     fn upload(&self, first: Checkpoint, queued: &Receiver<Tick>) {
         tracing::info!(to = %self.repository.location(), series = first.series, "archiving");
-        *lock(&self.context.series) = Some(first.series.clone());
+        *self.context.series.lock() = Some(first.series.clone());
         let on_uploaded = |checkpoint: &Checkpoint| {
-            *lock(&self.head) = Some(Head { checkpoint: checkpoint.number, time: checkpoint.time });
+            *self.head.lock() = Some(Head { checkpoint: checkpoint.number, time: checkpoint.time });
             if !self.is_unconfirmed.load(Ordering::Relaxed) {
                 self.metrics.archived.set(checkpoint.time);
             }
@@ -199,7 +200,7 @@ impl Shared {
             let stored =
                 repository.store_snapshot(snapshot, checkpoint, placement, &config_files, &|_, _| ());
             let manifest = stored.inspect_err(|_| _ = metrics.snapshot_failures.inc())?;
-            *lock(&newest) = Some(manifest.own_key());
+            *newest.lock() = Some(manifest.own_key());
             metrics.snapshot.set(manifest.time);
             tracing::info!(id = manifest.id, bytes = manifest.stored_bytes, "snapshot stored");
             Ok(())
@@ -213,7 +214,7 @@ impl Shared {
         let metrics = self.metrics.clone();
         let newest = self.newest_manifest.clone();
         let ended = self.ended.clone();
-        let has_snapshot = move || lock(&newest).is_some();
+        let has_snapshot = move || newest.lock().is_some();
         spawn("backup-files", move || {
             while !has_snapshot() && ended.sleep(CHECKPOINT_INTERVAL) {}
             if has_snapshot() {

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_store::archive::{Follower, Pages, ReadError};
 
 use super::listing::Stamp;
@@ -89,7 +90,7 @@ impl Background {
     /// Bounds the WAL growth that `pages` cause.
     pub(super) fn watch(&self, name: &str, pages: Pages) -> Arc<Outgoing> {
         let outgoing = Arc::new(Outgoing::new(self.shared.data.join(name), pages));
-        lock(&self.shared.outgoing).push(Arc::downgrade(&outgoing));
+        self.shared.outgoing.lock().push(Arc::downgrade(&outgoing));
         outgoing
     }
 
@@ -113,14 +114,14 @@ impl Drop for Background {
 
 impl Shared {
     fn databases(&self) -> MutexGuard<'_, Databases> {
-        let _turn = lock(&self.queue);
-        lock(&self.databases)
+        let _turn = self.queue.lock();
+        self.databases.lock()
     }
 
     /// Returns whether anything is being written or sent.
     fn step(&self) -> bool {
         let outgoing = {
-            let mut all = lock(&self.outgoing);
+            let mut all = self.outgoing.lock();
             all.retain(|outgoing| outgoing.strong_count() > 0);
             all.clone()
         };
@@ -131,8 +132,4 @@ impl Shared {
         let active = names.iter().filter(|name| self.databases().maintain(name)).count();
         active + outgoing.len() > 0
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,11 +4,10 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use seawall_store::archive::Pages;
 
-use super::background::lock;
 use super::{CaptureError, Limits};
 use crate::sink::{Sink, WRITE_MAX};
 
@@ -46,7 +45,7 @@ impl Outgoing {
 
     fn read(&self, buffer: &mut Vec<u8>) -> Result<Option<u64>, CaptureError> {
         let too_slow = |source| CaptureError::TooSlow { path: self.path.clone(), source };
-        match &mut *lock(&self.source) {
+        match &mut *self.source.lock() {
             Source::Live(pages) => pages.read(buffer, WRITE_MAX).map_err(CaptureError::read(&self.path)),
             Source::Copy(copy) => read_record(copy, buffer).map_err(too_slow),
             Source::Failed(error) => Err(error.take().map_or(CaptureError::Failed, too_slow)),
@@ -56,7 +55,7 @@ impl Outgoing {
     /// Stops using the live database if its WAL has grown past the limit. If no copy can be made, the sender fails:
     /// writers come first.
     pub(super) fn enforce(&self, limits: &Limits, data: &Path) {
-        let mut source = lock(&self.source);
+        let mut source = self.source.lock();
         let Source::Live(pages) = &mut *source else { return };
         if pages.wal_growth().is_ok_and(|bytes| bytes > limits.wal_growth_max) {
             tracing::debug!(file = %self.path.display(), "backup is slower than the writes; making a temporary copy");

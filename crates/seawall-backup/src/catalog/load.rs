@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{Catalog, Hold, Manifest, Segment, Series, VERIFIED};
 use crate::ownership::Note;
-use crate::{Error, Repository, lock};
+use crate::{Error, Repository};
 
 /// The JSON objects of the last listing, by key and ETag. Reading them all again would take hundreds of requests.
 pub(crate) type DocumentCache = BTreeMap<(String, String), Value>;
@@ -51,7 +51,7 @@ impl Repository {
 
         // Each object is read before the listing of what it refers to, which was written before it.
         let objects = self.list("")?;
-        lock(&self.documents).retain(|(key, etag), _| {
+        self.documents.lock().retain(|(key, etag), _| {
             let found = objects.binary_search_by(|object| object.key.cmp(key));
             found.is_ok_and(|index| objects[index].etag.as_ref() == Some(etag))
         });
@@ -109,11 +109,11 @@ impl Repository {
     fn get_cached(&self, object: &Object) -> Result<Option<Value>, Error> {
         let Some(etag) = object.etag.clone() else { return self.get(&object.key) };
         let version = (object.key.clone(), etag);
-        if let Some(json) = lock(&self.documents).get(&version) {
+        if let Some(json) = self.documents.lock().get(&version) {
             return Ok(Some(json.clone()));
         }
         let json = self.get::<Value>(&object.key)?;
-        lock(&self.documents).extend(json.clone().map(|json| (version, json)));
+        self.documents.lock().extend(json.clone().map(|json| (version, json)));
         Ok(json)
     }
 }

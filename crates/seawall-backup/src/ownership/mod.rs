@@ -12,9 +12,9 @@ mod term;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use seawall_net::host::Failpoints;
 use seawall_store::claim::{self, Access, Claim, ClaimError, DataDir};
 use seawall_store::installation::{Engine, Identity, Installation, Record, Relation};

@@ -6,13 +6,13 @@
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Note;
 use crate::format::{decode_document, encode_document};
-use crate::{Error, STATE_DIR, lock};
+use crate::{Error, STATE_DIR};
 
 /// One sector, overwritten in place: that is atomic, and needs no free space.
 const FILE_BYTES: usize = 512;
@@ -79,11 +79,11 @@ impl PositionFile {
     }
 
     pub(super) fn get(&self) -> Position {
-        lock(&self.position).clone()
+        self.position.lock().clone()
     }
 
     pub(super) fn change(&self, change: impl FnOnce(&mut Position)) -> Result<(), Error> {
-        let mut position = lock(&self.position);
+        let mut position = self.position.lock();
         change(&mut position);
         let mut bytes = encode_document(&*position);
         bytes.resize(FILE_BYTES, b' ');

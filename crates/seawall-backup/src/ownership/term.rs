@@ -1,8 +1,8 @@
 //! The right to write one series.
 
 use std::path::PathBuf;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono};
 use seawall_store::claim::Claim;
 
@@ -10,7 +10,7 @@ use super::elapsed::Elapsed;
 use super::position::PositionFile;
 use super::{Note, shared_store};
 use crate::catalog::Head;
-use crate::{Error, Repository, lock};
+use crate::{Error, Repository};
 
 /// Lasts until another term begins. Dropping it does not release the claim, so no other copy gets in between two series.
 pub(crate) struct Term {
@@ -55,17 +55,17 @@ impl Term {
             note.renewals = position.renewals;
         })?;
         self.position.sync()?;
-        Ok(repository.block_on(lock(&self.claim).update(serde_json::json!(note)))?)
+        Ok(repository.block_on(self.claim.lock().update(serde_json::json!(note)))?)
     }
 
     /// Reads the claim.
     pub(crate) fn is_current(&self, repository: &Repository) -> Result<bool, Error> {
-        let mut claim = lock(&self.claim);
+        let mut claim = self.claim.lock();
         repository.block_on(claim.read())?;
         Ok(claim.is_held())
     }
 
     pub(crate) fn release(&self, repository: &Repository) -> Result<(), Error> {
-        Ok(repository.block_on(lock(&self.claim).release())?)
+        Ok(repository.block_on(self.claim.lock().release())?)
     }
 }

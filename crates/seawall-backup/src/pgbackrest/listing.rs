@@ -3,14 +3,13 @@
 //! The server itself shows within a minute that the repository is unreachable or emptied, because its WAL is no longer
 //! archived. Only what another server does there, such as a take-over, waits for the next listing.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use seawall_policy::Mono;
 use seawall_store::claim::RENEW_INTERVAL;
 
 use super::Info;
-use crate::lock;
 
 pub(super) struct Listing {
     age_max: Duration,
@@ -33,22 +32,22 @@ impl Listing {
     /// `None` if the repository has to be listed again.
     pub(super) fn recent(&self, timeline: u32, now: Mono) -> Option<Info> {
         let is_recent = |last: &&Listed| last.timeline == timeline && now.since(last.at) < self.age_max;
-        lock(&self.last).as_ref().filter(is_recent).map(|last| last.info.clone())
+        self.last.lock().as_ref().filter(is_recent).map(|last| last.info.clone())
     }
 
     /// The last listing on `timeline`, of any age.
     pub(super) fn last(&self, timeline: u32) -> Option<Info> {
-        lock(&self.last).as_ref().filter(|last| last.timeline == timeline).map(|last| last.info.clone())
+        self.last.lock().as_ref().filter(|last| last.timeline == timeline).map(|last| last.info.clone())
     }
 
     /// A listing that lacks the server's timeline, as just after a promotion, is about to be outdated.
     pub(super) fn store(&self, info: &Info, timeline: u32, now: Mono) {
-        *lock(&self.last) =
+        *self.last.lock() =
             (info.timeline >= timeline).then(|| Listed { info: info.clone(), at: now, timeline });
     }
 
     pub(super) fn forget(&self) {
-        *lock(&self.last) = None;
+        *self.last.lock() = None;
     }
 }
 

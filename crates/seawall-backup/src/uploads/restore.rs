@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use seawall_net::host::chain;
 use seawall_store::installation::{Engine, Installation, Record};
 use seawall_store::objects::Location;
@@ -87,7 +87,7 @@ impl Uploads {
     pub fn refill(&self, system: &str) -> Result<Report, Error> {
         // The system's start and the archiver would otherwise download every file twice.
         static RUNNING: Mutex<()> = Mutex::new(());
-        let _running = crate::lock(&RUNNING);
+        let _running = RUNNING.lock();
         self.restore(system, false)
     }
 

@@ -1,10 +1,11 @@
 //! The responses to HTTP-01 (RFC 8555 §8.3) and TLS-ALPN-01 (RFC 8737) challenges.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use http::StatusCode;
 use instant_acme::KeyAuthorization;
+use parking_lot::{Mutex, MutexGuard};
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use seawall_net::tls::{Certificate, Certificates};
 use seawall_proxy::{Reply, Request};
@@ -30,7 +31,7 @@ impl HttpTokens {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,10 +2,11 @@
 //! operators' drains.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::host::Host;
 use seawall_policy::Mono;
 use tokio::sync::Notify;
@@ -69,7 +70,7 @@ impl Steering {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Takes effect before it returns.

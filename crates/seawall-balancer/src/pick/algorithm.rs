@@ -1,8 +1,8 @@
 //! The balancing algorithms: each chooses among the candidates that [`super::pick`] has found eligible.
 
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use seawall_policy::Rng;
 use seawall_policy::placement::maglev::{self, Maglev};
 use seawall_policy::placement::ring::{self, Bound, Ring};
@@ -110,7 +110,7 @@ fn round_robin(
     candidates: &[Candidate],
     takes_part: impl Fn(&Candidate) -> bool,
 ) -> Option<usize> {
-    let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut current = current.lock();
     let (mut total, mut best) = (0, None::<usize>);
     for (position, candidate) in candidates.iter().enumerate().filter(|(_, candidate)| takes_part(candidate))
     {

@@ -7,10 +7,11 @@
 
 mod detector;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use seawall_net::admission::Admission;
 use seawall_policy::rate::{self, Keyed};
 use seawall_policy::{Mono, Wall};
@@ -45,7 +46,7 @@ impl SpikeGuard {
         now: Mono,
         wall: Wall,
     ) {
-        let mut detector = self.detector.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut detector = self.detector.lock();
         let requests = self.requests.swap(0, Ordering::Relaxed);
         let Reading { ratio, is_active } =
             detector.get_or_insert_with(|| Detector::new(now)).observe(requests, config.threshold, now, wall);

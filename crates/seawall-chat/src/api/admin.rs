@@ -270,7 +270,7 @@ async fn list_guilds(ctx: AdminRequest) -> HandlerResult {
     let mut list = Vec::new();
     for id in ctx.api.storage.guilds_of(user).await? {
         let Some(state) = ctx.api.replica.guild(id).await? else { continue };
-        let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let state = state.read();
         if state.members.contains_key(&user) {
             let guild = &state.guild;
             let members = state.members.len();

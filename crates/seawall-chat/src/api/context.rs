@@ -2,7 +2,7 @@
 //! submission.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -10,6 +10,7 @@ use axum::extract::{FromRequestParts, Query, RawPathParams};
 use axum::response::Response;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
+use parking_lot::{Mutex, RwLock};
 use percent_encoding::percent_decode;
 use seawall_cluster::STALE;
 use seawall_policy::Wall;
@@ -106,7 +107,7 @@ impl GuildAccess {
     /// Runs `f` under the read lock. `f` must be short and must not block, because the gateway shares this
     /// state.
     pub(super) fn read<T>(&self, f: impl FnOnce(&GuildState) -> T) -> T {
-        f(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+        f(&self.state.read())
     }
 }
 
@@ -148,7 +149,7 @@ impl UnreadBody {
     }
 
     pub(super) fn take(&mut self) -> Body {
-        std::mem::take(self.0.get_mut().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(self.0.get_mut())
     }
 }
 

@@ -116,7 +116,7 @@ async fn invite_reply(
 ) -> HandlerResult {
     let state = ctx.api.replica.guild(invite.guild_id).await?;
     let state = state.ok_or(ApiError::UnknownInvite)?;
-    let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let state = state.read();
     let mut document = render(invite, &state, ctx.me.id);
     if ctx.query_flag("with_counts") == Ok(true) {
         ctx.api.add_counts(&mut document, &state);

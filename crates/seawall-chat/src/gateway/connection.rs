@@ -8,9 +8,9 @@
 //! same session, so they take the write lock.
 
 use std::io::{self, IoSlice};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::exchange::Upgraded;
 use seawall_net::server::Connected;
 use seawall_net::transport::TlsSession;
@@ -77,7 +77,7 @@ impl Connection {
     }
 
     pub(super) fn writer(&self) -> WriteGuard<'_> {
-        WriteGuard { conn: self, state: self.state.lock().unwrap_or_else(PoisonError::into_inner) }
+        WriteGuard { conn: self, state: self.state.lock() }
     }
 
     /// Ready when there is input to read, buffered output can be written, or the connection is no longer open.
@@ -223,7 +223,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.get_mut();
         if let (Some(tls), Phase::Closing(_)) = (&mut state.tls, state.phase) {
             tls.close(&mut Socket(&self.stream));
         }

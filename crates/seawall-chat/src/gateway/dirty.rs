@@ -1,8 +1,9 @@
 //! The queue of sessions that may have something to send.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::session::Session;
@@ -19,7 +20,7 @@ pub(super) struct DirtyQueue {
 
 impl DirtyQueue {
     pub(super) fn push(&self, sessions: impl IntoIterator<Item = Arc<Session>>) {
-        let mut all = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.sessions.lock();
         let before = all.len();
         all.extend(sessions);
         let has_added = all.len() > before;
@@ -31,12 +32,11 @@ impl DirtyQueue {
 
     /// Whether dispatches are waiting to be sent.
     pub(super) fn is_busy(&self) -> bool {
-        self.is_flushing.load(Ordering::Relaxed)
-            || !self.sessions.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+        self.is_flushing.load(Ordering::Relaxed) || !self.sessions.lock().is_empty()
     }
 
     pub(super) fn take(&self) -> Vec<Arc<Session>> {
-        std::mem::take(&mut *self.sessions.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.sessions.lock())
     }
 }
 

@@ -8,10 +8,11 @@
 //! is already in the payload and is also dispatched afterwards, which is harmless.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use seawall_net::host::chain;
 use seawall_policy::Mono;
 
@@ -59,7 +60,7 @@ impl IdentifyLimiter {
         if self.is_draining.load(Ordering::Acquire) {
             return false;
         }
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let count = counts.entry(user).or_insert((now, 0));
         if now.since(count.0) >= IDENTIFY_WINDOW {
             *count = (now, 0);
@@ -70,7 +71,7 @@ impl IdentifyLimiter {
 
     /// Drops the counters whose window has passed.
     pub(super) fn evict_expired(&self, now: Mono) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         counts.retain(|_, (since, _)| now.since(*since) < IDENTIFY_WINDOW);
     }
 

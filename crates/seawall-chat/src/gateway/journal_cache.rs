@@ -6,9 +6,10 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::host::chain;
 use seawall_policy::Mono;
 use tokio::time::timeout;
@@ -34,7 +35,7 @@ pub(super) struct JournalCache(Mutex<HashMap<String, (Mono, Arc<CachedJournal>)>
 
 impl JournalCache {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, (Mono, Arc<CachedJournal>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Drops entries older than [`CACHE_TTL`].

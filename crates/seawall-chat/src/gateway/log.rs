@@ -8,10 +8,11 @@
 //! committed. The log's head, and so a new session's cursor, can therefore be ahead of the ring's.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::Mono;
 use seawall_store::Position;
 use tokio::sync::{Notify, watch};
@@ -154,7 +155,7 @@ impl Log {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, LogState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn session(&self, id: SessionId) -> Option<Arc<Session>> {

@@ -3,7 +3,7 @@
 //! The full member list of a large guild is tens of megabytes, all of which go through the journal and the
 //! ring. Requesting it therefore needs the GUILD_MEMBERS intent and is rate limited.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::Mono;
@@ -75,7 +75,7 @@ impl MembersHandler {
     fn send_members(&self, session: &Arc<Session>, request: &MembersRequest) {
         let Some(state) = self.replica.cached(request.guild) else { return };
         let chunks: Vec<EntryBody> = {
-            let state = state.read().unwrap_or_else(PoisonError::into_inner);
+            let state = state.read();
             let chunks = chunks(&state, request, |members| {
                 self.presences.payloads(members.iter().map(|member| member.user.id))
             });

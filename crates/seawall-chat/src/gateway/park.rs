@@ -4,8 +4,10 @@
 //! its largest state. A parked connection costs one allocation of its own few fields, and a new task when it wakes,
 //! which is cheaper than the system call that follows.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
+
+use parking_lot::Mutex;
 
 /// State that can continue on a new task.
 pub(super) trait Unpark: Send + 'static {
@@ -18,7 +20,7 @@ struct Parked<T>(Mutex<Option<T>>);
 
 impl<T> Parked<T> {
     fn take(&self) -> Option<T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 

@@ -1,9 +1,9 @@
 //! Caches the merged per-user presences that the users' owners publish.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::Mono;
 use serde_json::{Value, json};
 
@@ -29,11 +29,11 @@ pub(super) struct Presences {
 
 impl Presences {
     fn online(&self) -> MutexGuard<'_, HashMap<Id, Presence>> {
-        self.online.lock().unwrap_or_else(PoisonError::into_inner)
+        self.online.lock()
     }
 
     fn unconfirmed(&self) -> MutexGuard<'_, HashMap<Id, Mono>> {
-        self.unconfirmed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unconfirmed.lock()
     }
 
     /// Handles a change of some users' owner: their cached presences stay valid until the new owner replaces them or

@@ -1,7 +1,5 @@
 //! Builds the READY and GUILD_CREATE payloads, a client's initial state.
 
-use std::sync::PoisonError;
-
 use serde_json::{Value, json};
 
 use super::cursor::ClientShard;
@@ -58,7 +56,7 @@ pub(super) fn guild_create(
     session: &Session,
     session_intents: u64,
 ) -> Option<String> {
-    let state = state.read().unwrap_or_else(PoisonError::into_inner);
+    let state = state.read();
     let own = state.members.get(&session.user)?;
     let count = state.members.len();
     let is_large = count > session.large_threshold;

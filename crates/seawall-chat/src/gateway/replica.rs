@@ -5,10 +5,11 @@
 //! Concurrent readers share one load.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use seawall_store::Position;
 use tokio::sync::watch;
 
@@ -55,8 +56,8 @@ struct CachedGuild {
     last_used: u64,
 }
 
-fn read_lock(state: &SharedGuild) -> std::sync::RwLockReadGuard<'_, GuildState> {
-    state.read().unwrap_or_else(PoisonError::into_inner)
+fn read_lock(state: &SharedGuild) -> parking_lot::RwLockReadGuard<'_, GuildState> {
+    state.read()
 }
 
 impl Replica {
@@ -171,7 +172,7 @@ impl Replica {
                     if event.t == EventKind::MemberAdd {
                         self.interest.add(event.member());
                     }
-                    apply_event(&mut state.write().unwrap_or_else(PoisonError::into_inner), event);
+                    apply_event(&mut state.write(), event);
                 }
                 Some(state)
             }
@@ -220,7 +221,7 @@ impl Replica {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Id, CacheEntry>> {
-        self.guilds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.guilds.lock()
     }
 
     /// Also returns the position at which the state was loaded.

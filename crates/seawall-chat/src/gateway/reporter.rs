@@ -4,11 +4,12 @@
 //! does not respond delays only its own users.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use seawall_cluster::ownership::Range;
 use seawall_policy::Rng;
 use tokio::sync::Notify;
@@ -81,7 +82,7 @@ impl PresenceReporter {
     }
 
     fn pending(&self) -> MutexGuard<'_, BTreeMap<Range, VecDeque<Arc<Session>>>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 
     /// Takes the reports that may start now, and adds their ranges to `busy`.

@@ -9,7 +9,9 @@
 //! times, the ring covers 20 seconds: longer than a stalled connection is worth waiting for.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::cursor::SessionCursor;
 use super::frame::Slot;
@@ -57,9 +59,8 @@ impl Ring {
         Ring { entries_max, bytes_max, inner: Mutex::new(inner) }
     }
 
-    /// Ignores poisoning: no operation leaves the state half updated.
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Appends consecutive numbered entries and evicts the oldest. The newest entry is kept regardless of its

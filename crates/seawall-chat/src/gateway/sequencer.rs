@@ -5,7 +5,7 @@
 //! members only advance the change stream position, and are not even read. That is decided here, in
 //! stream order (see `needs`), so a guild that gains its first local session misses no later event.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -293,7 +293,7 @@ impl Sequencer {
         let Some(state) = self.replica.apply(guild, origin.1, &event) else { return departures };
         let mut after = Vec::new();
         if let Some(members) = log_state.index.hidden.get_mut(&guild) {
-            let state = state.read().unwrap_or_else(PoisonError::into_inner);
+            let state = state.read();
             let changes = visibility::changes(&event, &state, guild, members);
             bodies.extend(changes.before);
             bodies.extend(audience::announce(&state, changes.revealed));
@@ -333,8 +333,7 @@ impl Sequencer {
     fn fan_out_presence(&self, log_state: &LogState, presence: &Presence, bodies: &mut Vec<EntryBody>) {
         for guild in log_state.index.hidden.keys() {
             let Some(state) = self.replica.cached(*guild) else { continue };
-            let is_member =
-                state.read().unwrap_or_else(PoisonError::into_inner).members.contains_key(&presence.user);
+            let is_member = state.read().members.contains_key(&presence.user);
             if is_member {
                 bodies.push(presence_update(*guild, presence));
             }

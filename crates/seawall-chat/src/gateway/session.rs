@@ -1,9 +1,10 @@
 //! A gateway session: its cursor, acknowledgements, presence and current connection.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::Mono;
 
 use super::acks::Acks;
@@ -96,7 +97,7 @@ impl Session {
 
     /// Hold only for short in-memory work. Lock order: the log first, then the session.
     pub(super) fn lock(&self) -> MutexGuard<'_, SessionState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn is_connected(&self) -> bool {

@@ -13,9 +13,10 @@
 //! load, the degradation policy to sustained load.
 
 use std::collections::{HashSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::admission::Admission;
 use seawall_policy::Mono;
 use seawall_policy::priority::Priority;
@@ -68,7 +69,7 @@ impl EventShedder {
     }
 
     fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+        self.backlog.lock()
     }
 
     /// Returns an ephemeral event if it should be dispatched now. Otherwise delays or drops it.

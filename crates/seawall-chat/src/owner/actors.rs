@@ -7,11 +7,12 @@
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use seawall_cluster::ownership::Range;
 use seawall_net::tasks::panic_text;
 use seawall_net::trace::{self, Scoped};
@@ -175,8 +176,8 @@ impl Actors {
         is_idle
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<ActorKey, mpsc::Sender<Envelope>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, HashMap<ActorKey, mpsc::Sender<Envelope>>> {
+        self.0.lock()
     }
 }
 

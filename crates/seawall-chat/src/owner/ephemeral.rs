@@ -4,9 +4,10 @@
 //! changed user once, with the current value.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_cluster::ownership::{RANGES, Range, Term, View};
 use tokio::sync::{broadcast, watch};
 
@@ -41,7 +42,7 @@ impl Publisher {
     }
 
     pub(super) fn presences(&self) -> MutexGuard<'_, Presences> {
-        self.presences.lock().unwrap_or_else(PoisonError::into_inner)
+        self.presences.lock()
     }
 
     /// Forgets the presences in the ranges of `terms`.
@@ -54,7 +55,7 @@ impl Publisher {
     /// Starts a gateway with an empty filter. That ends its earlier feed, if any.
     pub(super) fn register(&self, gateway: &str) -> watch::Receiver<Filter> {
         let (sender, receiver) = watch::channel(Filter::NONE);
-        let mut filters = self.filters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut filters = self.filters.lock();
         filters.retain(|_, filter| !filter.is_closed());
         filters.insert(gateway.to_owned(), sender);
         receiver
@@ -62,7 +63,7 @@ impl Publisher {
 
     /// Returns false if the gateway has no feed.
     pub(super) fn set_filter(&self, gateway: &str, filter: Filter) -> bool {
-        let filters = self.filters.lock().unwrap_or_else(PoisonError::into_inner);
+        let filters = self.filters.lock();
         let Some(sender) = filters.get(gateway).filter(|sender| !sender.is_closed()) else { return false };
         // A request from before the gateway reconnected may arrive late.
         if filter.version > sender.borrow().version {

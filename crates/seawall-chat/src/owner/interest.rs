@@ -5,9 +5,9 @@
 //! expire instead, unless they are renewed.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::FeedItem;
@@ -143,7 +143,7 @@ impl Interest {
     }
 
     fn lock(&self) -> MutexGuard<'_, Bitmaps> {
-        self.bitmaps.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bitmaps.lock()
     }
 }
 

@@ -46,8 +46,9 @@ mod writes;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use seawall_cluster::ownership::{Ownership, Range, Settings};
 use seawall_net::client::Client as Http;
 use seawall_net::host::{Fault, Host};

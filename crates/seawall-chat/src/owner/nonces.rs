@@ -5,8 +5,8 @@
 //! in a term that proves nothing, so the request itself must look like a retry.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono};
 use serde_json::{Value, json};
 
@@ -33,7 +33,7 @@ pub(super) struct NonceAges(Mutex<VecDeque<(Id, Mono)>>);
 
 impl NonceAges {
     pub(super) fn record(&self, message: Id, now: Mono) {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.0.lock();
         if let Some(index) = position(&recent, message) {
             recent.remove(index);
         } else if recent.len() == SECONDS_MAX {
@@ -47,7 +47,7 @@ impl NonceAges {
             return NonceAge::Recent;
         }
         let is_recent = |at| clock.now().since(at) <= NONCE_TTL;
-        let recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = self.0.lock();
         match position(&recent, message) {
             Some(index) if is_recent(recent[index].1) => NonceAge::Recent,
             None if is_recent(term_start) => NonceAge::Unknown,

@@ -1,9 +1,10 @@
 //! An ownership term: the state that exists only while this process owns a range.
 
 use std::ops::Deref;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
 use seawall_cluster::ownership::Term;
 use seawall_net::telemetry::{Counter, Gauge, Scope};
 use seawall_policy::Mono;
@@ -47,7 +48,7 @@ impl Metrics {
 
 impl Shared {
     pub(super) fn id_generator(&self) -> MutexGuard<'_, IdGenerator> {
-        self.id_generator.lock().unwrap_or_else(PoisonError::into_inner)
+        self.id_generator.lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! Begins and ends this process's terms as ranges move.
 
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::RwLock;
 use seawall_cluster::ownership::{Hooks, Range, Term};
 
 use super::limits::OUTDATED_TERM_WAIT;
@@ -25,7 +26,7 @@ impl Terms {
 impl Client {
     /// This process's term for a range.
     pub(super) fn term(&self, range: Range) -> Option<Arc<OwnershipTerm>> {
-        self.0.terms.upgrade()?.active.read().unwrap_or_else(PoisonError::into_inner).get(&range).cloned()
+        self.0.terms.upgrade()?.active.read().get(&range).cloned()
     }
 }
 
@@ -34,7 +35,7 @@ impl Hooks for Terms {
         let shared = &self.client.0;
         // A report may have arrived just as an earlier term ended.
         shared.publisher.forget(terms);
-        let mut active = self.active.write().unwrap_or_else(PoisonError::into_inner);
+        let mut active = self.active.write();
         if active.is_empty() {
             shared.metrics.terms.inc();
         }
@@ -53,7 +54,7 @@ impl Hooks for Terms {
 
     fn ended(&self, terms: &[Arc<Term>], is_lost: bool) {
         let shared = &self.client.0;
-        let mut active = self.active.write().unwrap_or_else(PoisonError::into_inner);
+        let mut active = self.active.write();
         let ended = Vec::from_iter(terms.iter().filter_map(|term| active.remove(&term.range())));
         drop(active);
         shared.publisher.forget(terms);

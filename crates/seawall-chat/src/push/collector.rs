@@ -1,7 +1,6 @@
 //! Reads one shard's change stream, and adds each direct message and mention to its recipient's pending row.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use seawall_policy::Mono;
@@ -128,7 +127,7 @@ impl Collector<'_> {
                 // The state must include the members and roles that the message was checked against.
                 replica.observe_write(Some((self.shard, at)));
                 let Some(guild) = replica.guild(*guild).await? else { return Ok(None) };
-                let guild = guild.read().unwrap_or_else(PoisonError::into_inner);
+                let guild = guild.read();
                 let (users, is_too_wide) = recipients::in_guild(&guild, &message);
                 self.push.metrics.too_wide.inc_by(is_too_wide.into());
                 users

@@ -1,7 +1,5 @@
 //! A notification as the outbox stores it, and as its receiver gets it.
 
-use std::sync::PoisonError;
-
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -51,7 +49,7 @@ impl Notification {
         let (mut guild_name, mut channel_name, mut roles) = (None, None, Vec::new());
         if let Some(guild) = guild_id {
             let Some(state) = replica.guild(guild).await? else { return Ok(None) };
-            let state = state.read().unwrap_or_else(PoisonError::into_inner);
+            let state = state.read();
             if !state.can_view(user_id, channel_id) {
                 return Ok(None);
             }

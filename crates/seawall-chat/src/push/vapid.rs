@@ -1,9 +1,8 @@
 //! Identifies this server to push services (VAPID, RFC 8292). Browsers bind their subscriptions to its key.
 
-use std::sync::{Mutex, PoisonError};
-
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
 use quick_cache::unsync::Cache;
 use ring::error::Unspecified;
 use ring::rand::SystemRandom;
@@ -56,7 +55,7 @@ impl Vapid {
 
     /// The value of `Authorization` for a request to the push service at `origin`.
     pub(super) fn authorization(&self, origin: &str, now: Wall) -> Result<String, Unspecified> {
-        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.tokens.lock();
         // In both directions, so that a token from a wrong clock ends when the clock is corrected.
         if let Some(token) = tokens.get(origin)
             && token.signed_at.0.abs_diff(now.0) / 1000 < REUSE_SECONDS

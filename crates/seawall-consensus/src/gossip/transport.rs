@@ -2,12 +2,13 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
 use chitchat::{ChitchatEnvelope, ChitchatMessage};
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono};
 use tokio::net::UdpSocket;
 
@@ -57,7 +58,7 @@ impl BoundSocket {
 #[async_trait]
 impl Transport for BoundSocket {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let endpoint = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let endpoint = self.0.lock().take();
         Ok(Box::new(endpoint.ok_or_else(|| anyhow::anyhow!("the gossip socket is already in use"))?))
     }
 }

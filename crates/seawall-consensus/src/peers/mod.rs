@@ -10,10 +10,11 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::resolve::Resolver;
 use seawall_net::tasks::Tasks;
 use seawall_policy::retry::{self, Backoff, Jitter};
@@ -150,7 +151,7 @@ impl Peers {
     }
 
     fn inbound(&self) -> MutexGuard<'_, Vec<String>> {
-        self.inbound.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inbound.lock()
     }
 
     /// Whether half of the address limit is in use.
@@ -160,7 +161,7 @@ impl Peers {
     }
 
     fn dialed(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Notify>>> {
-        self.dialed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dialed.lock()
     }
 
     /// Accepts connections until the system stops.
@@ -186,7 +187,7 @@ impl Peers {
     /// Reserves a handshake slot. The receiver completes if a newer connection evicts this one.
     fn reserve_handshake_slot(&self) -> oneshot::Receiver<()> {
         let (slot, evicted) = oneshot::channel();
-        let mut handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut handshakes = self.handshakes.lock();
         handshakes.retain(|slot| !slot.is_closed());
         if handshakes.len() >= PENDING_HANDSHAKES_MAX {
             handshakes.pop_front();

@@ -1,8 +1,8 @@
 //! Tests of the peer transport over loopback sockets.
 
 use std::net::SocketAddr;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use seawall_net::clock::SystemClock;
 use seawall_net::key_ring::KeyRing;
@@ -24,7 +24,7 @@ struct EventLog {
 
 impl PeerEventHandler for EventLog {
     fn on_event(&self, event: PeerEvent) {
-        self.events.lock().unwrap().push(event);
+        self.events.lock().push(event);
         self.notify.notify_one();
     }
 }
@@ -34,7 +34,7 @@ impl EventLog {
     async fn wait_for<T>(&self, select: impl Fn(&PeerEvent) -> Option<T>) -> T {
         loop {
             let found = {
-                let mut events = self.events.lock().unwrap();
+                let mut events = self.events.lock();
                 let position = events.iter().position(|event| select(event).is_some());
                 position.and_then(|position| select(&events.remove(position)))
             };

@@ -6,10 +6,11 @@
 //! would take a minute, and a drill would measure the client.
 
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono, Rng};
 use seawall_rig::endpoint::{self, Endpoint};
 use serde_json::{Value as Json, json};
@@ -99,43 +100,38 @@ impl Listener {
     /// Number of RESUMED events so far.
     #[must_use]
     pub fn resumes(&self) -> u32 {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner).resumed
+        self.log.lock().resumed
     }
 
     /// The id of the message that arrived last; 0 before the first.
     #[must_use]
     pub fn last_id(&self) -> u64 {
-        self.log
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .messages
-            .last()
-            .map_or(0, |message| message.id)
+        self.log.lock().messages.last().map_or(0, |message| message.id)
     }
 
     /// The id and the arrival time of each message.
     #[must_use]
     pub fn arrivals(&self) -> Vec<(u64, Mono)> {
-        let log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let log = self.log.lock();
         log.messages.iter().map(|message| message.id).zip(log.arrived_at.iter().copied()).collect()
     }
 
     /// When the session became live; `None` while disconnected.
     #[must_use]
     pub fn live_since(&self) -> Option<Mono> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner).live_since
+        self.log.lock().live_since
     }
 
     /// Number of messages received so far.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner).messages.len()
+        self.log.lock().messages.len()
     }
 
     /// Whether the message with this id has arrived.
     #[must_use]
     pub fn has_received(&self, id: u64) -> bool {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner).messages.iter().rev().any(|m| m.id == id)
+        self.log.lock().messages.iter().rev().any(|m| m.id == id)
     }
 
     /// Ends the session and returns everything it received.
@@ -145,7 +141,7 @@ impl Listener {
     pub async fn stop(mut self) -> Result<SessionLog, JoinError> {
         self.stop.send_replace(true);
         self.task.join_next().await.transpose()?;
-        Ok(self.log.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        Ok(self.log.lock().clone())
     }
 }
 
@@ -284,7 +280,7 @@ impl State {
     }
 
     fn update_log(&self, update: impl FnOnce(&mut SessionLog)) {
-        update(&mut self.log.lock().unwrap_or_else(PoisonError::into_inner));
+        update(&mut self.log.lock());
     }
 }
 

@@ -10,9 +10,9 @@
 
 use std::collections::BTreeMap;
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::{Mono, Rng};
 use serde::{Deserialize, Serialize};
 
@@ -103,9 +103,8 @@ impl Ledger {
         Ledger { writes_max, state: Mutex::default() }
     }
 
-    /// Ignores poisoning: every method makes a single change, so a panic cannot leave a partial update.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Records a write as unknown; call it before sending the request. A retry with the same key keeps the

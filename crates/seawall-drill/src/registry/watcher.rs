@@ -4,9 +4,10 @@
 //! wait. This module checks what the history cannot: the index never decreases (drills restore no snapshots),
 //! and a watcher never stays blocked after a change.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use seawall_rig::client::Client;
 use tokio::task::JoinSet;
 
@@ -64,19 +65,14 @@ impl Watcher {
     }
 
     pub(super) fn index(&self) -> u64 {
-        lock(&self.state).index
+        self.state.lock().index
     }
 
     /// Stops the watcher. `newest` is the index that it should have reached.
     pub(super) fn stop(self, newest: u64) -> (WatchReport, History<Key>) {
-        let state = std::mem::take(&mut *lock(&self.state));
+        let state = std::mem::take(&mut *self.state.lock());
         (WatchReport { is_behind: state.index < newest, ..state.report }, state.history)
     }
-}
-
-/// Ignores poisoning: each response is a single change, so a panic cannot leave a partial update.
-fn lock(state: &Mutex<WatchState>) -> MutexGuard<'_, WatchState> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn watch(number: usize, key: usize, shared: Arc<Shared>, state: Arc<Mutex<WatchState>>) {
@@ -86,7 +82,7 @@ async fn watch(number: usize, key: usize, shared: Arc<Shared>, state: Arc<Mutex<
         let mut client = Client::new(*node, TIMEOUT);
         loop {
             let start = shared.now();
-            let index = lock(&state).index;
+            let index = state.lock().index;
             let Ok(response) = client.send(wire::watch(&name, index, WAIT), TIMEOUT).await else { break };
             let (Some(index), Some(entry)) = (wire::index(&response), wire::parse_read(&response)) else {
                 break;
@@ -96,7 +92,7 @@ async fn watch(number: usize, key: usize, shared: Arc<Shared>, state: Arc<Mutex<
             let watcher = (shared.plan.clients + 2 + number) as u64;
             let call =
                 Call { client: watcher, operation: Operation::Read, outcome, start, end: shared.now() };
-            lock(&state).record(&name, index, call);
+            state.lock().record(&name, index, call);
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }

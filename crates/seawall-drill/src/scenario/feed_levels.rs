@@ -18,12 +18,13 @@
 //! readers see their feeds jump.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, header};
 use http_body_util::Full;
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono, Rng};
 use seawall_rig::client::Client;
 use seawall_rig::fault::process::POLL_INTERVAL;
@@ -419,7 +420,7 @@ impl LevelWatcher {
                 if let Ok(response) = get(&mut client, "/-/degradation", None).await {
                     let report: Json = serde_json::from_slice(&response).unwrap_or_default();
                     let new = diff_levels(&report, &mut active, clock.now());
-                    recorded.lock().unwrap_or_else(PoisonError::into_inner).extend(new);
+                    recorded.lock().extend(new);
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -428,7 +429,7 @@ impl LevelWatcher {
     }
 
     fn changes(&self) -> Vec<LevelChange> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.changes.lock().clone()
     }
 
     /// The first time at or after `since` that `level` started or ended.

@@ -7,13 +7,14 @@
 //! once more, to measure how long a post takes to appear.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, header};
 use http_body_util::Full;
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono, Rng};
 use seawall_rig::fault::process::POLL_INTERVAL;
 use seawall_rig::{Client, Endpoint};
@@ -197,7 +198,7 @@ async fn post(
             let created =
                 user.send_with_retry(Method::POST, "/posts", Some(&format!("post-{n}")), &text).await;
             if let Some(id) = created["id"].as_str() {
-                shared.posts.lock().unwrap_or_else(PoisonError::into_inner)[number].push(id.to_owned());
+                shared.posts.lock()[number].push(id.to_owned());
                 shared.acknowledged.notify_waiters();
             }
             n += 1;
@@ -284,7 +285,7 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
         readers.push(reader?);
     }
 
-    let posts = std::mem::take(&mut *shared.posts.lock().unwrap_or_else(PoisonError::into_inner));
+    let posts = std::mem::take(&mut *shared.posts.lock());
     let (mut missing, mut duplicated) = (0, 0);
     let deadline = clock.now() + DELIVERY_TIMEOUT;
     for (n, reader) in &mut readers {

@@ -215,9 +215,9 @@ impl Workload for Traffic {
 #[cfg(test)]
 mod tests {
     use std::collections::HashMap;
-    use std::sync::Mutex;
     use std::sync::atomic::{AtomicU64, Ordering};
 
+    use parking_lot::Mutex;
     use seawall_testkit::clock::TestClock;
     use seawall_testkit::http::mock::{MockResponse, Server, mock_response};
 
@@ -250,7 +250,7 @@ mod tests {
             assert!(head.contains("\r\nhost: links.localhost"), "{head}");
             if let Some(rest) = head.strip_prefix("GET /") {
                 let code = rest.split(' ').next().unwrap();
-                return match self.urls.lock().unwrap().get(code) {
+                return match self.urls.lock().get(code) {
                     Some(url) => mock_response(&format!("302 Found\r\nlocation: {url}"), ""),
                     None => mock_response("404 Not Found", ""),
                 };
@@ -258,7 +258,7 @@ mod tests {
             let key = head.split("\r\nidempotency-key: ").nth(1).unwrap().split("\r\n").next().unwrap();
             let url =
                 serde_json::from_str::<serde_json::Value>(body).unwrap()["url"].as_str().unwrap().to_owned();
-            let mut codes = self.codes.lock().unwrap();
+            let mut codes = self.codes.lock();
             if bug == Bug::IgnoresKeys {
                 codes.remove(key);
             }
@@ -268,7 +268,7 @@ mod tests {
             };
             let code = codes.entry(key.to_owned()).or_insert_with(|| format!("c{number}")).clone();
             if bug != Bug::DropsWrites {
-                self.urls.lock().unwrap().insert(code.clone(), url);
+                self.urls.lock().insert(code.clone(), url);
             }
             match bug {
                 Bug::LosesResponses if number < 10 => mock_response("500 Internal Server Error", ""),

@@ -23,7 +23,7 @@ mod warming;
 
 use std::fmt::Display;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -35,6 +35,7 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use parking_lot::Mutex;
 use seawall_accounts::Accounts;
 use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::problem::Problem;
@@ -187,7 +188,7 @@ impl ApiCall {
     }
 
     pub(crate) fn take_body(&mut self) -> Body {
-        self.body.get_mut().unwrap_or_else(PoisonError::into_inner).take().unwrap_or_default()
+        self.body.get_mut().take().unwrap_or_default()
     }
 
     pub(crate) async fn bytes(&mut self) -> Result<Vec<u8>, Problem> {

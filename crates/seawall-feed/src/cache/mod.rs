@@ -10,10 +10,11 @@ pub mod message;
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use seawall_policy::placement::hash;
@@ -24,7 +25,6 @@ use self::feed::CachedFeed;
 pub use self::feed::{RESHARE_WINDOW, Ttls};
 use self::message::{Audience, BuildContext, BuiltFeed, CachePage, Entry, PageQuery, Push, PushResult};
 use crate::id::Id;
-use crate::lock;
 
 /// A reader counts as online for this long after a read.
 const ONLINE_WINDOW: Duration = Duration::from_secs(15 * 60);
@@ -65,7 +65,7 @@ struct WeightedFeed {
 
 impl WeightedFeed {
     fn new(feed: Arc<Mutex<CachedFeed>>) -> WeightedFeed {
-        let weight = FEED_OVERHEAD_BYTES + lock(&feed).size() as u64;
+        let weight = FEED_OVERHEAD_BYTES + feed.lock().size() as u64;
         WeightedFeed { feed, weight }
     }
 }
@@ -121,7 +121,7 @@ impl FeedCache {
         let Ttls { fresh_for, stale_max } = self.options.ttls;
         let ttls = Ttls { fresh_for: fresh_for * multiplier, stale_max: stale_max * multiplier };
         self.feeds.get(&query.reader).and_then(|cached| {
-            let mut feed = lock(&cached.feed);
+            let mut feed = cached.feed.lock();
             let sampled = feed.follows() > self.options.lossy_above;
             let page = feed.get_page(query, self.clock.now(), ttls)?;
             Some(CachePage { sampled, ..page })
@@ -136,7 +136,7 @@ impl FeedCache {
     /// Whether a reader's feed is cached, however old.
     #[must_use]
     pub fn is_built(&self, reader: Id) -> bool {
-        self.feeds.peek(&reader).is_some_and(|cached| lock(&cached.feed).is_built())
+        self.feeds.peek(&reader).is_some_and(|cached| cached.feed.lock().is_built())
     }
 
     /// Returns a page of a feed that was just built, even if it could not be cached.
@@ -149,7 +149,7 @@ impl FeedCache {
         let unlimited = Ttls { fresh_for: Duration::MAX, stale_max: Duration::MAX };
         let page = feed.get_page(query, now, unlimited).unwrap_or_default();
         if let Some(cached) = self.feeds.peek(&query.reader) {
-            lock(&cached.feed).record_shown(&page, query);
+            cached.feed.lock().record_shown(&page, query);
         }
         CachePage { sampled: built.follows > self.options.lossy_above, ..page }
     }
@@ -170,7 +170,7 @@ impl FeedCache {
     /// Stores a built feed. Returns false if the build was superseded or invalidated while it ran.
     pub fn finish_build(&self, reader: Id, build_id: u64, built: BuiltFeed) -> bool {
         let Some(cached) = self.feeds.peek(&reader) else { return false };
-        let is_stored = lock(&cached.feed).finish_build(build_id, built, self.clock.now());
+        let is_stored = cached.feed.lock().finish_build(build_id, built, self.clock.now());
         if is_stored {
             // Reinsert to update the weight.
             self.feeds.insert(reader, WeightedFeed::new(cached.feed));
@@ -185,7 +185,7 @@ impl FeedCache {
         for reader in &push.readers {
             // `peek`, not `get`: a delivery must not count as an access for eviction.
             let Some(cached) = self.feeds.peek(reader) else { continue };
-            let mut feed = lock(&cached.feed);
+            let mut feed = cached.feed.lock();
             let idle = now.since(feed.read_at());
             if idle >= self.options.active_within {
                 drop(feed);
@@ -229,27 +229,27 @@ impl FeedCache {
     pub fn invalidate(&self, reader: Id) {
         // Clear in place instead of removing: a concurrent holder would reinsert the old contents.
         if let Some(cached) = self.feeds.peek(&reader) {
-            lock(&cached.feed).invalidate();
+            cached.feed.lock().invalidate();
         }
     }
 
     pub fn remove_author(&self, reader: Id, author: Id) {
         if let Some(cached) = self.feeds.peek(&reader) {
-            lock(&cached.feed).remove_author(author);
+            cached.feed.lock().remove_author(author);
         }
     }
 
     /// Replaces an invalid share in a reader's feed by another source of the same post, or removes it.
     pub fn replace_share(&self, reader: Id, share: &Entry, fallback: Option<Entry>) {
         if let Some(cached) = self.feeds.peek(&reader) {
-            lock(&cached.feed).replace_share(share, fallback);
+            cached.feed.lock().replace_share(share, fallback);
         }
     }
 
     /// Drops a reader's feed and ends their event streams.
     pub fn remove_reader(&self, reader: Id) {
         self.feeds.remove(&reader);
-        lock(&self.subscribers).remove(&reader);
+        self.subscribers.lock().remove(&reader);
     }
 
     pub fn clear(&self) {
@@ -264,7 +264,7 @@ impl FeedCache {
     /// Counts the posts delivered to a reader after `since`, in Unix seconds.
     #[must_use]
     pub fn count_newer(&self, reader: Id, since: u32) -> u32 {
-        self.feeds.peek(&reader).map_or(0, |cached| lock(&cached.feed).count_newer(since))
+        self.feeds.peek(&reader).map_or(0, |cached| cached.feed.lock().count_newer(since))
     }
 
     /// Returns a channel that is notified when a post or notification arrives for a reader.
@@ -272,7 +272,7 @@ impl FeedCache {
     pub fn subscribe(&self, reader: Id) -> watch::Receiver<()> {
         // A stream that has moved here finds no feed, and posts are counted only in one.
         lock(&self.get_or_insert(reader).feed).touch(self.clock.now());
-        let mut subscribers = lock(&self.subscribers);
+        let mut subscribers = self.subscribers.lock();
         // Occasionally prune channels without receivers.
         if subscribers.len() > 64 && subscribers.len().is_power_of_two() {
             subscribers.retain(|_, sender| sender.receiver_count() > 0);
@@ -281,7 +281,7 @@ impl FeedCache {
     }
 
     pub fn wake(&self, reader: Id) {
-        let mut subscribers = lock(&self.subscribers);
+        let mut subscribers = self.subscribers.lock();
         if subscribers.get(&reader).is_some_and(|sender| sender.send(()).is_err()) {
             subscribers.remove(&reader);
         }

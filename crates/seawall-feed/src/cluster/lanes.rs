@@ -5,15 +5,14 @@
 //! delays its senders once, and not once per message.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use parking_lot::Mutex;
 use seawall_cluster::ownership::{Member, Ownership};
 use seawall_net::tasks::Tasks;
 use tokio::sync::oneshot;
-
-use crate::lock;
 
 /// The callee responds from memory. Far below the lease's TTL, so that the others' messages stay on time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,7 +49,7 @@ impl Lanes {
     /// Queues a message. The channel closes without a reply if the call fails.
     pub(crate) fn send(self: &Arc<Lanes>, to: &Arc<Member>, message: Vec<u8>) -> oneshot::Receiver<Bytes> {
         let (reply, replied) = oneshot::channel();
-        let mut lanes = lock(&self.lanes);
+        let mut lanes = self.lanes.lock();
         let lane = lanes.entry(to.number()).or_default();
         if !lane.is_failing && lane.queue.len() < QUEUE_MAX {
             lane.queue.push_back((message, reply));
@@ -66,7 +65,7 @@ impl Lanes {
     async fn run(self: Arc<Lanes>, to: Arc<Member>) {
         loop {
             let (mut body, mut senders) = (Vec::new(), Vec::new());
-            if let Some(lane) = lock(&self.lanes).get_mut(&to.number()) {
+            if let Some(lane) = self.lanes.lock().get_mut(&to.number()) {
                 for (message, sender) in lane.queue.drain(..lane.queue.len().min(BATCH_MAX)) {
                     put_frame(&mut body, &[&message]);
                     senders.push(sender);
@@ -85,7 +84,7 @@ impl Lanes {
 
     /// Returns whether more messages wait.
     fn end_call(&self, to: &Member, is_failing: bool) -> bool {
-        let mut lanes = lock(&self.lanes);
+        let mut lanes = self.lanes.lock();
         if is_failing {
             lanes.insert(to.number(), Lane { is_failing, ..Lane::default() });
             let view = self.ownership.view();

@@ -5,8 +5,8 @@
 //! instances, or from before a restart, are never compared.
 
 use std::collections::HashMap;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use quick_cache::DefaultHashBuilder;
 use seawall_net::resp::client::Pipeline;
 use seawall_net::resp::{Replies, Value};
@@ -75,7 +75,7 @@ impl ChangeTracker {
     /// returns an error, returns `None` and invalidates all cached reads.
     pub fn apply_reply(&self, replies: &mut Replies<'_>) -> Option<ReadVersion> {
         let parsed = parse_reply(replies);
-        let mut log = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut log = self.0.write();
         let Ok((version, changes)) = parsed else {
             *log = ChangeLog::default();
             return None;
@@ -86,7 +86,7 @@ impl ChangeTracker {
 
     /// Locks the log for validating cached reads.
     pub fn log(&self) -> RwLockReadGuard<'_, ChangeLog> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 }
 

@@ -27,11 +27,12 @@ mod trust;
 mod write;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use seawall_cluster::Discovery;
 use seawall_net::host::Host;
 use seawall_net::resp::client::{Pipeline, PipelineReplies};
@@ -43,7 +44,6 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::error::FeedError;
-use crate::lock;
 
 pub use decode::{
     Comment, Edge, EdgeWithFields, Object, Post, Profile, counts, edge_time, edges, edges_with_fields,
@@ -127,7 +127,7 @@ impl Graph {
     /// Records the histories that the graph's shards report. Returns whether it may have lost commits since the last call.
     pub(crate) fn observe_histories(&self, mut histories: BTreeSet<String>) -> bool {
         histories.remove("0");
-        let mut known = lock(&self.0.histories);
+        let mut known = self.0.histories.lock();
         let is_new = *known != histories;
         *known = histories;
         is_new
@@ -135,7 +135,7 @@ impl Graph {
 
     /// Whether the graph was ever restored, or lost commits in another way.
     pub(crate) fn may_have_lost_commits(&self) -> bool {
-        !lock(&self.0.histories).is_empty()
+        !self.0.histories.lock().is_empty()
     }
 
     /// Notifies when [`Graph::problem`] may have changed.
@@ -262,7 +262,7 @@ impl Graph {
                     deadline_left: deadline.remaining(now),
                     retry_after: error.retry_after,
                 };
-                policy.next_after(&attempt, &mut lock(&self.0.rng))
+                policy.next_after(&attempt, &mut self.0.rng.lock())
             };
             let retry_after = error.retry_after.unwrap_or(RETRY_AFTER);
             match next {

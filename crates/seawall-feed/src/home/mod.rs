@@ -16,9 +16,10 @@ pub mod rank;
 mod shares;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use seawall_net::tasks::Tasks;
@@ -37,7 +38,6 @@ use crate::degradation::Degradation;
 use crate::error::FeedError;
 use crate::graph::{Graph, RETRY_AFTER};
 use crate::id::Id;
-use crate::lock;
 use crate::metrics::{FeedSource, Metrics};
 use crate::model::{CachedItem, Explanation, FeedPage};
 use crate::rank::wire::RankRequest;
@@ -151,7 +151,7 @@ impl HomeFeeds {
     /// Forgets everything that was read from the graph.
     pub fn clear(&self) {
         // First, so that no later request joins a build that began earlier.
-        lock(&self.builds).clear();
+        self.builds.lock().clear();
         self.deps.cache.clear();
         self.last_pages.clear();
         self.encoded.clear();
@@ -160,7 +160,7 @@ impl HomeFeeds {
 
     /// Forgets the feeds of readers whose range changes hands.
     pub fn forget_readers(&self, is_affected: &dyn Fn(Id) -> bool) {
-        lock(&self.builds).retain(|reader, _| !is_affected(*reader));
+        self.builds.lock().retain(|reader, _| !is_affected(*reader));
         self.deps.cache.forget(is_affected);
         self.encoded.retain(|reader, _| !is_affected(*reader));
         self.last_pages.retain(|reader, _| !is_affected(*reader));
@@ -368,7 +368,7 @@ impl HomeFeeds {
 
     /// Rebuilds a feed in the background, unless a build is already running.
     fn rebuild_in_background(self: &Arc<HomeFeeds>, reader: Id) {
-        if lock(&self.builds).contains_key(&reader) {
+        if self.builds.lock().contains_key(&reader) {
             return;
         }
         let this = self.clone();
@@ -385,9 +385,9 @@ impl HomeFeeds {
     /// # Errors
     /// The graph is unavailable, or no build permit became free before the deadline.
     pub async fn get_or_build(&self, reader: Id, deadline: Deadline) -> Result<Arc<BuiltFeed>, FeedError> {
-        let shared = lock(&self.builds).entry(reader).or_default().clone();
+        let shared = self.builds.lock().entry(reader).or_default().clone();
         let result = shared.get_or_try_init(|| self.build(reader, deadline)).await.cloned();
-        let mut builds = lock(&self.builds);
+        let mut builds = self.builds.lock();
         if builds.get(&reader).is_some_and(|current| Arc::ptr_eq(current, &shared)) {
             builds.remove(&reader);
         }
@@ -436,12 +436,12 @@ impl HomeFeeds {
 
     /// Invalidates a reader's feed after their follow list changed. The next read rebuilds it.
     pub fn invalidate(&self, reader: Id) {
-        lock(&self.builds).remove(&reader);
+        self.builds.lock().remove(&reader);
         self.deps.cache.invalidate(reader);
     }
 
     pub fn remove_author(&self, reader: Id, author: Id) {
-        lock(&self.builds).remove(&reader);
+        self.builds.lock().remove(&reader);
         self.last_pages.remove(&reader);
         self.deps.cache.remove_author(reader, author);
     }

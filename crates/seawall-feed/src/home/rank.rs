@@ -5,13 +5,14 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, StatusCode};
+use parking_lot::Mutex;
 use seawall_cluster::Discovery;
 use seawall_cluster::pool::{Pool, Selection};
 use seawall_net::client::Client;
@@ -27,7 +28,6 @@ use super::candidates::Candidate;
 use crate::cache::message::{Entry, Order};
 use crate::degradation::Degradation;
 use crate::id::Id;
-use crate::lock;
 use crate::rank::rules::{self, ScoredPost};
 use crate::rank::server::{HEAVY_QUERY, MEDIA_TYPE, VersionedModel};
 use crate::rank::wire::{RankRequest, RankResponse};
@@ -94,13 +94,13 @@ impl RankerClient {
     /// Returns the p95 latency in seconds, or `None` with too few samples.
     #[must_use]
     pub fn latency(&self, now: Mono) -> Option<f64> {
-        lock(&self.latency_window).at(now)
+        self.latency_window.lock().at(now)
     }
 
     /// Returns the breaker's state: `closed`, `open` or `half-open`.
     #[must_use]
     pub fn breaker_state(&self, now: Mono) -> &'static str {
-        lock(&self.breaker).state(now).as_str()
+        self.breaker.lock().state(now).as_str()
     }
 
     /// Calls the ranker, and again for the light model if a call for the heavy one fails. Returns `None` if that fails
@@ -121,7 +121,7 @@ impl RankerClient {
         is_heavy: bool,
         deadline: Deadline,
     ) -> Option<RankResponse> {
-        let breaker = lock(&self.breaker).clone();
+        let breaker = self.breaker.lock().clone();
         let permit = breaker.admit(self.clock.now()).ok()?;
         let (outcome, ranking) = self.call(rank_request, is_heavy, deadline).await;
         if let Some(change) = breaker.report(permit, outcome, self.clock.now()) {
@@ -142,7 +142,7 @@ impl RankerClient {
             let deadline = Deadline::after(self.clock.now(), self.timeout.saturating_mul(2));
             is_healthy &= self.call(rank_request, false, deadline).await.0 == Outcome::Success;
         }
-        let mut breaker = lock(&self.breaker);
+        let mut breaker = self.breaker.lock();
         if is_healthy && breaker.state(self.clock.now()) != breaker::State::Closed {
             tracing::info!("the ranker responds again; closing its circuit breaker");
             *breaker = Arc::new(Breaker::new(breaker.policy().clone()));
@@ -173,7 +173,7 @@ impl RankerClient {
             elapsed = Some(if result.0 == Outcome::Timeout { self.timeout } else { now.since(start) });
         }
         if let Some(elapsed) = elapsed.filter(|_| result.0 != Outcome::Abandoned) {
-            lock(&self.latency_window).record(self.clock.now(), elapsed);
+            self.latency_window.lock().record(self.clock.now(), elapsed);
         }
         result
     }

@@ -17,10 +17,11 @@ mod people;
 mod posts;
 mod users;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use seawall_cluster::ownership::Ownership;
 use seawall_net::resp::client::Pipeline;
@@ -36,7 +37,6 @@ use crate::error::FeedError;
 use crate::graph::{Graph, Object, RequestKey, objects, query};
 use crate::home::{FeedQuery, HomeFeeds};
 use crate::id::Id;
-use crate::lock;
 use crate::model::{Author, Explanation, FeedPage};
 use crate::storage::{Job, Priority, Storage, token_user};
 use crate::time::unix_seconds;
@@ -184,7 +184,7 @@ impl Service {
     }
 
     fn random_key(&self) -> RequestKey {
-        let mut rng = lock(&self.rng);
+        let mut rng = self.rng.lock();
         RequestKey::from_parts(rng.next_u64(), rng.next_u64())
     }
 

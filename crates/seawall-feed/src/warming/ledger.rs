@@ -1,8 +1,8 @@
 //! Tracks visits, and what became of each warmed feed. Times are Unix seconds.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use seawall_net::telemetry::{Counter, Scope};
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,6 @@ use utoipa::ToSchema;
 
 use super::{Config, HOUR};
 use crate::id::Id;
-use crate::lock;
 
 /// Maximum entries of each collection: four times the feeds of the default cache. Further visits are not recorded, and
 /// further warmed feeds count as unread.
@@ -112,7 +111,7 @@ impl Ledger {
 
     /// Records a request for a home feed, and whether the cache had it.
     pub fn record_visit(&self, reader: Id, is_cached: bool, now: u32) {
-        let mut readers = lock(&self.readers);
+        let mut readers = self.readers.lock();
         if let Some((kind, until)) = readers.warmed.remove(&reader) {
             let in_time = if is_cached { Outcome::Hit } else { Outcome::Missed };
             self.count(kind, if now < until { in_time } else { Outcome::Unread });
@@ -130,14 +129,14 @@ impl Ledger {
         // Before the build, so that a request that arrives meanwhile does not make the one after it a hit.
         self.begin(kind, reader, now);
         if !build.await
-            && let Some((kind, _)) = lock(&self.readers).warmed.remove(&reader)
+            && let Some((kind, _)) = self.readers.lock().warmed.remove(&reader)
         {
             self.count(kind, Outcome::Failed);
         }
     }
 
     fn begin(&self, kind: Kind, reader: Id, now: u32) {
-        let warmed = &mut lock(&self.readers).warmed;
+        let warmed = &mut self.readers.lock().warmed;
         if warmed.len() >= READERS_MAX {
             self.count(kind, Outcome::Unread);
         } else if let Some((replaced, _)) = warmed.insert(reader, (kind, kind.useful_until(now))) {
@@ -146,12 +145,12 @@ impl Ledger {
     }
 
     pub(super) fn has_visited_since(&self, reader: Id, since: u32) -> bool {
-        lock(&self.readers).visits.get(&reader).is_some_and(|at| *at > since)
+        self.readers.lock().visits.get(&reader).is_some_and(|at| *at > since)
     }
 
     /// Counts the feeds that were not read in time, and forgets visits older than an hour.
     pub fn expire(&self, now: u32) {
-        let mut readers = lock(&self.readers);
+        let mut readers = self.readers.lock();
         readers.visits.retain(|_, at| now < *at + HOUR);
         for (_, (kind, _)) in readers.warmed.extract_if(|_, (_, until)| *until <= now) {
             self.count(kind, Outcome::Unread);
@@ -159,18 +158,18 @@ impl Ledger {
     }
 
     pub(super) fn take_unsaved(&self) -> Vec<(Id, u32)> {
-        std::mem::take(&mut lock(&self.readers).unsaved)
+        std::mem::take(&mut self.readers.lock().unsaved)
     }
 
     pub(super) fn return_unsaved(&self, hours: Vec<(Id, u32)>) {
-        let unsaved = &mut lock(&self.readers).unsaved;
+        let unsaved = &mut self.readers.lock().unsaved;
         unsaved.extend(hours);
         unsaved.truncate(READERS_MAX);
     }
 
     #[must_use]
     pub fn report(&self) -> Vec<WarmingReport> {
-        let readers = lock(&self.readers);
+        let readers = self.readers.lock();
         let report = |kind: Kind| {
             let [hit, missed, unread, failed] = self.outcomes[kind as usize].each_ref().map(Counter::get);
             let pending = readers.warmed.values().filter(|(warmed, _)| *warmed == kind).count() as u64;

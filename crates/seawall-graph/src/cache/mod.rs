@@ -20,9 +20,9 @@ mod segment;
 mod tests;
 
 use std::hint::black_box;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use seawall_policy::Mono;
 
 use crate::call::{AssocType, Key, ObjectType, Version};
@@ -257,7 +257,7 @@ impl Cache {
     }
 
     fn lock_each(&self) -> impl Iterator<Item = RwLockWriteGuard<'_, Segment>> {
-        self.segments.iter().map(|segment| segment.write().unwrap_or_else(PoisonError::into_inner))
+        self.segments.iter().map(|segment| segment.write())
     }
 
     #[inline]
@@ -268,11 +268,11 @@ impl Cache {
 
     #[inline]
     fn read(&self, hashed: &HashedKey) -> RwLockReadGuard<'_, Segment> {
-        self.segment(hashed).read().unwrap_or_else(PoisonError::into_inner)
+        self.segment(hashed).read()
     }
 
     fn write(&self, hashed: &HashedKey) -> RwLockWriteGuard<'_, Segment> {
-        self.segment(hashed).write().unwrap_or_else(PoisonError::into_inner)
+        self.segment(hashed).write()
     }
 }
 

@@ -2,9 +2,10 @@
 //! an older version. The change is the proof, so no check reads the store.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Mono;
 use seawall_store::Position;
@@ -34,7 +35,7 @@ impl Samples {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<(Key, Version)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,9 +4,9 @@
 //! before it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::Mono;
 use seawall_store::Position;
 
@@ -75,7 +75,7 @@ impl Streams {
 
     /// A read that began `at` reached the end of the stream as it was at `as_of`.
     pub(super) fn confirm(&self, shard: u32, at: Mono, as_of: Mono) {
-        let _guard = self.confirming.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.confirming.lock();
         self.get(shard).confirmed_at.store(at.0, Ordering::Release);
         self.get(shard).fresh_until.store((as_of + STALENESS_MAX).0, Ordering::Release);
         let fresh_until = self.shards.iter().map(|stream| stream.fresh_until.load(Ordering::Acquire)).min();
@@ -129,6 +129,6 @@ impl Stream {
     }
 
     fn lag_probe(&self) -> MutexGuard<'_, Option<(Position, Mono)>> {
-        self.lag_probe.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lag_probe.lock()
     }
 }

@@ -26,10 +26,11 @@ mod schema;
 mod terms;
 mod writes;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use seawall_cluster::ownership::Ownership;
 use seawall_net::host::{Fault, Host};
 use seawall_net::random;
@@ -181,8 +182,8 @@ impl Leader {
         }
     }
 
-    fn rng(&self) -> std::sync::MutexGuard<'_, Rng> {
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner)
+    fn rng(&self) -> parking_lot::MutexGuard<'_, Rng> {
+        self.rng.lock()
     }
 
     fn shard_statuses(&self) -> Vec<ShardStatus> {

@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_cluster::ownership::{Member, Ownership};
 use seawall_net::host::Host;
 use seawall_net::trace::{Kind, Span};
@@ -102,7 +103,7 @@ impl Peers {
     }
 
     fn links(&self) -> MutexGuard<'_, HashMap<u32, Arc<Link>>> {
-        self.0.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.links.lock()
     }
 
     async fn run(self, member: Arc<Member>, link: Arc<Link>, mut calls: mpsc::Receiver<(Call, ReplySender)>) {

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::agent::Agent;
@@ -96,7 +96,7 @@ impl Buffers {
     }
 
     fn lock(&self, index: usize) -> MutexGuard<'_, Buffer> {
-        self.all[index].0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all[index].0.lock()
     }
 }
 

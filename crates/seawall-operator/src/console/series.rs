@@ -1,9 +1,10 @@
 //! The queries behind the charts.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use seawall_policy::Wall;
 
 use super::chart::{Chart, Line};
@@ -111,7 +112,7 @@ impl Series {
 
     pub(super) fn points(&self, query: &str, period: Period, now: Wall) -> Points {
         let (key, end) = (format!("{} {query}", period.name), end(period, now));
-        let ranges = || self.ranges.lock().unwrap_or_else(PoisonError::into_inner);
+        let ranges = || self.ranges.lock();
         if let Some((_, points)) = ranges().get(&key).filter(|(cached, _)| *cached == end) {
             return points.clone();
         }

@@ -1,9 +1,10 @@
 //! Keeps the operator's observation current, and exports its findings as a metric.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::Wall;
 use seawall_store::Server;
 use tokio::time::sleep;
@@ -47,7 +48,7 @@ impl Monitor {
     }
 
     fn latest(&self) -> MutexGuard<'_, Observation> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latest.lock()
     }
 }
 

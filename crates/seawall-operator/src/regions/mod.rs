@@ -22,9 +22,10 @@ mod status;
 pub mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::{join_all, join3};
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::host::Fault;
 use seawall_store::Files;
 use tokio::sync::{mpsc, watch};
@@ -130,7 +131,7 @@ impl Regions {
 
 impl Shared {
     fn routing(&self) -> MutexGuard<'_, Routing> {
-        self.routing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.routing.lock()
     }
 
     /// One loop for each other region, database and name server, so that a silent one delays no other.

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, select_ok};
 use http::{Method, Response};
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::host::chain;
 use seawall_policy::Mono;
 use seawall_store::Files;
@@ -48,7 +48,7 @@ impl Probes {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn report(&self) -> Report {

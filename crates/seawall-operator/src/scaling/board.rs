@@ -1,8 +1,8 @@
 //! The latest results of the scaling tasks, for the API, the console and `/metrics`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_net::telemetry::{Family, Gauge, Scope};
 
 use super::{Advice, Decision, GroupStatus};
@@ -38,7 +38,7 @@ impl Board {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn publish(&self, status: &GroupStatus, observed: &[Decision]) {

@@ -13,8 +13,8 @@ mod tests;
 mod timeline;
 
 use std::collections::BTreeMap;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -121,11 +121,11 @@ impl Tsdb {
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Store> {
-        self.store.read().unwrap_or_else(PoisonError::into_inner)
+        self.store.read()
     }
 
     fn write(&self, key: &Labels, at: Wall, write: &mut dyn FnMut(&mut Target, &mut usize)) {
-        let mut store = self.store.write().unwrap_or_else(PoisonError::into_inner);
+        let mut store = self.store.write();
         let series_max = (self.config.memory_max / BYTES_PER_SERIES) as usize;
         if (at.0 - store.compacted).abs() >= COMPACTION_INTERVAL {
             store.compact(at.0, self.config.memory_max as usize, series_max);

@@ -1,7 +1,7 @@
 //! The catalog for DNS, from the same cache as HTTP reads. Lookups use the agent's own token.
 
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -92,7 +92,7 @@ impl Agent {
             _ => self.resolve(&entry, &token, false).await?.0,
         };
         let instances = snapshot.instances().map_err(LookupError::Unavailable)?;
-        let mut fallbacks = self.fallbacks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fallbacks = self.fallbacks.lock();
         if fallbacks.len() < FALLBACKS_MAX {
             fallbacks.extend(instances.first().map(|instance| instance.node.datacenter.clone()));
         }
@@ -134,7 +134,7 @@ impl Lookup for Handle {
     }
 
     fn other_datacenters(&self) -> Vec<String> {
-        self.0.fallbacks.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+        self.0.fallbacks.lock().iter().cloned().collect()
     }
 
     async fn node(&self, datacenter: &str, name: &str) -> Result<Option<Shared<Node>>, LookupError> {

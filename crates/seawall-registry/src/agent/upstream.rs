@@ -1,12 +1,13 @@
 //! Requests to the servers, and the agent's knowledge of whether they respond.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, DATE, TRANSFER_ENCODING};
 use http::{Method, StatusCode};
+use parking_lot::Mutex;
 use seawall_cluster::discovery::Registries;
 use seawall_net::access::Tokens;
 use seawall_net::exchange::InlineResponse;
@@ -65,12 +66,12 @@ impl Upstream {
     }
 
     pub(super) fn set_token(&self, token: Option<String>) {
-        *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token.map(Arc::from);
+        *self.token.lock() = token.map(Arc::from);
     }
 
     /// The agent's own token.
     pub(super) fn token(&self) -> Secret {
-        let own = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let own = self.token.lock().clone();
         own.or_else(|| self.tokens.configured().map(Arc::from))
     }
 

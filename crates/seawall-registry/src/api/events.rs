@@ -3,7 +3,6 @@
 //! Consul gossips an event, and each agent keeps it if the filters match. Here all events are in the state machine,
 //! and the filters are applied to the node that lists them.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -84,7 +83,7 @@ impl Api {
     pub(super) async fn fire_event(&self, mut event: Event) -> Result<Value> {
         let registry = &self.registry;
         registry.require_feature("Events").await?;
-        event.id = crate::uuid(&mut registry.rng.lock().unwrap_or_else(PoisonError::into_inner));
+        event.id = crate::uuid(&mut registry.rng.lock());
         let response = event_json(&event);
         registry.propose(Command::FireEvent(Box::new(event))).await?;
         Ok(response)

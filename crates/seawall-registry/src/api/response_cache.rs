@@ -5,9 +5,10 @@
 //! then all share the bytes. A response is valid while its topic's index is unchanged, so no invalidation is
 //! needed.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
@@ -68,7 +69,7 @@ impl ResponseCache {
         let key = (read.clone(), pretty);
         let Ok((slot, _)) =
             self.0.get_or_insert_with(&key, || Ok::<_, std::convert::Infallible>(Default::default()));
-        let mut cached = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = slot.lock();
         let (current, _) = registry.index_of(&read.topic());
         if let Some((index, response)) = &*cached
             && *index == current

@@ -4,11 +4,12 @@
 //! may be lost, for example in a leader change; the sender then times out.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
 
@@ -81,17 +82,13 @@ struct Waiting<'a>(&'a Relay, u64);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        lock(&self.0.waiting).remove(&self.1);
+        self.0.waiting.lock().remove(&self.1);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Relay {
     fn mailbox(&self, server: String) -> Arc<Mailbox> {
-        let mut mailboxes = lock(&self.mailboxes);
+        let mut mailboxes = self.mailboxes.lock();
         if mailboxes.len() >= MAILBOXES_MAX {
             mailboxes.retain(|_, mailbox| Arc::strong_count(mailbox) > 1);
         }
@@ -101,7 +98,7 @@ impl Relay {
 
 impl Mailbox {
     fn push(&self, message: Message) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if queue.len() >= QUEUED_MAX {
             queue.pop_front();
         }
@@ -110,7 +107,7 @@ impl Mailbox {
     }
 
     fn take(&self) -> Vec<Message> {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         let count = queue.len().min(BATCH_MAX);
         queue.drain(..count).collect()
     }
@@ -132,7 +129,7 @@ impl Registry {
             Ordering::Relaxed,
         );
         let (id, (sender, result)) = (self.relay.next_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-        lock(&self.relay.waiting).insert(id, sender);
+        self.relay.waiting.lock().insert(id, sender);
         let _waiting = Waiting(&self.relay, id);
         let message = Message::Task { from: self.me.id.clone(), id, task };
         self.call_relay(&Request::RelaySend { to: to.to_owned(), message })
@@ -187,7 +184,7 @@ pub(super) async fn receive(checker: &Arc<Checker>) {
                     checker.spawn(Box::pin(perform(checker.clone(), from, id, task)))
                 }
                 Message::Result { id, outcomes } => {
-                    drop(lock(&registry.relay.waiting).remove(&id).map(|sender| sender.send(outcomes)));
+                    drop(registry.relay.waiting.lock().remove(&id).map(|sender| sender.send(outcomes)));
                 }
             }
         }

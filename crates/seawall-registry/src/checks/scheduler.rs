@@ -1,7 +1,7 @@
 //! Starts this server's checks when they are due. The catalog is scanned only when the set of servers changes.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::Mono;
@@ -173,7 +173,7 @@ impl Scheduler {
         let Some((check, probe)) = own else { return };
         let has_run = !check.output.is_empty();
         let spread = if is_scan && has_run { probe.interval().min(TAKEOVER_MAX) } else { FIRST_RUN_MAX };
-        let delay = spread.mul_f64(registry.rng.lock().unwrap_or_else(PoisonError::into_inner).unit());
+        let delay = spread.mul_f64(registry.rng.lock().unit());
         self.next_number += 1;
         let (slot, tracker) =
             ((registry.now() + delay, self.next_number), Tracker::new(check.status, has_run));

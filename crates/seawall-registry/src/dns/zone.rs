@@ -1,9 +1,10 @@
 //! Finds the records of a name in the catalog.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::rr::RecordType;
+use parking_lot::{Mutex, MutexGuard};
 use quick_cache::unsync::Cache;
 use seawall_policy::{Clock, duration};
 
@@ -195,7 +196,7 @@ impl Zone {
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache<CacheKey, CacheEntry, RecordCount>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 }
 

@@ -1,11 +1,12 @@
 //! Handles the requests under `/eureka` and `/eureka/v2`.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, VARY};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, StatusCode};
+use parking_lot::Mutex;
 use seawall_net::access::{Grant, Level};
 use seawall_net::exchange::InlineResponse;
 use seawall_net::page::origin::is_cross_origin;
@@ -171,7 +172,7 @@ impl Eureka {
         let sees = |entry: &Entry| sees_all || scope::allows(grant, Level::Read, &entry.service);
         // Held while encoding, so that clients that arrive together share the work.
         let slot = &self.cache[usize::from(is_delta)][format as usize][usize::from(is_gzip)];
-        let mut cached = sees_all.then(|| slot.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut cached = sees_all.then(|| slot.lock());
         let (state, mut items, hash) = {
             let listing = &mut self.node.view().listing;
             let recent = listing.trim(self.node.registry.now());

@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Method, Response, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 use seawall_cluster::discovery::Registries;
 use seawall_net::telemetry::{Family, Gauge, Scope};
 use seawall_policy::inflight::Limit;
@@ -122,17 +123,17 @@ impl Link {
         let mut headers = forward::hop_headers();
         let value = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
         headers.extend(value.map(|value| (AUTHORIZATION, value)));
-        let mut registries = self.registries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut registries = self.registries.lock();
         *registries = registries.with_headers(headers);
     }
 
     /// The datacenter's servers, with the federation token.
     pub(super) fn registries(&self) -> Registries {
-        self.registries.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.registries.lock().clone()
     }
 
     pub(super) fn replica(&self) -> MutexGuard<'_, Replica> {
-        self.replica.lock().unwrap_or_else(PoisonError::into_inner)
+        self.replica.lock()
     }
 
     pub(super) fn is_up(&self) -> bool {

@@ -17,9 +17,10 @@ mod link;
 mod lookup;
 mod summary;
 
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use seawall_net::host::Host;
 use tokio::sync::watch;
 
@@ -133,8 +134,7 @@ impl Federation {
                 false => link.stop(),
             }
         }
-        *self.peers.write().unwrap_or_else(PoisonError::into_inner) =
-            Arc::new(Peers { config, token, links });
+        *self.peers.write() = Arc::new(Peers { config, token, links });
         self.changed.send_replace(());
     }
 
@@ -143,7 +143,7 @@ impl Federation {
     }
 
     fn peers(&self) -> Arc<Peers> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.peers.read().clone()
     }
 
     fn link(&self, name: &str) -> Option<Arc<Link>> {

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_consensus::gossip::{Gossip, Reader, Update};
 use seawall_net::host::{Host, State as Readiness};
 use seawall_net::resolve::Resolver;
@@ -50,7 +51,7 @@ struct Metrics {
 impl Exchange {
     /// Lock order: the members, the view, then the private registry's leases.
     pub(super) fn members(&self) -> MutexGuard<'_, Members> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+        self.members.lock()
     }
 
     /// Runs until shutdown. Reads are served once the other nodes' claims have arrived, or after `patience` without.

@@ -4,12 +4,13 @@
 //! then published, so a restarted node makes the same claims.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use http::StatusCode;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::claim::{BODY_BYTES_MAX, Body, Claim, Key, Slot, State, Version, encoded_len};
 use super::view::View;
@@ -108,12 +109,12 @@ impl Node {
     }
 
     pub(crate) fn view(&self) -> MutexGuard<'_, View> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+        self.view.lock()
     }
 
     /// Never held together with the view.
     fn own(&self) -> MutexGuard<'_, Own> {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+        self.own.lock()
     }
 
     /// Every change to the instances with this id is made under this lock.

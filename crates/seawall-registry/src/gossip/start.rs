@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use seawall_cluster::Deps;
 use seawall_consensus::gossip::{Gossip, GossipConfig};
 use seawall_net::host::{Host, Running, Starting};

@@ -3,7 +3,6 @@
 pub(crate) mod template;
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use seawall_policy::Rng;
@@ -29,7 +28,7 @@ impl Registry {
             let message = format!("the registry has reached its limit of {QUERIES_MAX} prepared queries");
             return Err(RegistryError::Full(message));
         }
-        let id = uuid(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
+        let id = uuid(&mut self.rng.lock());
         self.change_query(QueryCommand::Create(PreparedQuery { id: id.clone(), ..query })).await?;
         Ok(id)
     }
@@ -86,7 +85,7 @@ impl Registry {
 
     /// Shuffles the instances, and moves those on the node `near` to the front. No distances between nodes are known.
     pub(crate) fn order(&self, result: &mut Execution, near: &str) {
-        let mut rng = Rng::new(self.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64());
+        let mut rng = Rng::new(self.rng.lock().next_u64());
         for last in (1..result.instances.len()).rev() {
             result.instances.swap(last, rng.below(last as u64 + 1) as usize);
         }

@@ -1,7 +1,5 @@
 //! Session, lock and transaction operations.
 
-use std::sync::PoisonError;
-
 use crate::caller::Caller;
 use crate::cluster::ForwardedRequest;
 
@@ -22,7 +20,7 @@ impl Registry {
         if self.state.machine().sessions_count() >= max {
             return Err(capacity_error("sessions", max));
         }
-        let id = uuid(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
+        let id = uuid(&mut self.rng.lock());
         spec.id.clone_from(&id);
         if spec.owner.is_some() {
             match self.require_level(RESERVED_KEYS_LEVEL, "owners of sessions").await {

@@ -1,6 +1,6 @@
 //! The registry's periodic work: expiries, deregistration of critical services, and gauges.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::resolve::Resolver;
@@ -24,11 +24,7 @@ impl Registry {
     async fn run_ticks(&self, leader_timeout: Duration) {
         let mut snapshots = 0;
         // Gossip nodes must agree on the ids of leases, and on the order of evictions.
-        let seed = if self.is_server {
-            self.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
-        } else {
-            0
-        };
+        let seed = if self.is_server { self.rng.lock().next_u64() } else { 0 };
         while self.tasks.sleep(TICK).await {
             // Only the leader receives heartbeats, so only it may expire leases.
             let is_leader = self.sync_leadership();

@@ -13,12 +13,13 @@ use std::os::unix::net::{self as unix, UnixDatagram};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use seawall_policy::Rng;
 
@@ -355,7 +356,7 @@ fn reserve(port: u16) -> bool {
     let name = unix::SocketAddr::from_abstract_name(format!("seawall-port-{port}"));
     match name.and_then(|name| UnixDatagram::bind_addr(&name)) {
         Ok(socket) => {
-            let mut reservations = RESERVATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut reservations = RESERVATIONS.lock();
             if reservations.len() == RESERVATIONS_MAX {
                 reservations.pop_front();
             }

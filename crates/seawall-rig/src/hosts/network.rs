@@ -4,10 +4,11 @@ use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use seawall_policy::Clock;
 use tempfile::TempDir;
 
@@ -143,7 +144,7 @@ impl Network {
     }
 
     pub(super) fn wan(&self, clock: Arc<dyn Clock>) -> Result<Wan, RigError> {
-        let mut wan = self.bridge.wan.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wan = self.bridge.wan.lock();
         match &*wan {
             Some(wan) => Ok(wan.clone()),
             None => Ok(wan.insert(Wan::start(&self.bridge.namespace, clock)?).clone()),

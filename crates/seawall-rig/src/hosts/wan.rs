@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::UdpSocket;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::net::sockopt::set_socket_recv_buffer_size_force;
 use seawall_policy::{Clock, Mono};
 
@@ -78,7 +79,7 @@ impl Wan {
 
     /// Returns the new delay from one host to another.
     pub(super) fn change_delay(&self, from: u8, to: u8, change: impl Fn(Duration) -> Duration) -> Duration {
-        let mut delays = self.delays.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut delays = self.delays.lock();
         let delay = delays.entry((from, to)).or_default();
         *delay = change(*delay);
         *delay
@@ -99,7 +100,7 @@ fn receive(
             && buffer[8..=DESTINATION_ALIAS] == [2, 0, 0, 0, 1]
         {
             let hosts = (buffer[SOURCE_ALIAS + 1], buffer[DESTINATION_ALIAS + 1]);
-            let delay = delays.lock().unwrap_or_else(PoisonError::into_inner).get(&hosts).copied();
+            let delay = delays.lock().get(&hosts).copied();
             drop(queue.try_send((clock.now() + delay.unwrap_or_default(), buffer[..length].to_vec())));
         }
     }

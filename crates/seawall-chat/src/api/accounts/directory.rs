@@ -136,7 +136,7 @@ impl Directory for Users {
         let Some(state) = self.replica.guild(invite.guild_id).await.map_err(problem)? else {
             return Ok(None);
         };
-        let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let state = state.read();
         let inviter = invite.inviter.global_name.unwrap_or(invite.inviter.username);
         let has_channel = state.channels.contains_key(&invite.channel_id);
         Ok(has_channel.then(|| GroupInvite { group: state.guild.name.clone(), inviter }))

@@ -4,7 +4,7 @@
 //! its headers are exact. From a large one a process leases a chunk, and needs no call until that is used up. While the
 //! coordinator is silent, each process applies the limits on its own.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
@@ -12,6 +12,7 @@ use axum::extract::{DefaultBodyLimit, State};
 use axum::routing::post;
 use axum::{Json, Router};
 use http::StatusCode;
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use seawall_cluster::ownership::{Member, Ownership, Range};
 use seawall_net::host::Host;
@@ -139,7 +140,7 @@ impl ClusterLimits {
     }
 
     fn take_leased(&self, key: u64) -> Option<RateLimitStatus> {
-        let leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        let leases = self.leases.lock();
         let mut lease = leases.get(&key)?;
         let age = self.clock.now().since(lease.granted_at);
         lease.spare = lease.spare.checked_sub(1).filter(|_| age < LEASE_TIME)?;
@@ -150,15 +151,14 @@ impl ClusterLimits {
 
     /// Concurrent requests may each have been granted a chunk.
     fn add_lease(&self, key: u64, mut lease: Lease) {
-        let leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        let leases = self.leases.lock();
         let current = leases.get(&key).filter(|old| lease.granted_at.since(old.granted_at) < LEASE_TIME);
         lease.spare = (lease.spare + current.map_or(0, |old| old.spare)).min(lease.status.limit / 2);
         leases.insert(key, lease);
     }
 
     fn count_identify(&self, user: Id) -> bool {
-        let (identifies, now) =
-            (self.identifies.lock().unwrap_or_else(PoisonError::into_inner), self.clock.now());
+        let (identifies, now) = (self.identifies.lock(), self.clock.now());
         let current = identifies.get(&user).filter(|(since, _)| now.since(*since) < IDENTIFY_WINDOW);
         let (since, count) = current.unwrap_or((now, 0));
         identifies.insert(user, (since, count.saturating_add(1)));

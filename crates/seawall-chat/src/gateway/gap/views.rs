@@ -5,7 +5,7 @@
 //! and is replayed exactly. Any other change aborts the takeover.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use seawall_policy::Wall;
 use serde::Deserialize;
@@ -98,8 +98,7 @@ impl Present {
     pub(in crate::gateway) fn new(user: Id, view: View, guilds: &[PinnedGuild], now: Wall) -> Present {
         let with_roles = |(guild, state): &PinnedGuild| {
             let state = state.as_ref()?;
-            let roles =
-                state.read().unwrap_or_else(PoisonError::into_inner).members.get(&user)?.roles.clone();
+            let roles = state.read().members.get(&user)?.roles.clone();
             Some((*guild, (state.clone(), roles)))
         };
         Present { view, guilds: guilds.iter().filter_map(with_roles).collect(), now }
@@ -191,7 +190,7 @@ fn apply(
     };
     let state = || {
         let (state, _) = present.guilds.get(&guild).ok_or_else(uncertain)?;
-        Ok::<_, ResumeError>(state.read().unwrap_or_else(PoisonError::into_inner))
+        Ok::<_, ResumeError>(state.read())
     };
     let at_end = || hidden_in(&present.view, guild).ok_or_else(uncertain);
     let (new, is_before): (Vec<Id>, bool) = match effect {

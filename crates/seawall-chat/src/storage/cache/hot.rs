@@ -6,9 +6,10 @@
 //! respond, the page is served as stale.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use seawall_policy::Mono;
@@ -70,7 +71,7 @@ impl HotPages {
 
 impl HotPage {
     fn confirmed(&self) -> (Position, Mono) {
-        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.confirmed.lock()
     }
 
     fn covers(&self, limit: u32) -> bool {
@@ -79,7 +80,7 @@ impl HotPage {
 
     fn view(&self, location: ChannelLocation, limit: u32, reader: Id) -> Vec<Message> {
         if location == ChannelLocation::Direct {
-            self.readers.lock().unwrap_or_else(PoisonError::into_inner).insert(reader);
+            self.readers.lock().insert(reader);
         }
         let mut messages = Vec::from_iter(self.messages.iter().take(limit as usize).cloned());
         for message in &mut messages {
@@ -107,7 +108,7 @@ impl Storage {
                 let subject = (location.hk(channel), location.guild().unwrap_or(channel));
                 let (from, freshness) = (page.confirmed().0, self.shards.of(subject.0).freshness_local());
                 if let Some(at) = self.unchanged_until(subject, from, freshness, concerns(channel)).await? {
-                    *page.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = (at, now);
+                    *page.confirmed.lock() = (at, now);
                     self.lookups.count("messages", "hit");
                     return Ok(self.with_fresh_urls(page.view(location, limit, reader)));
                 }
@@ -129,7 +130,7 @@ impl Storage {
     /// The cached page of a DM, if `reader` has been allowed to read it. For when the store does not respond.
     pub fn stale_direct_messages(&self, channel: Id, limit: u32, reader: Id) -> Option<Vec<Message>> {
         let page = self.hot.get(channel, self.clock.now())?;
-        let has_read = page.readers.lock().unwrap_or_else(PoisonError::into_inner).contains(&reader);
+        let has_read = page.readers.lock().contains(&reader);
         has_read.then(|| {
             self.lookups.count("messages", "stale");
             self.with_fresh_urls(page.view(ChannelLocation::Direct, limit, reader))

@@ -9,10 +9,10 @@
 //! With regions, users are not kept here: the owner that changes one can hide the entry only in its own region's Redis.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use seawall_net::host::{Fault, Host};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Mono;
@@ -214,7 +214,7 @@ impl Storage {
         let (shard, key) = (self.shard_of(hk_user(id)), format!("user:{id}"));
         let (now, revocations) = (self.clock.now(), self.revocations.load(Ordering::Acquire));
         let matches = |entry: &UserEntry| token.is_none_or(|token| entry.tokens.contains(&token));
-        let known = || shared.floors[shard as usize].lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || shared.floors[shard as usize].lock();
         let floor =
             known().filter(|floor| floor.revocations == revocations && now.since(floor.read_at) < FLOOR_TTL);
         if let Some(floor) = floor

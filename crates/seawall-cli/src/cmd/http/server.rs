@@ -2,12 +2,13 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
 
 use clap::Args;
 use http::{HeaderValue, StatusCode};
+use parking_lot::Mutex;
 use seawall_net::client::Client;
 use seawall_net::host::chain;
 use seawall_net::tls::{ClientOptions, client_config};
@@ -168,7 +169,7 @@ impl Server {
         &self,
         attempt: impl Fn(SocketAddr) -> F,
     ) -> Result<T, Failure> {
-        let reachable = || self.reachable.lock().unwrap_or_else(PoisonError::into_inner);
+        let reachable = || self.reachable.lock();
         let (last, mut failure) = (*reachable(), None);
         if let Some(addr) = last {
             match attempt(addr).await {

@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
+use parking_lot::Mutex;
 use seawall_backup::uploads::Uploads;
 use seawall_net::access::Requirement;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
@@ -176,7 +177,7 @@ impl SystemStore {
 
 fn intern(cause: String) -> &'static str {
     static CAUSES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
-    let mut causes = CAUSES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut causes = CAUSES.lock();
     if !causes.contains(cause.as_str()) && causes.len() < CAUSES_MAX {
         causes.insert(cause.clone().leak());
     }

@@ -1,8 +1,9 @@
 //! Turns the faults of a schedule into those of the rig, which may overlap and end in any order.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use seawall_net::clock::SystemClock;
 use seawall_rig::hosts::{Host, LinkFault, Machine, MachineFault, Network, Processes, Redis, RigError, S3};
 
@@ -162,13 +163,13 @@ impl Target {
 
     fn kill_provider(&self) -> Result<Repair, RigError> {
         if let Some(redis) = self.redis.clone() {
-            lock(&redis).begin_outage();
-            return Ok(Box::new(move || lock(&redis).end_outage()));
+            redis.lock().begin_outage();
+            return Ok(Box::new(move || redis.lock().end_outage()));
         }
         let s3 =
             self.s3.clone().ok_or_else(|| RigError::Invalid(format!("{} runs nothing", self.host.name())))?;
-        lock(&s3).begin_outage();
-        Ok(Box::new(move || lock(&s3).end_outage()))
+        s3.lock().begin_outage();
+        Ok(Box::new(move || s3.lock().end_outage()))
     }
 }
 
@@ -191,8 +192,4 @@ fn link_repairs(
         repairs.push(Box::new(move || fault.end()));
     }
     Ok(repairs)
-}
-
-fn lock<T>(service: &Mutex<T>) -> MutexGuard<'_, T> {
-    service.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,9 +1,9 @@
 //! Every request of the load with its times and outcome, and the outages that follow from them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::Mono;
 
 /// How long an operation must go without a failure or a hanging request to count as steady.
@@ -91,7 +91,7 @@ pub(super) struct Journal(Mutex<Vec<Entry>>);
 
 impl Journal {
     fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the start of a request, and returns its number for [`Journal::end`].

@@ -3,12 +3,13 @@
 //! The main load gives up after a second and tries another balancer. That would hide a failure, and count a request
 //! that a switchover holds as one.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response, header};
 use http_body_util::Full;
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono, Rng};
 use seawall_rig::{Client, Endpoint};
 use tokio::task::JoinSet;
@@ -131,7 +132,7 @@ impl Probes {
 
     /// When every system had acknowledged a write after `promotion` and after its last failed one.
     pub(super) fn writes_back_at(&self, promotion: Mono) -> Option<Mono> {
-        let samples = lock(&self.samples);
+        let samples = self.samples.lock();
         let back_at = |system: System| {
             let writes = || samples.iter().filter(move |s| s.system == system && s.kind == Kind::Write);
             let last_failed = writes().filter(|write| write.error.is_some()).map(|write| write.start).max();
@@ -150,13 +151,13 @@ impl Probes {
     }
 
     pub(super) fn take_samples(&self) -> Vec<Sample> {
-        std::mem::take(&mut lock(&self.samples))
+        std::mem::take(&mut self.samples.lock())
     }
 }
 
 impl Prober {
     async fn probe(self: Arc<Self>, kind: Kind, random: u64) {
-        let idle = lock(&self.idle).pop();
+        let idle = self.idle.lock().pop();
         let mut client = idle.unwrap_or_else(|| Traffic::connect(self.endpoint.clone()));
         let start = self.clock.now();
         let result = match kind {
@@ -167,8 +168,8 @@ impl Prober {
         let (system, end, is_marked_stale) = (self.system, self.clock.now(), result == Ok(true));
         let error =
             result.err().map(|failure| format!("{} [{}]", failure.kind(), client.describe_attempts()));
-        lock(&self.samples).push(Sample { system, kind, start, end, error, is_marked_stale });
-        lock(&self.idle).push(client);
+        self.samples.lock().push(Sample { system, kind, start, end, error, is_marked_stale });
+        self.idle.lock().push(client);
     }
 
     async fn write(&self, client: &mut Client, random: u64) -> Result<(), Failure> {
@@ -204,8 +205,4 @@ impl Prober {
 
 async fn send(client: &mut Client, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, Failure> {
     client.send(request, PROBE_TIMEOUT).await.map_err(|error| Failure::from(&error))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,9 +1,9 @@
 //! One value in each system with a cache or a replica, whose version only rises, for finding stale reads.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use http::{Method, header};
+use parking_lot::Mutex;
 use seawall_rig::Client;
 use serde_json::{Value as Json, json};
 
@@ -80,8 +80,8 @@ impl Register {
                 number(&call(get(KEY)).await?[0]["ModifyIndex"])
             }
             Register::Links { codes } => {
-                let count = lock(codes).len();
-                let previous = lock(codes).last().cloned();
+                let count = codes.lock().len();
+                let previous = codes.lock().last().cloned();
                 let key = format!("drill-register-version-{count}");
                 let created =
                     client.send(wire::create(&key, &format!("https://example.com/{key}")), TIMEOUT).await;
@@ -90,7 +90,7 @@ impl Register {
                     let delete = request(Method::DELETE, &format!("/api/v1/links/{previous}"), &Json::Null);
                     api::parse(&client.send(delete, TIMEOUT).await.ok()?).ok()?;
                 }
-                lock(codes).push(code);
+                codes.lock().push(code);
                 Some(count as u64)
             }
         }
@@ -114,10 +114,10 @@ impl Register {
                 Some(Observation { version, is_marked_stale: false })
             }
             Register::Links { codes } => {
-                let code = lock(codes).get(*last_seen)?.clone();
+                let code = codes.lock().get(*last_seen)?.clone();
                 let response = client.send(wire::follow(&code), TIMEOUT).await.ok()?;
                 if wire::parse_redirect(&response).ok()?.is_none() {
-                    *last_seen = lock(codes).len() - 1;
+                    *last_seen = codes.lock().len() - 1;
                     return None;
                 }
                 let cache_control = response.headers().get(header::CACHE_CONTROL)?.to_str().ok()?;
@@ -128,10 +128,6 @@ impl Register {
             }
         }
     }
-}
-
-fn lock(codes: &Mutex<Vec<String>>) -> MutexGuard<'_, Vec<String>> {
-    codes.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Creates a graph object, at version 1.

@@ -4,9 +4,10 @@
 //! cache. During a fault the drill changes it at another node. The faulty node must then fail, mark its response,
 //! or return the new version.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::{Clock, Mono};
 use seawall_rig::Endpoint;
 use tokio::task::JoinSet;
@@ -57,7 +58,7 @@ impl History {
 
 impl Watched {
     fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     /// Tries every node but `avoided` until one acknowledges a write. Returns that time; `None` after `timeout`.

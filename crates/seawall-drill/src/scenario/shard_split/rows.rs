@@ -5,13 +5,13 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
+use parking_lot::{Mutex, MutexGuard};
 use seawall_rig::Client;
 use serde::Deserialize;
 use serde_json::json;
@@ -157,7 +157,7 @@ impl Rows {
     }
 
     fn written(&self) -> MutexGuard<'_, Written> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+        self.written.lock()
     }
 }
 

@@ -2,16 +2,15 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry::Vacant;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quick_cache::DefaultHashBuilder;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::cache::message::Entry;
 use crate::id::Id;
-use crate::lock;
 
 /// How long a request waits for another's read, which may include posts on a slow shard.
 const WAIT_MAX: Duration = Duration::from_millis(20);
@@ -40,7 +39,7 @@ impl Fetches {
         if entries.is_empty() {
             return None;
         }
-        let (open, mut all) = (watch::Sender::new(()), lock(&self.0));
+        let (open, mut all) = (watch::Sender::new(()), self.0.lock());
         let mut keys = Vec::with_capacity(entries.len());
         for key in entries.iter().map(key_of) {
             if let Vacant(slot) = all.entry(key) {
@@ -56,7 +55,7 @@ impl Fetches {
         &self,
         entries: I,
     ) -> Option<impl Future<Output = ()> + use<I>> {
-        let reads = Vec::from_iter(entries.filter_map(|entry| lock(&self.0).get(&key_of(entry)).cloned()));
+        let reads = Vec::from_iter(entries.filter_map(|entry| self.0.lock().get(&key_of(entry)).cloned()));
         (!reads.is_empty()).then_some(async move {
             let all = async move {
                 for mut read in reads {
@@ -70,7 +69,7 @@ impl Fetches {
 
 impl Drop for Fetch<'_> {
     fn drop(&mut self) {
-        let mut all = lock(&self.fetches.0);
+        let mut all = self.fetches.0.lock();
         self.keys.iter().for_each(|key| drop(all.remove(key)));
     }
 }
@@ -104,7 +103,7 @@ mod tests {
         drop(first);
         assert_eq!(waiting.now_or_never(), Some(()));
         drop(repeated);
-        assert!(lock(&fetches.0).is_empty());
+        assert!(fetches.0.lock().is_empty());
     }
 
     #[tokio::test]

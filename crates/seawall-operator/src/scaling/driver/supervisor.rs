@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::process::Child;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
+use parking_lot::Mutex;
 use rustix::process::Signal;
 
 use super::environment::Environment;
@@ -68,7 +69,7 @@ impl Supervisor {
         let (group, addr) = (spec.group.clone(), spec.addr);
         let child = self.with_table(move |table| table.start(&spec, &command, environment)).await?;
         tracing::info!(group, %addr, pid = child.id(), "process started");
-        self.children.lock().unwrap_or_else(PoisonError::into_inner).push(child);
+        self.children.lock().push(child);
         Ok(())
     }
 
@@ -129,7 +130,7 @@ impl Supervisor {
 
     async fn forget(&self, Entry { spec, is_stopping, .. }: &Entry) {
         let is_running = |child: &mut Child| matches!(child.try_wait(), Ok(None));
-        self.children.lock().unwrap_or_else(PoisonError::into_inner).retain_mut(is_running);
+        self.children.lock().retain_mut(is_running);
         if !is_stopping {
             let log = self.table.log_file(&spec.group);
             tracing::warn!(group = spec.group, addr = %spec.addr, log = %log.display(), "a process has exited");

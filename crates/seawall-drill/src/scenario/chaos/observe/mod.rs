@@ -6,10 +6,11 @@ mod leaders;
 mod status;
 
 use std::fs;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::{Clock, Mono};
 use seawall_rig::hosts::Host;
 use serde::{Deserialize, Serialize};
@@ -135,7 +136,7 @@ impl Context {
     }
 
     fn samples(&self) -> MutexGuard<'_, Samples> {
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+        self.samples.lock()
     }
 
     fn since(&self, start: Mono) -> Span {

@@ -62,7 +62,7 @@ impl Site<'_> {
         let kill = "systemctl kill --kill-who=main --signal=KILL seawall || true; systemctl stop seawall";
         try_join_all(members.iter().map(|name| self.ssh(name, kill))).await?;
         if let Some(redis) = &self.services.redis {
-            redis.lock().unwrap_or_else(std::sync::PoisonError::into_inner).start()?;
+            redis.lock().start()?;
         }
 
         try_join_all(members.iter().map(|name| self.ssh(name, "systemctl start seawall"))).await?;

@@ -2,10 +2,11 @@
 
 use std::cell::RefCell;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::{fs, io};
 
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 use seawall_rig::hosts::{Host, Machines, Network, Patroni, Postgres, Redis, Region, S3};
 use tokio::sync::watch;
 

@@ -13,8 +13,9 @@ mod steps;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use seawall_rig::hosts::{Host, Machine, Machines, Network, Redis, RigError, S3};
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use super::caller::{Caller, json, retry, succeeded, text};
 use super::history::{ReadBack, Request, Stored, System};
 use super::items::identify;
-use super::{Shared, credentials, lock};
+use super::{Shared, credentials};
 use crate::scenario::DrillError;
 use crate::scenario::hosts::api;
 
@@ -35,7 +35,7 @@ pub(super) async fn read_back(shared: &Shared) -> ReadBack {
 async fn read_system(shared: &Shared, system: System) -> Result<ReadBack, DrillError> {
     let mut caller = shared.admin(system);
     let mut found = ReadBack::default();
-    let known: BTreeSet<Stored> = lock(&shared.history).all_requests().filter_map(Request::item).collect();
+    let known: BTreeSet<Stored> = shared.history.lock().all_requests().filter_map(Request::item).collect();
     for item in known.iter().filter(|item| item.system == system) {
         found.reads.push(retry(async || succeeded(shared.items.read(&mut caller, item).await)).await?);
     }

@@ -14,7 +14,7 @@ use super::caller::{Caller, TIMEOUT};
 use super::history::{Delivery, Operation, Outcome, RegistryCall, Request, Session, State, System};
 use super::pool::Write;
 use super::roles::{Role, Work};
-use super::{Shared, credentials, items, lock};
+use super::{Shared, credentials, items};
 use crate::chat::listener::Listener;
 use crate::check::linearizable::{self, key};
 use crate::load::Failure;
@@ -77,7 +77,7 @@ impl Client {
     }
 
     fn record(&self, request: Request) {
-        lock(&self.shared.history).requests.push(request);
+        self.shared.history.lock().requests.push(request);
     }
 
     async fn write(&mut self) {
@@ -151,7 +151,7 @@ impl Client {
                 Some(Delivery { message, at: log.arrived_at[index] })
             });
             let session = Session { via: host.name().to_owned(), deliveries: deliveries.collect() };
-            lock(&self.shared.history).sessions.push(session);
+            self.shared.history.lock().sessions.push(session);
         }
         Ok(())
     }
@@ -178,7 +178,7 @@ impl Client {
         while self.next_tick().await {
             let is_completed =
                 |call: &&RegistryCall| matches!(call.outcome, linearizable::Outcome::Completed(_));
-            let completed = lock(&self.shared.history).registry.iter().filter(is_completed).count();
+            let completed = self.shared.history.lock().registry.iter().filter(is_completed).count();
             let key = format!("drill-contended/{registry}/{}", completed / CALLS_PER_KEY);
             let index = match self.call_registry(client, &key, key::Operation::Read).await {
                 linearizable::Outcome::Completed(key::KeyResponse::Value(Some(entry))) => entry.index,
@@ -221,7 +221,7 @@ impl Client {
             operation,
             outcome: outcome.clone(),
         };
-        lock(&self.shared.history).registry.push(call);
+        self.shared.history.lock().registry.push(call);
         self.record(request);
         outcome
     }
@@ -235,7 +235,7 @@ impl Client {
                 let issued = credentials::issued(&self.shared, caller.system);
                 let Some(credential) = issued.iter().cycle().nth(turn) else { continue };
                 let request = credential.present(caller).await;
-                lock(&self.shared.history).other_requests.push(request);
+                self.shared.history.lock().other_requests.push(request);
             }
         }
     }

@@ -12,7 +12,7 @@ use serde_json::Value as Json;
 use super::caller::{Caller, json, retry};
 use super::history::{Operation, Request, State, Stored, Subject, System};
 use super::users::Account;
-use super::{Shared, items, lock};
+use super::{Shared, items};
 use crate::load::Failure;
 use crate::scenario::DrillError;
 use crate::scenario::chaos::site::{Access, Site};
@@ -85,7 +85,7 @@ pub(super) fn callers(shared: &Shared, access: &Arc<Access>, host: &Host) -> [Ca
 }
 
 pub(super) fn issued(shared: &Shared, system: System) -> Vec<Credential> {
-    lock(&shared.credentials).iter().filter(|credential| credential.system == system).cloned().collect()
+    shared.credentials.lock().iter().filter(|credential| credential.system == system).cloned().collect()
 }
 
 /// Ends a credential in each system, even if another system fails. A repetition continues with those that failed.
@@ -96,7 +96,7 @@ pub(super) async fn end_all(shared: &Shared, site: &Site<'_>, purpose: Purpose) 
             Purpose::Revoke => revoke(shared, site, &credential).await?,
             Purpose::Erase => erase(shared, &credential).await?,
         }
-        for ended in lock(&shared.credentials).iter_mut().filter(|other| other.number == credential.number) {
+        for ended in shared.credentials.lock().iter_mut().filter(|other| other.number == credential.number) {
             ended.purpose = None;
         }
         // If this fails, the next action issues its own.
@@ -132,7 +132,7 @@ pub(super) async fn prepare(
     // The audit must know the account even if it gets only some of its items.
     let written = if purpose == Purpose::Erase { write_items(shared, &mut credential).await } else { Ok(()) };
     credential.purpose = written.is_ok().then_some(purpose);
-    lock(&shared.credentials).push(credential.clone());
+    shared.credentials.lock().push(credential.clone());
     written.map(|()| credential)
 }
 
@@ -222,7 +222,7 @@ fn record_deletes<T>(
     let state =
         result.as_ref().map(|_| Some(State::Absent)).map_err(|_| Failure::WrongResponse("not confirmed"));
     let finished = requests.into_iter().map(|request| admin.finish(request, state.clone()));
-    lock(&shared.history).other_requests.extend(finished);
+    shared.history.lock().other_requests.extend(finished);
     result
 }
 

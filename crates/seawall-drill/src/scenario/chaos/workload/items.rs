@@ -1,14 +1,13 @@
 //! Creates, reads and deletes one item in any system. Its key, content and author follow from its number.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use http::{HeaderValue, Method, Uri, header};
+use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 
 use super::caller::{Caller, HttpRequest, json, text};
 use super::history::{Operation, Request, State, Stored, Subject, System};
-use super::lock;
 use super::users::Users;
 use crate::load::Failure;
 use crate::scenario::hosts::api::{self, Item};
@@ -145,7 +144,7 @@ impl Items {
         }
 
         self.note_attachment(&json(response.body()));
-        let path = lock(&self.attachments).get(&item.id).cloned();
+        let path = self.attachments.lock().get(&item.id).cloned();
         let Some(path) = path else { return Ok(None) };
         let file = caller.fetch(api::get(&path)).await?;
         Ok(file.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
@@ -155,7 +154,7 @@ impl Items {
         if let Ok(url) = text(&message["attachments"][0]["url"]).parse::<Uri>()
             && let Some(path) = url.path_and_query()
         {
-            lock(&self.attachments).insert(text(&message["id"]), path.to_string());
+            self.attachments.lock().insert(text(&message["id"]), path.to_string());
         }
     }
 

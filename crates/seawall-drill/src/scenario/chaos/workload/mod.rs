@@ -15,11 +15,12 @@ mod pool;
 mod roles;
 mod users;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use parking_lot::{Mutex, MutexGuard};
 use seawall_policy::{Clock, Mono, Rng};
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinError, JoinSet};
@@ -75,7 +76,7 @@ impl Shared {
 
     /// Records a request that is not part of the steady load, and fails if it did.
     fn record_other(&self, request: Request) -> Result<Request, DrillError> {
-        lock(&self.history).other_requests.push(request.clone());
+        self.history.lock().other_requests.push(request.clone());
         succeeded(request)
     }
 
@@ -141,7 +142,7 @@ impl Workload {
     pub(super) fn not_serving(&self, since: Mono) -> Option<String> {
         let now = self.shared.clock.now();
         let roles = Role::all(&self.shared.access.borrow(), self.shared.has_regions);
-        let history = lock(&self.shared.history);
+        let history = self.shared.history.lock();
         let recent = history.requests.iter().rev().take_while(|request| now.since(request.end) < STEADY);
         if let Some(error) = recent.clone().find_map(|request| succeeded(request.clone()).err()) {
             return Some(error.to_string());
@@ -156,7 +157,7 @@ impl Workload {
     /// Whether the checkers have enough operations of every kind.
     pub(super) fn has_enough_operations(&self) -> bool {
         let mut findings = Findings::default();
-        checks::require_enough_operations(&lock(&self.shared.history), &mut findings);
+        checks::require_enough_operations(&self.shared.history.lock(), &mut findings);
         findings.unmeasured.is_empty()
     }
 
@@ -173,7 +174,7 @@ impl Workload {
     /// Stops the clients and waits for their requests in flight.
     pub(super) async fn stop(&self) -> Result<(), DrillError> {
         self.shared.stop.notify_one();
-        let mut supervisor = std::mem::take(&mut *lock(&self.supervisor));
+        let mut supervisor = std::mem::take(&mut *self.supervisor.lock());
         if let Some(result) = supervisor.join_next().await {
             result??;
         }
@@ -184,17 +185,17 @@ impl Workload {
     pub(super) async fn audit(&self, audit: Audit) {
         let mut found = audit::read_back(&self.shared).await;
         if audit == Audit::Final {
-            lock(&self.shared.history).final_state = Some(found);
+            self.shared.history.lock().final_state = Some(found);
             return;
         }
         if found.error.is_none() {
             found.error = self.shared.write_everywhere().await.err().map(|error| error.to_string());
         }
-        lock(&self.shared.history).restored_state = Some(found);
+        self.shared.history.lock().restored_state = Some(found);
     }
 
     pub(super) fn history(&self) -> History {
-        lock(&self.shared.history).clone()
+        self.shared.history.lock().clone()
     }
 }
 
@@ -215,8 +216,4 @@ async fn supervise(shared: Arc<Shared>, mut rng: Rng) -> Result<(), JoinError> {
         }
     }
     clients.join_all().await.into_iter().collect()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

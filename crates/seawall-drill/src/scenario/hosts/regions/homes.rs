@@ -1,9 +1,10 @@
 //! Finds out which of two regions takes writes: by asking each one's PostgreSQL, and by creating links in each.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use seawall_policy::{Mono, Rng};
 use seawall_rig::hosts::RigError;
 use tokio::task::JoinSet;
@@ -32,10 +33,6 @@ struct Seen {
     has_stopped_writing: bool,
 }
 
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Homes {
     /// Call it once the regions are cut off from each other, so that each can write only to its own server.
     pub(super) fn watch(run: &Run<'_>) -> Result<Homes, DrillError> {
@@ -47,12 +44,12 @@ impl Homes {
             let mut client = Traffic::connect(links.endpoint_on(&run.cluster, &nodes[region]));
             let mut rng = Rng::new(run.ctx.seed.wrapping_add(2 + region as u64));
             tasks.spawn(async move {
-                while !lock(&seen).has_stopped_writing {
+                while !seen.lock().has_stopped_writing {
                     let (key, sent) = (format!("{:032x}", rng.next_u64()), clock.now());
                     let response =
                         client.send(api.create(&key, &format!("https://example.com/{key}")), TIMEOUT).await;
                     if response.is_ok_and(|response| response.status().is_success()) {
-                        lock(&seen).writes[region].push((sent, clock.now()));
+                        seen.lock().writes[region].push((sent, clock.now()));
                     }
                     sleep(INTERVAL).await;
                 }
@@ -63,8 +60,8 @@ impl Homes {
         tasks.spawn(async move {
             loop {
                 let roles = join_all(servers.iter().map(members::is_primary)).await;
-                lock(&shared).two_primaries += usize::from(roles == [Some(true); 2]);
-                lock(&shared).was_west_primary |= roles[WEST] == Some(true);
+                shared.lock().two_primaries += usize::from(roles == [Some(true); 2]);
+                shared.lock().was_west_primary |= roles[WEST] == Some(true);
                 sleep(INTERVAL).await;
             }
         });
@@ -72,18 +69,18 @@ impl Homes {
     }
 
     pub(super) fn samples_with_two_primaries(&self) -> usize {
-        lock(&self.seen).two_primaries
+        self.seen.lock().two_primaries
     }
 
     pub(super) fn was_west_primary(&self) -> bool {
-        lock(&self.seen).was_west_primary
+        self.seen.lock().was_west_primary
     }
 
     /// Waits for it, and returns when it was acknowledged.
     pub(super) async fn first_write_in(&self, run: &Run<'_>, region: usize) -> Result<Mono, DrillError> {
         let deadline = run.now() + run.recovery_timeout();
         while run.now() < deadline {
-            if let Some((_, acknowledged)) = lock(&self.seen).writes[region].first() {
+            if let Some((_, acknowledged)) = self.seen.lock().writes[region].first() {
                 return Ok(*acknowledged);
             }
             sleep(POLL_INTERVAL).await;
@@ -93,7 +90,7 @@ impl Homes {
 
     /// The writes that `east` took although they were sent after the first in `west`, and the time between the homes.
     pub(super) fn stop_writing(&self) -> (usize, Option<Duration>) {
-        let mut seen = lock(&self.seen);
+        let mut seen = self.seen.lock();
         seen.has_stopped_writing = true;
         let (east, first) =
             (&seen.writes[EAST], seen.writes[WEST].first().map(|(_, acknowledged)| *acknowledged));

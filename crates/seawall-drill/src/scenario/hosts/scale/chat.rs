@@ -1,11 +1,12 @@
 //! Chat's workload: many small guilds, each with one channel, one writer and a session for every member.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::Method;
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono};
 use serde_json::{Value as Json, json};
 use tokio::runtime::Handle;
@@ -13,7 +14,6 @@ use tokio::time::sleep;
 
 use super::super::POLL_INTERVAL;
 use super::super::api::{self, number};
-use super::lock;
 use super::pacer::{Caller, Work, for_each, with_header};
 use super::site::Site;
 use crate::chat::listener::Listener;
@@ -114,7 +114,7 @@ impl Work for Guilds {
                 api::request(Method::POST, &format!("/api/v10/channels/{}/messages", guild.channel), &body);
             let message =
                 caller.json(with_header(request, "authorization", &format!("Bot {}", guild.tokens[0]))).await;
-            lock(&guild.sent).extend(message.and_then(|message| Some((number(&message["id"])?, due))));
+            guild.sent.lock().extend(message.and_then(|message| Some((number(&message["id"])?, due))));
         })
     }
 }
@@ -144,7 +144,7 @@ impl Sessions {
     /// Returns when every session has received a message that was due after `since`.
     pub(super) async fn wait_for_delivery(&self, guilds: &Guilds, since: Mono) -> Option<Mono> {
         let has_received = |guild: usize, listener: &Listener| {
-            let sent = lock(&guilds.all[guild].sent);
+            let sent = guilds.all[guild].sent.lock();
             let first = sent.get(sent.partition_point(|(_, due)| *due < since));
             first.is_some_and(|(id, _)| listener.last_id() >= *id)
         };
@@ -153,7 +153,7 @@ impl Sessions {
 
     /// Compares what each session received with the history. The sessions must be older than the first message.
     pub(super) async fn check(self, site: &mut Site<'_>, guilds: &Guilds) -> Result<(), DrillError> {
-        let last_sent = |guild: usize| lock(&guilds.all[guild].sent).last().map_or(0, |(id, _)| *id);
+        let last_sent = |guild: usize| guilds.all[guild].sent.lock().last().map_or(0, |(id, _)| *id);
         self.wait_for(|guild, listener| listener.last_id() >= last_sent(guild)).await;
         let (mut counts, mut examples) = ([0; 4], Vec::new());
         for (guild, listeners) in guilds.all.iter().zip(self.by_guild) {
@@ -165,7 +165,7 @@ impl Sessions {
                 logs.push(listener.stop().await?);
             }
             let is_stored = |id: u64| history.binary_search_by_key(&id, |message| message.id).is_ok();
-            let unstored = lock(&guild.sent).iter().filter(|(id, _)| !is_stored(*id)).count() as u64;
+            let unstored = guild.sent.lock().iter().filter(|(id, _)| !is_stored(*id)).count() as u64;
             let t = tally(&history, &logs);
             let wrong = t.duplicated + t.out_of_order + t.phantom + t.gaps + t.written_twice;
             let lost_sessions = logs.iter().map(|log| u64::from(log.identified.saturating_sub(1))).sum();

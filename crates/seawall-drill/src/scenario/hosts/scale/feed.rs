@@ -1,18 +1,18 @@
 //! The feed's workload: authors post, and readers that follow two authors each poll their first page.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Method, Request};
 use http_body_util::Full;
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono};
 use serde_json::{Value as Json, json};
 
 use super::super::api::{self, number};
-use super::lock;
 use super::pacer::{Caller, Work, for_each, with_header};
 use super::site::Site;
 use crate::scenario::DrillError;
@@ -103,7 +103,9 @@ impl Work for Posting {
             let key = format!("post-{}", self.0.next_key.fetch_add(1, Ordering::Relaxed));
             let request = author.request(Method::POST, "/posts", &json!({ "text": key }));
             let post = caller.json(with_header(request, "idempotency-key", &key)).await;
-            lock(&author.posts)
+            author
+                .posts
+                .lock()
                 .extend(post.and_then(|post| Some((number(&post["id"])?, self.0.clock.now()))));
         })
     }
@@ -120,7 +122,7 @@ impl Work for Reading {
             let ids = post_ids(&caller.json(request).await.unwrap_or_default());
             let doubled = ids.len() - ids.iter().collect::<BTreeSet<_>>().len();
             self.0.doubled.fetch_add(doubled as u64, Ordering::Relaxed);
-            let (mut seen, now) = (lock(&reader.seen), self.0.clock.now());
+            let (mut seen, now) = (reader.seen.lock(), self.0.clock.now());
             ids.into_iter().for_each(|id| _ = seen.entry(id).or_insert(now));
         })
     }

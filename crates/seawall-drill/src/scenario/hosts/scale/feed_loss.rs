@@ -11,9 +11,9 @@ use tokio::time::sleep;
 
 use super::faults::Fault;
 use super::feed::{Posting, Reading, User, Users, post_ids};
+use super::p99_seconds;
 use super::pacer::{Caller, Pacer};
 use super::site::Site;
-use super::{lock, p99_seconds};
 use crate::scenario::{Control, DrillError, NegativeControl, Scenario, Target};
 
 const MISSING: &str = "posts missing";
@@ -69,8 +69,8 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
     for (number, reader) in users.readers.iter().enumerate() {
         let listed = whole_feed(&mut caller, reader).await?;
         let posts: Vec<_> =
-            users.followed_by(number).iter().flat_map(|author| lock(&author.posts).clone()).collect();
-        let (distinct, seen) = (listed.iter().collect::<BTreeSet<_>>(), lock(&reader.seen));
+            users.followed_by(number).iter().flat_map(|author| author.posts.lock().clone()).collect();
+        let (distinct, seen) = (listed.iter().collect::<BTreeSet<_>>(), reader.seen.lock());
         let found = posts.iter().filter(|(id, _)| distinct.contains(id)).count();
         missing += (posts.len() - found) as u64;
         doubled += (listed.len() - found) as u64;

@@ -3,11 +3,12 @@
 //! Writers raise the versions of a few objects through the balancer. Readers poll them at every host's own port, which
 //! keeps them in all caches: half with the last write's ticket, and half without.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::Method;
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono};
 use seawall_rig::Endpoint;
 use serde_json::json;
@@ -16,9 +17,9 @@ use tokio::time::sleep;
 
 use super::super::api::{self, number};
 use super::faults::Fault;
+use super::p99_seconds;
 use super::pacer::{Caller, Pacer, Work, for_each, with_header};
 use super::site::Site;
-use super::{lock, p99_seconds};
 use crate::scenario::traffic::Traffic;
 use crate::scenario::{Control, DrillError, NegativeControl, Scenario, Target, Value, common};
 
@@ -105,8 +106,8 @@ impl Work for Objects {
                 api::parse(&response).ok().and_then(|body| number(&body["version"])).unwrap_or_default();
             let ticket = response.headers().get("seawall-ticket").and_then(|ticket| ticket.to_str().ok());
             let (ticket, acknowledged_at) = (ticket.unwrap_or_default().to_owned(), self.clock.now());
-            lock(&self.writes[object]).push(Write { version, ticket, acknowledged_at });
-            let mut findings = lock(&self.findings);
+            self.writes[object].lock().push(Write { version, ticket, acknowledged_at });
+            let mut findings = self.findings.lock();
             findings.longest_write = findings.longest_write.max(acknowledged_at.since(due));
         })
     }
@@ -120,7 +121,7 @@ impl Objects {
         let mut served = [None; OBJECTS];
         for object in (0..OBJECTS).cycle() {
             sleep(READ_GAP).await;
-            let last = lock(&self.writes[object]).last().map(|write| (write.version, write.ticket.clone()));
+            let last = self.writes[object].lock().last().map(|write| (write.version, write.ticket.clone()));
             let (request, with_ticket) =
                 (api::get(&format!("/v1/objects/{}", self.ids[object])), last.filter(|_| object % 2 == 1));
             let request =
@@ -132,7 +133,7 @@ impl Objects {
             let version = response.and_then(|response| number(&api::parse(&response).ok()?["version"]));
             match (version, with_ticket) {
                 (Some(version), Some((written, _))) => {
-                    let mut findings = lock(&self.findings);
+                    let mut findings = self.findings.lock();
                     findings.violations += u64::from(version < written);
                     findings.checked += 1;
                 }
@@ -145,9 +146,9 @@ impl Objects {
     }
 
     fn observe(&self, object: usize, before: Option<u64>, version: u64, start: Mono) {
-        let (writes, now) = (lock(&self.writes[object]), self.clock.now());
+        let (writes, now) = (self.writes[object].lock(), self.clock.now());
         let first_after = |version: u64| writes.get(writes.partition_point(|write| write.version <= version));
-        let mut findings = lock(&self.findings);
+        let mut findings = self.findings.lock();
         findings.checked += 1;
         findings.stale +=
             u64::from(first_after(version).is_some_and(|w| start.since(w.acknowledged_at) > LAG_MAX));
@@ -179,11 +180,11 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
     for (id, writes) in objects.ids.iter().zip(&objects.writes) {
         let stored = caller.require(api::get(&format!("/v1/objects/{id}?consistency=critical"))).await?;
         let (stored, expected) =
-            (number(&stored["version"]).unwrap_or_default(), lock(writes).len() as u64 + 1);
+            (number(&stored["version"]).unwrap_or_default(), writes.lock().len() as u64 + 1);
         lost += expected.saturating_sub(stored);
         duplicated += stored.saturating_sub(expected);
     }
-    let found = std::mem::take(&mut *lock(&objects.findings));
+    let found = std::mem::take(&mut *objects.findings.lock());
     let counts = [
         (common::LOST, lost),
         (common::DUPLICATED, duplicated),

@@ -14,7 +14,6 @@ pub(in crate::scenario) mod scale_out;
 mod site;
 pub(in crate::scenario) mod storm;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use self::site::Site;
@@ -41,8 +40,4 @@ fn p99(mut samples: Vec<Duration>) -> Option<Duration> {
 /// NOT MEASURED without samples.
 fn p99_seconds(samples: Vec<Duration>) -> Value {
     p99(samples).map_or(Value::NotMeasured("there was no sample".to_owned()), |p99| Value::seconds(Some(p99)))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

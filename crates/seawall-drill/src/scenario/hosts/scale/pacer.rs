@@ -1,7 +1,7 @@
 //! Runs an even [`load`] through a fixed set of workers, each with its own connection and one request at a time.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{Request, Response, header};
 use http_body_util::Full;
+use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono};
 use seawall_rig::{Client, Endpoint};
 use serde_json::Value as Json;
@@ -16,7 +17,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::super::api;
-use super::lock;
 use super::site::Site;
 use crate::load::{self, Call, CallFuture, Operation, Plan, Report, Schedule, Spacing, Stopper, Workload};
 use crate::scenario::DrillError;
@@ -68,7 +68,7 @@ impl Caller {
             if self.counts.failed.fetch_add(1, Ordering::Relaxed) < EXAMPLES_MAX as u64 {
                 let example =
                     format!("{} {}: {}", request.method(), request.uri(), self.client.describe_attempts());
-                lock(&self.counts.examples).push(example);
+                self.counts.examples.lock().push(example);
             }
             if status.is_some_and(|status| status.is_client_error() && status != 429) {
                 break;
@@ -102,10 +102,10 @@ pub(super) async fn for_each<T>(
 ) -> Result<Vec<T>, DrillError> {
     let idle = Mutex::new(Vec::new());
     let run = async |n: usize| {
-        let caller = lock(&idle).pop();
+        let caller = idle.lock().pop();
         let mut caller = caller.unwrap_or_else(|| Caller::new(endpoint.clone()));
         let result = step(&mut caller, n).await;
-        lock(&idle).push(caller);
+        idle.lock().push(caller);
         result
     };
     stream::iter(0..count).map(run).buffered(SETUP_CONCURRENCY).try_collect().await
@@ -204,7 +204,7 @@ impl Pacer {
         for report in self.running.join_all().await {
             assert!(report.errors.is_empty(), "the workload failed: {:?}", report.errors);
         }
-        lock(&self.counts.examples).drain(..).for_each(|example| site.note(format!("  failed: {example}")));
+        self.counts.examples.lock().drain(..).for_each(|example| site.note(format!("  failed: {example}")));
         self.counts.failed.load(Ordering::Relaxed)
     }
 }

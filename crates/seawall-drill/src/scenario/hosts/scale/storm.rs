@@ -9,9 +9,9 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
 use super::chat::{self, Guilds, MEMBERS, Sessions};
+use super::p99;
 use super::pacer::Pacer;
 use super::site::Site;
-use super::{lock, p99};
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
 const RATIO: &str = "message p99, storm / calm";
@@ -94,7 +94,7 @@ fn latencies(guilds: &Guilds, observers: &Sessions, period: std::ops::Range<Mono
     for (guild, listeners) in guilds.all.iter().zip(&observers.by_guild) {
         let arrivals: BTreeMap<u64, Mono> = listeners[0].arrivals().into_iter().collect();
         let latency = |(id, due): &(u64, Mono)| arrivals.get(id).map_or(chat::WAIT_MAX, |at| at.since(*due));
-        samples.extend(lock(&guild.sent).iter().filter(|(_, due)| period.contains(due)).map(latency));
+        samples.extend(guild.sent.lock().iter().filter(|(_, due)| period.contains(due)).map(latency));
     }
     samples
 }
