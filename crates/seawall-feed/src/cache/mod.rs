@@ -158,7 +158,7 @@ impl FeedCache {
     #[must_use]
     pub fn begin_build(&self, reader: Id) -> BuildContext {
         let build_id = self.last_build_id.fetch_add(1, Ordering::Relaxed) + 1;
-        lock(&self.get_or_insert(reader).feed).begin_build(build_id, self.clock.now())
+        self.get_or_insert(reader).feed.lock().begin_build(build_id, self.clock.now())
     }
 
     fn get_or_insert(&self, reader: Id) -> WeightedFeed {
@@ -271,7 +271,7 @@ impl FeedCache {
     #[must_use]
     pub fn subscribe(&self, reader: Id) -> watch::Receiver<()> {
         // A stream that has moved here finds no feed, and posts are counted only in one.
-        lock(&self.get_or_insert(reader).feed).touch(self.clock.now());
+        self.get_or_insert(reader).feed.lock().touch(self.clock.now());
         let mut subscribers = self.subscribers.lock();
         // Occasionally prune channels without receivers.
         if subscribers.len() > 64 && subscribers.len().is_power_of_two() {

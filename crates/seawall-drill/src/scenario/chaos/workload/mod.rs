@@ -62,7 +62,7 @@ struct Shared {
 
 impl Shared {
     fn pool(&self, system: System) -> MutexGuard<'_, Pool> {
-        lock(&self.pools[system as usize])
+        self.pools[system as usize].lock()
     }
 
     /// A number for a credential or a registry value.
