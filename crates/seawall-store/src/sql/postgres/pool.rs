@@ -65,6 +65,10 @@ struct State {
     logins: usize,
     /// Raised when a login gets no response. The checkouts that waited behind it fail with it.
     unanswered_logins: u64,
+    /// When a login last succeeded.
+    logged_in_at: Option<Mono>,
+    /// The latest response on any connection that was returned.
+    responded_at: Option<Mono>,
     /// Dropping it ends the thread that watches the standbys.
     watcher: Option<oneshot::Sender<()>>,
 }
@@ -90,6 +94,8 @@ impl Pool {
             generation: 0,
             logins: 0,
             unanswered_logins: 0,
+            logged_in_at: None,
+            responded_at: None,
             watcher: None,
         };
         Pool {
@@ -114,6 +120,18 @@ impl Pool {
     /// For how much longer calls are held for a switchover.
     pub(super) fn hold_left(&self) -> Duration {
         self.server.primary().map_or(Duration::ZERO, |primary| primary.hold_left(self.clock.now()))
+    }
+
+    /// Whether a login to another region has just succeeded, or is in progress while other connections get responses.
+    pub(super) fn is_delayed_by_login(&self) -> bool {
+        if !self.server.is_remote() {
+            return false;
+        }
+        let now = self.clock.now();
+        let is_recent = |at: Mono| now.since(at) <= RECENT_RESPONSE;
+        let state = self.lock();
+        state.logged_in_at.is_some_and(is_recent)
+            || (state.logins > 0 && state.responded_at.is_some_and(is_recent))
     }
 
     /// Waits for a connection. Connecting may take longer than the deadline, if a host is silent.
@@ -164,6 +182,9 @@ impl Pool {
         let is_unanswered = error.is_some_and(|error| error.kind == ServerErrorKind::NoResponse);
         let mut state = self.lock();
         state.logins -= 1;
+        if error.is_none() {
+            state.logged_in_at = Some(self.clock.now());
+        }
         state.unanswered_logins += u64::from(is_unanswered && self.hold_left().is_zero());
         self.turn.notify_all();
     }
@@ -317,6 +338,7 @@ impl Drop for Lease {
         let mut state = self.pool.lock();
         let is_current = state.generation == self.generation;
         if let Some(session) = session.take_if(|_| is_current) {
+            state.responded_at = state.responded_at.max(Some(session.driver.link.responded_at));
             state.idle.push((session, self.pool.clock.now()));
             if state.logins >= LOGINS_MAX {
                 self.pool.turn.notify_one();
@@ -382,6 +404,32 @@ mod tests {
 
         let idle: Vec<_> = pool.lock().idle.iter().map(|(session, _)| session.driver.link.pid).collect();
         assert_eq!(idle, spared);
+    }
+
+    #[test]
+    fn remote_login_explains_a_delay_only_while_the_server_responds() {
+        needs!(POSTGRES);
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let cluster = runtime.block_on(Cluster::start_new(&[])).unwrap();
+        let server = Server::parse(&format!("{}?connect_timeout=60", cluster.url()), None).unwrap();
+        let hosts = [("east".to_owned(), vec![cluster.address().to_string()])].into();
+        let server = server.with_regions("west", &hosts, Some("east")).unwrap();
+        let stopped = TestClock::with_speed(0);
+        let clock: Arc<dyn Clock> = stopped.clone();
+        let pool = Arc::new(Pool::new(&server, 32, None, &clock, &Metrics::new()));
+
+        let mut lease = pool.checkout(("test", Access::Read), clock.now()).ok().unwrap();
+        assert!(pool.is_delayed_by_login());
+
+        stopped.advance(limits::POLL_TIME_MAX);
+        lease.execute("SELECT").unwrap();
+        lease.release();
+        assert!(!pool.is_delayed_by_login(), "no login is in progress");
+
+        pool.lock().logins += 1;
+        assert!(pool.is_delayed_by_login());
+        stopped.advance(limits::POLL_TIME_MAX);
+        assert!(!pool.is_delayed_by_login(), "the server is silent");
     }
 
     #[test]
