@@ -25,6 +25,8 @@ mod shortcut;
 mod supervise;
 mod system;
 mod table;
+#[cfg(test)]
+mod tests;
 mod upgrade;
 pub(crate) mod uploads;
 
@@ -393,6 +395,9 @@ fn log_warnings(config: &Config) {
 
 /// Stops dependencies last: first the applications, then the balancer in front of them, then the registry.
 /// All of them share the `drain` period, and each gets at least `GRACE_MIN`.
+///
+/// The balancer waits for the applications for at most half of the period. It accepts requests until it is stopped, and
+/// those need time to finish too.
 async fn stop_all(
     threads: &mut BTreeMap<System, SystemThread>,
     events: &mut mpsc::Receiver<Event>,
@@ -400,6 +405,8 @@ async fn stop_all(
     clock: &dyn Clock,
 ) -> Result<(), Failure> {
     let started_at = clock.now();
+    let mut halfway = std::pin::pin!(tokio::time::sleep(drain / 2));
+    let mut is_first_half = true;
     for group in System::STOP_ORDER {
         let grace = drain.saturating_sub(clock.now() - started_at).max(GRACE_MIN);
         for thread in group.iter().filter_map(|system| threads.get(system)) {
@@ -407,7 +414,18 @@ async fn stop_all(
         }
         while group.iter().any(|s| threads.contains_key(s)) {
             // The supervisor enforces a shutdown deadline, so an event always arrives.
-            match events.recv().await {
+            let event = tokio::select! {
+                event = events.recv() => event,
+                () = &mut halfway, if is_first_half => {
+                    is_first_half = false;
+                    if let Some(balancer) = threads.get(&System::Balancer) {
+                        // It outlasts the applications, to relay their last responses.
+                        balancer.stop(drain / 2 + GRACE_MIN);
+                    }
+                    continue;
+                }
+            };
+            match event {
                 Some(Event::Stopped(system) | Event::StartFailed(system, _)) => {
                     threads.remove(&system);
                 }

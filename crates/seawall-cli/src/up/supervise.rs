@@ -74,7 +74,7 @@ pub(super) enum Event {
 
 /// The main thread's handle to a system's thread.
 pub(super) struct SystemThread {
-    stop: watch::Sender<Option<Duration>>,
+    pub(super) stop: watch::Sender<Option<Duration>>,
 }
 
 impl SystemThread {
