@@ -63,6 +63,9 @@ checks! {
         "Stop the server with the older timeline and keep its files, then rebuild it as a standby.";
     DATABASE_ONE_COPY = "database-one-copy", IfDataAtRisk,
         "Start a standby. With synchronous replication, commits wait until then.";
+    DATABASE_SYNCHRONOUS_CLIENT = "database-synchronous-client", IfDataAtRisk,
+        "Stop that client until `synchronous_standby_names` names a standby, or a failover can lose commits. Run \
+         `pg_basebackup` with `--no-slot`.";
     DATABASE_STANDBY = "database-standby", IfDataAtRisk,
         "Start it, as `seawall cluster apply` does, and check its log, disk and network. If it cannot catch up, \
          run `patronictl reinit`.";

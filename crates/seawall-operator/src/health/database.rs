@@ -47,6 +47,8 @@ pub struct Reading {
     pub is_receiving: bool,
     /// Standbys that are connected to this server.
     pub senders: usize,
+    /// The slots in use by replication clients that are not standbys. With a slot, a client confirms what it receives.
+    pub client_slots: Vec<String>,
     /// Its name in a primary's `synchronous_names`.
     pub name: String,
     pub synchronous_names: String,

@@ -8,6 +8,8 @@ SELECT json_build_object(
     'is_receiving', EXISTS (SELECT FROM pg_stat_wal_receiver),
     'senders', (SELECT count(*) FROM pg_stat_replication WHERE application_name NOT IN ('pg_basebackup', 'pg_receivewal')
         AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND active_pid = pid)),
+    'client_slots', ARRAY(SELECT slot_name FROM pg_replication_slots JOIN pg_stat_replication ON active_pid = pid
+        WHERE slot_type = 'logical' OR application_name IN ('pg_basebackup', 'pg_receivewal') ORDER BY 1),
     'name', coalesce(current_setting('seawall.standby_name', true), current_setting('cluster_name')),
     'synchronous_names', current_setting('synchronous_standby_names'),
     'is_archiving', current_setting('archive_mode') <> 'off'

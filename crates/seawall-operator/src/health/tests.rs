@@ -110,6 +110,11 @@ impl Fixture {
         self.postgres(0).senders -= 1;
     }
 
+    fn start_base_backup(&mut self, synchronous_names: &str) {
+        self.postgres(0).synchronous_names = synchronous_names.into();
+        self.postgres(0).client_slots.push("pg_basebackup_7".into());
+    }
+
     fn stop_primary(&mut self) {
         self.hide_postgres(0);
         (1..3).for_each(|host| self.postgres(host).is_receiving = false);
@@ -183,6 +188,8 @@ const CASES: &[(Fault, &str, Verdict, u8)] = {
         (|f| (1..3).for_each(|host| f.hide_postgres(host)), "database-standby", WithoutRedundancy, 0),
         (|f| (0..3).for_each(|host| f.hide_postgres(host)), "database-unknown", Unknown, 0),
         (|f| { f.cluster().members[2].voter = false; f.hide_postgres(0) }, "registry-quorum database-unknown", Unknown, 0),
+        (|f| f.start_base_backup("*"), "database-synchronous-client", Serving, 0),
+        (|f| f.start_base_backup("b"), "", Serving, 0),
         (|f| f.0.databases.clear(), "database-unknown", Unknown, 0),
         (Fixture::stop_primary, "database-no-primary", Failing, 0),
         (|f| f.postgres(1).is_standby = false, "database-two-primaries", DataAtRisk, 1),

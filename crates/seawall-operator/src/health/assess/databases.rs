@@ -44,6 +44,16 @@ fn check_standbys(database: &Database, primary: &Reading, found: &mut Findings) 
         found.add(checks::DATABASE_ONE_COPY, Level::DataAtRisk, &database.name, message);
     }
 
+    // Patroni sets `*` while it has no synchronous standby.
+    if !standbys.is_empty() && primary.synchronous_names.contains('*') {
+        for slot in &primary.client_slots {
+            let name = &database.name;
+            let message =
+                format!("the client of the slot {slot} is not a standby, but can confirm commits of {name}");
+            found.add(checks::DATABASE_SYNCHRONOUS_CLIENT, Level::Warning, slot, message);
+        }
+    }
+
     // After a failover, synchronous commits need a further standby.
     let healthy = standbys.iter().filter(|server| database.fault(server, LAG_MAX).is_none()).count();
     let level = if healthy >= 2 { Level::Warning } else { Level::NoRedundancy };
