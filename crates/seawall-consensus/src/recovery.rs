@@ -8,7 +8,7 @@
 
 use std::path::Path;
 
-use seawall_store::log::disk::Disk;
+use seawall_log::disk::Disk;
 
 use crate::entry::{LogId, Member, Members, NodeId};
 use crate::replica::{

@@ -16,6 +16,7 @@ pub mod degradation;
 pub mod endpoint;
 pub mod exchange;
 pub mod facts;
+pub mod file;
 pub mod host;
 pub mod idempotency;
 pub mod key_ring;

@@ -11,7 +11,7 @@ use seawall_consensus::entry::{Entry, NodeId};
 use seawall_consensus::recovery::{self, RecoveryPoint, StoppedNode};
 pub use seawall_consensus::{ReplicaError, SNAPSHOT_BYTES_MAX};
 use seawall_consensus::{SnapshotWriter, StateMachine};
-use seawall_store::log::disk::Directory;
+use seawall_log::disk::Directory;
 use serde::Serialize;
 
 use crate::config::Config;

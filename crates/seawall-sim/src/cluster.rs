@@ -10,6 +10,7 @@ use seawall_consensus::entry::{Member, NodeId};
 use seawall_consensus::message::{Message, Request};
 use seawall_consensus::restored::RestoreRole;
 use seawall_consensus::{Outcome, Replica, ReplicaError, SavedSnapshot, Settings, Transport, wire};
+use seawall_log::MemoryDisk;
 use seawall_net::telemetry::Scope;
 use seawall_policy::{Clock, Mono, Rng, Wall};
 use seawall_registry::machine::{Machine, Reply};
@@ -17,7 +18,6 @@ use seawall_registry::metrics::Metrics;
 use seawall_registry::state::State;
 use seawall_registry::storage::RaftStateMachine;
 use seawall_registry::watch::WatchHub;
-use seawall_store::log::MemoryDisk;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::machine::{CheckedMachine, Fault, Fingerprints};

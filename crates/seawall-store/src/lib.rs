@@ -44,10 +44,8 @@ pub mod installation;
 mod job_state;
 mod layout;
 pub mod limits;
-pub mod log;
 mod metrics;
 pub mod moving;
-pub mod objects;
 pub mod outbox;
 mod outdated;
 mod queue;
@@ -87,6 +85,10 @@ pub use value::{Mismatch, Row, Rows, Value};
 /// The newest format of a shard's internal tables that this build reads.
 pub const SHARD_FORMAT: u32 = sql::schema::FORMAT;
 
+#[doc(inline)]
+pub use seawall_log as log;
+#[doc(inline)]
+pub use seawall_objects as objects;
 pub use seawall_policy::placement::{hash::hk, spread::Spread};
 
 #[allow(deprecated, reason = "re-exports the deprecated names")]

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+pub use seawall_log::limits::{APPEND_BYTES_MAX, NEWEST_BYTES_MAX, RECORD_BYTES_MAX, SEGMENT_BYTES_MAX};
+
 /// Maximum batches per group commit. One fsync then serves 256 callers.
 pub const GROUP_BATCHES_MAX: usize = 256;
 
@@ -238,20 +240,6 @@ pub const WAL_BYTES_KEPT: i64 = 64 << 20;
 
 /// Maximum bytes preallocated for the write-ahead file at a time; the next commit has to wait for them.
 pub const WAL_STEP_MAX: u64 = 4 << 20;
-
-/// Bytes of one record of a [`Log`](crate::log::Log): 32 times the largest value the registry takes.
-pub const RECORD_BYTES_MAX: usize = 16 << 20;
-
-/// Bytes per log append, headers included. Bounds one write call and its buffer.
-pub const APPEND_BYTES_MAX: usize = 64 << 20;
-
-/// Upper bound on the size at which a log segment rolls over. Opening a log reads one segment at a time into
-/// memory.
-pub const SEGMENT_BYTES_MAX: u64 = 512 << 20;
-
-/// Bytes of a log's newest records cached in memory. Followers read what was written milliseconds ago; at 50
-/// MB/s this covers a third of a second.
-pub const NEWEST_BYTES_MAX: usize = 16 << 20;
 
 /// Rows that a move copies or compares at a time.
 pub const MOVE_ROWS_MAX: usize = 5000;

@@ -12,10 +12,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use seawall_log::Directory;
 use seawall_net::host::{End, Fault, Host};
 use seawall_net::resolve::Resolver;
 use seawall_policy::{Clock, Mono};
-use seawall_store::log::Directory;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 

@@ -7,9 +7,9 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
+use seawall_log::Directory;
 use seawall_net::host::{Host, chain};
 use seawall_policy::{Clock, Mono};
-use seawall_store::log::Directory;
 use tokio::sync::{oneshot, watch};
 
 use crate::bootstrap::{self, BootstrapAction, PeerInfo, SeedPeer};

@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use seawall_log::disk::Disk;
 use seawall_policy::Mono;
-use seawall_store::log::disk::Disk;
 
 use crate::core::{Core, InitialState, Outgoing, Timing};
 use crate::entry::{Entry, EntryKind, LogId, Member, Members, NodeId};

@@ -4,8 +4,8 @@
 //! had not acknowledged, and a new one starts from what the log's recovery has made durable. The state machine can
 //! stay because it holds only committed entries.
 
+use seawall_log::disk::Disk;
 use seawall_policy::Mono;
-use seawall_store::log::disk::Disk;
 
 use crate::core::{Core, InitialState};
 

@@ -1,8 +1,8 @@
 //! Forwards requests to the leader, and executes them on the leader.
 
 use bytes::Bytes;
+use seawall_log::disk::Disk;
 use seawall_policy::Mono;
-use seawall_store::log::disk::Disk;
 
 use crate::entry::{ENTRY_HEADER_BYTES, NodeId};
 use crate::failpoint::Failpoint;

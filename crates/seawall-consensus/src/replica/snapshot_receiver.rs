@@ -1,6 +1,6 @@
 //! Receives InstallSnapshot chunks and installs the completed snapshot.
 
-use seawall_store::log::disk::Disk;
+use seawall_log::disk::Disk;
 
 use crate::entry::{LogId, NodeId};
 use crate::failpoint::Failpoint;

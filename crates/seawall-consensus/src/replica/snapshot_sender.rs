@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use bytes::Bytes;
+use seawall_log::atomic_file::AtomicFileReader;
+use seawall_log::disk::Disk;
 use seawall_policy::Mono;
-use seawall_store::log::atomic_file::AtomicFileReader;
-use seawall_store::log::disk::Disk;
 
 use crate::core::Core;
 use crate::entry::{LogId, NodeId};
@@ -145,7 +145,7 @@ fn read_error(error: io::Error) -> ReplicaError {
 mod tests {
     use std::time::Duration;
 
-    use seawall_store::log::MemoryDisk;
+    use seawall_log::MemoryDisk;
 
     use super::*;
     use crate::{Replica, SnapshotWriter, StateMachine};

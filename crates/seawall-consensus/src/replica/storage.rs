@@ -16,9 +16,9 @@
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
+use seawall_log::disk::{Disk, File};
+use seawall_log::{Log, OpenError, Options, atomic_file};
 use seawall_policy::Rng;
-use seawall_store::log::disk::{Disk, File};
-use seawall_store::log::{Log, OpenError, Options, atomic_file};
 use serde::{Deserialize, Serialize};
 
 use crate::core::HardState;
@@ -68,7 +68,7 @@ pub enum ReplicaError {
     Open(#[from] OpenError),
     /// A log operation failed. Reopening the log shows what was stored.
     #[error("cannot read or write the Raft log")]
-    Log(#[from] seawall_store::log::Error),
+    Log(#[from] seawall_log::Error),
     #[error("cannot write {file}")]
     Write {
         file: &'static str,
@@ -106,7 +106,7 @@ impl ReplicaError {
             self,
             ReplicaError::Write { .. }
                 | ReplicaError::Open(OpenError::Disk { .. })
-                | ReplicaError::Log(seawall_store::log::Error::Disk { .. })
+                | ReplicaError::Log(seawall_log::Error::Disk { .. })
         )
     }
 

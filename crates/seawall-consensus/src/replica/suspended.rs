@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use seawall_log::disk::Disk;
 use seawall_policy::Mono;
-use seawall_store::log::disk::Disk;
 
 use crate::entry::{Entry, LogId, Members, NodeId};
 use crate::message::{AppendEntries, Message, Rejection, RelayInfo, Request, Response};

@@ -11,13 +11,13 @@ mod set;
 mod threads;
 
 use std::collections::HashMap;
-use std::fs::{self, File};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::{io, thread};
+use std::thread;
 
+pub(crate) use seawall_net::file::{create_dir_durably, sync_dir};
 use seawall_policy::Clock;
 use seawall_policy::placement::spread::Spread;
 
@@ -267,19 +267,6 @@ impl std::fmt::Display for ShardLocation {
             ShardLocation::Schema(schema_location) => schema_location.fmt(f),
         }
     }
-}
-
-/// Creates the directory and its parents durably.
-pub(crate) fn create_dir_durably(data: &Path) -> io::Result<()> {
-    if data.is_dir() {
-        return Ok(());
-    }
-    fs::create_dir_all(data)?;
-    data.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)
-}
-
-pub(crate) fn sync_dir(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
 }
 
 #[doc(hidden)]

@@ -45,6 +45,8 @@ const LAYERS: &[(&str, Layer)] = &[
     ("seawall-rig", Layer::Product(2)),
     ("seawall-proxy", Layer::Product(2)),
     ("seawall-store", Layer::Product(1)),
+    ("seawall-log", Layer::Product(1)),
+    ("seawall-objects", Layer::Product(1)),
     ("seawall-net", Layer::Product(1)),
     ("seawall-rank", Layer::Product(1)),
     ("seawall-input", Layer::Product(1)),
@@ -56,9 +58,16 @@ const LAYERS: &[(&str, Layer)] = &[
     ("xtask", Layer::Build),
 ];
 
-/// Allowed dependencies within a layer. The store uses net's `Tasks` and metrics, and drills run on the rig.
-const SAME_LAYER_EDGES: &[(&str, &str)] =
-    &[("seawall-store", "seawall-net"), ("seawall-drill", "seawall-rig")];
+/// Allowed dependencies within a layer. Storage uses net's tasks, files and metrics, the store re-exports the log
+/// and object storage, and drills run on the rig.
+const SAME_LAYER_EDGES: &[(&str, &str)] = &[
+    ("seawall-store", "seawall-net"),
+    ("seawall-store", "seawall-log"),
+    ("seawall-store", "seawall-objects"),
+    ("seawall-log", "seawall-net"),
+    ("seawall-objects", "seawall-net"),
+    ("seawall-drill", "seawall-rig"),
+];
 
 /// Workspace or third-party crates that only certain crates may depend on: (name, allowed in, reason).
 const RESERVED: &[(&str, &[&str], &str)] = &[
@@ -76,6 +85,7 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
     ("tokio-postgres", &["seawall-store"], "SQL engines live in the store"),
     ("deadpool-postgres", &["seawall-store"], "SQL engines live in the store"),
     ("redis", &["seawall-store"], "the shared cache is a layer of the store's cache"),
+    ("object_store", &["seawall-objects"], "S3 is encapsulated in one crate"),
     ("openraft", &["seawall-consensus"], "Raft is encapsulated in one crate"),
 ];
 

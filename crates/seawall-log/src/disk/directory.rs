@@ -6,8 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use seawall_net::file::create_dir_durably;
+
 use super::{Disk, File};
-use crate::files;
 
 /// The lock file. The operating system releases the lock however the process ends.
 const LOCK: &str = "lock";
@@ -33,7 +34,7 @@ impl Directory {
     /// [`io::ErrorKind::ResourceBusy`] if another process, or another `Directory` in this one, holds the
     /// lock.
     pub fn open(path: &Path) -> io::Result<Directory> {
-        files::create_dir_durably(path)?;
+        create_dir_durably(path)?;
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(path.join(LOCK))?;
         lock.try_lock().map_err(|lock_error| match lock_error {
             TryLockError::Error(error) => error,

@@ -46,9 +46,12 @@
 //! long; other Raft members can. It has no compression, encryption or redundancy. The only compaction is
 //! [`Log::cut_before`], in whole segments.
 
+#![warn(missing_docs)]
+
 pub mod atomic_file;
 pub mod disk;
 mod error;
+pub mod limits;
 mod recovery;
 mod segment;
 mod segments;
@@ -63,7 +66,6 @@ pub use error::{Damaged, Error, OpenError};
 #[doc(hidden)]
 pub use segment::peek_record;
 
-use crate::limits;
 use disk::File;
 use segment::UNIT;
 use segments::Segments;

@@ -2,6 +2,8 @@
 //!
 //! An object appears whole or not at all, and is durable once its write returns. Keys are separated by `/`.
 
+#![warn(missing_docs)]
+
 mod checksum;
 mod conditional;
 mod http;

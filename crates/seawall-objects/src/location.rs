@@ -10,13 +10,13 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, CredentialProvider, ObjectStore, RetryConfig};
+use seawall_net::file::create_dir_durably;
 use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
 
 use super::checksum::WithChecksum;
 use super::http::Transport;
 use super::{ObjectError, Objects};
-use crate::files::create_dir_durably;
 
 /// Rides out a throttled request or a dropped connection. Callers decide what to do about a longer outage.
 const RETRY: RetryConfig = RetryConfig {

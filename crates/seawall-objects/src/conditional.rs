@@ -13,9 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use object_store::path::Path as Key;
 use object_store::{Error, ObjectStoreExt, PutMode, UpdateVersion};
+use seawall_net::file::{create_dir_durably, sync_dir};
 
 use super::{Location, ObjectError, Objects, is_unsupported};
-use crate::files::{create_dir_durably, sync_dir};
 
 const BYTES_MAX: u64 = 1 << 20;
 const SETTLE_TIME: Duration = Duration::from_secs(2);
@@ -190,7 +190,12 @@ impl Objects {
         }
         self.put(key, contents.clone()).await?;
         self.shared.warning.call_once(|| {
-            tracing::warn!(location = %self.location, "the storage has no conditional writes; reading each back instead");
+            // Users' log filters name this target.
+            tracing::warn!(
+                target: "seawall_store::objects::conditional",
+                location = %self.location,
+                "the storage has no conditional writes; reading each back instead"
+            );
         });
 
         tokio::time::sleep(SETTLE_TIME).await;

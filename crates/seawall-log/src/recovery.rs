@@ -35,7 +35,14 @@ pub(super) fn recover<D: Disk>(disk: D) -> Result<Segments<D>, OpenError> {
     let mut segments = Segments::new(disk, found, FIRST_INDEX).map_err(disk_error)?;
     if let Some(synced) = unsynced_from {
         let records = unsynced(&segments, synced)?;
-        tracing::info!(log = %dir.display(), synced, records = records.len(), "rewriting records that were not confirmed by a sync");
+        // Users' log filters name this target.
+        tracing::info!(
+            target: "seawall_store::log::recovery",
+            log = %dir.display(),
+            synced,
+            records = records.len(),
+            "rewriting records that were not confirmed by a sync"
+        );
         segments.begin(synced, &records).map_err(disk_error)?;
     }
     Ok(segments)
