@@ -247,11 +247,7 @@ impl HealthChecker {
         };
         let mut reasons: Vec<String> = self.degraded.iter().map(describe).collect();
         reasons.sort_unstable();
-        self.state.send_replace(if reasons.is_empty() {
-            State::Ready
-        } else {
-            State::Degraded(reasons.join("; ").into())
-        });
+        self.state.send_replace(State::serving(&reasons));
     }
 }
 

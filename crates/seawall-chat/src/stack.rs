@@ -169,7 +169,7 @@ pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr
         .merge(search::remote::routes(&service.search))
         .merge(service.push.routes())
         .merge(page::router())
-        .merge(seawall_net::degradation::router(Box::new(service.degradation.clone()), host))
+        .merge(seawall_net::degradation::router(Box::new((*service.degradation).clone()), host))
         .fallback_service(api::router(parts, host))
 }
 

@@ -22,17 +22,10 @@
 //! signals. So while ranking is degraded the ranker is probed, and a cache with almost no lookups counts as
 //! healthy.
 
-use std::sync::Arc;
-
-use parking_lot::Mutex;
-use seawall_net::degradation::{Controller, Report};
-use seawall_net::host::State;
+use seawall_net::degradation::{self, Driver};
 use seawall_policy::Mono;
+use seawall_policy::degradation::Core;
 use seawall_policy::degradation::condition::{Signal, Value};
-use seawall_policy::degradation::{Core, Policy, UnknownLevel};
-use tokio::sync::watch;
-
-use crate::send_if_changed;
 
 /// TTL multiplier for `cache-ttl=4x`.
 const TTL_MULTIPLIER: u32 = 4;
@@ -76,26 +69,6 @@ impl Default for Effects {
     }
 }
 
-impl Effects {
-    fn from_core(core: &Core) -> Effects {
-        let has_effect = |feature, mode| core.effect(feature) == Some(mode);
-        let (half_candidates, chronological) =
-            (has_effect("candidates", "half"), has_effect("ranking", "chronological"));
-        let fallback_banner = chronological
-            .then_some(BANNER_CHRONOLOGICAL)
-            .or(half_candidates.then_some(BANNER_HALF_CANDIDATES))
-            .or(has_effect("staleness", "shown").then_some(BANNER_FAILOVER));
-        Effects {
-            level: core.level(),
-            half_candidates,
-            chronological,
-            ttl_multiplier: if has_effect("cache-ttl", "4x") { TTL_MULTIPLIER } else { 1 },
-            read_only: has_effect("writes", "off"),
-            banner: core.effect("banner").map(|_| BANNER_CONNECTIVITY).or(fallback_banner),
-        }
-    }
-}
-
 /// Inputs of the degradation policy. `None` means unknown and changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Signals {
@@ -111,8 +84,10 @@ pub struct Signals {
     pub has_failed_over: Option<bool>,
 }
 
-impl Signals {
-    fn get(&self, signal: &Signal) -> Option<Value> {
+impl degradation::Signals for Signals {
+    type Effects = Effects;
+
+    fn get(&self, signal: &Signal, _: Mono) -> Option<Value> {
         let region = |[home, away]: [&str; 2]| {
             self.has_failed_over.map(|is_away| Value::Word(if is_away { away } else { home }.to_owned()))
         };
@@ -129,108 +104,36 @@ impl Signals {
             _ => None,
         }
     }
-}
 
-/// Shared handle to the feed's degradation state. Cheap to clone.
-#[derive(Clone)]
-pub struct Degradation(Arc<Inner>);
+    fn effects(core: &Core) -> Effects {
+        let has_effect = |feature, mode| core.effect(feature) == Some(mode);
+        let half_candidates = has_effect("candidates", "half");
+        let chronological = has_effect("ranking", "chronological");
+        let fallback_banner = chronological
+            .then_some(BANNER_CHRONOLOGICAL)
+            .or(half_candidates.then_some(BANNER_HALF_CANDIDATES))
+            .or(has_effect("staleness", "shown").then_some(BANNER_FAILOVER));
 
-struct Inner {
-    policy: Policy,
-    core: Mutex<(Core, Signals)>,
-    effects: watch::Sender<Effects>,
-}
-
-impl Controller for Degradation {
-    fn shard_report(&self, _: u32) -> Report {
-        self.report()
-    }
-
-    fn pin_shard(&self, _: u32, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
-        self.pin(level, now)
-    }
-}
-
-impl Degradation {
-    /// Starts at level 0.
-    #[must_use]
-    pub fn new(policy: Policy, now: Mono) -> Degradation {
-        let core = Mutex::new((Core::new(policy.clone(), now), Signals::default()));
-        Degradation(Arc::new(Inner { policy, core, effects: watch::Sender::default() }))
-    }
-
-    #[must_use]
-    pub fn effects(&self) -> Effects {
-        *self.0.effects.borrow()
-    }
-
-    /// Evaluates the signals once. Takes effect before it returns.
-    pub fn step(&self, now: Mono, signals: Signals) {
-        let mut guard = self.0.core.lock();
-        guard.1 = signals;
-        self.apply(&mut guard, now);
-    }
-
-    /// Restarts the grace period of levels that have one. Call it for deliberate actions that look like
-    /// failures, such as clearing the cache.
-    pub fn restart_grace(&self, now: Mono) {
-        self.0.core.lock().0.restart_grace(now);
-    }
-
-    /// Ends every level that is not pinned, without its hold time. A level whose cause persists starts again.
-    pub fn reset(&self, now: Mono) {
-        let mut guard = self.0.core.lock();
-        if guard.0.pinned_level().is_none() {
-            *guard = (Core::new(self.0.policy.clone(), now), Signals::default());
-            self.apply(&mut guard, now);
+        Effects {
+            level: core.level(),
+            half_candidates,
+            chronological,
+            ttl_multiplier: if has_effect("cache-ttl", "4x") { TTL_MULTIPLIER } else { 1 },
+            read_only: has_effect("writes", "off"),
+            banner: core.effect("banner").map(|_| BANNER_CONNECTIVITY).or(fallback_banner),
         }
     }
-
-    /// Pins a level (0 for normal operation), or unpins with `None`. Takes effect before it returns and lasts
-    /// until the process exits.
-    ///
-    /// # Errors
-    /// The level does not exist. The error lists the valid levels.
-    pub fn pin(&self, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
-        let mut guard = self.0.core.lock();
-        guard.0.pin_level(level)?;
-        self.apply(&mut guard, now);
-        Ok(())
-    }
-
-    /// Returns the status of every level.
-    #[must_use]
-    pub fn report(&self) -> Report {
-        Report::from(&self.0.core.lock().0)
-    }
-
-    /// Returns the `/-/ready` state for a process that is otherwise ready.
-    #[must_use]
-    pub fn state(&self) -> State {
-        let guard = self.0.core.lock();
-        let describe = |level: &seawall_policy::degradation::Level| {
-            format!("level {}, {}: {}", level.level, level.name, level.effects.join(", "))
-        };
-        let descriptions: Vec<String> = guard.0.active().map(describe).collect();
-        if descriptions.is_empty() { State::Ready } else { State::Degraded(descriptions.join("; ").into()) }
-    }
-
-    fn apply(&self, (core, signals): &mut (Core, Signals), now: Mono) {
-        for change in core.step(now, |signal| signals.get(signal)) {
-            if change.entered {
-                tracing::warn!("degradation: {change}");
-            } else {
-                tracing::info!("degradation: {change}");
-            }
-        }
-        let effects = Effects::from_core(core);
-        send_if_changed(&self.0.effects, effects);
-    }
 }
+
+/// Shared handle to the feed's degradation state.
+pub type Degradation = Driver<Signals>;
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use seawall_net::host::State;
+    use seawall_policy::degradation::Policy;
 
     use super::*;
 

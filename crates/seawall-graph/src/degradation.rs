@@ -25,11 +25,12 @@
 use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use seawall_net::degradation::{Controller, Report};
+pub use seawall_net::degradation::STEP_INTERVAL;
+use seawall_net::degradation::{Controller, Driver, Report, Signals};
 use seawall_net::host::State;
 use seawall_net::tasks::Tasks;
 use seawall_policy::breaker::{self, Breaker, Permit, Transition};
@@ -45,8 +46,6 @@ use crate::call::GraphError;
 use crate::config::Config;
 use crate::metrics::Metrics;
 
-/// How often the degradation policies are evaluated.
-pub const STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Probes per step that give a signal without other traffic: 200 calls in 10 s, plus a margin.
 const PROBES_PER_STEP: u64 = 25;
 /// Retry delay for a write rejected by a degradation level. A level lasts at least a minute, so retrying
@@ -103,7 +102,6 @@ struct Inner {
     problems: Mutex<[Option<&'static str>; 2]>,
     state: watch::Sender<State>,
     clock: Arc<dyn Clock>,
-    metrics: Metrics,
 }
 
 struct ShardHealth {
@@ -112,16 +110,39 @@ struct ShardHealth {
     calls: AtomicU64,
     failed: AtomicU64,
     /// [`STALE_READS`] and [`NO_WRITES`], readable without a lock on the request path.
-    effects: AtomicU8,
-    policy_state: Mutex<PolicyState>,
+    effects: Arc<AtomicU8>,
+    change_stream_ok: AtomicBool,
+    driver: Driver<Errors>,
 }
 
-struct PolicyState {
-    core: Core,
-    errors: Share,
-    /// Totals of (calls, failures) already added to `errors`.
+/// The signal of a shard's policy.
+struct Errors {
+    ratio: Share,
+    /// Totals of (calls, failures) already added to `ratio`.
     recorded: (u64, u64),
-    change_stream_ok: bool,
+}
+
+impl Default for Errors {
+    fn default() -> Errors {
+        Errors { ratio: Share::graph_errors(), recorded: (0, 0) }
+    }
+}
+
+impl Signals for Errors {
+    type Effects = u8;
+
+    fn get(&self, signal: &Signal, now: Mono) -> Option<Value> {
+        match (signal.what.as_str(), signal.of.as_deref()) {
+            ("errors", Some("shard")) => self.ratio.at(now).map(Value::Number),
+            _ => None,
+        }
+    }
+
+    fn effects(core: &Core) -> u8 {
+        let stale = if core.effect("reads") == Some("stale") { STALE_READS } else { 0 };
+        let no_writes = if core.effect("writes") == Some("off") { NO_WRITES } else { 0 };
+        stale | no_writes
+    }
 }
 
 /// Permission for one call to a shard. Dropping it unreported counts as abandoned: the caller was cancelled.
@@ -152,15 +173,31 @@ impl Drop for CallPermit<'_> {
 }
 
 impl ShardHealth {
+    fn new(shard: u32, config: &Config, now: Mono, metrics: Metrics) -> ShardHealth {
+        let effects = Arc::new(AtomicU8::new(0));
+        let published = effects.clone();
+        let observer = move |core: &Core, _: &Errors| {
+            published.store(Errors::effects(core), Ordering::Relaxed);
+            metrics.set_level(shard, core.level());
+        };
+
+        let policy: Arc<breaker::Policy> = config.store_breaker.clone().into();
+        ShardHealth {
+            reads: Breaker::new(policy.clone()),
+            writes: Breaker::new(policy),
+            calls: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            effects,
+            change_stream_ok: AtomicBool::new(true),
+            driver: Driver::new(config.degradation.clone(), now).for_shard(shard).with_observer(observer),
+        }
+    }
+
     fn breaker(&self, kind: CallKind) -> &Breaker {
         match kind {
             CallKind::Read => &self.reads,
             CallKind::Write => &self.writes,
         }
-    }
-
-    fn policy_state(&self) -> MutexGuard<'_, PolicyState> {
-        self.policy_state.lock()
     }
 }
 
@@ -168,27 +205,12 @@ impl Degradation {
     /// Starts with every shard healthy, and not ready.
     #[must_use]
     pub fn new(config: &Config, shards: u32, clock: &Arc<dyn Clock>, metrics: &Metrics) -> Degradation {
-        let policy: Arc<breaker::Policy> = config.store_breaker.clone().into();
         let now = clock.now();
-        let shard = |_| ShardHealth {
-            reads: Breaker::new(policy.clone()),
-            writes: Breaker::new(policy.clone()),
-            calls: AtomicU64::new(0),
-            failed: AtomicU64::new(0),
-            effects: AtomicU8::new(0),
-            policy_state: Mutex::new(PolicyState {
-                core: Core::new(config.degradation.clone(), now),
-                errors: Share::graph_errors(),
-                recorded: (0, 0),
-                change_stream_ok: true,
-            }),
-        };
         Degradation(Arc::new(Inner {
-            shards: (0..shards).map(shard).collect(),
+            shards: (0..shards).map(|shard| ShardHealth::new(shard, config, now, metrics.clone())).collect(),
             problems: Mutex::new([Some(STARTING), None]),
             state: watch::Sender::new(State::Starting(STARTING)),
             clock: clock.clone(),
-            metrics: metrics.clone(),
         }))
     }
 
@@ -214,7 +236,7 @@ impl Degradation {
 
     /// Records whether a shard's change stream can be read. Idempotent.
     pub fn set_change_stream_ok(&self, shard: u32, is_ok: bool) {
-        let before = std::mem::replace(&mut self.shard(shard).policy_state().change_stream_ok, is_ok);
+        let before = self.shard(shard).change_stream_ok.swap(is_ok, Ordering::Relaxed);
         if before != is_ok {
             if is_ok {
                 tracing::info!(shard, "change stream recovered");
@@ -323,29 +345,14 @@ impl Degradation {
 
     /// Adds the calls since the last step and evaluates each shard's policy. Call it every [`STEP_INTERVAL`].
     pub fn step(&self, now: Mono) {
-        for (number, shard) in self.shard_numbers().zip(&self.0.shards) {
-            let mut policy_state = shard.policy_state();
-            let totals = (shard.calls.load(Ordering::Relaxed), shard.failed.load(Ordering::Relaxed));
-            let before = std::mem::replace(&mut policy_state.recorded, totals);
-            policy_state.errors.add(now, totals.1 - before.1, totals.0 - before.0);
-            self.apply(number, shard, &mut policy_state, now);
+        for shard in &self.0.shards {
+            shard.driver.step_with(now, |errors| {
+                let totals = (shard.calls.load(Ordering::Relaxed), shard.failed.load(Ordering::Relaxed));
+                let before = std::mem::replace(&mut errors.recorded, totals);
+                errors.ratio.add(now, totals.1 - before.1, totals.0 - before.0);
+            });
         }
         self.publish();
-    }
-
-    fn apply(&self, number: u32, shard: &ShardHealth, policy_state: &mut PolicyState, now: Mono) {
-        let PolicyState { core, errors, .. } = policy_state;
-        for change in core.step(now, |signal| read_signal(signal, errors, now)) {
-            if change.entered {
-                tracing::warn!(shard = number, "degradation: {change}");
-            } else {
-                tracing::info!(shard = number, "degradation: {change}");
-            }
-        }
-        let stale = if core.effect("reads") == Some("stale") { STALE_READS } else { 0 };
-        let no_writes = if core.effect("writes") == Some("off") { NO_WRITES } else { 0 };
-        shard.effects.store(stale | no_writes, Ordering::Relaxed);
-        self.0.metrics.set_level(number, core.level());
     }
 
     /// How many probe calls the leader should make to a shard in this step.
@@ -366,11 +373,7 @@ impl Degradation {
     /// # Errors
     /// The level does not exist; the error lists the valid ones.
     pub fn pin(&self, shard: u32, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
-        let health = self.shard(shard);
-        let mut policy_state = health.policy_state();
-        policy_state.core.pin_level(level)?;
-        self.apply(shard, health, &mut policy_state, now);
-        drop(policy_state);
+        self.shard(shard).driver.pin(level, now)?;
         self.publish();
         Ok(())
     }
@@ -380,17 +383,17 @@ impl Degradation {
     pub fn status(&self, shard: u32) -> ShardStatus {
         let health = self.shard(shard);
         let now = self.0.clock.now();
-        let policy_state = health.policy_state();
-        let top = policy_state.core.statuses().filter(|level| level.active).last();
-        let reason = top.or_else(|| policy_state.core.statuses().next()).map(|level| level.why.to_owned());
+        let report = health.driver.report();
+        let top = report.levels.iter().rfind(|level| level.active);
+        let reason = top.or(report.levels.first()).map(|level| level.reason.clone());
         ShardStatus {
             shard,
-            level: policy_state.core.level(),
-            pinned: policy_state.core.pinned_level(),
+            level: report.level,
+            pinned: report.pinned,
             reason: reason.unwrap_or_default(),
             reads: health.reads.state(now).as_str(),
             writes: health.writes.state(now).as_str(),
-            change_stream_ok: policy_state.change_stream_ok,
+            change_stream_ok: health.change_stream_ok.load(Ordering::Relaxed),
             position: 0,
             lag: 0,
         }
@@ -408,13 +411,7 @@ impl Degradation {
         // Held to the end, so that an older state cannot overwrite a newer one.
         let problems = self.problems();
         let state = problems[0].or(problems[1]).map_or_else(|| self.readiness(), State::Starting);
-        self.0.state.send_if_modified(|old| {
-            let is_new = *old != state;
-            if is_new {
-                *old = state;
-            }
-            is_new
-        });
+        self.0.state.send_if_modified(|current| std::mem::replace(current, state) != *current);
     }
 
     fn readiness(&self) -> State {
@@ -431,7 +428,7 @@ impl Degradation {
             let applies = [
                 effects & STALE_READS != 0 || reads_fail,
                 effects & NO_WRITES != 0 || reads_fail || writes_fail,
-                !shard.policy_state().change_stream_ok,
+                !shard.change_stream_ok.load(Ordering::Relaxed),
             ];
             for ((_, shards), _) in conditions.iter_mut().zip(applies).filter(|(_, applies)| *applies) {
                 shards.push(number.to_string());
@@ -442,7 +439,7 @@ impl Degradation {
             .filter(|(_, shards)| !shards.is_empty())
             .map(|(description, shards)| format!("{description} (shard {})", shards.join(", ")))
             .collect();
-        if messages.is_empty() { State::Ready } else { State::Degraded(messages.join("; ").into()) }
+        State::serving(&messages)
     }
 }
 
@@ -452,7 +449,7 @@ impl Controller for Degradation {
     }
 
     fn shard_report(&self, shard: u32) -> Report {
-        Report::from(&self.shard(shard).policy_state().core)
+        self.shard(shard).driver.report()
     }
 
     fn pin_shard(&self, shard: u32, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
@@ -461,13 +458,6 @@ impl Controller for Degradation {
 }
 
 const STARTING: &str = "opening the store";
-
-fn read_signal(signal: &Signal, errors: &Share, now: Mono) -> Option<Value> {
-    match (signal.what.as_str(), signal.of.as_deref()) {
-        ("errors", Some("shard")) => errors.at(now).map(Value::Number),
-        _ => None,
-    }
-}
 
 /// Rounds up, because a client that retries too early is rejected again.
 fn ceil_millis(time: Duration) -> u64 {

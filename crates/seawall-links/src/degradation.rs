@@ -176,7 +176,7 @@ fn readiness(lost: &BTreeSet<(Capability, u32)>, redis_problem: Option<&str>) ->
         reasons.push(format!("{} (shard {})", same[0].0.impact(), shards.join(", ")));
     }
     reasons.extend(redis_problem.map(|problem| format!("cannot use Redis: {problem}")));
-    if reasons.is_empty() { State::Ready } else { State::Degraded(reasons.join("; ").into()) }
+    State::serving(&reasons)
 }
 
 #[cfg(test)]

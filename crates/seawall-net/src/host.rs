@@ -108,6 +108,12 @@ pub enum State {
 }
 
 impl State {
+    /// The state of a system that serves: degraded by these losses of function, or ready if there are none.
+    #[must_use]
+    pub fn serving(losses: &[String]) -> State {
+        if losses.is_empty() { State::Ready } else { State::Degraded(losses.join("; ").into()) }
+    }
+
     /// Whether a balancer should send requests here.
     #[must_use]
     pub fn is_ready(&self) -> bool {

@@ -4,7 +4,7 @@ const UP: Signals = Signals { load: Some(0.0), has_owner: true };
 
 fn started_controller() -> Degradation {
     let degradation = Degradation::new(Policy::chat_load(), Mono(0), &Scope::new("chat"));
-    degradation.lock().is_started = true;
+    degradation.is_started.store(true, Ordering::Release);
     degradation
 }
 
@@ -82,7 +82,7 @@ fn active_levels_appear_in_readiness_and_metrics() {
     let degradation = Degradation::new(Policy::chat_load(), Mono(0), &metrics);
     degradation.step(Mono(1), UP);
     assert_eq!(*degradation.state().borrow(), State::Starting("opening the store"));
-    degradation.lock().is_started = true;
+    degradation.is_started.store(true, Ordering::Release);
     degradation.step(Mono(2), UP);
     assert_eq!(*degradation.state().borrow(), State::Ready);
     degradation.pin(Some(2), Mono(3)).unwrap();

@@ -1,7 +1,10 @@
-//! The operator's degradation endpoint: `GET /-/degradation` reports the level, and `PUT` pins it.
+//! Graceful degradation in a running system. The [`Driver`] evaluates the policy. At the operator's endpoint,
+//! `GET /-/degradation` reports the level, and `PUT` pins it.
 //!
 //! The state belongs to one process, so a standby responds too. The server lets only operators
 //! reach [`PATH`], on every port.
+
+mod driver;
 
 use std::sync::Arc;
 
@@ -13,6 +16,7 @@ use seawall_policy::{Clock, Mono};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use self::driver::{Driver, STEP_INTERVAL, Signals, describe_levels};
 use crate::body;
 use crate::host::Host;
 use crate::problem::Problem;
