@@ -40,6 +40,9 @@ struct Inner<'a> {
 }
 
 impl Problem {
+    /// The code of a 503 after which a write may have been applied, and its older spelling.
+    pub const OUTCOME_UNKNOWN_CODES: [&'static str; 2] = ["outcome_unknown", "unknown_outcome"];
+
     /// Creates an error response.
     #[must_use]
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Problem {

@@ -62,7 +62,7 @@ pub(super) async fn keep_linked(client: &Client, gateway: &str, interest: &Inter
 }
 
 fn other_owners(view: &View) -> HashMap<u32, Arc<Member>> {
-    let owners = Range::all().filter_map(|range| view.owner(range)).filter(|owner| !view.is_own(owner));
+    let owners = Range::all().filter_map(|range| view.remote_owner(range));
     owners.map(|owner| (owner.number(), owner.clone())).collect()
 }
 

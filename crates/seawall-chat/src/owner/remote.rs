@@ -113,11 +113,14 @@ pub(super) async fn submit(
     };
     let timeout_ms = u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX);
     let request = CommandRequest { timeout_ms, ..request.clone() };
-    let body = serde_json::to_vec(&SubmitRequest { request, is_retry, actor: Some(actor_key) });
-    let body = body.map_err(|_| ApiError::Internal)?.into();
-    match client.0.ownership.call(owner, SUBMIT_PATH, body, time_limit, RESPONSE_BYTES_MAX).await {
-        Ok(body) => serde_json::from_slice::<SubmitResponse>(&body)
-            .map_or(Err(AttemptError::OutcomeUnknown), Into::into),
+    let request = SubmitRequest { request, is_retry, actor: Some(actor_key) };
+
+    let ownership = &client.0.ownership;
+    match ownership
+        .call_json::<SubmitResponse>(owner, SUBMIT_PATH, &request, time_limit, RESPONSE_BYTES_MAX)
+        .await
+    {
+        Ok(response) => response.into(),
         Err(CallError::NotProcessed) => Err(AttemptError::NotOwner),
         Err(CallError::OutcomeUnknown) => Err(AttemptError::OutcomeUnknown),
     }

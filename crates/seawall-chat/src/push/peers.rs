@@ -11,7 +11,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::StatusCode;
 use seawall_cluster::ownership::Route;
-use serde_json::json;
 
 use super::Push;
 use crate::error::ApiError;
@@ -38,25 +37,17 @@ impl Push {
         if users.is_empty() {
             return HashMap::new();
         }
-        let others: Vec<_> = {
-            let view = self.ownership.view();
-            view.members().iter().filter(|member| !view.is_own(member)).cloned().collect()
-        };
-        let body = Bytes::from(json!(users).to_string());
+
+        let ownership = &self.ownership;
+        let others = Vec::from_iter(ownership.view().others().cloned());
         let mut calls = Vec::new();
         for member in &others {
-            calls.push(self.ownership.call(
-                member,
-                CONNECTED_PATH,
-                body.clone(),
-                CALL_TIMEOUT,
-                RESPONSE_BYTES_MAX,
-            ));
+            calls.push(ownership.call_json(member, CONNECTED_PATH, &users, CALL_TIMEOUT, RESPONSE_BYTES_MAX));
         }
+
         let mut all = self.connected_here(&users);
-        for response in join_all(calls).await.into_iter().flatten() {
-            all.extend(serde_json::from_slice::<Vec<Connected>>(&response).unwrap_or_default());
-        }
+        let responses: Vec<Result<Vec<Connected>, _>> = join_all(calls).await;
+        all.extend(responses.into_iter().flatten().flatten());
         all.sort_unstable_by_key(|connected| std::cmp::Reverse(connected.silent_ms));
         all.into_iter().map(|connected| (connected.user, connected)).collect()
     }

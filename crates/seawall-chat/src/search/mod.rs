@@ -148,10 +148,7 @@ impl Search {
     /// # Errors
     /// The index is not ready, or search is overloaded.
     pub async fn find(&self, query: Query) -> Result<Hits, ApiError> {
-        let owner = {
-            let view = self.0.ownership.view();
-            view.owner(range_of(query.guild)).filter(|owner| !view.is_own(owner)).cloned()
-        };
+        let owner = self.0.ownership.view().remote_owner(range_of(query.guild)).cloned();
         let Some(owner) = owner else { return self.find_local(query).await };
         self.admit()?;
         remote::find(&self.0.ownership, &owner, &query).await

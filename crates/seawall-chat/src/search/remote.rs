@@ -26,13 +26,11 @@ enum SearchResponse {
 
 /// Queries `owner`. Returns `NotIndexed` if it does not respond.
 pub(super) async fn find(ownership: &Ownership, owner: &Member, query: &Query) -> Result<Hits, ApiError> {
-    let body = serde_json::to_vec(query).map_err(|_| ApiError::Internal)?.into();
     let path = format!("{SEARCH_PATH}?{ROUTED}");
-    let response = ownership.call(owner, &path, body, SEARCH_TIMEOUT, HITS_BYTES_MAX).await;
-    match response.ok().and_then(|body| serde_json::from_slice(&body).ok()) {
-        Some(SearchResponse::Found(hits)) => Ok(hits),
-        Some(SearchResponse::Rejected(error)) => Err(error),
-        None => Err(ApiError::NotIndexed),
+    match ownership.call_json(owner, &path, query, SEARCH_TIMEOUT, HITS_BYTES_MAX).await {
+        Ok(SearchResponse::Found(hits)) => Ok(hits),
+        Ok(SearchResponse::Rejected(error)) => Err(error),
+        Err(_) => Err(ApiError::NotIndexed),
     }
 }
 

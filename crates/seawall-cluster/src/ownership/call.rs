@@ -8,8 +8,11 @@ use axum::middleware::{Next, from_fn};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, HOST};
-use http::{HeaderMap, Method, StatusCode};
+use http::{HeaderMap, Method, Response, StatusCode};
 use seawall_net::problem::Problem;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use subtle::ConstantTimeEq;
 use tokio::time::sleep;
 
@@ -23,7 +26,7 @@ const SUSPECT_AFTER: Duration = Duration::from_secs(1);
 /// Why a call to a member has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The request was not sent, or was refused with a status other than 200. [Wait](Ownership::before_retry), look
+    /// The request was not sent, or was refused before it had an effect. [Wait](Ownership::before_retry), look
     /// for the owner again and retry.
     #[error("the request was not processed")]
     NotProcessed,
@@ -33,6 +36,23 @@ pub enum CallError {
 }
 
 impl Ownership {
+    /// Like [`Ownership::call`], for a route whose request and response are JSON.
+    ///
+    /// # Errors
+    /// See [`CallError`]. After a response that cannot be parsed, the outcome is unknown.
+    pub async fn call_json<T: DeserializeOwned>(
+        &self,
+        member: &Member,
+        path: &str,
+        request: &impl Serialize,
+        timeout: Duration,
+        bytes_max: usize,
+    ) -> Result<T, CallError> {
+        let body = serde_json::to_vec(request).map_err(|_| CallError::NotProcessed)?;
+        let response = self.call(member, path, body.into(), timeout, bytes_max).await?;
+        serde_json::from_slice(&response).map_err(|_| CallError::OutcomeUnknown)
+    }
+
     /// Posts `body` to a [protected](Ownership::protect) route of `member`, and returns the body of a 200 response.
     ///
     /// # Errors
@@ -54,7 +74,7 @@ impl Ownership {
             .map_err(|_| CallError::NotProcessed)?;
         match self.while_reachable(member, self.0.client.call(addr, request, timeout, bytes_max)).await {
             Some(Ok(response)) if response.status() == StatusCode::OK => Ok(response.into_body()),
-            Some(Ok(response)) if !is_outcome_unknown(response.status()) => Err(CallError::NotProcessed),
+            Some(Ok(response)) if !is_outcome_unknown(&response) => Err(CallError::NotProcessed),
             Some(Err(error)) => {
                 self.suspect(member);
                 Err(if error.reached { CallError::OutcomeUnknown } else { CallError::NotProcessed })
@@ -122,7 +142,13 @@ impl Ownership {
     }
 }
 
-/// 503 is the status of admission control, which runs before the handler. After a panic or a missed deadline it has run.
-fn is_outcome_unknown(status: StatusCode) -> bool {
-    status.is_server_error() && status != StatusCode::SERVICE_UNAVAILABLE
+/// After a panic or a missed deadline the handler has run. A 503 is a refusal, usually by admission control, unless its
+/// code is that of [`Problem::outcome_unknown`].
+fn is_outcome_unknown(response: &Response<Bytes>) -> bool {
+    if response.status() != StatusCode::SERVICE_UNAVAILABLE {
+        return response.status().is_server_error();
+    }
+
+    let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    body["error"]["code"].as_str().is_some_and(|code| Problem::OUTCOME_UNKNOWN_CODES.contains(&code))
 }

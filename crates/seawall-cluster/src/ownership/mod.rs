@@ -196,7 +196,7 @@ impl Ownership {
         let view = self.view();
         match view.term(range) {
             Some(term) => term.admit().map(Route::Local),
-            None => view.owner(range).filter(|owner| !view.is_own(owner)).cloned().map(Route::Remote),
+            None => view.remote_owner(range).cloned().map(Route::Remote),
         }
     }
 
@@ -204,7 +204,7 @@ impl Ownership {
     /// next request for the same path.
     pub fn add_hint(&self, range: Range, headers: &mut HeaderMap) {
         let view = self.view();
-        let owner = view.owner(range).filter(|owner| !view.is_own(owner)).and_then(|owner| owner.addr(0));
+        let owner = view.remote_owner(range).and_then(|owner| owner.addr(0));
         if let Some(owner) = owner {
             headers.insert(OWNER_HINT, HeaderValue::from(hash::of(owner.to_string().as_bytes())));
         }

@@ -63,6 +63,11 @@ impl View {
         &self.members
     }
 
+    /// All members except this process.
+    pub fn others(&self) -> impl Iterator<Item = &Arc<Member>> {
+        self.members.iter().filter(|member| !self.is_own(member))
+    }
+
     /// Whether `member` is this process.
     #[must_use]
     pub fn is_own(&self, member: &Member) -> bool {
@@ -79,6 +84,12 @@ impl View {
     #[must_use]
     pub fn owner(&self, range: Range) -> Option<&Arc<Member>> {
         self.ranges[range.index()].owner.as_ref()
+    }
+
+    /// The owner of a range, if that is another process.
+    #[must_use]
+    pub fn remote_owner(&self, range: Range) -> Option<&Arc<Member>> {
+        self.owner(range).filter(|owner| !self.is_own(owner))
     }
 
     /// This process's term for a range, also while its lease has lapsed.

@@ -249,7 +249,7 @@ fn may_repeat(head: &Parts, response: &Response, accepts_key: fn(&str) -> bool) 
 fn is_refusal(response: &Response) -> bool {
     response.extensions().get::<Problem>().is_some_and(|problem| {
         problem.status == StatusCode::SERVICE_UNAVAILABLE
-            && !matches!(problem.code, "outcome_unknown" | "unknown_outcome")
+            && !Problem::OUTCOME_UNKNOWN_CODES.contains(&problem.code)
     })
 }
 

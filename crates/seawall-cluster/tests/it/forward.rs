@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Request};
 use seawall_cluster::lease::TTL;
 use seawall_cluster::ownership::forward::Forwarder;
-use seawall_cluster::ownership::{RANGES, Range};
+use seawall_cluster::ownership::{CallError, RANGES, Range};
 use seawall_cluster::peers;
 use seawall_net::admission::Admission;
 use seawall_net::client::Client;
@@ -18,6 +18,7 @@ use seawall_net::exchange::RouterOnly;
 use seawall_net::host::Host;
 use seawall_net::listeners::{Bound, Exposure, Listeners, Purpose};
 use seawall_net::node::Node;
+use seawall_net::problem::Problem;
 use seawall_net::server::{Limits, Server};
 use seawall_net::tls::{ClientOptions, NodeTls, client_config};
 use seawall_net::transport::Connector;
@@ -126,6 +127,35 @@ async fn protected_routes_need_the_members_key() {
     assert_eq!(b.ownership.call(&owner, "/x", Bytes::new(), HANG, 16).await.unwrap(), "done");
     assert_eq!(request(addr, "POST", "/x", "Authorization: Bearer guess\r\n", b"").await.status, 401);
     assert_eq!(request(addr, "GET", "/x", "", b"").await.status, 405);
+}
+
+#[tokio::test]
+async fn call_counts_as_not_processed_only_after_a_refusal() {
+    let store = Store::new(None);
+    let bound = bind();
+    let (a, b) = owner_and_other(&store, bound.addr).await;
+    let owner = b.ownership.view().owner(Range::FIRST).unwrap().clone();
+
+    let router = Router::new()
+        .route("/echo", post(async |body: Bytes| body))
+        .route("/shed", post(async || Problem::overloaded("")))
+        .route("/unknown", post(async || Problem::outcome_unknown("")))
+        .route("/older", post(async || Problem::outcome_unknown("").with_code("unknown_outcome")))
+        .route("/late", post(async || Problem::deadline_exceeded("")))
+        .route("/garbled", post(async || "not JSON"));
+    serve(a.ownership.protect(router), bound, &a.host);
+
+    for (path, expected) in [
+        ("/echo", Ok(7_u32)),
+        ("/missing", Err(CallError::NotProcessed)),
+        ("/shed", Err(CallError::NotProcessed)),
+        ("/unknown", Err(CallError::OutcomeUnknown)),
+        ("/older", Err(CallError::OutcomeUnknown)),
+        ("/late", Err(CallError::OutcomeUnknown)),
+        ("/garbled", Err(CallError::OutcomeUnknown)),
+    ] {
+        assert_eq!(b.ownership.call_json::<u32>(&owner, path, &7, HANG, 1024).await, expected, "{path}");
+    }
 }
 
 #[tokio::test]

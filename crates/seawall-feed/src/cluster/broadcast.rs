@@ -58,19 +58,11 @@ pub(crate) async fn send(service: &Service, message: Message) -> Result<(), Inco
 }
 
 fn others(view: &View) -> Vec<Arc<Member>> {
-    view.members()
-        .iter()
-        .filter(|member| !view.is_own(member) && !member.is_single_leader())
-        .cloned()
-        .collect()
+    view.others().filter(|member| !member.is_single_leader()).cloned().collect()
 }
 
 async fn call(service: &Service, member: &Member, message: Message) -> Result<Option<u8>, CallError> {
-    // Serialising our own types cannot fail.
-    let body = serde_json::to_vec(&message).unwrap_or_default().into();
-    let response =
-        service.deps().ownership.call(member, BROADCAST_PATH, body, CALL_TIMEOUT, BODY_MAX).await?;
-    serde_json::from_slice(&response).map_err(|_| CallError::OutcomeUnknown)
+    service.deps().ownership.call_json(member, BROADCAST_PATH, &message, CALL_TIMEOUT, BODY_MAX).await
 }
 
 pub(super) async fn receive(

@@ -103,9 +103,7 @@ impl Leader {
 
     fn remote_owner(&self, key: Key) -> Option<Arc<Member>> {
         let view = self.ownership.view();
-        view.owner(Range::of(key.id().hk()))
-            .filter(|owner| !view.is_own(owner) && !owner.is_single_leader())
-            .cloned()
+        view.remote_owner(Range::of(key.id().hk())).filter(|owner| !owner.is_single_leader()).cloned()
     }
 
     pub(super) async fn leader_version(&self, key: Key) -> Result<Option<Version>, GraphError> {
@@ -118,10 +116,7 @@ impl Leader {
 
     /// Sends a request to every other member, and fails if one does not confirm it.
     pub(super) async fn broadcast(&self, request: Request) -> Result<(), GraphError> {
-        let others = {
-            let view = self.ownership.view();
-            Vec::from_iter(view.members().iter().filter(|member| !view.is_own(member)).cloned())
-        };
+        let others = Vec::from_iter(self.ownership.view().others().cloned());
         let mut calls = Vec::new();
         for member in &others {
             calls.push(self.call(member, request.clone()));

@@ -87,10 +87,8 @@ async fn run(
 /// Also returns whether the coordinator responded.
 async fn call(ownership: &Ownership, member: Arc<Member>, batch: Vec<Pending>) -> (Arc<Member>, bool) {
     let (charges, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-    let body = serde_json::to_vec(&charges).unwrap_or_default().into();
-    let response = ownership.call(&member, PATH, body, TIMEOUT, BYTES_MAX).await.ok();
-    let verdicts = response.and_then(|body| serde_json::from_slice::<Vec<Verdict>>(&body).ok());
-    let has_responded = verdicts.is_some();
+    let verdicts = ownership.call_json::<Vec<Verdict>>(&member, PATH, &charges, TIMEOUT, BYTES_MAX).await;
+    let has_responded = verdicts.is_ok();
     for (reply, verdict) in replies.into_iter().zip(verdicts.unwrap_or_default()) {
         // The request may have been cancelled.
         _ = reply.send(verdict);

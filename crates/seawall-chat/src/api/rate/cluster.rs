@@ -135,8 +135,7 @@ impl ClusterLimits {
     /// The user's coordinator, if that is another process that can be one.
     fn coordinator(&self, user: Id) -> Option<Arc<Member>> {
         let view = self.ownership.view();
-        let owner = view.owner(Range::of(hk_user(user)))?;
-        (!view.is_own(owner) && !owner.is_single_leader()).then(|| owner.clone())
+        view.remote_owner(Range::of(hk_user(user))).filter(|owner| !owner.is_single_leader()).cloned()
     }
 
     fn take_leased(&self, key: u64) -> Option<RateLimitStatus> {
