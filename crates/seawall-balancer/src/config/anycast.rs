@@ -110,21 +110,6 @@ pub(super) fn is_routable(ip: IpAddr) -> bool {
     !(is_local || ip.is_unspecified() || ip.is_loopback() || ip.is_multicast())
 }
 
-/// The address as written, and the prefix length.
-fn split(prefix: Network) -> Option<(IpAddr, u32)> {
-    let text = String::from(prefix);
-    let (ip, len) = text.split_once('/')?;
-    Some((ip.parse().ok()?, len.parse().ok()?))
-}
-
-fn has_host_bits((ip, len): (IpAddr, u32)) -> bool {
-    let bits = match ip {
-        IpAddr::V4(v4) => u128::from(v4.to_bits()) << 96,
-        IpAddr::V6(v6) => v6.to_bits(),
-    };
-    bits.checked_shl(len).is_some_and(|rest| rest != 0)
-}
-
 pub(crate) fn parse_community(text: &str) -> Option<(u16, u16)> {
     let (asn, value) = text.split_once(':')?;
     Some((asn.parse().ok()?, value.parse().ok()?))
@@ -135,7 +120,7 @@ impl Anycast {
     pub(crate) fn routes(&self) -> Vec<(IpAddr, u32)> {
         let mut routes: Vec<_> = match &self.prefixes[..] {
             [] => self.addresses.iter().map(|ip| (*ip, if ip.is_ipv4() { 32 } else { 128 })).collect(),
-            prefixes => prefixes.iter().copied().filter_map(split).collect(),
+            prefixes => prefixes.iter().map(Network::parts).collect(),
         };
         routes.sort_unstable();
         routes.dedup();
@@ -193,7 +178,7 @@ impl Anycast {
         for &prefix in &self.prefixes {
             let text = String::from(prefix);
             report.require(
-                split(prefix).is_some_and(|parts| is_routable(parts.0) && !has_host_bits(parts)),
+                is_routable(prefix.parts().0) && !prefix.has_host_bits(),
                 format_args!("prefixes: {text} is not a unicast network; use a form like \"203.0.113.0/24\""),
             );
             report.require(

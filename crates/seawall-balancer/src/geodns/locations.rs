@@ -55,13 +55,6 @@ impl Prefix {
         let (family, bits) = family_and_bits(address);
         Prefix { len, family, first: bits & !host_bits(len) }
     }
-
-    /// A network exposes its parts only as text.
-    fn of(network: Network) -> Option<Prefix> {
-        let text = String::from(network);
-        let (address, len) = text.split_once('/')?;
-        Some(Prefix::new(address.parse().ok()?, len.parse().ok()?))
-    }
 }
 
 fn host_bits(prefix_len: u32) -> u128 {
@@ -102,8 +95,8 @@ impl Locations {
                 let at_key = |problem| format!("region[{i}].networks_file: {}: {problem}", file.display());
                 networks.extend(read_networks(file).map_err(at_key)?);
             }
-            for prefix in networks.into_iter().filter_map(Prefix::of) {
-                *claims.entry(prefix).or_default() |= 1 << i;
+            for (address, len) in networks.iter().map(Network::parts) {
+                *claims.entry(Prefix::new(address, len)).or_default() |= 1 << i;
             }
         }
         let mut starts = [(); 2].map(|()| BTreeMap::from([(0, default)]));

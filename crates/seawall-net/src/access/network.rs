@@ -2,30 +2,31 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 /// `10.0.0.0/8`, `fd00::/8`, or a single address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Network {
-    addr: IpAddr,
-    prefix_len: u32,
-}
-
-/// The address, left-aligned, and its width.
-fn bits(addr: IpAddr) -> (u128, u32) {
-    match addr {
-        IpAddr::V4(v4) => (u128::from(v4.to_bits()) << 96, 32),
-        IpAddr::V6(v6) => (v6.to_bits(), 128),
-    }
-}
+pub struct Network(IpNet);
 
 impl Network {
     /// Whether `addr` is in the range. An IPv4-mapped address counts as IPv4.
     #[must_use]
     pub fn contains(&self, addr: IpAddr) -> bool {
-        let ((own, width), (other, other_width)) = (bits(self.addr), bits(addr.to_canonical()));
-        width == other_width && (own ^ other).leading_zeros() >= self.prefix_len
+        self.0.contains(&addr.to_canonical())
+    }
+
+    /// The address as written, and the prefix length.
+    #[must_use]
+    pub fn parts(&self) -> (IpAddr, u32) {
+        (self.0.addr(), self.0.prefix_len().into())
+    }
+
+    /// Whether the address has bits beyond the prefix, as in `10.0.0.1/8`.
+    #[must_use]
+    pub fn has_host_bits(&self) -> bool {
+        self.0.addr() != self.0.network()
     }
 }
 
@@ -33,16 +34,12 @@ impl TryFrom<String> for Network {
     type Error = String;
 
     fn try_from(text: String) -> Result<Network, String> {
-        let parse = || {
-            let (addr, prefix_len) =
-                text.split_once('/').map_or((&*text, None), |(addr, len)| (addr, Some(len)));
-            let addr = addr.parse().ok()?;
-            let width = bits(addr).1;
-            let prefix_len =
-                prefix_len.map_or(Some(width), |len| len.parse().ok().filter(|len| *len <= width))?;
-            Some(Network { addr, prefix_len })
+        // `IpNet`'s own parser accepts leading zeros, which other programs read as octal.
+        let parse = || match text.split_once('/') {
+            Some((addr, len)) => IpNet::new(addr.parse().ok()?, len.parse().ok()?).ok(),
+            None => text.parse::<IpAddr>().ok().map(IpNet::from),
         };
-        parse().ok_or_else(|| {
+        parse().map(Network).ok_or_else(|| {
             format!("invalid network {text:?}; use a form like \"10.0.0.0/8\" or \"127.0.0.1\"")
         })
     }
@@ -50,7 +47,7 @@ impl TryFrom<String> for Network {
 
 impl From<Network> for String {
     fn from(network: Network) -> String {
-        format!("{}/{}", network.addr, network.prefix_len)
+        network.0.to_string()
     }
 }
 

@@ -1,5 +1,7 @@
 //! "Did you mean" suggestions for misspelled names.
 
+use strsim::levenshtein as edit_distance;
+
 /// Maximum number of suggestions.
 const NAMES_MAX: usize = 3;
 
@@ -25,22 +27,6 @@ pub(super) fn did_you_mean(names: &[&str]) -> String {
         [one] => format!("; did you mean {one}?"),
         [all @ .., last] => format!("; did you mean {} or {last}?", all.join(", ")),
     }
-}
-
-/// Levenshtein distance in characters.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]
