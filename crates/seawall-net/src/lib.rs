@@ -13,6 +13,7 @@ pub mod body;
 pub mod client;
 pub mod clock;
 pub mod degradation;
+pub mod dns;
 pub mod endpoint;
 pub mod exchange;
 pub mod facts;

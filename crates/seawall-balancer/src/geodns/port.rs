@@ -1,13 +1,11 @@
 //! The sockets of one entry of `geodns.listen`, and the threads and tasks that serve them.
-//!
-//! A client ignores a UDP response from another address than the one it asked, and a wildcard socket sends from
-//! whichever address the route prefers. So, as in BIND, a wildcard gets UDP sockets for each address of the machine.
+//! A wildcard gets UDP sockets for each address of the machine.
 
-use std::error::Error;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 
+use seawall_net::dns::{is_tentative, local_addresses};
 use seawall_net::host::{Host, chain};
 use seawall_net::listeners::Purpose;
 use seawall_policy::Rng;
@@ -41,15 +39,17 @@ impl Port {
     /// Binds the addresses that have no UDP sockets yet. One that another process holds is not tried again.
     pub(super) fn bind_udp(&mut self, key: &str, host: &Host, threads: usize) -> Result<(), String> {
         let is_wildcard = self.bound.ip().is_unspecified();
-        let addresses = if is_wildcard { self.local_addresses(key)? } else { vec![self.bound] };
+        let addresses = if is_wildcard {
+            local_addresses(self.bound).map_err(|error| format!("{key}: cannot list addresses: {error}"))?
+        } else {
+            vec![self.bound]
+        };
         for addr in addresses {
             if self.udp_addresses.contains(&addr) || self.udp_addresses.len() == WILDCARD_ADDRESSES_MAX {
                 continue;
             }
             let result = host.listeners.udp_group(key, addr, Purpose::Proxy, threads);
-            let cause = result.as_ref().err().and_then(|error| error.source()?.downcast_ref::<io::Error>());
-            // A new IPv6 address cannot be bound during duplicate address detection.
-            if !(is_wildcard && cause.is_some_and(|cause| cause.kind() == io::ErrorKind::AddrNotAvailable)) {
+            if !(is_wildcard && result.as_ref().is_err_and(is_tentative)) {
                 self.udp_addresses.push(addr);
                 self.udp_sockets.extend(result.map_err(|error| chain(&error))?.sockets);
             }
@@ -57,19 +57,11 @@ impl Port {
         Ok(())
     }
 
-    fn local_addresses(&self, key: &str) -> Result<Vec<SocketAddr>, String> {
-        let all =
-            if_addrs::get_if_addrs().map_err(|error| format!("{key}: cannot list addresses: {error}"))?;
-        let usable =
-            all.iter().filter(|own| !own.is_link_local() && own.ip().is_ipv4() == self.bound.is_ipv4());
-        Ok(usable.map(|own| SocketAddr::new(own.ip(), self.bound.port())).collect())
-    }
-
     /// Starts to serve the sockets that were bound since the last call.
     pub(super) fn serve(&mut self, host: &Host, steering: &Arc<Steering>, rng: &mut Rng) -> io::Result<()> {
         for listener in std::mem::take(&mut self.listeners) {
-            let (listener, rng) = (tokio::net::TcpListener::from_std(listener)?, Rng::new(rng.next_u64()));
-            let accepting = tcp::accept(listener, steering.clone(), host.tasks.clone(), rng);
+            let listener = tokio::net::TcpListener::from_std(listener)?;
+            let accepting = tcp::accept(listener, steering.clone(), host.tasks.clone(), rng.next_u64());
             let (mut open, running) = (self.open.subscribe(), self.running.0.clone());
             host.tasks.critical("geodns-tcp", async move {
                 tokio::select! {

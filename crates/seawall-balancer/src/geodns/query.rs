@@ -5,8 +5,6 @@ use std::net::IpAddr;
 pub(super) const HEADER_LEN: usize = 12;
 pub(super) const NAME_LEN_MAX: usize = 255;
 pub(super) const LABEL_LEN_MAX: usize = 63;
-/// Of a query that is read. A question with every common option takes under 500 bytes.
-pub(super) const QUERY_LEN_MAX: usize = 4096;
 pub(super) const TYPE_OPT: u16 = 41;
 pub(super) const OPTION_SUBNET: u16 = 8;
 pub(super) const FLAG_RESPONSE: u16 = 0x8000;

@@ -10,9 +10,9 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use rustix::net::addr::SocketAddrArg;
 use rustix::net::{MMsgHdr, RecvFlags, SendAncillaryBuffer, SendFlags, SocketAddrAny, recvfrom, sendmmsg};
+use seawall_net::dns::QUERY_BYTES_MAX;
 use seawall_policy::{Clock, Rng};
 
-use super::query::QUERY_LEN_MAX;
 use super::responder::{Snapshot, Transport};
 
 /// Queries per batch. The first of them waits for the others' few microseconds.
@@ -30,7 +30,7 @@ pub(super) fn serve(
     mut rng: Rng,
     is_open: &dyn Fn() -> bool,
 ) {
-    let (socket, mut packet) = (&socket, [0; QUERY_LEN_MAX]);
+    let (socket, mut packet) = (&socket, [0; QUERY_BYTES_MAX]);
     let unset = SocketAddr::from(([0; 4], 0)).as_any();
     let mut batch: [(SocketAddrAny, Vec<u8>); BATCH_MAX] =
         std::array::from_fn(|_| (unset.clone(), Vec::new()));

@@ -9,8 +9,6 @@ use hickory_proto::serialize::binary::BinDecodable;
 
 use super::records::Record;
 
-/// A question has at most 259 bytes; the rest is room for EDNS options and padding.
-pub(super) const QUERY_BYTES_MAX: usize = 4096;
 /// The limit without EDNS, and the least that EDNS can ask for.
 const UDP_BYTES_MIN: u16 = 512;
 /// What HAProxy's manual recommends for service discovery.

@@ -84,6 +84,8 @@ fn listen(
     // DNS has no tokens and `[tls]` does not cover it, so other machines may reach it only with `exposure.insecure`.
     let group = host.listeners.tcp_group(key, addr, Purpose::Proxy, 1)?;
     udp::start(key, group.addr, responder, host).inspect_err(|_| host.listeners.release_tcp(group.addr))?;
-    tcp::start(group.sockets, responder, &host.tasks)?;
+    for listener in group.sockets {
+        tcp::start(listener, responder.clone(), host.tasks.clone())?;
+    }
     Ok(group.addr)
 }

@@ -1,24 +1,20 @@
-//! Serves DNS over UDP.
-//!
-//! Clients ignore a response from another address than the one they asked, and a wildcard socket sends from
-//! whichever address the route prefers. A wildcard therefore gets one socket per address of the machine, as in BIND.
+//! Serves DNS over UDP. A wildcard gets one socket per address of the machine.
 
 use std::collections::BTreeSet;
-use std::error::Error as _;
-use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use hickory_proto::op::ResponseCode;
+use seawall_net::dns::{QUERY_BYTES_MAX, is_tentative, local_addresses};
 use seawall_net::host::{Host, chain};
-use seawall_net::listeners::{GroupError, Purpose};
+use seawall_net::listeners::Purpose;
 use seawall_net::tasks::Tasks;
 use tokio::net::UdpSocket;
 
 use super::ListenError;
-use super::message::{QUERY_BYTES_MAX, Request, Transport};
+use super::message::{Request, Transport};
 use super::responder::Responder;
 
 /// How soon a wildcard serves an address that the machine gains.
@@ -51,7 +47,7 @@ pub(super) fn start(
 struct Port {
     key: &'static str,
     addr: SocketAddr,
-    served: BTreeSet<IpAddr>,
+    served: BTreeSet<SocketAddr>,
     responder: Arc<Responder>,
     host: Host,
 }
@@ -72,29 +68,17 @@ impl Port {
     }
 
     fn serve_new_addresses(&mut self) -> Result<(), ListenError> {
-        let interfaces = if_addrs::get_if_addrs()?;
-        for ip in
-            interfaces.iter().filter(|interface| !interface.is_link_local()).map(if_addrs::Interface::ip)
-        {
-            if ip.is_ipv4() != self.addr.is_ipv4()
-                || self.served.len() >= ADDRESSES_MAX
-                || !self.served.insert(ip)
-            {
+        for addr in local_addresses(self.addr)? {
+            if self.served.len() >= ADDRESSES_MAX || !self.served.insert(addr) {
                 continue;
             }
-            match self.serve(SocketAddr::new(ip, self.addr.port()), 1) {
-                Err(ListenError::Bind(error)) if is_tentative(&error) => _ = self.served.remove(&ip),
+            match self.serve(addr, 1) {
+                Err(ListenError::Bind(error)) if is_tentative(&error) => _ = self.served.remove(&addr),
                 result => result?,
             }
         }
         Ok(())
     }
-}
-
-/// A new IPv6 address cannot be bound until duplicate address detection has finished.
-fn is_tentative(error: &GroupError) -> bool {
-    let cause = error.source().and_then(|source| source.downcast_ref::<io::Error>());
-    cause.is_some_and(|cause| cause.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
 async fn receive(socket: &Arc<UdpSocket>, responder: &Arc<Responder>, tasks: &Tasks) {
