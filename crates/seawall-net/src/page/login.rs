@@ -13,14 +13,14 @@ use std::sync::Arc;
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use http::header::{COOKIE, SET_COOKIE};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use seawall_policy::Clock;
 
+use super::cookie::{Cookie, cookies};
 use super::{Site, origin, redirect};
 use crate::access::{ClientAddr, Token};
 use crate::auth;
@@ -219,10 +219,10 @@ impl Login {
     }
 
     fn read_cookie(&self, kind: &str, headers: &HeaderMap) -> Option<String> {
-        let prefix = self.cookie_name(kind) + "=";
-        let lists = headers.get_all(COOKIE).into_iter();
-        let mut cookies = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
-        cookies.find_map(|cookie| self.open(kind, cookie.trim_ascii().strip_prefix(prefix.as_bytes())?))
+        let wanted = self.cookie_name(kind);
+        cookies(headers)
+            .filter(|(name, _)| *name == wanted)
+            .find_map(|(_, value)| self.open(kind, value.as_bytes()))
     }
 
     fn now(&self) -> u64 {
@@ -302,14 +302,8 @@ impl Session {
     }
 
     fn set_cookie(&self, kind: &str, value: &str, seconds: u64, headers: &mut HeaderMap) {
-        let (name, path) = (self.login.cookie_name(kind), self.login.site.home);
-        let secure = if self.is_https { "; Secure" } else { "" };
-        // With `Strict`, following a link from another site would replace the session with a new one.
-        let cookie =
-            format!("{name}={value}; Path={path}; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
-        if let Ok(cookie) = HeaderValue::try_from(cookie) {
-            headers.append(SET_COOKIE, cookie);
-        }
+        let name = &self.login.cookie_name(kind);
+        Cookie { name, value, path: self.login.site.home, seconds, is_secure: self.is_https }.set(headers);
     }
 }
 

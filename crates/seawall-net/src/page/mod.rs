@@ -9,12 +9,14 @@
 //! | `layout` | the document around the content, error pages, redirects and response headers |
 //! | `assets` | the files under `/static/` |
 //! | [`chart`] | a time series and ranked bars |
+//! | `cookie` | reading and setting cookies |
 //! | `form` | form fields and query strings |
 //! | `login` | the session cookie, CSRF tokens, flash messages, and who needs no login |
 //! | [`origin`] | where a browser's request comes from |
 
 mod assets;
 pub mod chart;
+mod cookie;
 mod form;
 mod layout;
 mod login;
@@ -22,6 +24,7 @@ pub mod origin;
 mod text;
 
 pub use assets::{Assets, assets};
+pub use cookie::{Cookie, cookies};
 pub use form::Form;
 pub use layout::{Layout, Site, accepts_html, redirect, write_bare};
 pub use login::{Credential, Login, Session};
