@@ -5,15 +5,15 @@
 //! lock. An outdated version is still always refused. Two writers both succeed only if one takes longer than
 //! [`SETTLE_TIME`] from its read to its write, and the one that was overwritten fails at its next write.
 
-use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind, Read, Write};
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::path::Path as Key;
 use object_store::{Error, ObjectStoreExt, PutMode, UpdateVersion};
-use seawall_net::file::{create_dir_durably, sync_dir};
+use seawall_net::file::{self, Durability, create_dir_durably};
 
 use super::{Location, ObjectError, Objects, is_unsupported};
 
@@ -216,14 +216,7 @@ fn swap_file(path: &Path, contents: Bytes, expected: Option<Version>) -> io::Res
         return Ok(Some(PutOutcome::Conflict));
     }
 
-    let partial = with_suffix(path, PARTIAL_SUFFIX);
-    let mut file = File::create(&partial)?;
-    file.write_all(&contents)?;
-    file.sync_all()?;
-    drop(file);
-
-    fs::rename(&partial, path)?;
-    sync_dir(directory)?;
+    file::replace(path, with_suffix(path, PARTIAL_SUFFIX), &contents, Durability::Durable)?;
     Ok(Some(PutOutcome::Written(Version { contents, e_tag: None })))
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use http::StatusCode;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process_group};
+use seawall_net::file::{self, Durability};
 use seawall_net::host::Host;
 use seawall_net::problem::Problem;
 use serde::{Deserialize, Serialize};
@@ -142,10 +143,8 @@ pub(crate) fn find(name: &str) -> Result<(&'static str, &'static str), Problem> 
 }
 
 fn save(file: &Path, runs: &[Run]) -> io::Result<()> {
-    let temporary = file.with_extension("tmp");
     file.parent().map(fs::create_dir_all).transpose()?;
-    fs::write(&temporary, serde_json::to_vec(runs)?)?;
-    fs::rename(temporary, file)
+    file::replace(file, file.with_extension("tmp"), serde_json::to_vec(runs)?, Durability::Durable)
 }
 
 /// Kills the group on drop. Its id cannot be reused while one member lives.

@@ -6,7 +6,7 @@
 //! File names contain the timestamp and sort chronologically. Modification times are ignored, so copies keep
 //! their age.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use seawall_consensus::SnapshotWriter;
+use seawall_net::file::{Durability, Replacement};
 use seawall_net::host::chain;
 use seawall_policy::Wall;
 
@@ -175,14 +176,14 @@ fn list(dir: &Path) -> io::Result<Vec<String>> {
 /// Writes a backup to `temp`, verifies it, then renames it to `file`.
 fn write_verified(temp: &Path, file: &Path, writer: SnapshotWriter) -> Result<(), String> {
     let write_error = |error: io::Error| format!("cannot write {}: {error}", file.display());
-    let mut out = BufWriter::new(File::create(temp).map_err(write_error)?);
+    let new = Replacement::create(temp.to_owned()).map_err(write_error)?;
+    let mut out = BufWriter::new(new.file());
     writer(&mut out).and_then(|()| out.flush()).map_err(write_error)?;
-    out.get_ref().sync_all().map_err(write_error)?;
+    drop(out);
+
     let written = fs::read(temp).map_err(write_error)?;
     recovery::verify(&written).map_err(|error| format!("backup verification failed: {}", chain(&error)))?;
-    fs::rename(temp, file).map_err(write_error)?;
-    let dir = file.parent().unwrap_or(Path::new("."));
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(write_error)
+    new.commit(file, Durability::Durable).map_err(write_error)
 }
 
 /// Removes backups whose names sort before `keep_from`, but leaves `count_min` and at least one, so that a clock

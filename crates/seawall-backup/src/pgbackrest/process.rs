@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, geteuid, kill_process_group, test_kill_process_group};
+use seawall_net::file::{Durability, Replacement, unique_temporary};
 
 use super::Error;
 
@@ -95,12 +96,12 @@ impl Runner {
     /// Atomically replaces `path` with a private file of the user's.
     pub(super) fn write(&self, path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Error> {
         let write = || {
-            let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+            let new = Replacement::private(unique_temporary(path)?)?;
             if let Some((uid, gid)) = self.ids {
-                fchown(file.as_file(), Some(uid), Some(gid))?;
+                fchown(new.file(), Some(uid), Some(gid))?;
             }
-            file.write_all(contents.as_ref())?;
-            file.persist(path)?.sync_all()
+            new.file().write_all(contents.as_ref())?;
+            new.commit(path, Durability::OldOrNew)
         };
         write().map_err(Error::io("write", path))
     }

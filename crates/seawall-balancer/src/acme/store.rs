@@ -3,12 +3,12 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use http::Uri;
 use ring::digest::{SHA256, digest};
-use seawall_net::random;
+use seawall_net::file::{Durability, Replacement, unique_temporary};
 use seawall_net::tasks::Tasks;
 
 /// Above the largest response that the client accepts; a chain takes about 4 KiB.
@@ -52,16 +52,11 @@ impl Store {
 
     /// Replaces a file atomically and durably. Only the owner may read it.
     pub(super) async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
-        let dir = self.dir.clone();
-        // Unique, because two processes share the directory during an upgrade.
-        let temporary = dir.join(format!("{}.tmp", random::hex_id().map_err(|error| error.to_string())?));
         self.run("write", name, move |path| {
-            let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-            let written = file.write_all(&bytes).and_then(|()| file.sync_all());
-            written
-                .and_then(|()| fs::rename(&temporary, path))
-                .inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-            File::open(dir)?.sync_all()
+            // Unique, because two processes share the directory during an upgrade.
+            let new = Replacement::private(unique_temporary(path)?)?;
+            new.file().write_all(&bytes)?;
+            new.commit(path, Durability::Durable)
         })
         .await
     }

@@ -3,12 +3,13 @@
 //! The routes are in tables of their own, so the rest of `bird.conf` neither exports them to the kernel nor adds to
 //! them. The text depends only on the section and its passwords, never on health.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::IpAddr;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use seawall_net::file::{Durability, Replacement};
 use seawall_policy::placement::hash;
 
 use super::lease::{HEALTHY, LAST_RESORT};
@@ -153,14 +154,10 @@ impl Rendered {
                 Err(error) => return Err(error),
             }
             let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
-            let mut file =
-                File::options().write(true).create(true).truncate(true).mode(MODE).open(&temporary)?;
-            // The umask may have removed the group's permission.
-            let written = (file.set_permissions(Permissions::from_mode(MODE)))
-                .and_then(|()| file.write_all(self.text.as_bytes()))
-                .and_then(|()| file.sync_data())
-                .and_then(|()| fs::rename(&temporary, path));
-            written.inspect_err(|_| drop(fs::remove_file(&temporary)))
+            let new = Replacement::private(temporary)?;
+            new.file().set_permissions(Permissions::from_mode(MODE))?;
+            new.file().write_all(self.text.as_bytes())?;
+            new.commit(path, Durability::OldOrNew)
         };
         write().map_err(|error| {
             format!("balancer.anycast.bird_config: cannot write {}: {error}", path.display())
@@ -170,6 +167,8 @@ impl Rendered {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use seawall_testkit::needs;
 
     use super::*;

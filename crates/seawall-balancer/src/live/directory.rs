@@ -4,11 +4,12 @@
 //! replaces files atomically, so that readers need no lock.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use seawall_net::file::{self, Durability};
 use seawall_net::tasks::Tasks;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -67,12 +68,7 @@ fn lock(dir: &Path) -> io::Result<File> {
 
 /// Replaces a file durably: a crash leaves the old content or the new. Needs the lock.
 pub(super) fn replace(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let temporary = dir.join("next.tmp");
-    let mut file = File::create(&temporary)?;
-    file.write_all(content)?;
-    file.sync_data()?;
-    fs::rename(temporary, dir.join(name))?;
-    File::open(dir)?.sync_all()
+    file::replace(&dir.join(name), dir.join("next.tmp"), content, Durability::Durable)
 }
 
 pub(crate) fn save(dir: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {

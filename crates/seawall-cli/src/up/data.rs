@@ -2,12 +2,13 @@
 //! single clear error.
 
 use std::fs;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
 use seawall_backup::restore::STAGING_DIR;
 use seawall_cluster::shards;
+use seawall_net::file::{self, Durability};
 use seawall_net::host::{Failpoints, chain};
 use seawall_policy::Clock;
 use seawall_store::Files;
@@ -51,10 +52,7 @@ pub(super) fn prepare(data: &Path) -> Result<(), String> {
         Err(e) if e.kind() == ErrorKind::NotFound => {
             // Write atomically: several processes may start on the same empty directory at once.
             let temp_path = data.join(format!("{FORMAT_FILE}.{}", std::process::id()));
-            let mut temp_file = fs::File::create(&temp_path).map_err(unusable)?;
-            writeln!(temp_file, "{FORMAT}").and_then(|()| temp_file.sync_all()).map_err(unusable)?;
-            fs::rename(&temp_path, &file).map_err(unusable)?;
-            fs::File::open(data).and_then(|dir| dir.sync_all()).map_err(unusable)
+            file::replace(&file, temp_path, format!("{FORMAT}\n"), Durability::Durable).map_err(unusable)
         }
         Err(e) => Err(unusable(e)),
     }

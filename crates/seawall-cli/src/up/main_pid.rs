@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs, io, process};
 
+use seawall_net::file::{self, Durability};
+
 const PID_FILE: &str = "seawall.pid";
 /// Sending blocks while the service manager's queue is full.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,8 +25,8 @@ impl PidFile {
     /// Replaces the file atomically, so that a script never reads an empty one.
     pub(super) fn write(&self) {
         let temp_path = self.0.with_extension(format!("pid.{}", process::id()));
-        let written = fs::write(&temp_path, format!("{}\n", process::id()));
-        if let Err(error) = written.and_then(|()| fs::rename(&temp_path, &self.0)) {
+        let text = format!("{}\n", process::id());
+        if let Err(error) = file::replace(&self.0, temp_path, text, Durability::Unsynced) {
             tracing::warn!(file = %self.0.display(), %error, "cannot write the pid file");
         }
     }

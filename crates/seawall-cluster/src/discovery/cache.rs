@@ -2,11 +2,11 @@
 //! down.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use seawall_net::file::{self, Durability};
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -68,17 +68,7 @@ pub(crate) fn write_json_atomically(dir: &Path, path: &Path, content: &impl Seri
     let text = serde_json::to_vec(content)?;
     // The name must be unique: processes may share the directory, and systems in one process may watch the
     // same service.
-    static NEXT_TEMP_ID: AtomicU64 = AtomicU64::new(0);
-    let n = NEXT_TEMP_ID.fetch_add(1, Ordering::Relaxed);
-    let temp_path = path.with_extension(format!("{}-{n}.tmp", std::process::id()));
-    let result = fs::File::create(&temp_path)
-        .and_then(|mut file| file.write_all(&text).and_then(|()| file.sync_data()))
-        .and_then(|()| fs::rename(&temp_path, path));
-    if result.is_err() {
-        // Remove the partial file, so that it does not take up space on a full disk.
-        drop(fs::remove_file(&temp_path));
-    }
-    result
+    file::replace(path, file::unique_temporary(path)?, text, Durability::OldOrNew)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
+use seawall_net::file::{self, Durability};
 use seawall_policy::Wall;
 use serde_json::{Value, json};
 
@@ -32,8 +33,8 @@ pub(super) fn read(file: &Path, now: Wall) -> Vec<Alert> {
 pub(super) fn write(file: &Path, alerts: &[Alert], now: Wall) -> io::Result<()> {
     let alerts: Vec<_> =
         alerts.iter().filter(|alert| alert.state != State::Pending).map(Alert::to_saved).collect();
-    let temporary = file.with_extension("new");
+    let text = json!({ "at": now.0, "alerts": alerts }).to_string();
     fs::create_dir_all(file.parent().unwrap_or(file))?;
-    fs::write(&temporary, json!({ "at": now.0, "alerts": alerts }).to_string())?;
-    fs::rename(temporary, file)
+    // A sync would block the event loop.
+    file::replace(file, file.with_extension("new"), text, Durability::Unsynced)
 }

@@ -1,7 +1,7 @@
 //! Keeps a copy of the cache on disk, for an agent that restarts while the servers are away.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::StatusCode;
 use seawall_net::exchange::InlineResponse;
+use seawall_net::file::{self, Durability};
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -64,9 +65,7 @@ pub(super) fn load(cache: &Cache, file: &Path, now: Wall) -> io::Result<()> {
 fn save(cache: &Cache, file: &Path) -> io::Result<()> {
     let all: Vec<_> = cache.all().iter().filter_map(|entry| saved(entry)).collect();
     let bytes = rmp_serde::to_vec_named(&all).map_err(io::Error::other)?;
-    let new = file.with_extension("new");
-    let written = File::create(&new).and_then(|mut new| new.write_all(&bytes).and_then(|()| new.sync_data()));
-    written.and_then(|()| fs::rename(&new, file)).inspect_err(|_| drop(fs::remove_file(&new)))
+    file::replace(file, file.with_extension("new"), bytes, Durability::OldOrNew)
 }
 
 impl Agent {

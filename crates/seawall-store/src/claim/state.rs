@@ -1,8 +1,10 @@
 //! Small files that describe one copy of a data directory.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::Path;
+
+use seawall_net::file::{self, Durability};
 
 use crate::files::sync_dir;
 
@@ -17,13 +19,8 @@ pub(super) fn write(data: &Path, name: &str, text: &str) -> io::Result<()> {
     let directory = data.join(DIRECTORY);
     fs::create_dir_all(&directory)?;
 
-    let id = seawall_net::random::hex_id().map_err(io::Error::other)?;
-    let temporary = directory.join(format!("{id}.tmp"));
-    let mut file = File::create(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, directory.join(name))?;
-    sync_dir(&directory)
+    let path = directory.join(name);
+    file::replace(&path, file::unique_temporary(&path)?, text, Durability::Durable)
 }
 
 pub(super) fn remove(data: &Path, name: &str) -> io::Result<()> {

@@ -6,10 +6,10 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
+use seawall_net::file::{Durability, Replacement};
 use serde::{Deserialize, Serialize};
 
 use super::{GenerationId, Identity, InstallationError, Relation};
-use crate::files::sync_dir;
 use crate::layout::Layout;
 use crate::sql::schema::check_version;
 
@@ -150,9 +150,10 @@ pub(super) struct RecordLock<'a> {
 impl RecordLock<'_> {
     pub(super) fn acquire(data: &Path) -> Result<RecordLock<'_>, InstallationError> {
         let path = data.join(LOCK_FILE);
-        let opened = match create(data, LOCK_FILE) {
+        let opened = match File::options().write(true).create_new(true).mode(0o600).open(&path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => File::options().write(true).open(&path),
-            created => created,
+            Err(error) => Err(error),
+            Ok(file) => give_to_owner(&file, data).map(|()| file),
         };
         let locked = opened.and_then(|file| file.lock().map(|()| file));
         Ok(RecordLock { data, _file: locked.map_err(InstallationError::file(&path))? })
@@ -161,22 +162,18 @@ impl RecordLock<'_> {
     pub(super) fn write(&self, record: &Record) -> Result<(), InstallationError> {
         let path = self.data.join(FILE);
         let replace = || {
-            // A crash may have left it.
-            drop(fs::remove_file(self.data.join(TEMPORARY_FILE)));
-            let mut file = create(self.data, TEMPORARY_FILE)?;
-            file.write_all(&serde_json::to_vec_pretty(record)?)?;
-            file.sync_all()?;
-            fs::rename(self.data.join(TEMPORARY_FILE), &path)?;
-            sync_dir(self.data)
+            let new = Replacement::private(self.data.join(TEMPORARY_FILE))?;
+            give_to_owner(new.file(), self.data)?;
+            new.file().write_all(&serde_json::to_vec_pretty(record)?)?;
+            new.commit(&path, Durability::Durable)
         };
         replace().map_err(InstallationError::file(&path))
     }
 }
 
-/// Creates a new file. A command may run as root, and the directory's owner must be able to use the file.
-fn create(data: &Path, name: &str) -> io::Result<File> {
-    let file = File::options().write(true).create_new(true).mode(0o600).open(data.join(name))?;
+/// A command may run as root, and the directory's owner must be able to use the file.
+fn give_to_owner(file: &File, data: &Path) -> io::Result<()> {
     // Only root may, and only root needs to.
-    drop(fchown(&file, Some(fs::metadata(data)?.uid()), None));
-    Ok(file)
+    drop(fchown(file, Some(fs::metadata(data)?.uid()), None));
+    Ok(())
 }

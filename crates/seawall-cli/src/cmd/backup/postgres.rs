@@ -1,5 +1,6 @@
 //! The backup commands for a PostgreSQL server. Their JSON is one object with the key `postgres`.
 
+use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use seawall_backup::catalog::{self, Hold};
 use seawall_backup::pgbackrest::{Backup, Error, PgBackRest, Scheduler, Setup, Stage, Target};
 use seawall_backup::verify::Extent;
 use seawall_net::clock::SystemClock;
+use seawall_net::file::{Durability, Replacement};
 use seawall_net::host::chain;
 use seawall_net::telemetry::Scope;
 use serde_json::{Value, json};
@@ -298,8 +300,8 @@ pub(super) fn schedule(config: &Config, metrics_file: Option<&Path>) -> Result<(
 
 /// Replaces the file atomically, and lets the exporter's user read it.
 fn write_metrics(file: &Path, text: &str) -> std::io::Result<()> {
-    let temporary = file.with_extension("tmp");
-    std::fs::write(&temporary, text)?;
-    std::fs::set_permissions(&temporary, std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
-    std::fs::rename(&temporary, file)
+    let new = Replacement::create(file.with_extension("tmp"))?;
+    new.file().write_all(text.as_bytes())?;
+    new.file().set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
+    new.commit(file, Durability::Unsynced)
 }

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use http::Uri;
+use seawall_net::file::{self, Durability};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -122,8 +123,7 @@ impl Session {
         let mut temp_path = file.as_os_str().to_owned();
         temp_path.push(".new");
         let text = serde_json::to_string(self).map_err(|e| Failure::cannot_write(file, e))?;
-        std::fs::write(&temp_path, text)
-            .and_then(|()| std::fs::rename(&temp_path, file))
+        file::replace(file, temp_path.into(), text, Durability::Unsynced)
             .map_err(|e| Failure::cannot_write(file, e))
     }
 }

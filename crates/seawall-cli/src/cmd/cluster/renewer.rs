@@ -11,6 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use rustix::process::{Pid, Signal, kill_process};
 use seawall_net::clock::SystemClock;
+use seawall_net::file::{Durability, Replacement, unique_temporary};
 use seawall_net::tls::renewal;
 use seawall_policy::Clock;
 
@@ -43,7 +44,7 @@ pub(super) fn run(args: &RenewerArgs) -> Result<(), Failure> {
     let mut seen = String::new();
     let mut reloads_left = 0;
     loop {
-        renew_if_due(&file, dir)?;
+        renew_if_due(&file)?;
 
         let contents = directory::read(&file)?;
         if contents != seen {
@@ -59,26 +60,27 @@ pub(super) fn run(args: &RenewerArgs) -> Result<(), Failure> {
     }
 }
 
-fn renew_if_due(file: &Path, dir: &Path) -> Result<(), Failure> {
+fn renew_if_due(file: &Path) -> Result<(), Failure> {
     let old = directory::read(file)?;
     let new = renewal::renew(&old, &file.display().to_string(), SystemClock::new().wall());
     let Some(new) = new.map_err(|error| Failure::Failed(error.to_string()))? else { return Ok(()) };
 
-    let staged = stage(file, dir, &new).map_err(|error| Failure::cannot_write(file, error))?;
+    let staged = stage(file, &new).map_err(|error| Failure::cannot_write(file, error))?;
     // `cluster apply` may have replaced it during the write.
     if directory::read(file)? == old {
-        staged.persist(file).map_err(|error| Failure::cannot_write(file, error.error))?;
+        staged.commit(file, Durability::Unsynced).map_err(|error| Failure::cannot_write(file, error))?;
         eprintln!("renewed {}", file.display());
     }
     Ok(())
 }
 
-/// A private file with the owner of `file`, as PostgreSQL requires of a key.
-fn stage(file: &Path, dir: &Path, contents: &str) -> io::Result<tempfile::NamedTempFile> {
-    let mut staged = tempfile::NamedTempFile::new_in(dir)?;
-    fchown(&staged, Some(file.metadata()?.uid()), None)?;
-    staged.write_all(contents.as_bytes())?;
-    staged.as_file().sync_all().map(|()| staged)
+/// A private file with the owner of `file`, as PostgreSQL requires of a key. It is synced here, so that the
+/// rename can follow the caller's check at once.
+fn stage(file: &Path, contents: &str) -> io::Result<Replacement> {
+    let staged = Replacement::private(unique_temporary(file)?)?;
+    fchown(staged.file(), Some(file.metadata()?.uid()), None)?;
+    staged.file().write_all(contents.as_bytes())?;
+    staged.file().sync_all().map(|()| staged)
 }
 
 /// Signals each Patroni whose configuration is in `dir`, and it reloads PostgreSQL. `systemctl reload` would need root.

@@ -1,6 +1,5 @@
 //! `seawall graph import|export`: bulk transfer of a whole graph, in batches.
 
-use std::fs::{self, File};
 use std::io::{BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,6 +11,7 @@ use indicatif::ProgressBar;
 use seawall_graph::api::http::wire::{ExportTotals, ImportSummary, Line};
 use seawall_input::json::{self, Framing, JsonValues};
 use seawall_input::{Error, Source};
+use seawall_net::file::{Durability, Replacement};
 
 use crate::cmd::backoff::RetryBackoff;
 use crate::cmd::http::{ApiClient, decode, encode_segment, response_error};
@@ -33,10 +33,11 @@ pub(super) async fn export(graph: &ApiClient, file: Option<&Path>) -> Result<Exi
     let failed = |e: std::io::Error| Failure::cannot_write(file, e);
     // Write to a temporary file first, so that a partial export is never mistaken for a complete one.
     let temp_path = PathBuf::from(format!("{}.part", file.display()));
-    let mut out = BufWriter::new(File::create(&temp_path).map_err(failed)?);
+    let new = Replacement::create(temp_path).map_err(failed)?;
+    let mut out = BufWriter::new(new.file());
     let totals = write_all(graph, &mut out).await?;
-    let temp_file = out.into_inner().map_err(|e| failed(e.into_error()))?;
-    temp_file.sync_all().and_then(|()| fs::rename(&temp_path, file)).map_err(failed)?;
+    out.into_inner().map_err(|e| failed(e.into_error()))?;
+    new.commit(file, Durability::OldOrNew).map_err(failed)?;
     finish(totals)
 }
 

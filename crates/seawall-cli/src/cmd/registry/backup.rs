@@ -1,7 +1,6 @@
 //! `seawall registry snapshot|restore|recover`.
 
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Subcommand;
 use http::{Method, StatusCode};
+use seawall_net::file::{self, Durability};
 use seawall_net::host::chain;
 use seawall_registry::Config;
 use seawall_registry::recovery::{self, BackupSummary, ReplicaError};
@@ -62,11 +62,7 @@ pub(super) async fn save(registry: &RegistryClient, file: &Path, stale: bool) ->
     // Write to a temporary file first, so that a partial snapshot is never mistaken for a complete one.
     let temp_path = PathBuf::from(format!("{}.part", file.display()));
     private::new_files();
-    let mut out = File::create(&temp_path).map_err(failed)?;
-    out.write_all(backup)
-        .and_then(|()| out.sync_all())
-        .and_then(|()| fs::rename(&temp_path, file))
-        .map_err(failed)?;
+    file::replace(file, temp_path, backup, Durability::OldOrNew).map_err(failed)?;
     print(registry.0.json, &content, || format!("saved {}", format_counts(&content)))?;
     Ok(ExitCode::SUCCESS)
 }

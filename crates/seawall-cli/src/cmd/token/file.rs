@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use seawall_net::access::{Token, TokenFile};
-use tempfile::NamedTempFile;
+use seawall_net::file::{Durability, Replacement, unique_temporary};
 
 use super::Store;
 use crate::exit::Failure;
@@ -16,7 +16,7 @@ pub(super) struct FileStore {
     path: PathBuf,
     text: String,
     /// Locked, so that concurrent commands do not lose each other's changes. The file itself gets replaced.
-    directory: File,
+    _directory: File,
 }
 
 impl FileStore {
@@ -27,20 +27,18 @@ impl FileStore {
         let directory = File::open(parent(&path)).map_err(failed)?;
         directory.lock().map_err(failed)?;
         let text = if may_create && !path.exists() { String::new() } else { read_text(&path)? };
-        Ok(FileStore { path, text, directory })
+        Ok(FileStore { path, text, _directory: directory })
     }
 
     /// Keeps the owner and permissions, since root may edit a file that the server's user reads.
     fn replace(&self) -> io::Result<()> {
-        let mut new = NamedTempFile::new_in(parent(&self.path))?;
-        new.write_all(self.text.as_bytes())?;
+        let new = Replacement::private(unique_temporary(&self.path)?)?;
+        new.file().write_all(self.text.as_bytes())?;
         if let Ok(old) = fs::metadata(&self.path) {
-            fchown(new.as_file(), Some(old.uid()), Some(old.gid()))?;
-            new.as_file().set_permissions(old.permissions())?;
+            fchown(new.file(), Some(old.uid()), Some(old.gid()))?;
+            new.file().set_permissions(old.permissions())?;
         }
-        new.as_file().sync_all()?;
-        new.persist(&self.path)?;
-        self.directory.sync_all()
+        new.commit(&self.path, Durability::Durable)
     }
 }
 

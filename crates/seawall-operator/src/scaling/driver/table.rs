@@ -11,6 +11,7 @@ use std::process::Child;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use seawall_net::file::{self, Durability};
 use serde::{Deserialize, Serialize};
 
 use super::environment::Environment;
@@ -65,8 +66,13 @@ impl Table {
         }
         // Not synced: a crash of the machine ends the process too.
         let save = |identity| {
-            fs::write(self.file(&spec.id, "new"), serde_json::to_vec(&(spec, identity))?)?;
-            fs::rename(self.file(&spec.id, "new"), self.file(&spec.id, RUNNING))
+            let json = serde_json::to_vec(&(spec, identity))?;
+            file::replace(
+                &self.file(&spec.id, RUNNING),
+                self.file(&spec.id, "new"),
+                json,
+                Durability::Unsynced,
+            )
         };
         let log = File::options().create(true).append(true).open(log)?;
         process::spawn(command, environment, spec.addr.port(), log, save)

@@ -11,6 +11,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use seawall_backup::restore::STAGING_DIR;
+use seawall_net::file::{Durability, Replacement};
 
 use crate::exit::Failure;
 use crate::up::backup::finish::remove_directory;
@@ -71,16 +72,12 @@ impl Destination {
     }
 
     fn write_receipt(&self) -> io::Result<()> {
-        let mut file = tempfile::NamedTempFile::new_in(self.staging())?;
-        // pgBackRest fails on a file that it cannot read.
-        fchown(file.as_file(), Some(fs::metadata(&self.dir)?.uid()), None)?;
-        file.write_all(self.moment.as_bytes())?;
-
         // This replaces the receipt of an earlier restore, which a backup of PostgreSQL includes.
-        let staged = self.staging().join(RECEIPT);
-        file.persist(&staged)?.sync_all()?;
-        fs::rename(staged, self.dir.join(RECEIPT))?;
-        File::open(&self.dir)?.sync_all()
+        let new = Replacement::private(self.staging().join(RECEIPT))?;
+        // pgBackRest fails on a file that it cannot read.
+        fchown(new.file(), Some(fs::metadata(&self.dir)?.uid()), None)?;
+        new.file().write_all(self.moment.as_bytes())?;
+        new.commit(&self.dir.join(RECEIPT), Durability::Durable)
     }
 
     fn publish(&self) -> io::Result<()> {

@@ -4,13 +4,14 @@
 //! database cannot hold this evidence: a restored or outdated copy would hold an equally convincing one.
 
 use std::collections::HashMap;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
+use seawall_net::file::{self, Durability};
 use serde::{Deserialize, Serialize};
 
 use super::verdict::Seen;
@@ -92,12 +93,5 @@ fn write(dir: &Path, schema: &str, saved: &Saved) -> io::Result<()> {
     }
     // Processes may share the directory.
     let temporary = dir.join(format!("{schema}.{}.tmp", saved.process));
-    let replace = || {
-        let mut file = File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec(saved)?)?;
-        file.sync_all()?;
-        fs::rename(&temporary, dir.join(schema))?;
-        File::open(dir)?.sync_all()
-    };
-    replace().inspect_err(|_| _ = fs::remove_file(&temporary))
+    file::replace(&dir.join(schema), temporary, serde_json::to_vec(saved)?, Durability::Durable)
 }
