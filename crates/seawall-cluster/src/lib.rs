@@ -12,6 +12,7 @@ pub mod lease;
 pub mod ownership;
 pub mod peers;
 pub mod pool;
+pub mod registry;
 pub mod relay;
 pub mod shards;
 pub mod tokens;

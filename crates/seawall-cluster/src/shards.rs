@@ -11,8 +11,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::Method;
 use seawall_net::client::Client;
 use seawall_net::node::Node;
 use seawall_net::tasks::Tasks;
@@ -20,7 +18,8 @@ use seawall_policy::Clock;
 use seawall_store::{ShardMap, ShardMapStore};
 
 use crate::discovery::registries::{Cursor, RegistryList};
-use crate::discovery::{KeyValue, Registries, Settings, write_json_atomically};
+use crate::discovery::{Registries, Settings, write_json_atomically};
+use crate::registry::{KeyPath, KeyValue};
 
 /// Prefix of the registry keys; the set's name follows.
 pub const PREFIX: &str = "seawall/shards/";
@@ -168,18 +167,17 @@ async fn merge_with_cas(
     cached: Option<&ShardMap>,
     update: Option<&ShardMap>,
 ) -> Result<Option<ShardMap>, String> {
-    let path = KeyValue::path(&format!("{PREFIX}{set}"));
+    let key = KeyPath::new(&format!("{PREFIX}{set}"));
     for _ in 0..CAS_ATTEMPTS_MAX {
-        let response =
-            registries.attempt(cursor, Method::GET, &format!("{path}?consistent"), Bytes::new()).await?;
+        let response = registries.attempt(cursor, key.get().consistent()).await?;
         let entry = KeyValue::parse(&response)?.pop();
         let stored = entry.as_ref().map(|entry| serde_json::from_slice::<ShardMap>(&entry.value)).transpose();
         let stored = stored.map_err(|error| format!("key {PREFIX}{set} is not a shard map: {error}"))?;
         let map = merge(stored.clone().or_else(|| cached.cloned()), update);
         let Some(text) = map.as_ref().filter(|_| map != stored) else { return Ok(map) };
         let text = serde_json::to_vec(text).map_err(|error| error.to_string())?;
-        let path = format!("{path}?cas={}", entry.map_or(0, |entry| entry.modify_index));
-        if registries.attempt(cursor, Method::PUT, &path, text.into()).await?.body().starts_with(b"true") {
+        let write = key.put(text).cas(entry.map_or(0, |entry| entry.modify_index));
+        if registries.attempt(cursor, write).await?.body().starts_with(b"true") {
             return Ok(map);
         }
     }

@@ -17,7 +17,8 @@ use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use tokio::sync::watch;
 
-use crate::discovery::{KeyValue, write_json_atomically};
+use crate::discovery::write_json_atomically;
+use crate::registry::{KeyPath, KeyValue};
 use crate::{Discovery, Settings};
 
 /// The registry keys that hold tokens. Changing one needs the scope `all:admin`.
@@ -60,7 +61,7 @@ pub fn follow(settings: Settings, host: &Host) -> Result<(), String> {
     let tasks = host.tasks.clone();
     host.tasks.critical("shared-tokens", async move {
         // Consistent, because a registry that lags behind would bring revoked tokens back.
-        let path = format!("{}?recurse&consistent", KeyValue::path(PREFIX));
+        let path = KeyPath::new(PREFIX).get().recurse().consistent().path;
         let following = registries.follow_with_failures(&path, KeyValue::parse, |result| match result {
             Ok(entries) => follower.on_response(parse(&entries)),
             Err(failure) if failure.is_denied => follower.on_denial(),

@@ -12,6 +12,12 @@
 //! connection was reused, no response byte arrived, and the request is safe to resend: either none of it was
 //! written, or it is buffered and idempotent (RFC 9110 §9.2.2). All other failures are returned to the
 //! caller.
+//!
+//! ## Why the pool is not `hyper-util`'s
+//!
+//! Its pooled client does not return an unsent request, so a streamed body would be lost when connecting fails. Its
+//! errors do not say whether the connection was reused, and a request cannot ask for a new connection; the retry needs
+//! both. It also has no connect timeout per request and no limit on addresses.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

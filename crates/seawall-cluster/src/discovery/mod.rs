@@ -42,9 +42,10 @@ use seawall_store::installation::Installation;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+pub use crate::registry::KeyValue;
 use cache::CachedInstances;
 pub(crate) use cache::write_json_atomically;
-pub use keys::{KeyValue, Keys};
+pub use keys::Keys;
 pub use register::{PEER_TLS_KEY, Registration};
 use registries::RegistryList;
 pub use registries::{DATACENTER_HEADER, REMOTE_HEADER, Registries};

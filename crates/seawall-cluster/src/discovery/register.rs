@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::registries::{Cursor, Failure};
 use super::{Discovery, generations};
+use crate::registry::Request;
 
 /// An instance has this key in its metadata if its port speaks TLS with a node's certificate.
 pub const PEER_TLS_KEY: &str = "seawall-peer-tls";
@@ -157,7 +158,7 @@ impl Discovery {
     async fn deregister(&self, Registration { service, id, .. }: &Registration, cursor: &mut Cursor) {
         let path = format!("/v1/agent/service/deregister/{}", utf8_percent_encode(id, NON_ALPHANUMERIC));
         let registries = self.registries();
-        while let Err(reason) = registries.attempt(cursor, Method::PUT, &path, Bytes::new()).await {
+        while let Err(reason) = registries.attempt(cursor, Request::put(&path, "")).await {
             registries.advance(cursor);
             if registries.has_tried_all(cursor) {
                 return tracing::warn!(id, reason, "cannot deregister; the registration will expire");

@@ -34,6 +34,7 @@ use seawall_policy::{Clock, Mono, Rng};
 use tokio::sync::{Mutex, watch};
 
 use super::Settings;
+use crate::registry::{self, index_of};
 
 /// How long the registry may hold a blocking query. It adds up to 1/16 as jitter.
 const WAIT: Duration = Duration::from_secs(60);
@@ -310,19 +311,20 @@ impl Registries {
     ) -> Infallible {
         let count = self.list.registries.len();
         let mut denying = BTreeSet::new();
-        let separator = if path.contains('?') { '&' } else { '?' };
         let (mut cursor, mut index, mut failing_since) = (Cursor::default(), 0, None);
         loop {
             let position = cursor.position;
             self.choose(&mut cursor);
             // Another registry may belong to another cluster, whose indexes are unrelated.
             index = if cursor.position == position { index } else { 0 };
-            let query = format!("{path}{separator}index={index}&wait={}s", WAIT.as_secs());
+            let query = registry::Request::get(path).blocking(index, WAIT).path;
             let response = tokio::select! {
                 sent = self.send(cursor.position, Method::GET, &query, Bytes::new(), QUERY_TIMEOUT) => sent,
                 failure = self.lost(cursor.position) => Err(failure),
             };
-            let parsed = |response| Ok((index_of(&response), parse(&response).map_err(Failure::refused)?));
+            let parsed = |response| {
+                Ok((index_of(&response).unwrap_or(0), parse(&response).map_err(Failure::refused)?))
+            };
             let pause = match response.and_then(parsed) {
                 Ok((next, value)) => {
                     cursor.on_success(path);
@@ -383,11 +385,11 @@ impl Registries {
     pub(crate) async fn attempt(
         &self,
         cursor: &mut Cursor,
-        method: Method,
-        path: &str,
-        body: Bytes,
+        request: registry::Request,
     ) -> Result<Response<Bytes>, String> {
-        self.send_at(cursor, method, path, body).await.map_err(|failure| failure.reason)
+        self.send_at(cursor, request.method, &request.path, request.body)
+            .await
+            .map_err(|failure| failure.reason)
     }
 
     /// Like [`Registries::attempt`], for callers that pass the error to [`Registries::on_failure`].
@@ -625,8 +627,4 @@ fn is_tls_error(error: &(dyn Error + 'static)) -> bool {
     std::iter::successors(Some(error), |&error| error.source()).any(|error| {
         error.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::InvalidData)
     })
-}
-
-fn index_of(response: &Response<Bytes>) -> u64 {
-    response.headers().get("x-consul-index").and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0)
 }
