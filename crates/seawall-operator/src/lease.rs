@@ -8,20 +8,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Method, StatusCode};
 use parking_lot::{Mutex, MutexGuard};
+use seawall_cluster::registry::{KeyPath, KeyValue, Operation, RegistryApi, SessionLock, SessionOptions};
 use seawall_net::host::Host;
 use seawall_policy::Mono;
-use serde_json::{Value, json};
 
-use crate::peers::{self, Peers};
-use crate::records::{self, PREFIX};
+use crate::peers::Peers;
 
+/// The prefix of all of the operator's keys in the registry.
+pub const PREFIX: &str = "seawall/operator/";
 /// The locked key, below [`PREFIX`]. Its value is the holder's name.
 pub(crate) const KEY: &str = "lease";
 /// The registry's minimum.
-const TTL: &str = "10s";
+const TTL: Duration = Duration::from_secs(10);
 /// Spans a renewal that times out at a silent registry, and an election.
 const VALIDITY: Duration = Duration::from_secs(6);
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +43,7 @@ struct Inner {
 #[derive(Default)]
 struct State {
     is_contending: bool,
-    session: Option<String>,
+    lock: Option<SessionLock>,
     /// The holder that the registry last named.
     holder: Option<String>,
     is_own: bool,
@@ -105,19 +104,17 @@ impl Lease {
         self.state().error.clone()
     }
 
-    /// The session to fence a write with, while the lease is held.
-    pub(crate) fn session(&self) -> Option<String> {
-        self.current().filter(|state| state.is_own)?.session.clone()
+    /// While the lease is held, the operation that fails a transaction that arrives after its end.
+    pub(crate) fn fence(&self) -> Option<Operation> {
+        let state = self.current().filter(|state| state.is_own)?;
+        let lock = state.lock.as_ref()?;
+        Some(Operation::check_session(&format!("{PREFIX}{KEY}"), lock.session()))
     }
 
     /// Hands the lease over without its lock delay. Call it once the system is stopping.
     pub async fn release(&self) {
-        let Some(session) = self.state().session.take() else { return };
-        let release = async {
-            drop(self.put(&format!("/v1/kv/{PREFIX}{KEY}?release={session}"), String::new()).await);
-            drop(self.put(&format!("/v1/session/destroy/{session}"), String::new()).await);
-        };
-        drop(tokio::time::timeout(RELEASE_TIMEOUT, release).await);
+        let Some(lock) = self.state().lock.take() else { return };
+        drop(tokio::time::timeout(RELEASE_TIMEOUT, lock.release(&self.0.peers)).await);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -157,53 +154,48 @@ impl Lease {
     /// Renews the session, takes the lock if it is free, and records who has it.
     async fn renew(&self) -> Result<(), String> {
         let sent_at = self.0.host.clock.now();
-        let session = self.live_session().await?;
-        let path = format!("/v1/kv/{PREFIX}{KEY}");
-        let read = async || records::read(&self.0.peers, &format!("{path}?consistent")).await;
-        let mut lock = read().await?;
-        if holding_session(&lock).is_none()
-            && self.put(&format!("{path}?acquire={session}"), self.0.name.clone()).await? == true
-        {
-            lock = read().await?;
+        let lock = self.live_session().await?;
+
+        let mut entry = self.read(&lock).await?;
+        let is_free = entry.as_ref().and_then(KeyValue::session).is_none();
+        if is_free && lock.try_acquire(&self.0.peers, self.0.name.clone().into()).await? {
+            entry = self.read(&lock).await?;
         }
+
+        let held = entry.as_ref().filter(|entry| entry.session().is_some());
         let mut state = self.state();
-        let name = || String::from_utf8_lossy(&records::value_of(&lock[0])).into_owned();
-        state.holder = holding_session(&lock).map(|_| name());
-        state.is_own = holding_session(&lock) == Some(&session);
+        state.holder = held.map(|entry| String::from_utf8_lossy(&entry.value).into_owned());
+        state.is_own = held.is_some_and(|entry| lock.holds(entry));
         // Unlike the lock index, this does not start again when the key is deleted.
-        state.term = lock[0]["ModifyIndex"].as_u64().unwrap_or(0);
+        state.term = entry.map_or(0, |entry| entry.modify_index);
         state.valid_until = sent_at + VALIDITY;
         Ok(())
     }
 
+    async fn read(&self, lock: &SessionLock) -> Result<Option<KeyValue>, String> {
+        Ok(self.0.peers.read(lock.key().get().consistent()).await?.pop())
+    }
+
     /// Renews the session, or creates one if it has ended.
-    async fn live_session(&self) -> Result<String, String> {
-        let known = self.state().session.clone();
-        if let Some(session) = known {
-            let path = format!("/v1/session/renew/{session}");
-            let response = self.0.peers.registry(Method::PUT, &path, Bytes::new()).await?;
-            if response.status() != StatusCode::NOT_FOUND {
-                return peers::success(response).map(|_| session);
+    async fn live_session(&self) -> Result<SessionLock, String> {
+        let known = self.state().lock.clone();
+        if let Some(lock) = known {
+            if lock.renew(&self.0.peers).await? {
+                return Ok(lock);
             }
             *self.state() = State { is_contending: true, ..State::default() };
         }
-        // Without checks: the session must not end with the registry server that created it.
-        let options = json!({
-            "Name": format!("seawall operator {}", self.0.name),
-            "TTL": TTL,
-            "LockDelay": format!("{}s", VALIDITY.as_secs()),
-            "NodeChecks": [],
-        });
-        let created = self.put("/v1/session/create", options.to_string()).await?;
-        let session = created["ID"].as_str().ok_or("the registry returned no session")?;
-        Ok(self.state().session.insert(session.to_owned()).clone())
-    }
 
-    async fn put(&self, path: &str, body: String) -> Result<Value, String> {
-        peers::json(self.0.peers.registry(Method::PUT, path, body.into()).await?)
+        let options = SessionOptions {
+            name: format!("seawall operator {}", self.0.name),
+            ttl: TTL,
+            lock_delay: Some(VALIDITY),
+            // The session must not end with the registry server that created it.
+            ignores_node_health: true,
+        };
+        let key = KeyPath::new(&format!("{PREFIX}{KEY}"));
+        let lock = SessionLock::create(&self.0.peers, key, options).await?;
+        self.state().lock = Some(lock.clone());
+        Ok(lock)
     }
-}
-
-fn holding_session(entries: &Value) -> Option<&str> {
-    entries[0]["Session"].as_str().filter(|session| !session.is_empty())
 }

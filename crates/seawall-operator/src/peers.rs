@@ -8,11 +8,13 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method, Request, Response};
 use seawall_cluster::discovery::Registries;
+use seawall_cluster::registry::{self, RegistryApi};
 use seawall_net::access::Tokens;
 use seawall_net::client::Client;
 use seawall_net::host::{Host, chain};
 use seawall_net::resolve::{Resolver, with_port};
 use seawall_policy::Clock;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::collect::Instance;
@@ -124,6 +126,18 @@ impl Peers {
     }
 }
 
+impl RegistryApi for Peers {
+    type Error = String;
+
+    async fn execute(&self, request: registry::Request) -> Result<Response<Bytes>, String> {
+        self.registry(request.method, &request.path, request.body).await
+    }
+
+    fn decode<T: DeserializeOwned>(response: Response<Bytes>) -> Result<T, String> {
+        serde_json::from_slice(&success(response)?).map_err(|_| "the response is not JSON".to_owned())
+    }
+}
+
 /// The body of a successful response, or else the peer's own error text, which is not escaped. The registry's errors
 /// are plain text, except for those of authorisation.
 pub fn success(response: Response<Bytes>) -> Result<Bytes, String> {
@@ -139,5 +153,5 @@ pub fn success(response: Response<Bytes>) -> Result<Bytes, String> {
 
 /// The JSON of a successful response.
 pub fn json(response: Response<Bytes>) -> Result<Value, String> {
-    serde_json::from_slice(&success(response)?).map_err(|_| "the response is not JSON".to_owned())
+    Peers::decode(response)
 }

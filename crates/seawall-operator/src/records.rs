@@ -2,17 +2,14 @@
 //!
 //! Reads are consistent, so a new lease holder sees all that its predecessor wrote.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use http::{Method, StatusCode};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
+use http::StatusCode;
+use seawall_cluster::registry::{KeyPath, KeyValue, Operation, RegistryApi, Request};
+use serde_json::Value;
 
+pub use crate::lease::PREFIX;
 use crate::lease::{self, Lease};
 use crate::peers::{self, Peers};
 
-pub const PREFIX: &str = "seawall/operator/";
 /// Of one encoded value; an eighth of the registry's default limit.
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
 const KEY_BYTES_MAX: usize = 256;
@@ -78,13 +75,20 @@ impl Records {
     }
 
     pub async fn get(&self, key: &str) -> Result<Option<Record>, RecordError> {
-        check_key(key)?;
-        Ok(self.fetch(key, "").await?.pop())
+        let request = KeyPath::new(&full_key(key)?).get().consistent();
+        let mut entries = self.peers.read::<KeyValue>(request).await.map_err(RecordError::Registry)?;
+        Ok(entries.pop().and_then(record))
     }
 
     /// The records whose keys start with `prefix`, sorted by key. More than [`RECORDS_MAX`] are an error.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Record>, RecordError> {
-        self.fetch(prefix, "&recurse").await
+        let request = KeyPath::new(&format!("{PREFIX}{prefix}")).get().consistent().recurse();
+        let entries = self.peers.read::<KeyValue>(request).await.map_err(RecordError::Registry)?;
+        if entries.len() > RECORDS_MAX {
+            let message = format!("more than {RECORDS_MAX} keys start with {PREFIX}{prefix}; delete some");
+            return Err(RecordError::Invalid(message));
+        }
+        Ok(entries.into_iter().filter_map(record).collect())
     }
 
     /// Returns the record's new version.
@@ -95,58 +99,29 @@ impl Records {
                 format!("the record {key} has {} bytes; the limit is {VALUE_BYTES_MAX}", text.len());
             return Err(RecordError::Invalid(message));
         }
-        let verb = if condition.version.is_some() { "cas" } else { "set" };
-        let results =
-            self.write(key, json!({ "Verb": verb, "Value": STANDARD.encode(text) }), condition).await?;
+
+        let operation = Operation::put(&full_key(key)?, text, condition.version);
+        let results = self.write(operation, condition).await?;
         let version = results.as_array().and_then(|results| results.last()?["KV"]["ModifyIndex"].as_u64());
         version.ok_or_else(|| RecordError::Registry("the response names no version".into()))
     }
 
     /// Succeeds also if the record does not exist.
     pub async fn delete(&self, key: &str, condition: Condition) -> Result<(), RecordError> {
-        let verb = if condition.version.is_some() { "delete-cas" } else { "delete" };
-        self.write(key, json!({ "Verb": verb }), condition).await.map(drop)
+        let operation = Operation::delete(&full_key(key)?, condition.version);
+        self.write(operation, condition).await.map(drop)
     }
 
-    async fn fetch(&self, key: &str, options: &str) -> Result<Vec<Record>, RecordError> {
-        let path =
-            format!("/v1/kv/{PREFIX}{}?consistent{options}", utf8_percent_encode(key, NON_ALPHANUMERIC));
-        let entries = read(&self.peers, &path).await.map_err(RecordError::Registry)?;
-        let entries = entries.as_array().map_or(&[][..], Vec::as_slice);
-        if entries.len() > RECORDS_MAX {
-            let message = format!("more than {RECORDS_MAX} keys start with {PREFIX}{key}; delete some");
-            return Err(RecordError::Invalid(message));
-        }
-        let record = |entry: &Value| {
-            Some(Record {
-                key: entry["Key"].as_str()?.strip_prefix(PREFIX).filter(|key| *key != lease::KEY)?.to_owned(),
-                value: serde_json::from_slice(&value_of(entry)).unwrap_or_default(),
-                version: entry["ModifyIndex"].as_u64()?,
-            })
-        };
-        Ok(entries.iter().filter_map(record).collect())
-    }
-
-    /// Completes `operation` and runs it in a transaction, whose results it returns.
-    async fn write(
-        &self,
-        key: &str,
-        mut operation: Value,
-        condition: Condition,
-    ) -> Result<Value, RecordError> {
-        check_key(key)?;
-        operation["Key"] = format!("{PREFIX}{key}").into();
-        operation["Index"] = condition.version.unwrap_or(0).into();
-        let mut operations = vec![json!({ "KV": operation })];
+    /// Runs `operation` in a transaction, whose results it returns.
+    async fn write(&self, operation: Operation, condition: Condition) -> Result<Value, RecordError> {
+        let mut operations = Vec::new();
         if condition.is_fenced {
-            let session = self.lease.session().ok_or(RecordError::NotHolder)?;
-            let lock = format!("{PREFIX}{}", lease::KEY);
-            operations
-                .insert(0, json!({ "KV": { "Verb": "check-session", "Key": lock, "Session": session } }));
+            operations.push(self.lease.fence().ok_or(RecordError::NotHolder)?);
         }
-        let body = Value::from(operations).to_string().into();
-        let response =
-            self.peers.registry(Method::PUT, "/v1/txn", body).await.map_err(RecordError::Registry)?;
+        operations.push(operation);
+
+        let request = Request::transaction(operations);
+        let response = self.peers.execute(request).await.map_err(RecordError::Registry)?;
         if response.status() == StatusCode::CONFLICT {
             let result: Value = serde_json::from_slice(response.body()).unwrap_or_default();
             let is_fenced_off = condition.is_fenced && result["Errors"][0]["OpIndex"] == 0;
@@ -156,20 +131,20 @@ impl Records {
     }
 }
 
-fn check_key(key: &str) -> Result<(), RecordError> {
+fn full_key(key: &str) -> Result<String, RecordError> {
     if key.is_empty() || key.len() > KEY_BYTES_MAX || key == lease::KEY {
         let message = format!("a record's key has 1 to {KEY_BYTES_MAX} bytes and is not `{}`", lease::KEY);
         return Err(RecordError::Invalid(message));
     }
-    Ok(())
+    Ok(format!("{PREFIX}{key}"))
 }
 
-/// The entries of a KV read; `null` if there are none.
-pub(crate) async fn read(peers: &Peers, path: &str) -> Result<Value, String> {
-    let response = peers.registry(Method::GET, path, Bytes::new()).await?;
-    if response.status() == StatusCode::NOT_FOUND { Ok(Value::Null) } else { peers::json(response) }
-}
-
-pub(crate) fn value_of(entry: &Value) -> Vec<u8> {
-    entry["Value"].as_str().and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default()
+/// `None` for the lease's key.
+fn record(entry: KeyValue) -> Option<Record> {
+    let key = entry.key.strip_prefix(PREFIX).filter(|key| *key != lease::KEY)?;
+    Some(Record {
+        key: key.to_owned(),
+        value: serde_json::from_slice(&entry.value).unwrap_or_default(),
+        version: entry.modify_index,
+    })
 }

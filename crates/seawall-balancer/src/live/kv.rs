@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Method, StatusCode};
-use seawall_cluster::discovery::{KeyValue, Registries};
+use http::StatusCode;
+use seawall_cluster::discovery::Registries;
+use seawall_cluster::registry::{KeyPath, KeyValue};
 use seawall_net::host::Host;
 use tokio::sync::watch;
 
@@ -45,8 +46,8 @@ impl Key {
 
     /// Writes the key if its index is still `expected` (0: it does not exist), and returns whether it was.
     pub(super) async fn write(&self, value: Bytes, expected: u64) -> Result<bool, String> {
-        let path = format!("{}?cas={expected}", KeyValue::path(&self.name));
-        let response = self.registries.call(Method::PUT, &path, value).await?;
+        let request = KeyPath::new(&self.name).put(value).cas(expected);
+        let response = self.registries.call(request.method, &request.path, request.body).await?;
         match response.status() {
             StatusCode::OK => Ok(response.body().trim_ascii() == b"true"),
             status => Err(format!("the registry returned {status}")),

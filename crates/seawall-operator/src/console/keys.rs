@@ -4,18 +4,13 @@ use std::collections::BTreeSet;
 
 use askama::Template;
 use axum::response::Response;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use http::{Method, StatusCode};
+use seawall_cluster::registry::{KeyPath, KeyValue, RegistryApi};
 use seawall_cluster::tokens::PREFIX as TOKENS;
 use seawall_net::access::{Level, Resource};
-use serde_json::Value;
 
 use super::page::{Page, in_time};
 use super::registry::ROWS_MAX;
-use super::view::{self, items, text};
-use crate::peers;
+use super::view;
 
 /// Of a value. The page is fetched every second.
 const SHOWN_CHARS_MAX: usize = 32 << 10;
@@ -44,11 +39,13 @@ struct Key {
 
 pub(super) async fn list(page: &Page) -> Response {
     let prefix = page.query.get("prefix").unwrap_or_default();
+    let request = KeyPath::escaped(prefix).get().stale();
     // A prefix is shown if a readable key is below it, and only the whole list tells.
-    let separator = if page.is_registry_filtered() { "" } else { "&separator=/" };
-    let response = read(page, prefix, &format!("&keys{separator}")).await;
+    let request = if page.is_registry_filtered() { request.names() } else { request.child_names() };
+    let response = in_time(page.console.context.peers.read::<String>(request)).await;
+
     let entries = response.as_ref().map(|keys| {
-        let readable = items(keys).map(text).filter(|key| may_read(page, key));
+        let readable = keys.iter().map(String::as_str).filter(|key| may_read(page, key));
         readable
             .filter_map(|key| {
                 Some(key.strip_prefix(prefix)?.find('/').map_or(key, |at| &key[..=prefix.len() + at]))
@@ -65,8 +62,10 @@ pub(super) async fn show(page: &Page) -> Response {
     {
         return page.error(&problem);
     }
-    let response = read(page, name, "").await;
-    let key = response.as_ref().map(|entries| items(entries).find(|entry| entry["Key"] == name).map(key));
+
+    let request = KeyPath::escaped(name).get().stale();
+    let response = in_time(page.console.context.peers.read::<KeyValue>(request)).await;
+    let key = response.as_ref().map(|entries| entries.iter().find(|entry| entry.key == name).map(key));
     page.live("Registry", &KeyPage { prefix: name, key })
 }
 
@@ -79,24 +78,16 @@ fn may_read(page: &Page, key: &str) -> bool {
     )
 }
 
-/// `null` if nothing matches.
-async fn read(page: &Page, key: &str, options: &str) -> Result<Value, String> {
-    let path = format!("/v1/kv/{}?stale{options}", view::encoded(key));
-    let response = in_time(page.console.context.peers.registry(Method::GET, &path, Bytes::new())).await?;
-    if response.status() == StatusCode::NOT_FOUND { Ok(Value::Null) } else { peers::json(response) }
-}
-
-fn key(entry: &Value) -> Key {
-    let bytes = STANDARD.decode(text(&entry["Value"])).unwrap_or_default();
+fn key(entry: &KeyValue) -> Key {
     let mut facts = vec![
-        ("Size", view::count(bytes.len(), "byte")),
-        ("Modify index", entry["ModifyIndex"].to_string()),
-        ("Flags", entry["Flags"].to_string()),
+        ("Size", view::count(entry.value.len(), "byte")),
+        ("Modify index", entry.modify_index.to_string()),
+        ("Flags", entry.flags.to_string()),
     ];
     // Not the session's id, with which it can be destroyed.
-    facts.extend(entry["Session"].as_str().map(|_| ("Lock", "held by a session".to_owned())));
-    let value = match String::from_utf8(bytes) {
-        _ if text(&entry["Key"]).starts_with(TOKENS) => Err("The console never shows the hashes of tokens."),
+    facts.extend(entry.session().map(|_| ("Lock", "held by a session".to_owned())));
+    let value = match String::from_utf8(entry.value.clone()) {
+        _ if entry.key.starts_with(TOKENS) => Err("The console never shows the hashes of tokens."),
         Ok(value) if value.is_empty() => Err("The value is empty."),
         Ok(value) if value.chars().count() <= SHOWN_CHARS_MAX => Ok(value),
         Ok(_) => Err("The value is too long to show. Use `seawall registry kv get`."),

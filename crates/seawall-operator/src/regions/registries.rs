@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use futures_util::future::{join_all, try_join};
-use http::Method;
 use seawall_cluster::discovery::Registries;
+use seawall_cluster::registry::{KeyPath, KeyValue, Operation, RegistryApi, Request};
 use seawall_net::resolve::with_port;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::decide;
 use super::holds::{self, Statements};
@@ -17,8 +15,8 @@ use super::observation::Observation;
 use super::patroni::{ClusterState, Keys, Write};
 use super::record::{KEY, Record};
 use super::topology::{Dcs, GLOBAL_REGISTRY_PORT, PATRONI_NAMESPACE, Topology};
-use crate::records::{self, Condition, PREFIX, RecordError};
-use crate::{Context, Lease, Peers, Records, lease, peers};
+use crate::records::{Condition, PREFIX, RecordError};
+use crate::{Context, Lease, Peers, Records, peers};
 
 /// Enough to pass two silent servers.
 const READ_TIMEOUT: Duration = Duration::from_secs(6);
@@ -116,22 +114,20 @@ impl Sites {
     }
 
     async fn apply_one(&self, write: &Write, version: u64) -> Result<(), String> {
-        let session = self.lease.session().ok_or_else(|| RecordError::NotHolder.to_string())?;
+        let fence = self.lease.fence().ok_or_else(|| RecordError::NotHolder.to_string())?;
         let site = self.all.iter().find(|site| site.dcs == write.dcs).ok_or("unknown registry")?;
+
         let mut operations = Vec::new();
         if site.dcs == self.all[0].dcs {
-            let check = if version == 0 { "check-not-exists" } else { "check-index" };
-            let lock = format!("{PREFIX}{}", lease::KEY);
-            operations.push(json!({ "Verb": "check-session", "Key": lock, "Session": session }));
-            operations.push(json!({ "Verb": check, "Key": format!("{PREFIX}{KEY}"), "Index": version }));
+            operations.push(fence);
+            operations.push(Operation::check_index(&format!("{PREFIX}{KEY}"), version));
         }
-        let mut change = json!({ "Verb": "delete-cas", "Key": write.key, "Index": write.index });
-        if let Some(value) = &write.value {
-            change["Verb"] = "cas".into();
-            change["Value"] = STANDARD.encode(value.to_string()).into();
-        }
-        let body: Value = operations.into_iter().chain([change]).map(|kv| json!({ "KV": kv })).collect();
-        peers::success(site.peers.registry(Method::PUT, "/v1/txn", body.to_string().into()).await?).map(drop)
+        operations.push(match &write.value {
+            Some(value) => Operation::put(&write.key, value.to_string(), Some(write.index)),
+            None => Operation::delete(&write.key, Some(write.index)),
+        });
+
+        peers::success(site.peers.execute(Request::transaction(operations)).await?).map(drop)
     }
 }
 
@@ -146,18 +142,24 @@ impl Site {
 
     /// All of this registry's clusters, as of one moment.
     async fn clusters(&self, seen: &Observation) -> Result<BTreeMap<String, ClusterState>, String> {
-        let path = format!("/v1/kv/{PATRONI_NAMESPACE}/?recurse&consistent");
-        let entries = records::read(&self.peers, &path).await?;
-        let keys = |prefix: String| -> Keys {
-            let key = |entry: &Value| {
-                let name = entry["Key"].as_str()?.strip_prefix(&prefix)?.to_owned();
-                let text = String::from_utf8_lossy(&records::value_of(entry)).into_owned();
-                Some((name, (text, entry["ModifyIndex"].as_u64()?)))
-            };
-            entries.as_array().into_iter().flatten().filter_map(key).collect()
-        };
+        let request = KeyPath::new(&format!("{PATRONI_NAMESPACE}/")).get().recurse().consistent();
+        let entries = self.peers.read::<KeyValue>(request).await?;
+
+        let mut states = BTreeMap::new();
         let clusters = seen.databases.iter().flat_map(|database| &database.clusters);
-        let own = clusters.filter(|cluster| cluster.dcs == self.dcs);
-        Ok(own.map(|cluster| (cluster.scope.clone(), ClusterState::parse(keys(cluster.key(""))))).collect())
+        for cluster in clusters.filter(|cluster| cluster.dcs == self.dcs) {
+            let keys = keys_below(&cluster.key(""), &entries);
+            states.insert(cluster.scope.clone(), ClusterState::parse(keys));
+        }
+        Ok(states)
     }
+}
+
+fn keys_below(prefix: &str, entries: &[KeyValue]) -> Keys {
+    let key = |entry: &KeyValue| {
+        let name = entry.key.strip_prefix(prefix)?.to_owned();
+        let text = String::from_utf8_lossy(&entry.value).into_owned();
+        Some((name, (text, entry.modify_index)))
+    };
+    entries.iter().filter_map(key).collect()
 }
