@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::Subcommand;
-use http::{Method, StatusCode};
+use http::StatusCode;
+use seawall_cluster::registry::{RegistryApi, Request};
 use seawall_net::file::{self, Durability};
 use seawall_net::host::chain;
 use seawall_registry::Config;
@@ -51,7 +51,7 @@ pub(super) async fn save(registry: &RegistryClient, file: &Path, stale: bool) ->
     let path = if stale { "/v1/snapshot?stale" } else { "/v1/snapshot" };
     let response = registry
         .with_limits(SNAPSHOT_TIMEOUT, recovery::SNAPSHOT_BYTES_MAX as usize)
-        .send(Method::GET, path, Bytes::new())
+        .execute(Request::get(path))
         .await?;
     if response.status() != StatusCode::OK {
         return Err(response_error(&response));
@@ -90,7 +90,7 @@ pub(super) fn inspect(file: &Path, json: bool) -> Result<ExitCode, Failure> {
 pub(super) async fn restore(registry: &RegistryClient, file: &Path) -> Result<ExitCode, Failure> {
     let (bytes, content) = read_verified(file)?;
     let client = registry.with_limits(SNAPSHOT_TIMEOUT, recovery::SNAPSHOT_BYTES_MAX as usize);
-    decode(&client.send(Method::PUT, "/v1/snapshot", bytes.into()).await?)?;
+    decode(&client.execute(Request::put("/v1/snapshot", bytes)).await?)?;
     print(registry.0.json, &content, || format!("the cluster now has {}", format_counts(&content)))?;
     Ok(ExitCode::SUCCESS)
 }

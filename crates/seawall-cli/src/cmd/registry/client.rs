@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Response, StatusCode};
+use http::{Response, StatusCode};
+use seawall_cluster::registry::{RegistryApi, Request};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::cmd::http::{ApiClient, decode as read_json, response_error as json_error, token_advice};
@@ -19,27 +21,34 @@ impl RegistryClient {
         RegistryClient(self.0.with_limits(timeout, body_max))
     }
 
-    /// Sends a request and returns the response, whatever its status.
-    pub(in crate::cmd) async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<Response<Bytes>, Failure> {
-        self.0.send(method, path, None, Some(("application/octet-stream", body))).await
-    }
-
     pub(super) async fn get(&self, path: &str) -> Result<Value, Failure> {
-        decode(&self.send(Method::GET, path, Bytes::new()).await?)
+        decode(&self.execute(Request::get(path)).await?)
     }
 
     pub(super) async fn put(&self, path: &str, body: impl Into<Bytes>) -> Result<Value, Failure> {
-        decode(&self.send(Method::PUT, path, body.into()).await?)
+        decode(&self.execute(Request::put(path, body)).await?)
     }
 
     /// Prints `value` as JSON with `--json`, otherwise as formatted by `text`.
     pub(super) fn print(&self, value: &Value, text: impl FnOnce() -> String) -> Result<(), Failure> {
         self.0.print(value, text)
+    }
+}
+
+impl RegistryApi for RegistryClient {
+    type Error = Failure;
+
+    async fn execute(&self, request: Request) -> Result<Response<Bytes>, Failure> {
+        let body = Some(("application/octet-stream", request.body));
+        self.0.send(request.method, &request.path, None, body).await
+    }
+
+    fn decode<T: DeserializeOwned>(response: Response<Bytes>) -> Result<T, Failure> {
+        if response.status() == StatusCode::OK {
+            read_json(&response)
+        } else {
+            Err(response_error(&response))
+        }
     }
 }
 

@@ -3,13 +3,12 @@
 use std::io::Read;
 use std::process::ExitCode;
 
-use bytes::Bytes;
 use clap::Subcommand;
-use http::{Method, StatusCode};
+use http::StatusCode;
+use seawall_cluster::registry::{KeyPath, RegistryApi, Request};
 use serde_json::{Value, json};
 
 use super::client::{RegistryClient, decode, response_error};
-use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 
@@ -63,28 +62,16 @@ pub(super) async fn run(registry: &RegistryClient, verb: Verb) -> Result<ExitCod
         Verb::Get { key, raw } => get(registry, &key, raw).await?,
         Verb::Put { key, value, cas } => {
             let value = if value == "-" { read_stdin()? } else { value.into_bytes() };
-            let cas = cas.map(|index| format!("?cas={index}")).unwrap_or_default();
-            let written = registry.put(&format!("/v1/kv/{}{cas}", encode_segment(&key)), value).await?;
-            report_write(registry, &written, "written")?;
+            write(registry, KeyPath::escaped(&key).put(value), cas, "written").await?;
         }
         Verb::Delete { key, cas, recurse } => {
-            let query = match cas {
-                Some(index) => format!("?cas={index}"),
-                None if recurse => "?recurse".to_owned(),
-                None => String::new(),
-            };
-            let path = format!("/v1/kv/{}{query}", encode_segment(&key));
-            let deleted = decode(&registry.send(Method::DELETE, &path, Bytes::new()).await?)?;
-            report_write(registry, &deleted, "deleted")?;
+            let request = KeyPath::escaped(&key).delete();
+            let request = if recurse { request.recurse() } else { request };
+            write(registry, request, cas, "deleted").await?;
         }
         Verb::Ls { prefix } => {
-            let path = format!("/v1/kv/{}?keys", encode_segment(&prefix));
-            let response = registry.send(Method::GET, &path, Bytes::new()).await?;
-            // Consul responds with 404 if no key matches.
-            let keys =
-                if response.status() == StatusCode::NOT_FOUND { Value::Null } else { decode(&response)? };
-            for key in keys.as_array().into_iter().flatten() {
-                registry.print(key, || escape(key.as_str().unwrap_or_default()))?;
+            for key in registry.read::<Value>(KeyPath::escaped(&prefix).get().names()).await? {
+                registry.print(&key, || escape(key.as_str().unwrap_or_default()))?;
             }
         }
     }
@@ -92,9 +79,10 @@ pub(super) async fn run(registry: &RegistryClient, verb: Verb) -> Result<ExitCod
 }
 
 async fn get(registry: &RegistryClient, key: &str, raw: bool) -> Result<(), Failure> {
-    let query = if registry.0.json && !raw { "" } else { "?raw" };
-    let response =
-        registry.send(Method::GET, &format!("/v1/kv/{}{query}", encode_segment(key)), Bytes::new()).await?;
+    let request = KeyPath::escaped(key).get();
+    let request = if registry.0.json && !raw { request } else { request.raw() };
+    let response = registry.execute(request).await?;
+
     match response.status() {
         StatusCode::OK if raw => terminal::write_stdout(response.body()).map(drop),
         StatusCode::OK if registry.0.json => registry.print(&decode(&response)?[0], String::new),
@@ -104,9 +92,18 @@ async fn get(registry: &RegistryClient, key: &str, raw: bool) -> Result<(), Fail
     }
 }
 
-/// Reports the result of a write. The registry returns `false` if the `--cas` check failed.
-fn report_write(registry: &RegistryClient, response: &Value, message: &'static str) -> Result<(), Failure> {
-    if response != true {
+/// Sends a write, and prints `message` if it was applied.
+async fn write(
+    registry: &RegistryClient,
+    mut request: Request,
+    cas: Option<u64>,
+    message: &str,
+) -> Result<(), Failure> {
+    if let Some(index) = cas {
+        request = request.cas(index);
+    }
+
+    if !registry.write(request).await? {
         return Err(Failure::Failed(
             "the key's ModifyIndex does not match --cas; nothing was changed".to_owned(),
         ));

@@ -11,15 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use http::{Method, StatusCode};
-use serde_json::{Value, json};
+use seawall_cluster::registry::{KeyPath, KeyValue, RegistryApi, SessionLock, SessionOptions, index_of};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use super::client::{RegistryClient, decode};
+use super::client::RegistryClient;
 use super::job::{Job, ignores_hangup};
-use crate::cmd::http::encode_segment;
 use crate::exit::Failure;
 
 /// Time to live of the session.
@@ -39,32 +37,34 @@ pub(super) struct LockArgs {
 }
 
 pub(super) async fn run(registry: &RegistryClient, args: &LockArgs) -> Result<ExitCode, Failure> {
-    let request = json!({ "Name": "seawall registry lock", "TTL": format!("{}s", TTL.as_secs()) });
-    let session = registry.put("/v1/session/create", request.to_string()).await?;
-    let session = session["ID"].as_str().unwrap_or_default().to_owned();
-    let lock = Lock { registry, path: format!("/v1/kv/{}", encode_segment(&args.key)), session };
+    let options = SessionOptions {
+        name: "seawall registry lock".to_owned(),
+        ttl: TTL,
+        lock_delay: None,
+        ignores_node_health: false,
+    };
+    let lock = SessionLock::create(registry, KeyPath::escaped(&args.key), options).await?;
+    let holder = Holder { registry, lock: &lock };
+
     let index = tokio::select! {
-        index = lock.acquire() => index,
-        reason = lock.renew() => Err(Failure::Failed(reason.to_owned())),
+        index = holder.acquire() => index,
+        reason = holder.renew() => Err(Failure::Failed(reason.to_owned())),
     };
     let result = match index {
-        Ok(index) => lock.hold(index, args).await,
+        Ok(index) => holder.hold(index, args).await,
         Err(failure) => Err(failure),
     };
-    // Release explicitly: a lock freed by destroying its session is subject to the lock delay. Errors are
-    // ignored, because the session expires anyway.
-    drop(registry.put(&format!("{}?release={}", lock.path, lock.session), "").await);
-    drop(registry.put(&format!("/v1/session/destroy/{}", lock.session), "").await);
+
+    lock.release(registry).await;
     result
 }
 
-struct Lock<'a> {
+struct Holder<'a> {
     registry: &'a RegistryClient,
-    path: String,
-    session: String,
+    lock: &'a SessionLock,
 }
 
-impl Lock<'_> {
+impl Holder<'_> {
     /// Runs the command until it exits or the lock is lost.
     async fn hold(&self, index: u64, args: &LockArgs) -> Result<ExitCode, Failure> {
         let (program, arguments) =
@@ -79,7 +79,8 @@ impl Lock<'_> {
         command.args(arguments).env("SEAWALL_LOCK_INDEX", index.to_string());
         let run_error =
             |e: std::io::Error| Failure::Failed(format!("cannot run {}: {e}", program.to_string_lossy()));
-        let mut job = Job::spawn(&mut command, "SEAWALL_LOCK_SESSION", &self.session).map_err(run_error)?;
+        let mut job =
+            Job::spawn(&mut command, "SEAWALL_LOCK_SESSION", self.lock.session()).map_err(run_error)?;
         let lost = async {
             tokio::select! {
                 reason = self.renew() => reason,
@@ -105,10 +106,10 @@ impl Lock<'_> {
     async fn acquire(&self) -> Result<u64, Failure> {
         let mut last_index = 0;
         loop {
-            if self.registry.put(&format!("{}?acquire={}", self.path, self.session), "").await? == true {
-                let (_, entry) = self.watch(0).await?;
-                if entry["Session"] == *self.session {
-                    return Ok(entry["LockIndex"].as_u64().unwrap_or(0));
+            if self.lock.try_acquire(self.registry, Bytes::new()).await? {
+                let (_, held) = self.watch(0).await?;
+                if let Some(entry) = held {
+                    return Ok(entry.lock_index);
                 }
             }
             // The lock is held or in its lock delay. The end of the delay does not change the key, so the
@@ -123,35 +124,30 @@ impl Lock<'_> {
         let mut last_index = 0;
         loop {
             match self.watch(last_index).await {
-                Ok((_, entry)) if entry["Session"] != *self.session => return,
+                Ok((_, None)) => return,
                 Ok((index, _)) => last_index = index,
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         }
     }
 
-    /// Blocking query: returns the key's index and entry once the index exceeds `last_index`, or after
-    /// `WATCH_WAIT`.
-    async fn watch(&self, last_index: u64) -> Result<(u64, Value), Failure> {
-        let path = format!("{}?index={last_index}&wait={}s", self.path, WATCH_WAIT.as_secs());
-        let response = self.registry.send(Method::GET, &path, Bytes::new()).await?;
-        let index =
-            response.headers().get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
-        let entry = match response.status() {
-            StatusCode::NOT_FOUND => Value::Null,
-            _ => decode(&response)?[0].take(),
-        };
-        Ok((index.unwrap_or(0), entry))
+    /// Waits until the key's index exceeds `last_index`, or for `WATCH_WAIT`. Returns the index, and the entry if
+    /// this session holds the lock.
+    async fn watch(&self, last_index: u64) -> Result<(u64, Option<KeyValue>), Failure> {
+        let request = self.lock.key().get().blocking(last_index, WATCH_WAIT);
+        let response = self.registry.execute(request).await?;
+
+        let index = index_of(&response).unwrap_or(0);
+        let entry = RegistryClient::decode_list::<KeyValue>(response)?.pop();
+        Ok((index, entry.filter(|entry| self.lock.holds(entry))))
     }
 
     /// Renews the session until that fails, and returns the reason.
     async fn renew(&self) -> &'static str {
-        let path = format!("/v1/session/renew/{}", self.session);
         let until_renewed = async || loop {
-            match self.registry.send(Method::PUT, &path, Bytes::new()).await {
-                Ok(response) if response.status() == StatusCode::OK => return true,
-                Ok(response) if response.status() == StatusCode::NOT_FOUND => return false,
-                _ => sleep(RETRY_DELAY).await,
+            match self.lock.renew(self.registry).await {
+                Ok(is_alive) => return is_alive,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         };
         // A successful renewal, the sleep and a failed renewal each take at most a third of the TTL, so

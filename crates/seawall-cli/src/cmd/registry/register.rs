@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use bytes::Bytes;
 use clap::{ArgGroup, Args};
-use http::{Method, StatusCode};
+use http::StatusCode;
+use seawall_cluster::registry::{RegistryApi, Request};
 use serde_json::{Map, Value, json};
 
 use super::client::{RegistryClient, decode};
@@ -121,7 +121,7 @@ pub(super) async fn deregister(
 
 async fn deregister_here(registry: &RegistryClient, id: &str) -> Result<Value, Failure> {
     let path = format!("/v1/agent/service/deregister/{}", encode_segment(id));
-    let response = registry.send(Method::PUT, &path, Bytes::new()).await?;
+    let response = registry.execute(Request::put(&path, "")).await?;
     decode(&response).map_err(|failure| match response.status() {
         StatusCode::NOT_FOUND => Failure::Failed(format!(
             "{failure}; for an instance that was imported or is on another node, add --node NODE"

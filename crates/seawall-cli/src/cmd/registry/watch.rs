@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use clap::{Args, Subcommand};
-use http::{Method, StatusCode};
+use http::StatusCode;
+use seawall_cluster::registry::{KeyPath, RegistryApi, Request, index_of};
 use serde_json::{Value, json};
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
@@ -22,7 +22,6 @@ use super::client::{RegistryClient, decode, response_error};
 use super::job::{Job, ignores_hangup};
 use super::services::{Selection, instance_table};
 use super::{LIST_BYTES_MAX, REQUEST_TIMEOUT, list, text};
-use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{self, escape, print_line, table};
 use crate::exit::Failure;
 
@@ -68,16 +67,12 @@ pub(super) struct Handler {
 }
 
 impl Target {
-    /// Ends with `?` or `&`.
-    fn path(&self) -> String {
-        let keys = |KeyArgs { key, dc, .. }: &KeyArgs| {
-            let dc = dc.as_deref().map(|name| format!("dc={}&", encode_segment(name)));
-            format!("/v1/kv/{}?{}", encode_segment(key), dc.unwrap_or_default())
-        };
+    fn request(&self) -> Request {
+        let keys = |args: &KeyArgs| KeyPath::escaped(&args.key).get().datacenter(args.dc.as_deref());
         match self {
-            Target::Service { name, selection, .. } => selection.path(name),
+            Target::Service { name, selection, .. } => Request::get(&selection.path(name)),
             Target::Key(args) => keys(args),
-            Target::Prefix(args) => keys(args) + "recurse&",
+            Target::Prefix(args) => keys(args).recurse(),
         }
     }
 
@@ -180,12 +175,11 @@ async fn query(
     target: &Target,
     index: u64,
 ) -> Result<Result<(u64, Value), Failure>, Failure> {
-    let path = format!("{}index={index}&wait={}s", target.path(), WAIT.as_secs());
-    let response = match registry.send(Method::GET, &path, Bytes::new()).await {
+    let response = match registry.execute(target.request().blocking(index, WAIT)).await {
         Ok(response) => response,
         Err(failure) => return Ok(Err(failure)),
     };
-    let index = response.headers().get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
+    let index = index_of(&response);
     let mut result = match response.status() {
         StatusCode::NOT_FOUND if index.is_some() => json!([]),
         status if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {

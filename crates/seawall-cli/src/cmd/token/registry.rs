@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use seawall_cluster::discovery::KeyValue;
+use seawall_cluster::registry::{KeyPath, KeyValue, RegistryApi, Request};
 use seawall_cluster::tokens::PREFIX;
 use seawall_net::access::Token;
 use serde::Deserialize;
 
 use super::Store;
 use crate::cli::ConfigSource;
-use crate::cmd::http::{ApiClient, ServerArgs, block_on, decode as decode_json};
+use crate::cmd::http::{ApiClient, ServerArgs, block_on, decode as decode_json, encode_segment};
 use crate::cmd::registry::client::{RegistryClient, decode};
 use crate::exit::Failure;
 
@@ -34,42 +33,32 @@ impl<'a> RegistryStore<'a> {
     ) -> Result<RegistryStore<'a>, Failure> {
         let mut store = RegistryStore { remote, source, datacenters: vec![String::new()] };
         if all_datacenters {
-            let names = decode(&store.call(Method::GET, "/v1/catalog/datacenters", Bytes::new())?)?;
+            let names = decode(&store.call(Request::get("/v1/catalog/datacenters"))?)?;
             store.datacenters = serde_json::from_value(names)
                 .map_err(|error| Failure::Failed(format!("invalid list of datacenters: {error}")))?;
         }
         Ok(store)
     }
 
-    /// Requests `path`, which ends in `?` or `&`, from one datacenter.
-    fn call_in(
-        &self,
-        datacenter: &str,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<Response<Bytes>, Failure> {
-        let (is_read, name) = (method == Method::GET, utf8_percent_encode(datacenter, NON_ALPHANUMERIC));
-        let path = if datacenter.is_empty() {
-            path.trim_end_matches(['?', '&']).to_owned()
-        } else {
-            format!("{path}dc={name}")
-        };
-        let response = self.call(method, &path, body)?;
+    fn call_in(&self, datacenter: &str, request: Request) -> Result<Response<Bytes>, Failure> {
+        let is_read = request.method == Method::GET;
+        let name = Some(datacenter).filter(|name| !name.is_empty());
+        let response = self.call(request.datacenter(name))?;
+
         match decode(&response) {
             Ok(_) => Ok(response),
             Err(_) if is_read && response.status() == StatusCode::NOT_FOUND => Ok(response),
             Err(failure) if datacenter.is_empty() => Err(failure),
-            Err(failure) => Err(Failure::Failed(format!("datacenter {name}: {failure}"))),
+            Err(failure) => {
+                Err(Failure::Failed(format!("datacenter {}: {failure}", encode_segment(datacenter))))
+            }
         }
     }
 
-    fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Bytes>, Failure> {
+    fn call(&self, request: Request) -> Result<Response<Bytes>, Failure> {
         let server = self.remote.server(self.source, |config| config.registry.listen)?;
         block_on(REQUEST_TIMEOUT, async |http| {
-            RegistryClient(ApiClient::new(http, server, self.remote.token()?, false))
-                .send(method, path, body)
-                .await
+            RegistryClient(ApiClient::new(http, server, self.remote.token()?, false)).execute(request).await
         })
     }
 }
@@ -84,8 +73,7 @@ struct LocalTokens {
 impl Store for RegistryStore<'_> {
     /// Includes the tokens in the server's file, so that those can be revoked for the whole cluster too.
     fn list(&mut self) -> Result<Vec<Token>, Failure> {
-        let LocalTokens { file, shared } =
-            decode_json(&self.call(Method::GET, "/-/tokens", Bytes::new())?)?;
+        let LocalTokens { file, shared } = decode_json(&self.call(Request::get("/-/tokens"))?)?;
         if !shared {
             return Err(Failure::Failed(
                 "this server ignores tokens in the registry; use --file FILE, or set exposure.shared_tokens = true".into(),
@@ -93,9 +81,8 @@ impl Store for RegistryStore<'_> {
         }
         let mut tokens = Vec::new();
         for datacenter in &self.datacenters {
-            let path = format!("{}?recurse&", KeyValue::path(PREFIX));
-            let entries = KeyValue::parse(&self.call_in(datacenter, Method::GET, &path, Bytes::new())?)
-                .map_err(Failure::Failed)?;
+            let request = KeyPath::new(PREFIX).get().recurse();
+            let entries = KeyValue::parse(&self.call_in(datacenter, request)?).map_err(Failure::Failed)?;
             let mut own = file.clone();
             own.extend(entries.iter().filter_map(|entry| serde_json::from_slice(&entry.value).ok()));
             // Of several records of one token, a revoked one counts.
@@ -112,10 +99,8 @@ impl Store for RegistryStore<'_> {
 
     /// The key is the hash, so a new token of the same name never replaces the record of a revoked one.
     fn put(&mut self, token: &Token) -> Result<(), Failure> {
-        let path = KeyValue::path(&format!("{PREFIX}{}", token.sha256)) + "?";
-        let put = |datacenter: &String| {
-            self.call_in(datacenter, Method::PUT, &path, token.to_line().into()).map(drop)
-        };
+        let key = KeyPath::new(&format!("{PREFIX}{}", token.sha256));
+        let put = |datacenter: &String| self.call_in(datacenter, key.put(token.to_line())).map(drop);
         self.datacenters.iter().try_for_each(put)
     }
 }

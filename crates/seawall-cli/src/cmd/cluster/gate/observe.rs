@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, StatusCode};
-use seawall_cluster::discovery::KeyValue;
+use seawall_cluster::registry::{KeyPath, KeyValue};
 use seawall_net::clock::SystemClock;
 use seawall_net::endpoint::Endpoint;
 use seawall_net::host::chain;
@@ -104,7 +104,7 @@ impl Registries {
             Endpoint::new(&format!("https://{server}"), options, clock, Tasks::new(Handle::current()))
                 .map_err(|error| Failure::Failed(chain(&error)))?;
 
-        let request = Request::get(format!("{}?consistent", KeyValue::path(&cluster.key("config"))))
+        let request = Request::get(KeyPath::new(&cluster.key("config")).get().consistent().path)
             .header(AUTHORIZATION, &self.token)
             .body(Bytes::new())
             .map_err(Failure::internal)?;

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use seawall_cluster::registry::Request;
 use seawall_net::access::Token;
 use seawall_operator::regions::topology::Cluster;
 use seawall_registry::removed;
@@ -116,7 +117,7 @@ impl<'a> Departure<'a> {
                 return Ok(true);
             };
             let path = format!("/v1/agent/force-leave/{}", encode_segment(text(&voter["ID"])));
-            self.registry.put(&path, String::new()).map(|_| false)
+            self.registry.write(&Request::put(&path, "")).map(|_| false)
         })
     }
 
@@ -142,7 +143,7 @@ impl<'a> Departure<'a> {
                 let field = if instance["ServiceAddress"] == "" { "Address" } else { "ServiceAddress" };
                 if self.addresses.contains(text(&instance[field])) {
                     let body = json!({ "Node": instance["Node"], "ServiceID": instance["ServiceID"] });
-                    self.registry.put("/v1/catalog/deregister", body.to_string())?;
+                    self.registry.write(&Request::put("/v1/catalog/deregister", body.to_string()))?;
                     is_gone = false;
                 }
             }
@@ -155,8 +156,9 @@ impl<'a> Departure<'a> {
         let name = encode_segment(self.host);
         let node = self.registry.get(&format!("/v1/catalog/node/{name}"))?;
         let is_empty = node["Services"].as_object().is_some_and(|services| services.is_empty());
-        if is_empty && self.registry.list(&format!("/v1/session/node/{name}"))?.is_empty() {
-            self.registry.put("/v1/catalog/deregister", json!({ "Node": self.host }).to_string())?;
+        if is_empty && self.registry.list(&Request::node_sessions(self.host).path)?.is_empty() {
+            let body = json!({ "Node": self.host });
+            self.registry.write(&Request::put("/v1/catalog/deregister", body.to_string()))?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Prepares a running Patroni cluster for a change of members, through its keys in the registry.
 
-use seawall_cluster::discovery::KeyValue;
+use seawall_cluster::registry::{KeyPath, KeyValue};
 use seawall_operator::regions::topology::Cluster;
 use serde_json::{Value, json};
 
@@ -150,7 +150,7 @@ pub(super) fn resize(registry: &Registry, old: &Membership, cluster: &Cluster) -
         }
 
         config.extend(settings.clone().map(|(key, value)| (key.to_owned(), value)));
-        let path = format!("{}?cas={}", KeyValue::path(&stored.key), stored.modify_index);
-        registry.put(&path, Value::Object(config).to_string())
+        let request = KeyPath::new(&stored.key).put(Value::Object(config).to_string());
+        registry.write(&request.cas(stored.modify_index))
     })
 }

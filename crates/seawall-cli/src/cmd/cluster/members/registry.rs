@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode};
-use seawall_cluster::discovery::KeyValue;
+use seawall_cluster::registry::{KeyPath, KeyValue, Request};
 use seawall_cluster::tokens::PREFIX;
 use seawall_net::access::Token;
 use seawall_net::clock::SystemClock;
@@ -97,25 +97,25 @@ impl Registry {
     }
 
     pub(super) fn keys(&self, prefix: &str) -> Result<Vec<KeyValue>, Failure> {
-        let path = format!("{}?recurse&consistent", KeyValue::path(prefix));
-        KeyValue::parse(&self.call(&Method::GET, &path, "")?).map_err(Failure::Failed)
+        let request = KeyPath::new(prefix).get().recurse().consistent();
+        KeyValue::parse(&self.call(&request)?).map_err(Failure::Failed)
     }
 
     pub(super) fn put_key(&self, key: &str, value: String) -> Result<(), Failure> {
-        self.put(&KeyValue::path(key), value).map(drop)
+        self.write(&KeyPath::new(key).put(value)).map(drop)
     }
 
     pub(super) fn delete_key(&self, key: &str) -> Result<(), Failure> {
-        self.call(&Method::DELETE, &KeyValue::path(key), "").map(drop)
+        self.write(&KeyPath::new(key).delete()).map(drop)
     }
 
     /// Returns false for a compare-and-set that changed nothing.
-    pub(super) fn put(&self, path: &str, body: String) -> Result<bool, Failure> {
-        Ok(!self.call(&Method::PUT, path, &body)?.body().starts_with(b"false"))
+    pub(super) fn write(&self, request: &Request) -> Result<bool, Failure> {
+        Ok(!self.call(request)?.body().starts_with(b"false"))
     }
 
     pub(super) fn get(&self, path: &str) -> Result<Value, Failure> {
-        let response = self.call(&Method::GET, path, "")?;
+        let response = self.call(&Request::get(path))?;
         serde_json::from_slice(response.body())
             .map_err(|error| Failure::Failed(format!("{self}: {path}: {error}")))
     }
@@ -125,13 +125,14 @@ impl Registry {
     }
 
     /// A request may take effect on several servers, so it must be idempotent.
-    fn call(&self, method: &Method, path: &str, body: &str) -> Result<Response<Bytes>, Failure> {
+    fn call(&self, request: &Request) -> Result<Response<Bytes>, Failure> {
+        let Request { method, path, body, .. } = request;
         let port =
             if self.dcs == Dcs::Global { GLOBAL_REGISTRY_PORT } else { self.config.registry.listen.port() };
         let send = async |client: &PeerClient, host: &str| {
             let addr = SocketAddr::new(client.resolve(host).await?[0], port);
             let response =
-                client.call(addr, (method.clone(), path), Some(&self.token), body.to_owned().into()).await?;
+                client.call(addr, (method.clone(), path.as_str()), Some(&self.token), body.clone()).await?;
             if *method == Method::GET && response.status() == StatusCode::NOT_FOUND {
                 return Ok(response);
             }

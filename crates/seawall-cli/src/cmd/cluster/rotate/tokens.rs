@@ -3,6 +3,7 @@
 //! Both the token files and the registry record each change. The files outlast a restore of the registry, and the
 //! registry reaches processes that `cluster apply` does not manage.
 
+use seawall_cluster::registry::KeyPath;
 use seawall_net::access::{Token, TokenFile};
 use seawall_operator::regions::topology::PATRONI_NAMESPACE;
 use serde::{Deserialize, Serialize};
@@ -133,7 +134,8 @@ impl Replacement {
     fn verify(&self, layout: &Layout, phase: Phase) -> Result<(), Failure> {
         let ca = directory::read(&layout.dir.join(CA_CERTIFICATE))?;
         // Every one of these tokens may read it.
-        let line = format!("GET /v1/kv/{PATRONI_NAMESPACE}/{}/leader?stale", patroni::SCOPE);
+        let key = KeyPath::new(&format!("{PATRONI_NAMESPACE}/{}/leader", patroni::SCOPE));
+        let line = format!("GET {}", key.get().stale().path);
         let is_in_use = !self.holders(layout)?.is_empty();
 
         for role in self.acceptors(layout) {

@@ -4,11 +4,10 @@ use std::collections::HashMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use http::{Method, Response, StatusCode};
-use seawall_cluster::discovery::KeyValue;
+use http::StatusCode;
+use seawall_cluster::registry::{KeyPath, Operation, Request};
 use seawall_registry::machine::reserved;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::report::{Kind, Outcome};
 use super::{Consul, Import, is_refused, refusal, send};
@@ -37,15 +36,16 @@ type Entries = HashMap<String, Result<Entry, String>>;
 impl Import<'_> {
     pub(super) async fn keys_from_consul(&mut self, consul: &Consul) -> Result<(), Failure> {
         let prefix = &self.args.prefix;
-        let path = KeyValue::path(normal_part(prefix));
-        let listed = consul.get(&format!("{path}?keys"), &mut self.report).await?;
+        let parent = normal_part(prefix);
+        let request = KeyPath::new(parent).get();
+        let listed = consul.get(&request.clone().names().path, &mut self.report).await?;
         let names: Vec<&str> =
             list(&listed).iter().map(text).filter(|name| name.starts_with(prefix)).collect();
         if names.is_empty() {
             // Consul filters a list without saying so, but refuses the read of a single key.
-            let response = consul.send(Method::GET, &format!("{path}any"), String::new()).await?;
+            let response = consul.send(KeyPath::new(&format!("{parent}any")).get()).await?;
             if response.status() == StatusCode::FORBIDDEN {
-                self.report.incomplete(&path)?;
+                self.report.incomplete(&request.path)?;
             }
         }
         for names in names.chunks(BATCH_KEYS) {
@@ -68,13 +68,13 @@ impl Import<'_> {
     /// Reads from Consul, or else from the registry. A transaction has the names in its body, so Consul does not
     /// normalise them as it does a path.
     async fn read(&self, consul: Option<&Consul>, names: &[&str]) -> Result<Entries, Failure> {
-        let verb = if consul.is_some() { "get" } else { "get-or-empty" };
+        let get = if consul.is_some() { Operation::get } else { Operation::get_or_empty };
         let (mut entries, mut pending) = (Entries::new(), vec![names]);
         while let Some(names) = pending.pop().filter(|names| !names.is_empty()) {
-            let body: Value = names.iter().map(|key| json!({"KV": {"Verb": verb, "Key": key}})).collect();
+            let request = Request::transaction(names.iter().copied().map(get));
             let response = match consul {
-                Some(consul) => consul.send(Method::PUT, "/v1/txn", body.to_string()).await?,
-                None => self.transact(&body).await?,
+                Some(consul) => consul.send(request).await?,
+                None => send(&self.registry, request).await?,
             };
             match names {
                 [name] if is_refused(&response) => {
@@ -92,10 +92,6 @@ impl Import<'_> {
             }
         }
         Ok(entries)
-    }
-
-    async fn transact(&self, operations: &Value) -> Result<Response<Bytes>, Failure> {
-        send(&self.registry, Method::PUT, "/v1/txn", operations.to_string().into()).await
     }
 
     /// Copies at most [`BATCH_KEYS`] entries.
@@ -129,9 +125,11 @@ impl Import<'_> {
     }
 
     async fn write(&mut self, batch: &[(Entry, Outcome)]) -> Result<(), Failure> {
-        let operation = |(Entry { key, value, flags, modified, .. }, _): &(Entry, Outcome)| json!({"KV": {"Verb": "cas", "Key": key, "Value": STANDARD.encode(value), "Flags": flags, "Index": modified}});
         if batch.len() > 1 {
-            let response = self.transact(&batch.iter().map(operation).collect()).await?;
+            let operations = batch.iter().map(|(entry, _)| {
+                Operation::put(&entry.key, &entry.value, Some(entry.modified)).flags(entry.flags)
+            });
+            let response = send(&self.registry, Request::transaction(operations)).await?;
             if !is_refused(&response) {
                 decode(&response)?;
                 return batch
@@ -141,8 +139,8 @@ impl Import<'_> {
         }
         // Alone, a value may be larger, and each key gets its own reason.
         for (Entry { key, value, flags, modified, .. }, outcome) in batch {
-            let path = format!("{}?flags={flags}&cas={modified}", KeyValue::path(key));
-            let response = send(&self.registry, Method::PUT, &path, value.clone().into()).await?;
+            let request = KeyPath::new(key).put(value.clone()).flags(*flags).cas(*modified);
+            let response = send(&self.registry, request).await?;
             let outcome = match is_refused(&response) {
                 true => Outcome::NotCopied(refusal(&response)),
                 false if decode(&response)? == true => outcome.clone(),

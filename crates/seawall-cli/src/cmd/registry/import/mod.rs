@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args, ValueEnum};
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::{HeaderValue, Response, StatusCode};
+use seawall_cluster::registry::{RegistryApi, Request, index_of};
 use serde_json::Value;
 
 use super::client::{RegistryClient, decode};
 use crate::cmd::backoff::RetryBackoff;
-use crate::cmd::http::{Address, ApiClient, HttpClient, Server, bearer, bearer_from_file, encode_segment};
+use crate::cmd::http::{Address, ApiClient, HttpClient, Server, bearer, bearer_from_file};
 use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 use crate::input::EncodingArg;
@@ -111,8 +112,7 @@ impl Import<'_> {
 /// The source. It gets only its own token, never the registry's.
 struct Consul {
     client: RegistryClient,
-    /// The query that every request starts with.
-    query: String,
+    datacenter: Option<String>,
 }
 
 impl Consul {
@@ -125,13 +125,14 @@ impl Consul {
         }
         let client =
             ApiClient::new(http, Server::at(address.clone(), ca_file.as_deref())?, token(args)?, false);
-        let query = args.dc.as_deref().map(|name| format!("dc={}", encode_segment(name))).unwrap_or_default();
-        Ok(Consul { client: RegistryClient(client.with_limits(RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX)), query })
+        Ok(Consul {
+            client: RegistryClient(client.with_limits(RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX)),
+            datacenter: args.dc.clone(),
+        })
     }
 
-    async fn send(&self, method: Method, path: &str, body: String) -> Result<Response<Bytes>, Failure> {
-        let separator = if path.contains('?') { '&' } else { '?' };
-        let sent = send(&self.client, method, &format!("{path}{separator}{}", self.query), body.into()).await;
+    async fn send(&self, request: Request) -> Result<Response<Bytes>, Failure> {
+        let sent = send(&self.client, request.datacenter(self.datacenter.as_deref())).await;
         sent.map_err(|failure| {
             // The client's advice is about the registry.
             let message = failure.to_string().replace("is `seawall up` running?", "is Consul running?");
@@ -142,12 +143,12 @@ impl Consul {
 
     /// Reads a list or a map. Consul responds to a prefix without keys with 404, which gives `null`.
     async fn get(&self, path: &str, report: &mut Report) -> Result<Value, Failure> {
-        let response = self.send(Method::GET, path, String::new()).await?;
+        let response = self.send(Request::get(path)).await?;
         if response.headers().contains_key(FILTERED) {
             report.incomplete(path)?;
         }
         match response.status() {
-            StatusCode::NOT_FOUND if response.headers().contains_key("x-consul-index") => Ok(Value::Null),
+            StatusCode::NOT_FOUND if index_of(&response).is_some() => Ok(Value::Null),
             StatusCode::OK => decode(&response),
             _ => Err(self.failure(&response)),
         }
@@ -179,15 +180,10 @@ fn token(args: &ImportArgs) -> Result<Option<HeaderValue>, Failure> {
 }
 
 /// Repeats a request that the server's rate limit refuses.
-async fn send(
-    client: &RegistryClient,
-    method: Method,
-    path: &str,
-    body: Bytes,
-) -> Result<Response<Bytes>, Failure> {
+async fn send(client: &RegistryClient, request: Request) -> Result<Response<Bytes>, Failure> {
     let mut backoff = RetryBackoff::new(0);
     loop {
-        let response = client.send(method.clone(), path, body.clone()).await?;
+        let response = client.execute(request.clone()).await?;
         match (response.status(), backoff.next_delay()) {
             (StatusCode::TOO_MANY_REQUESTS, Some(delay)) => tokio::time::sleep(delay).await,
             _ => return Ok(response),

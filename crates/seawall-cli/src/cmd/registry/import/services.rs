@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use futures_util::{StreamExt, stream};
-use http::Method;
+use seawall_cluster::registry::Request;
 use serde_json::{Value, json};
 
 use super::report::{Kind, Outcome};
@@ -138,7 +138,7 @@ impl Import<'_> {
                 if !is_copied(&plan.outcome) {
                     break;
                 }
-                let response = send(registry, Method::PUT, path, body.to_string().into()).await?;
+                let response = send(registry, Request::put(path, body.to_string())).await?;
                 match is_refused(&response) {
                     true => plan.outcome = Outcome::NotCopied(refusal(&response)),
                     false => drop(decode(&response)?),
