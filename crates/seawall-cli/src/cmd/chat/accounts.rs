@@ -20,7 +20,7 @@ pub(super) async fn list(chat: &ChatClient, only_bots: bool) -> Result<(), Failu
         accounts.extend(page.iter().filter(|account| !only_bots || account["bot"] == true).cloned());
     }
 
-    if chat.json {
+    if chat.api.json {
         return accounts.iter().try_for_each(|account| chat.print(account, String::new));
     }
     let header = ["ID", "USERNAME", "KIND", "STATE", "NAME"];

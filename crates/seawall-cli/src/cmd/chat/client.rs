@@ -4,11 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use serde_json::Value;
 
-use crate::cmd::http::{HttpClient, Server, ServerArgs, token_advice};
+use crate::cmd::http::{ApiClient, ServerArgs, token_advice};
 use crate::cmd::terminal;
 use crate::exit::Failure;
 
@@ -21,20 +20,19 @@ const WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// A chat server's address, the token to use and the output format.
 pub(super) struct ChatClient {
-    http: HttpClient,
-    pub(super) server: Server,
+    /// The client without a token.
+    pub(super) api: ApiClient,
     remote: ServerArgs,
-    pub(super) json: bool,
 }
 
 impl ChatClient {
-    pub(super) fn new(http: HttpClient, server: Server, remote: ServerArgs, json: bool) -> Self {
-        Self { http, server, remote, json }
+    pub(super) fn new(api: ApiClient, remote: ServerArgs) -> Self {
+        Self { api, remote }
     }
 
     /// Prints `value` as JSON with `--json`, otherwise as formatted by `text`.
     pub(super) fn print(&self, value: &Value, text: impl FnOnce() -> String) -> Result<(), Failure> {
-        terminal::print(self.json, value, text)
+        self.api.print(value, text)
     }
 
     /// Sends an operator request under `/api/admin`.
@@ -79,8 +77,11 @@ impl ChatClient {
         token: Option<&str>,
         body: Option<&Value>,
     ) -> Result<Value, Failure> {
+        let api = self.api.with_token(token.map(authorization).transpose()?);
+        let body = body.map(|body| ("application/json", Bytes::from(body.to_string())));
+
         for _ in 0..WAITS_MAX {
-            let response = self.send_once(&method, path, token, body).await?;
+            let response = api.send(method.clone(), path, None, body.clone()).await?;
             let payload: Value = serde_json::from_slice(response.body()).unwrap_or_default();
             if response.status().is_success() {
                 return Ok(payload);
@@ -96,29 +97,14 @@ impl ChatClient {
                 }
             }
         }
-        Err(Failure::Failed(format!("{}: still rate limited after {WAITS_MAX} waits", self.server)))
+        Err(Failure::Failed(format!("{}: still rate limited after {WAITS_MAX} waits", api.server)))
     }
+}
 
-    async fn send_once(
-        &self,
-        method: &Method,
-        path: &str,
-        token: Option<&str>,
-        body: Option<&Value>,
-    ) -> Result<Response<Bytes>, Failure> {
-        let mut request = Request::builder().method(method).uri(path);
-        if let Some(token) = token {
-            let mut value = HeaderValue::from_str(token).map_err(Failure::internal)?;
-            value.set_sensitive(true);
-            request = request.header(AUTHORIZATION, value);
-        }
-        if body.is_some() {
-            request = request.header(CONTENT_TYPE, "application/json");
-        }
-        let bytes = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
-        let request = request.body(bytes).map_err(Failure::internal)?;
-        self.http.call(&self.server, request).await
-    }
+fn authorization(token: &str) -> Result<HeaderValue, Failure> {
+    let mut value = HeaderValue::from_str(token).map_err(Failure::internal)?;
+    value.set_sensitive(true);
+    Ok(value)
 }
 
 fn read_token(file: &Path) -> Result<String, Failure> {

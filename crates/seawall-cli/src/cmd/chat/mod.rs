@@ -21,7 +21,7 @@ use clap::{Args, Subcommand};
 use seawall_policy::duration;
 
 use crate::cli::ConfigSource;
-use crate::cmd::http::ServerArgs;
+use crate::cmd::http::{ApiClient, ServerArgs};
 use crate::exit::Failure;
 use client::ChatClient;
 
@@ -282,7 +282,7 @@ pub(crate) fn run(args: ChatArgs) -> Result<ExitCode, Failure> {
     let ChatArgs { remote, source, json, verb } = args;
     let server = remote.server(&source, |config| config.chat.listener.listen)?;
     super::http::block_on(REQUEST_TIMEOUT, async |http| {
-        let chat = ChatClient::new(http, server, remote, json);
+        let chat = ChatClient::new(ApiClient::new(http, server, None, json), remote);
         match verb {
             Verb::User(verb) => operator::user(&chat, verb).await?,
             Verb::Bot(verb) => operator::account(&chat, verb, true).await?,

@@ -21,7 +21,7 @@ pub(super) async fn user(chat: &ChatClient, verb: UserVerb) -> Result<(), Failur
         }
     };
     let link = chat.operator(Method::POST, &path, Some(&json!({}))).await?;
-    chat.print(&link, || chat.server.url(&text(&link["path"])))
+    chat.print(&link, || chat.api.server.url(&text(&link["path"])))
 }
 
 pub(super) async fn account(chat: &ChatClient, verb: AccountVerb, bot: bool) -> Result<(), Failure> {
@@ -74,7 +74,7 @@ pub(super) async fn add_member(chat: &ChatClient, guild: &str, user: &str) -> Re
 pub(super) async fn sessions(chat: &ChatClient) -> Result<(), Failure> {
     let sessions = chat.operator(Method::GET, "/sessions", None).await?;
     let sessions = as_list(&sessions)?;
-    if !chat.json {
+    if !chat.api.json {
         print_line(&format!(
             "{:<32}  {:<20}  {:>9}  {:>8}  {:>6}  {:>8}  gateway",
             "session", "user", "connected", "seq", "guilds", "intents"
@@ -105,7 +105,7 @@ pub(super) async fn kick(chat: &ChatClient, args: &KickArgs) -> Result<(), Failu
         ),
         other => other,
     })?;
-    if chat.json {
+    if chat.api.json {
         chat.print(&json!({"session": args.session, "how": mode}), String::new)?;
     }
     Ok(())

@@ -39,7 +39,7 @@ pub(super) async fn run(chat: &ChatClient, args: TailArgs) -> Result<(), Failure
         tracker.session = Session::load(file)?;
     }
     let printer =
-        Printer { json: chat.json, channel: args.channel, remaining: args.count, names: HashMap::new() };
+        Printer { json: chat.api.json, channel: args.channel, remaining: args.count, names: HashMap::new() };
     let mut tail = Tail {
         chat,
         token: chat.token()?,
@@ -103,7 +103,7 @@ impl Tail<'_> {
     }
 
     async fn connect(&self) -> Result<Socket, Failure> {
-        let server = &self.chat.server;
+        let server = &self.chat.api.server;
         let path = self.tracker.session.as_ref().map_or("/", |session| &session.path);
         let scheme = if server.is_tls() { "wss" } else { "ws" };
         let url = format!("{scheme}://{}{path}?v=10&encoding=json", server.address.authority());

@@ -83,7 +83,7 @@ fn read_stdin() -> Result<String, Failure> {
 
 fn print_list(chat: &ChatClient, rows: &Value, line: impl Fn(&Value) -> String) -> Result<(), Failure> {
     for row in as_list(rows)? {
-        let line = if chat.json { terminal::json(row) } else { line(row) };
+        let line = if chat.api.json { terminal::json(row) } else { line(row) };
         if !terminal::print_line(&line)? {
             break;
         }
