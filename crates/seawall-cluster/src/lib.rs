@@ -7,6 +7,8 @@
 
 #![warn(missing_docs)]
 
+#[doc(hidden)]
+pub mod descriptor;
 pub mod discovery;
 pub mod lease;
 pub mod ownership;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use seawall_policy::size;
 use seawall_store::objects::{Location, S3Settings};
 use seawall_store::outbox::{Receiver, http_url};
+use seawall_store::uploads::FileStore;
 use serde::{Deserialize, Serialize};
 
 use crate::cdn::{PurgeKind, Secret};
@@ -78,6 +79,13 @@ impl Config {
             url => Location::parse(url).map_err(|error| format!("{system}.files.url: {error}"))?,
         };
         Ok(root.join(system))
+    }
+
+    /// What a backup needs to know about the file store. `None` if `url` is invalid, which `check` reports.
+    #[must_use]
+    pub fn file_store(&self, system: &'static str, data_dir: &Path) -> Option<FileStore> {
+        let location = self.location(system, data_dir).ok()?;
+        Some(FileStore { system, location, s3: self.s3.settings(), is_shared: !self.url.is_empty() })
     }
 
     /// Returns every invalid setting with its fix, without reading files.

@@ -39,6 +39,8 @@ pub mod resolve;
 pub mod resp;
 pub mod routes;
 pub mod server;
+#[doc(hidden)]
+pub mod systems;
 pub mod tasks;
 pub mod telemetry;
 pub mod tls;

@@ -17,7 +17,7 @@ use crate::layout::{Found, Storage, Survey};
 use crate::moving::file::SqliteSource;
 use crate::moving::source::Source;
 use crate::moving::{MoveError, forward};
-use crate::objects::Location;
+use crate::objects::{Location, S3Settings};
 use crate::sql::postgres::BulkConnection;
 use crate::{OpenError, Row, Rows, Server, Value, limits};
 
@@ -28,6 +28,19 @@ pub const MARKER_PREFIX: &str = "marker-";
 /// The contents of that object. Release 0.2.0, which makes no claims, wrote others.
 pub const MARKER_CONTENTS: &[u8] =
     b"Seawall recognises its files by this object, and their writer by claims/.\n";
+
+/// Where a system keeps its files.
+#[derive(Debug, Clone)]
+pub struct FileStore {
+    /// The system's name, which is also that of its shard set.
+    pub system: &'static str,
+    /// The directory or the prefix in a bucket.
+    pub location: Location,
+    /// How to reach the bucket.
+    pub s3: S3Settings,
+    /// Whether it is outside the data directory, so that another copy of the installation may be using it.
+    pub is_shared: bool,
+}
 
 const TABLE: &str = "media_files";
 const MARKER: &str = "SELECT marker FROM media_location";

@@ -27,7 +27,6 @@ use std::sync::Arc;
 
 use seawall_net::host::chain;
 use seawall_policy::Clock;
-use seawall_store::objects::{Location, S3Settings};
 use seawall_store::uploads::{Inventory, Shards};
 use serde::Serialize;
 
@@ -35,20 +34,10 @@ use crate::{Config, Error};
 
 pub use copier::Copier;
 pub use prune::{Pruned, prune};
+pub use seawall_store::uploads::FileStore;
 
 /// The subdirectory of `backup.url` for the pools, and of a host's backups for its ledgers.
 const DIRECTORY: &str = "uploads";
-
-/// Where a system keeps its files.
-#[derive(Debug, Clone)]
-pub struct FileStore {
-    /// Also the name of its shard set.
-    pub system: &'static str,
-    pub location: Location,
-    pub s3: S3Settings,
-    /// Whether it is outside the data directory, so that another copy of the installation may be using it.
-    pub is_shared: bool,
-}
 
 /// The uploaded files of an installation. All methods block.
 #[derive(Clone)]

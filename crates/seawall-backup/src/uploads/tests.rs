@@ -3,6 +3,7 @@ use std::fs;
 use std::time::Duration;
 
 use seawall_policy::Rng;
+use seawall_store::objects::{Location, S3Settings};
 use seawall_store::uploads::{StoredFile, UploadBackup, object_key};
 use seawall_store::{Batch, Expect, Files, Migration, Op, Options, ShardSet, Sql, Value, WriteOutcome};
 use seawall_testkit::clock::TestClock;

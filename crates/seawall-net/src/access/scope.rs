@@ -6,8 +6,10 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::systems::{self, SHARDED};
+
 /// The systems that a scope can name. `all` stands for each of them.
-pub const SYSTEMS: [&str; 7] = ["registry", "balancer", "links", "chat", "graph", "feed", "operator"];
+pub const SYSTEMS: [&str; SHARDED.len() + 3] = systems::names(&["registry", "balancer"], &["operator"]);
 const ALL: &str = "all";
 
 /// Each level includes the ones before it.
