@@ -3,7 +3,7 @@
 //! A system describes a write as data (a [`Batch`] of prepared statements, never a closure), selects the
 //! shard by its shard-key hash (`hk`), and gets one of three outcomes: [`WriteOutcome::Committed`],
 //! [`WriteOutcome::Rejected`] or [`WriteOutcome::Unknown`]. A write is never acknowledged before it is
-//! durable.
+//! durable. [`Shard::commit`] and [`Shard::query`] report every failure as a [`StorageError`].
 //!
 //! ## Where to start reading
 //!
@@ -27,6 +27,7 @@
 #[doc(hidden)]
 pub mod archive;
 pub mod cache;
+mod call;
 mod changes;
 #[doc(hidden)]
 pub mod claim;
@@ -56,6 +57,7 @@ mod selective;
 mod shard;
 mod shard_map;
 mod sql;
+mod storage_error;
 mod tail;
 mod topology;
 mod types;
@@ -64,6 +66,7 @@ pub mod uploads;
 mod value;
 mod writer;
 
+pub use call::{Committed, read_outcome};
 pub use changes::ChangesError;
 pub use error::OpenError;
 pub use files::{AppliedHold, Failpoints, Files, Migration, Options, ProbeError, ShardSet};
@@ -75,6 +78,7 @@ pub use selective::{Change, ChangePage, NeedsBody, SelectiveReader};
 pub use shard::{ClaimError, Shard};
 pub use shard_map::{ShardMap, ShardMapStore};
 pub use sql::postgres::{HostSession, LagBound, RegionError, Server, ServerError, UrlError};
+pub use storage_error::StorageError;
 pub use topology::Topology;
 pub use types::{
     Batch, Epoch, Event, Expect, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadResponse,

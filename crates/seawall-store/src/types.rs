@@ -40,6 +40,20 @@ pub struct Op {
     pub expect: Expect,
 }
 
+impl Op {
+    /// A statement that may affect any number of rows.
+    #[must_use]
+    pub fn any(sql: &'static Sql, args: Vec<Value>) -> Op {
+        Op { sql, args, expect: Expect::Any }
+    }
+
+    /// A statement that must affect exactly one row, or the batch conflicts.
+    #[must_use]
+    pub fn one(sql: &'static Sql, args: Vec<Value>) -> Op {
+        Op { sql, args, expect: Expect::Rows(1) }
+    }
+}
+
 /// Makes retries safe: a batch whose key was already committed returns the original result. Keys are kept for
 /// [`limits::IDEMPOTENCY_KEPT`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,6 +108,12 @@ pub struct Batch {
 }
 
 impl Batch {
+    /// Creates a batch without an idempotency key, an owner or events.
+    #[must_use]
+    pub fn new(hk: i64, ops: Vec<Op>) -> Batch {
+        Batch { hk, key: None, owned: None, ops, tell: Vec::new() }
+    }
+
     /// Bytes of arguments and events, as the limits count them.
     #[must_use]
     pub fn size(&self) -> usize {

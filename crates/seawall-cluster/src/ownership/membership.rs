@@ -11,7 +11,7 @@ use seawall_net::access::Suspension;
 use seawall_net::host::{Failpoints, Host, chain};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Mono;
-use seawall_store::ShardSet;
+use seawall_store::{ShardSet, StorageError};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -19,7 +19,7 @@ use super::databases::{Databases, FIRST};
 use super::expiry::Expiries;
 use super::layout::Layout;
 use super::merge::{Merge, Observed};
-use super::table::{Snapshot, Table, TableError};
+use super::table::{Snapshot, Table};
 use super::term::OwnLease;
 use super::terms::Terms;
 use super::view::{RangeState, Slot};
@@ -150,7 +150,7 @@ impl Membership {
         databases.all(|(database, observed)| observed.own.is_none() || health.failing_in.contains(&database))
     }
 
-    async fn try_poll(&mut self) -> Result<(), TableError> {
+    async fn try_poll(&mut self) -> Result<(), StorageError> {
         let started_at = self.now();
         let renewed = match self.is_member() && started_at >= self.next_renewal {
             true => self.table.renew(&self.candidate.holder).await,
@@ -191,7 +191,7 @@ impl Membership {
     }
 
     /// Makes the next change that `seen` calls for, if any, and returns the result of the write.
-    async fn write_next(&mut self, seen: &Snapshot) -> Result<Option<Option<Snapshot>>, TableError> {
+    async fn write_next(&mut self, seen: &Snapshot) -> Result<Option<Option<Snapshot>>, StorageError> {
         let (has_resigned, own) = (self.ownership.has_resigned(), self.own_in(seen).cloned());
         if has_resigned && own.is_none() || self.ignores_expiry && own.is_none() && self.is_serving() {
             return Ok(None);
@@ -232,7 +232,7 @@ impl Membership {
         &mut self,
         seen: &Snapshot,
         mut layout: Layout,
-    ) -> Result<Option<Option<Snapshot>>, TableError> {
+    ) -> Result<Option<Option<Snapshot>>, StorageError> {
         let is_earlier_self = |m: &&Member| m.holder == self.candidate.holder || self.is_predecessor(m);
         let replaced = layout.members.iter().find(is_earlier_self).map(|member| member.number);
         let Some(number) = self.given_number().or((self.database == FIRST).then_some(0)) else {

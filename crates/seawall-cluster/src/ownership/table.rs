@@ -10,9 +10,7 @@ use std::time::Duration;
 
 use seawall_policy::{Clock, Wall};
 use seawall_store::limits::CONTROL_TIME_MAX;
-use seawall_store::{
-    Batch, Expect, Freshness, Mismatch, Op, ReadError, RejectReason, Row, Shard, Sql, Value, WriteOutcome,
-};
+use seawall_store::{Batch, Committed, Expect, Freshness, Op, Row, Shard, Sql, StorageError, Value};
 
 use super::layout::{Layout, Member};
 
@@ -96,18 +94,8 @@ const DELETE: Sql =
     Sql { name: "delete a lease", text: "DELETE FROM cluster_leases WHERE hk = $1 AND holder = $2" };
 const CLEAR: Sql = Sql { name: "delete all leases", text: "DELETE FROM cluster_leases WHERE hk = $1" };
 
-#[derive(Debug, thiserror::Error)]
-pub(super) enum TableError {
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    #[error(transparent)]
-    Rejected(RejectReason),
-    #[error("the outcome of the write is unknown")]
-    OutcomeUnknown,
-    #[error(transparent)]
-    Mismatch(#[from] Mismatch),
-    #[error("the stored layout is invalid")]
-    Invalid,
+fn invalid_layout() -> StorageError {
+    StorageError::Failed("the stored layout is invalid".to_owned())
 }
 
 /// What a renewal stores: the holder's wall time, and a counter so that it differs from earlier ones whatever the clock
@@ -137,7 +125,7 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    fn parse(rows: &[Row]) -> Result<Snapshot, TableError> {
+    fn parse(rows: &[Row]) -> Result<Snapshot, StorageError> {
         let mut snapshot = Snapshot::default();
         for row in rows {
             let (version, holder, renewal) = (row.int(0)?, row.text(1)?.to_owned(), row.int(2)?);
@@ -147,7 +135,7 @@ impl Snapshot {
             }
             (snapshot.version, snapshot.has_layout) = (version, holder == MEMBERS);
             if snapshot.has_layout {
-                snapshot.layout = Layout::parse(row.text(5)?).ok_or(TableError::Invalid)?;
+                snapshot.layout = Layout::parse(row.text(5)?).ok_or_else(invalid_layout)?;
             } else {
                 let (address, key) = (row.text(3)?.to_owned(), row.text(4)?.to_owned());
                 snapshot.single_leader =
@@ -170,12 +158,12 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub(super) async fn read(&self) -> Result<Snapshot, TableError> {
+    pub(super) async fn read(&self) -> Result<Snapshot, StorageError> {
         let args = vec![self.shard.hk_min().into()];
         Snapshot::parse(&self.shard.read(Freshness::Primary, &self.statements.read, args).await?.rows)
     }
 
-    pub(super) async fn renew(&self, holder: &str) -> Result<Option<Snapshot>, TableError> {
+    pub(super) async fn renew(&self, holder: &str) -> Result<Option<Snapshot>, StorageError> {
         // Without expectations the store needs one round trip, and does not keep the shard locked between regions.
         let expect = if self.shard.is_home() { Expect::Rows(1) } else { Expect::Any };
         let touch = self.op(&self.statements.touch, expect, [MEMBERS.into(), self.clock.wall().0.into()]);
@@ -188,7 +176,7 @@ impl Table {
         Ok(renewed.filter(|snapshot| snapshot.leases.contains_key(holder)))
     }
 
-    pub(super) async fn revoke(&self, holder: &str, renewals: i64) -> Result<Option<Snapshot>, TableError> {
+    pub(super) async fn revoke(&self, holder: &str, renewals: i64) -> Result<Option<Snapshot>, StorageError> {
         self.write(vec![self.op(&REVOKE, Expect::Rows(1), [holder.into(), renewals.into()])], true).await
     }
 
@@ -198,7 +186,7 @@ impl Table {
         seen: &Snapshot,
         layout: &Layout,
         joiner: Option<&Member>,
-    ) -> Result<Option<Snapshot>, TableError> {
+    ) -> Result<Option<Snapshot>, StorageError> {
         // Standbys of a release without ranges send their requests to this member.
         let contact = layout.members.iter().find(|member| member.is_placed).cloned().unwrap_or_default();
         let (holder, renewed_at) =
@@ -208,7 +196,7 @@ impl Table {
             self.clock.wall().0.into(),
             contact.address.into(),
             contact.key.into(),
-            serde_json::to_string(layout).map_err(|_| TableError::Invalid)?.into(),
+            serde_json::to_string(layout).map_err(|_| invalid_layout())?.into(),
             (seen.version + 1).into(),
             holder.into(),
             renewed_at.into(),
@@ -228,19 +216,18 @@ impl Table {
         Op { sql, args: std::iter::once(self.shard.hk_min().into()).chain(args).collect(), expect }
     }
 
-    async fn write(&self, mut ops: Vec<Op>, is_announced: bool) -> Result<Option<Snapshot>, TableError> {
+    async fn write(&self, mut ops: Vec<Op>, is_announced: bool) -> Result<Option<Snapshot>, StorageError> {
         ops.push(self.op(&self.statements.read, Expect::Any, []));
-        let batch = Batch { hk: self.shard.hk_min(), key: None, owned: None, ops, tell: Vec::new() };
+        let batch = Batch::new(self.shard.hk_min(), ops);
         let deadline = self.clock.now() + CONTROL_TIME_MAX;
         let outcome = match is_announced {
             true => self.shard.write_despite_lag(batch, deadline, Duration::ZERO).await,
             false => self.shard.write_unannounced(batch, deadline).await,
         };
-        match outcome {
-            WriteOutcome::Committed { rows, .. } => rows.last().map(|rows| Snapshot::parse(rows)).transpose(),
-            WriteOutcome::Rejected(RejectReason::Conflict { .. }) => Ok(None),
-            WriteOutcome::Rejected(reason) => Err(TableError::Rejected(reason)),
-            WriteOutcome::Unknown => Err(TableError::OutcomeUnknown),
+        match Committed::from_written(outcome) {
+            Ok(committed) => committed.rows.last().map(|rows| Snapshot::parse(rows)).transpose(),
+            Err(StorageError::Conflict { .. }) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 }

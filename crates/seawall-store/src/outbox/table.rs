@@ -8,9 +8,7 @@ use bytes::Bytes;
 use seawall_policy::{Clock, Wall};
 
 use super::{Failure, Message};
-use crate::{
-    Batch, Expect, Freshness, Mismatch, Op, ReadError, Row, Rows, Shard, Sql, Value, WriteOutcome, limits,
-};
+use crate::{Batch, Freshness, Mismatch, Op, ReadError, Row, Rows, Shard, Sql, Value, WriteOutcome, limits};
 
 /// The SQL of the migration that creates the table. It never changes.
 pub const SCHEMA: &str = "
@@ -154,9 +152,9 @@ pub(super) fn insert<'a>(
     let due_at = later(now, delay).into();
     let args = vec![hk.into(), first.as_str().into(), destination.into(), now.0.into(), due_at, body.into()];
     let copy = |(id, name): (String, &str)| {
-        op(&COPY, vec![hk.into(), id.into(), name.into(), first.as_str().into()])
+        Op::any(&COPY, vec![hk.into(), id.into(), name.into(), first.as_str().into()])
     };
-    std::iter::once(op(&INSERT, args)).chain(rows.map(copy)).collect()
+    std::iter::once(Op::any(&INSERT, args)).chain(rows.map(copy)).collect()
 }
 
 pub(super) struct Table {
@@ -187,13 +185,13 @@ impl Table {
         let now = self.clock.wall();
         let until = later(now, time);
         let args = vec![destination.into(), now.0.into(), until.into(), (max as i64).into()];
-        let rows = self.write(op(&LEASE, args), false).await?;
+        let rows = self.write(Op::any(&LEASE, args), false).await?;
         rows.iter().map(|row| Ok(Leased { message: message(row)?, hk: row.int(6)?, until })).collect()
     }
 
     pub(super) async fn delete(&self, leased: &Leased) -> Result<(), OutboxError> {
         let args = vec![leased.hk.into(), leased.message.id.as_str().into()];
-        self.write(op(&DELETE, args), false).await.map(drop)
+        self.write(Op::any(&DELETE, args), false).await.map(drop)
     }
 
     /// Makes the message due after `delay`, or failed without one.
@@ -212,7 +210,7 @@ impl Table {
             failure.reason.as_str().into(),
             delay.is_none().then_some(now.0).into(),
         ];
-        self.write(op(&RESCHEDULE, args), false).await.map(drop)
+        self.write(Op::any(&RESCHEDULE, args), false).await.map(drop)
     }
 
     pub(super) async fn counts(&self) -> Result<Vec<(String, Counts)>, OutboxError> {
@@ -244,7 +242,7 @@ impl Table {
         loop {
             let now = self.clock.wall().0;
             let args = vec![destination.into(), after.into(), now.into(), (CHUNK_ROWS as i64).into()];
-            let rows = self.write(op(&RETRY, args), true).await?;
+            let rows = self.write(Op::any(&RETRY, args), true).await?;
             count += rows.len() as u64;
             match rows.iter().filter_map(|row| row.text(0).ok()).max() {
                 Some(last) if rows.len() == CHUNK_ROWS => after = last.to_owned(),
@@ -277,7 +275,7 @@ impl Table {
         args.push((CHUNK_ROWS as i64).into());
         let mut count = 0;
         loop {
-            let changed = self.write(op(sql, args.clone()), false).await?.len();
+            let changed = self.write(Op::any(sql, args.clone()), false).await?.len();
             count += changed as u64;
             if changed < CHUNK_ROWS {
                 return Ok(count);
@@ -290,8 +288,7 @@ impl Table {
     }
 
     async fn write(&self, op: Op, wakes_workers: bool) -> Result<Rows, OutboxError> {
-        let batch =
-            Batch { hk: self.shard.hk_min(), key: None, owned: None, ops: vec![op], tell: Vec::new() };
+        let batch = Batch::new(self.shard.hk_min(), vec![op]);
         let deadline = self.clock.now() + limits::CONTROL_TIME_MAX;
         let outcome = match wakes_workers {
             true => self.shard.write(batch, deadline).await,
@@ -303,10 +300,6 @@ impl Table {
             WriteOutcome::Unknown => Err(OutboxError("the outcome of a write is unknown".to_owned())),
         }
     }
-}
-
-fn op(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: Expect::Any }
 }
 
 fn later(now: Wall, by: Duration) -> i64 {
