@@ -34,7 +34,7 @@ impl TryFrom<String> for Network {
     type Error = String;
 
     fn try_from(text: String) -> Result<Network, String> {
-        // `IpNet`'s own parser accepts leading zeros, which other programs read as octal.
+        // `IpNet`'s own parser rejects a single address, and a length such as `/008`.
         let parse = || match text.split_once('/') {
             Some((addr, len)) => IpNet::new(addr.parse().ok()?, len.parse().ok()?).ok(),
             None => text.parse::<IpAddr>().ok().map(IpNet::from),

@@ -6,6 +6,7 @@
 use hickory_proto::op::{Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::RecordType;
 use hickory_proto::serialize::binary::BinDecodable;
+use seawall_net::dns::QUERY_BYTES_MAX;
 
 use super::records::Record;
 
