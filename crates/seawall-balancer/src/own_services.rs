@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use seawall_cluster::discovery::PEER_TLS_KEY;
 use seawall_cluster::{Freshness, Instance};
+use seawall_net::systems;
 use seawall_policy::retry::{Class, hedge};
 
 use crate::config::{Config, ProbeKind};
@@ -16,9 +17,6 @@ use crate::pool::Settings;
 
 /// Upgrades without TLS that count as one with it.
 const PLAIN_UPGRADES: u32 = 4;
-/// The registry services that are Seawall's own HTTP systems. `registry` is recognised by its metadata instead,
-/// because other software uses that name too.
-pub(crate) const NAMES: [&str; 6] = ["links", "links-edge", "chat", "graph", "feed", "feed-ranker"];
 /// In the metadata of a registry server.
 const SERVER_ID_KEY: &str = "seawall-id";
 /// One probe interval, so that a backend which has recovered does not wait for its breaker.
@@ -27,15 +25,18 @@ const BREAKER_OPEN: Duration = Duration::from_secs(1);
 /// far above a redirect's or a commit's latency, and well below the second after which clients give up.
 const LINKS_HEDGE_AFTER: Duration = Duration::from_millis(250);
 
+/// `registry` is recognised by its metadata, because other software uses that name too.
 fn is_own(service: &str, instance: &Instance) -> bool {
-    NAMES.contains(&service) || instance.meta.contains_key(SERVER_ID_KEY)
+    systems::of_service(service).is_some() || instance.meta.contains_key(SERVER_ID_KEY)
 }
 
 /// Whether `instance` speaks TLS with a node's certificate, given that this process does.
 pub(crate) fn has_peer_tls(service: &str, instance: &Instance, freshness: Freshness) -> bool {
     let has = |key| instance.meta.contains_key(key);
     // A static address has no metadata.
-    has(PEER_TLS_KEY) || has(SERVER_ID_KEY) || (freshness == Freshness::Static && NAMES.contains(&service))
+    has(PEER_TLS_KEY)
+        || has(SERVER_ID_KEY)
+        || (freshness == Freshness::Static && systems::of_service(service).is_some())
 }
 
 /// Changes the defaults of a pool whose `instances` are one of Seawall's own services.
@@ -57,14 +58,15 @@ pub(crate) fn adjust(settings: &mut Settings, instances: &[Instance], config: &C
         settings.upgrade_rate =
             config.gateway_upgrades_per_second.saturating_mul(if has_tls { 1 } else { PLAIN_UPGRADES });
     }
-    settings.has_owners = matches!(service, "chat" | "feed") && settings.own.sticky_cookie.is_none();
+    settings.has_owners = systems::find(service).is_some_and(|system| system.names_owners)
+        && settings.own.sticky_cookie.is_none();
     // Only links has no leader, for which a copy would have to wait as well.
     let spans_hosts = instances.iter().any(|instance| instance.addr.ip() != instances[0].addr.ip());
     if service == "links" && spans_hosts && settings.own.hedge.is_none() {
         let after = hedge::After::Fixed(LINKS_HEDGE_AFTER);
         settings.own.hedge = Some(hedge::Policy { after, ..hedge::Policy::default() });
     }
-    let probe = config.probe.for_pool(&settings.own.probe, Some(NAMES[0]));
+    let probe = config.probe.for_pool(&settings.own.probe, Some(systems::LINKS.name));
     settings.trusts_probe = probe.kind == ProbeKind::Http && probe.asks_readiness();
     settings.probe = probe;
     if !settings.trusts_probe {

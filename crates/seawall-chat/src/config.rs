@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use seawall_accounts::SignUp;
 use seawall_net::listener_config::ListenerConfig;
+use seawall_net::systems::CHAT;
 use seawall_policy::{breaker, degradation, duration};
 use seawall_store::cache::Redis;
 use serde::{Deserialize, Serialize};
@@ -82,7 +83,10 @@ fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig
 impl Default for Config {
     fn default() -> Config {
         Config {
-            listener: ListenerConfig { deadline: Duration::from_secs(10), ..ListenerConfig::loopback(7020) },
+            listener: ListenerConfig {
+                deadline: Duration::from_secs(10),
+                ..ListenerConfig::loopback(CHAT.port)
+            },
             gateway_url: String::new(),
             shards: 1,
             sign_up: SignUp::Invite,

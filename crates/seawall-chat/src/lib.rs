@@ -24,6 +24,7 @@ pub mod bots;
 pub mod command;
 mod config;
 pub mod degradation;
+mod descriptor;
 pub mod error;
 pub mod event;
 mod form;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use seawall_accounts::SignUp;
 use seawall_net::listener_config::ListenerConfig;
+use seawall_net::systems::FEED;
 use seawall_policy::rate::{self, Per, Rate};
 use seawall_policy::{breaker, degradation, duration, size};
 use serde::{Deserialize, Serialize};
@@ -88,7 +89,7 @@ impl Default for Config {
         let limit =
             |count, burst| rate::Policy { rate: Rate::new(count, Per::Minute), burst, keys_max: KEYS_MAX };
         Config {
-            listener: ListenerConfig::loopback(7040),
+            listener: ListenerConfig::loopback(FEED.port),
             ranker_listen: SocketAddr::from(([127, 0, 0, 1], 7041)),
             role: Role::All,
             shards: 1,

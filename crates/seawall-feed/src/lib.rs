@@ -27,6 +27,7 @@ pub mod cache;
 pub mod cluster;
 mod config;
 pub mod degradation;
+mod descriptor;
 mod erasure;
 pub mod error;
 pub mod fanout;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use seawall_net::listener_config::ListenerConfig;
+use seawall_net::systems::GRAPH;
 use seawall_policy::{breaker, degradation, duration, size};
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +68,7 @@ fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig
 impl Default for Config {
     fn default() -> Config {
         Config {
-            listener: ListenerConfig::loopback(7030),
+            listener: ListenerConfig::loopback(GRAPH.port),
             resp_listen: SocketAddr::from(([127, 0, 0, 1], 6380)),
             schema: PathBuf::new(),
             shards: 1,

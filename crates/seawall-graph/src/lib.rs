@@ -27,6 +27,7 @@ pub mod cache;
 pub mod call;
 mod config;
 pub mod degradation;
+mod descriptor;
 pub mod edges;
 pub mod follower;
 pub mod id;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use seawall_net::listener_config::ListenerConfig;
+use seawall_net::systems::LINKS;
 use seawall_policy::{breaker, duration, rate};
 use seawall_store::Spread;
 use seawall_store::cache::Redis;
@@ -92,7 +93,7 @@ fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig
 impl Default for Config {
     fn default() -> Config {
         Config {
-            listener: ListenerConfig::loopback(7010),
+            listener: ListenerConfig::loopback(LINKS.port),
             public_url: "http://links.localhost:8080".to_owned(),
             domains: vec!["links.localhost".to_owned()],
             root_url: String::new(),

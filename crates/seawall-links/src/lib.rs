@@ -26,6 +26,7 @@ pub mod caller;
 pub mod codes;
 mod config;
 pub mod degradation;
+mod descriptor;
 pub mod domains;
 pub mod edge;
 pub mod edit;

@@ -3,12 +3,12 @@
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use seawall_net::systems;
 use seawall_policy::{duration, probe};
 use serde::{Deserialize, Serialize};
 
 use super::Timeout;
 use super::check::Report;
-use crate::own_services;
 
 /// The readiness endpoint of Seawall's own services, and the path of an `http` probe that sets none.
 const READY_PATH: &str = "/-/ready";
@@ -107,7 +107,7 @@ impl Probe {
     pub fn for_pool(&self, own: &ProbeOverrides, registry_service: Option<&str>) -> Probe {
         let text = |own: &Option<String>, inherited: &String| own.as_ref().unwrap_or(inherited).clone();
         let path = text(&own.path, &self.path);
-        let is_own_service = registry_service.is_some_and(|service| own_services::NAMES.contains(&service));
+        let is_own_service = registry_service.and_then(systems::of_service).is_some();
         // A pool that sets only a path wants it requested, whatever the inherited kind.
         let kind = match own.kind.unwrap_or(if own.path.is_some() { ProbeKind::Auto } else { self.kind }) {
             ProbeKind::Auto if is_own_service || !path.is_empty() => ProbeKind::Http,

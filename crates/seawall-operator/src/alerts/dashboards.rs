@@ -1,11 +1,13 @@
 //! The panels of each system, and their form as Grafana dashboards.
 
+use seawall_net::access::SYSTEMS;
+use seawall_net::systems::{self, SHARDED};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The systems, and one dashboard across them.
-pub const BOARDS: [&str; 8] =
-    ["registry", "balancer", "links", "chat", "graph", "feed", "operator", "resilience"];
+pub const BOARDS: [&str; SHARDED.len() + 4] =
+    systems::names(&["registry", "balancer"], &["operator", "resilience"]);
 /// Grafana's grid is 24 wide.
 const PANEL_SIZE: usize = 8;
 
@@ -25,12 +27,21 @@ pub struct Panel {
 pub fn panels(board: &str, window: &str) -> Vec<Panel> {
     let file: toml::Table = include_str!("dashboards.toml").parse().expect("a test parses the panels");
     let mut panels: Vec<Panel> = file["panel"].clone().try_into().expect("a test parses the panels");
-    panels.retain(|panel| panel.boards.iter().any(|listed| listed == board));
+    panels.retain(|panel| panel.boards.iter().any(|listed| includes(listed, board)));
     for (_, expr) in panels.iter_mut().flat_map(|panel| &mut panel.queries) {
         let own = "and on (job, instance) seawall_SYSTEM_ready";
         *expr = expr.replace("OWN", own).replace("SYSTEM", board).replace("WINDOW", window);
     }
     panels
+}
+
+/// Whether an entry of a panel's `boards` stands for `board`.
+fn includes(entry: &str, board: &str) -> bool {
+    match entry {
+        "systems" => SYSTEMS.contains(&board),
+        "sharded" => systems::find(board).is_some(),
+        name => name == board,
+    }
 }
 
 /// The name and the contents of each dashboard's file.

@@ -9,6 +9,7 @@ use futures_util::future::{try_join_all, try_join3};
 use futures_util::stream::FuturesUnordered;
 use http::{HeaderValue, Method};
 use seawall_net::resolve::with_port;
+use seawall_net::systems;
 use serde_json::Value;
 
 use super::{Layout, Member};
@@ -39,7 +40,7 @@ pub struct Registered {
 
 /// Whether the instances of `system` register themselves. Those of the others are known from the configuration.
 pub fn registers(system: &str) -> bool {
-    matches!(system, "links" | "chat" | "graph" | "feed")
+    systems::find(system).is_some()
 }
 
 impl Catalog {

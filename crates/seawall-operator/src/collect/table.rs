@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use seawall_net::degradation::Report;
+use seawall_net::systems;
 use seawall_policy::{Mono, Wall};
 
 use super::{Catalog, Health, Instance, Readiness, Target};
@@ -17,8 +18,6 @@ pub(super) const INSTANCES_MAX: usize = 1_024;
 const RECENT: Duration = Duration::from_secs(15);
 /// Degradation levels are also read whenever an instance's state changes.
 const DEGRADATION_INTERVAL: Duration = Duration::from_secs(2);
-/// The systems with `/-/degradation`.
-const DEGRADING: [&str; 3] = ["chat", "graph", "feed"];
 /// Of a text that an instance reports.
 const TEXT_CHARS_MAX: usize = 1_000;
 
@@ -153,7 +152,7 @@ impl Table {
         match result? {
             Ok(readiness) if readiness.system() == instance.system => {
                 let state = shorten(readiness.state());
-                reads_levels = DEGRADING.contains(&instance.system)
+                reads_levels = systems::find(instance.system).is_some_and(|system| system.has_levels)
                     && (state != instance.state || now >= entry.degradation_due);
                 (instance.health, instance.state) = (readiness.health(), state);
                 (instance.version, instance.restarts) = match readiness {

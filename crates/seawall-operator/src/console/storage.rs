@@ -9,6 +9,7 @@ use futures_util::future::{join_all, select_ok};
 use seawall_cluster::ownership::RANGES;
 use seawall_net::access::Level;
 use seawall_net::problem::Problem;
+use seawall_net::systems::SHARDED;
 use serde_json::Value;
 
 use super::chart::Chart;
@@ -17,7 +18,6 @@ use super::view::{self, Badge, Tone, items, text};
 use super::{series, topology};
 use crate::backups::Backups;
 
-const WITH_OWNERS: [&str; 3] = ["chat", "feed", "graph"];
 /// Each instance knows all owners. Several are asked, so that a silent one delays nothing.
 const ASKED_MAX: usize = 3;
 
@@ -48,8 +48,12 @@ struct Owner {
     path: String,
 }
 
+fn has_owners(name: &str) -> bool {
+    SHARDED.iter().any(|system| system.name == name && system.has_owners)
+}
+
 pub(super) async fn show(page: &Arc<Page>) -> Result<Response, Problem> {
-    let systems = topology::running(&page.cluster).filter(|system| WITH_OWNERS.contains(system));
+    let systems = topology::running(&page.cluster).filter(|name| has_owners(name));
     let calls: Vec<_> = systems.map(|system| ownership(page, system)).collect();
     let ownerships = join_all(calls).await;
     page.compute(move |page| {

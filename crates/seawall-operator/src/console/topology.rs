@@ -4,15 +4,15 @@
 //! `topology.html` draws the arrows.
 
 use askama::Template;
+use seawall_net::systems::{self, SHARDED};
 
 use super::page::Page;
 use super::view::{Badge, Tone};
 use crate::collect::{Cluster, Health};
 
 /// From the clients towards the database, as the console lists them.
-pub(super) const SYSTEMS: [&str; 8] =
-    ["balancer", "links", "chat", "feed", "graph", "registry", "agent", "operator"];
-pub(super) const DATABASE_USERS: [&str; 4] = ["links", "chat", "feed", "graph"];
+pub(super) const SYSTEMS: [&str; SHARDED.len() + 4] =
+    systems::names_callers_first(&["balancer"], &["registry", "agent", "operator"]);
 
 #[derive(Template)]
 #[template(path = "topology.html")]
@@ -52,7 +52,7 @@ pub(super) fn summary(cluster: &Cluster, system: &str) -> Badge {
 pub(super) fn database(page: &Page) -> Badge {
     let failures =
         "sum(rate(seawall_store_read_failures_total[$window]) + rate(seawall_store_unknown_total[$window]))";
-    let users = || page.cluster.instances.iter().filter(|instance| DATABASE_USERS.contains(&instance.system));
+    let users = || page.cluster.instances.iter().filter(|instance| systems::find(instance.system).is_some());
     let is_reachable = users().any(|instance| instance.health == Health::Ready);
     match page.console.series.value(failures, page.now).is_some_and(|rate| rate > 0.0) {
         _ if users().next().is_none() && page.cluster.error.is_none() => Tone::Plain.badge("not in use"),

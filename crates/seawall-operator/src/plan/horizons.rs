@@ -1,5 +1,6 @@
 //! Assembles a plan: what runs now, and what is needed now and under growth.
 
+use seawall_net::systems;
 use serde::Serialize;
 
 use super::components::Builder;
@@ -96,7 +97,7 @@ impl Plan {
             {
                 self.notes.push(WORKERS.to_owned());
             }
-            let has_ring = ["chat", "graph", "feed"].contains(&system.as_str());
+            let has_ring = systems::find(system.as_str()).is_some_and(|system| system.has_owners);
             self.review(workload, &today.service(service)?, service.instances, has_ring)?;
         }
         for database in &workload.database {

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use seawall_net::systems;
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -87,8 +88,7 @@ pub fn redundancy(cluster: &Cluster, tsdb: &Tsdb, now: Wall) -> Vec<Finding> {
         "2 hosts",
         two_hosts(cluster, "operator", "alerts and scaling need one"),
     ));
-    if cluster.instances.iter().any(|instance| ["links", "chat", "graph", "feed"].contains(&instance.system))
-    {
+    if cluster.instances.iter().any(|instance| systems::find(instance.system).is_some()) {
         let detail = match has("increase(seawall_store_standby_reads_total[1h]) > 0") {
             true => "a standby serves reads; check with `patronictl list` that it can take over",
             false => "no standby serves reads; SQLite has none, and for PostgreSQL see `patronictl list`",

@@ -1,5 +1,6 @@
 //! The metrics that a policy names, as PromQL.
 
+use seawall_net::systems::{self, SHARDED};
 use seawall_policy::autoscale::Reading;
 
 use super::config::{Config, DriverKind};
@@ -8,7 +9,7 @@ use crate::Context;
 use crate::promql::Expr;
 
 /// The systems that can be scaled. Any other name is a service of the user's.
-pub(super) const SYSTEMS: [&str; 5] = ["balancer", "links", "chat", "graph", "feed"];
+pub(super) const SYSTEMS: [&str; SHARDED.len() + 1] = systems::names(&["balancer"], &[]);
 
 const IN_FLIGHT: &str = "sum by (backend) (seawall_balancer_pool_backend_in_flight)";
 
@@ -49,7 +50,12 @@ pub(super) fn of_system(system: &str, metric: &str, window: &str, threads: Optio
         ("queue_depth", "balancer") => {
             "sum by (instance) (seawall_balancer_pool_backend_in_flight)".to_owned()
         }
-        ("connections" | "queue_depth", "links" | "chat" | "feed") => IN_FLIGHT.to_owned(),
+        // A backend's callers bypass the balancer.
+        ("connections" | "queue_depth", _)
+            if systems::find(system).is_some_and(|found| !found.is_backend) =>
+        {
+            IN_FLIGHT.to_owned()
+        }
         ("requests", "graph") => format!(
             "sum by (instance) ({}) + sum by (instance) ({})",
             rate("http_requests_total"),
