@@ -1,5 +1,4 @@
-//! Runs the fuzz target that `SEAWALL_FUZZ_TARGET` names under libFuzzer. One binary serves all targets, so
-//! that a new target needs no change here.
+//! Runs the fuzz target that `SEAWALL_FUZZ_TARGET` names under libFuzzer. One binary serves all targets.
 
 #![no_main]
 
@@ -8,9 +7,25 @@ use std::sync::LazyLock;
 #[path = "../../crates/seawall-proxy/tests/fuzz/properties/mod.rs"]
 mod properties;
 
+#[path = "../../crates/seawall-net/tests/it/properties/mod.rs"]
+mod net;
+
+// The query parser needs only `std`, so the balancer is not built.
+#[path = "../../crates/seawall-balancer/src/geodns/fuzz.rs"]
+mod geodns;
+#[allow(dead_code, reason = "the responder uses the rest")]
+#[path = "../../crates/seawall-balancer/src/geodns/query.rs"]
+mod query;
+
+const BALANCER_TARGETS: &[(&str, properties::Check)] = &[("balancer-dns", geodns::check)];
+
 static CHECK: LazyLock<properties::Check> = LazyLock::new(|| {
     let name = std::env::var("SEAWALL_FUZZ_TARGET").unwrap_or_default();
-    let target = properties::TARGETS.iter().find(|(known, _)| *known == name);
+    let target = properties::TARGETS
+        .iter()
+        .chain(net::TARGETS)
+        .chain(BALANCER_TARGETS)
+        .find(|(known, _)| *known == name);
     target.expect("SEAWALL_FUZZ_TARGET must name a directory in tests/corpus").1
 });
 

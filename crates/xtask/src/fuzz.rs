@@ -1,6 +1,6 @@
 //! `cargo xtask fuzz`: fuzzing on the stable toolchain.
 //!
-//! The proxy's parsers get coverage-guided fuzzing from [`crate::libfuzzer`]. The other targets are property
+//! The network parsers get coverage-guided fuzzing from [`crate::libfuzzer`]. The other targets are property
 //! tests with grammar-aware generators, run repeatedly with new seeds; proptest shrinks a failure to a
 //! readable case and saves it in `proptest-regressions/`.
 //! `--replay` runs little more than those cases and the target's files in `tests/corpus/`, which takes
@@ -43,7 +43,9 @@ const TARGETS: &[Target] = &[
     Target { name: "registry-api", package: "seawall-registry", filter: "fuzz" },
     Target { name: "registry-filter", package: "seawall-registry", filter: "filter::tests" },
     Target { name: "discovery-answer", package: "seawall-cluster", filter: "fuzz" },
-    Target { name: "proxy", package: libfuzzer::PACKAGE, filter: "corpus_satisfies" },
+    Target { name: "balancer", package: "seawall-balancer", filter: "corpus_satisfies" },
+    Target { name: "net", package: "seawall-net", filter: "corpus_satisfies" },
+    Target { name: "proxy", package: "seawall-proxy", filter: "corpus_satisfies" },
 ];
 
 /// Cases per property and round. A round should take seconds, so that the run does not overshoot `--minutes`.
@@ -96,7 +98,7 @@ struct FuzzOptions {
 
 fn parse(args: &[String]) -> Result<FuzzOptions, Failure> {
     let (mut mode, mut dirty, mut targets) = (None, false, Vec::new());
-    let (all_guided, mut guided) = (libfuzzer::targets(), Vec::new());
+    let (all_guided, mut guided) = (libfuzzer::all_targets(), Vec::new());
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         match arg.as_str() {
@@ -114,13 +116,16 @@ fn parse(args: &[String]) -> Result<FuzzOptions, Failure> {
     if targets.is_empty() && guided.is_empty() {
         targets.extend(TARGETS);
     }
-    // One test replays the corpora of all guided targets, and its name stands for all of them.
-    let is_guided = |target: &&Target| target.package == libfuzzer::PACKAGE;
-    if mode == Mode::Replay && !guided.is_empty() {
-        targets.extend(TARGETS.iter().filter(is_guided));
-    } else if mode != Mode::Replay && targets.iter().any(is_guided) {
-        targets.retain(|target| !is_guided(target));
-        guided = all_guided;
+    // One test replays the corpora of a group's guided targets, and its name stands for all of them.
+    for group in libfuzzer::GROUPS {
+        let is_named = targets.iter().any(|target| target.name == group);
+        if mode == Mode::Replay && guided.iter().any(|name| libfuzzer::group_of(name) == group) {
+            targets.push(find(group)?);
+        } else if mode != Mode::Replay && is_named {
+            targets.retain(|target| target.name != group);
+            guided.retain(|name| libfuzzer::group_of(name) != group);
+            guided.extend(libfuzzer::targets(group));
+        }
     }
     Ok(FuzzOptions { targets, guided, mode, dirty })
 }
@@ -128,7 +133,7 @@ fn parse(args: &[String]) -> Result<FuzzOptions, Failure> {
 fn find(name: &str) -> Result<&'static Target, Failure> {
     TARGETS.iter().find(|target| target.name == name).ok_or_else(|| {
         let known: Vec<_> =
-            TARGETS.iter().map(|target| target.name.to_owned()).chain(libfuzzer::targets()).collect();
+            TARGETS.iter().map(|target| target.name.to_owned()).chain(libfuzzer::all_targets()).collect();
         Failure::usage(format!("unknown fuzz target `{name}`; available: {}", known.join(", ")))
     })
 }
@@ -291,7 +296,7 @@ mod tests {
         let one = parse_line("proxy-path --minutes 1").unwrap();
         assert_eq!((one.targets.len(), one.guided), (0, vec!["proxy-path".to_owned()]));
         let all = parse_line("proxy --minutes 1").unwrap();
-        assert_eq!((all.targets.len(), all.guided), (0, libfuzzer::targets()));
+        assert_eq!((all.targets.len(), all.guided), (0, libfuzzer::targets("proxy")));
         assert_eq!(parse_line("proxy-path --replay").unwrap().targets[0].name, "proxy");
     }
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 use crate::run::{self, Failure};
 use crate::run_log::{Revision, RunRecord, print_row};
 
-pub(crate) const PACKAGE: &str = "seawall-proxy";
-const CORPUS: &str = "crates/seawall-proxy/tests/corpus";
+/// The targets of the crate `seawall-GROUP` are named `GROUP-…`.
+pub(crate) const GROUPS: [&str; 3] = ["balancer", "net", "proxy"];
 
 const RUSTFLAGS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
@@ -20,11 +20,24 @@ const RUSTFLAGS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-
 /// Inputs may exceed the limit of a chunk's size line, and an input that takes 10 s counts as a hang.
 const OPTIONS: [&str; 4] = ["-max_len=8192", "-timeout=10", "-dict=fuzz/tokens.dict", "-print_final_stats=1"];
 
+pub(crate) fn group_of(target: &str) -> &str {
+    target.split_once('-').map_or(target, |(group, _)| group)
+}
+
+fn corpus(group: &str) -> String {
+    format!("crates/seawall-{group}/tests/corpus")
+}
+
+pub(crate) fn all_targets() -> Vec<String> {
+    GROUPS.into_iter().flat_map(targets).collect()
+}
+
 /// Each directory of seeds is a target.
-pub(crate) fn targets() -> Vec<String> {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(CORPUS);
+pub(crate) fn targets(group: &str) -> Vec<String> {
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(corpus(group));
     let entries = corpus.read_dir().into_iter().flatten().flatten();
     let mut names: Vec<_> = entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    names.retain(|name| group_of(name) == group);
     names.sort();
     names
 }
@@ -48,6 +61,7 @@ pub(crate) fn fuzz(
     seed: u64,
     revision: &Revision,
 ) -> Result<(), Failure> {
+    let seeds = format!("{}/{name}", corpus(group_of(name)));
     // libFuzzer adds inputs to the first directory, so the committed seeds stay few.
     let found = run::target_dir().join("fuzz/corpus").join(name);
     fs::create_dir_all(&found).map_err(Failure::io("create", &found))?;
@@ -56,14 +70,10 @@ pub(crate) fn fuzz(
     let mut command = run::command(binary);
     command.env("SEAWALL_FUZZ_TARGET", name).args(OPTIONS);
     command.args([format!("-seed={seed}"), format!("-max_total_time={seconds}")]);
-    command.arg(format!("-artifact_prefix={CORPUS}/{name}/")).arg(&found).arg(format!("{CORPUS}/{name}"));
+    command.arg(format!("-artifact_prefix={seeds}/")).arg(&found).arg(&seeds);
     let passed = run::status(&mut command)?.success();
     let counts = vec![("corpus".to_owned(), found.read_dir().map_or(0, Iterator::count).to_string())];
     let command = format!("fuzz {name} --minutes {}", seconds.div_ceil(60));
     print_row(revision, &RunRecord { command, seed, passed, counts })?;
-    if passed {
-        Ok(())
-    } else {
-        Err(Failure::new(format!("{name} failed; commit the new input in {CORPUS}/{name}")))
-    }
+    if passed { Ok(()) } else { Err(Failure::new(format!("{name} failed; commit the new input in {seeds}"))) }
 }

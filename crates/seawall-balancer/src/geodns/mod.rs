@@ -13,6 +13,8 @@
 pub mod api;
 pub mod config;
 mod database;
+#[cfg(test)]
+mod fuzz;
 mod limiter;
 mod locations;
 mod metrics;

@@ -66,6 +66,9 @@ pub use metrics::RequestMetrics;
 use metrics::Untimed;
 use pace::Pacer;
 use parse_errors::ParseErrorStream;
+/// Public only for the fuzzer.
+#[doc(hidden)]
+pub use simple::parse as parse_simple;
 use upgrade::PendingUpgrade;
 
 /// The limits of an HTTP port.

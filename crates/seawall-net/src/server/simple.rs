@@ -181,7 +181,7 @@ async fn write_large(
 }
 
 /// If `input` starts with a simple request, stores it in the empty `request` and returns its length. Uses hyper's parsers.
-fn parse(input: &Bytes, request: &mut Request<Body>) -> Option<usize> {
+pub fn parse(input: &Bytes, request: &mut Request<Body>) -> Option<usize> {
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut head = httparse::Request::new(&mut []);
     let httparse::Status::Complete(len) = head.parse_with_uninit_headers(input, &mut headers).ok()? else {

@@ -5,7 +5,9 @@ use std::path::Path;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
-use seawall_net::ws::{Decoder, Event, MESSAGE_MAX, Opcode, ProtocolError, header};
+use seawall_net::ws::{Decoder, MESSAGE_MAX, Opcode, ProtocolError, header};
+
+use crate::properties::websocket::{OwnedEvent, decode_split, feed, text};
 
 const FIN: u8 = 0x80;
 const CONTINUATION: u8 = 0;
@@ -14,46 +16,6 @@ const BINARY: u8 = 2;
 const CLOSE: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
-
-/// An owned [`Event`] or error. The corpus files contain its `Debug` output.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum OwnedEvent {
-    Text(String),
-    Binary(Vec<u8>),
-    Ping(Vec<u8>),
-    Pong(Vec<u8>),
-    Close(Option<u16>, String),
-    Fault(ProtocolError),
-}
-
-fn text(s: &str) -> OwnedEvent {
-    OwnedEvent::Text(s.to_owned())
-}
-
-fn feed(decoder: &mut Decoder, bytes: &[u8], decoded: &mut Vec<OwnedEvent>) {
-    let mut buffer = bytes.to_vec();
-    let mut events = decoder.feed(&mut buffer);
-    while let Some(event) = events.next() {
-        decoded.push(match event {
-            Ok(Event::Text(s)) => text(s),
-            Ok(Event::Binary(b)) => OwnedEvent::Binary(b.to_vec()),
-            Ok(Event::Ping(b)) => OwnedEvent::Ping(b.to_vec()),
-            Ok(Event::Pong(b)) => OwnedEvent::Pong(b.to_vec()),
-            Ok(Event::Close { code, reason }) => OwnedEvent::Close(code, reason.to_owned()),
-            Err(error) => OwnedEvent::Fault(error),
-        });
-    }
-}
-
-/// Decodes `bytes`, split at each offset in `cuts`. Returns the events and the decoder's heap size.
-fn decode_split(bytes: &[u8], cuts: &[usize], message_max: u32) -> (Vec<OwnedEvent>, usize) {
-    let (mut decoder, mut decoded, mut begin) = (Decoder::new(message_max), Vec::new(), 0);
-    for end in cuts.iter().copied().chain([bytes.len()]) {
-        feed(&mut decoder, &bytes[begin..end], &mut decoded);
-        begin = end;
-    }
-    (decoded, decoder.heap_size())
-}
 
 /// Decodes `bytes` whole, byte by byte and in two-piece splits, and asserts that the results agree.
 fn decode_with_max(bytes: &[u8], message_max: u32) -> Vec<OwnedEvent> {

@@ -10,6 +10,7 @@ mod host;
 mod listeners;
 mod node;
 mod probe;
+mod properties;
 mod resp;
 mod resumption;
 mod server;

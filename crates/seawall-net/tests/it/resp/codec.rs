@@ -4,44 +4,7 @@ use proptest::prelude::*;
 use seawall_net::resp::decoder::Limits;
 use seawall_net::resp::{Decoder, ProtocolError};
 
-type Args = Vec<Vec<u8>>;
-
-/// Decodes `bytes` delivered in pieces of these sizes. Returns the commands, the error if any, and the peak
-/// memory of the decoder and its unconsumed input.
-fn decode(
-    decoder: &mut Decoder,
-    bytes: &[u8],
-    pieces: &[usize],
-) -> (Vec<Args>, Option<ProtocolError>, usize) {
-    let (mut decoded, mut unread, mut peak_memory) = (Vec::new(), Vec::new(), 0);
-    let mut rest = bytes;
-    let mut sizes = pieces.iter().copied().chain(std::iter::repeat(usize::MAX));
-    while !rest.is_empty() {
-        let (piece, after) = rest.split_at(sizes.next().unwrap().clamp(1, rest.len()));
-        rest = after;
-        unread.extend_from_slice(piece);
-        loop {
-            let result = match decoder.decode(&unread) {
-                Ok(result) => result,
-                Err(error) => return (decoded, Some(error), peak_memory),
-            };
-            let is_complete = result.command.is_some();
-            if let Some(command) = result.command {
-                decoded.push(command.from(0).map(<[u8]>::to_vec).collect());
-            }
-            let bytes = result.bytes;
-            assert!(bytes <= unread.len() && (bytes > 0 || !is_complete));
-            unread.drain(..bytes);
-            peak_memory = peak_memory.max(decoder.heap_size() + unread.len());
-            if !is_complete {
-                break;
-            }
-        }
-    }
-    (decoded, None, peak_memory)
-}
-
-const SMALL: Limits = Limits { args_max: 20, request_max: 200 };
+use crate::properties::resp::{Args, SMALL, decode};
 
 #[test]
 fn large_command_memory_is_released() {
