@@ -15,6 +15,7 @@ pub(crate) mod policies;
 mod preflight;
 pub(crate) mod renamed;
 mod sections;
+pub(crate) mod sharded;
 mod source;
 mod store_regions;
 mod table;
@@ -22,6 +23,9 @@ mod table;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use seawall_cluster::descriptor::{Definition, ShardedSystem};
+use seawall_net::host::Starting;
+use seawall_net::systems::SHARDED;
 use seawall_policy::file;
 use serde::{Deserialize, Serialize};
 use toml::Table;
@@ -31,10 +35,10 @@ use self::environment::Environment;
 use self::node::{ExposureSection, Tls};
 pub(crate) use self::sections::{Log, LogFormat, Store, Up};
 use self::source::Source;
+pub(crate) use self::table::parse;
 use self::table::{apply_override, from_table, key_errors, take_section};
-pub(crate) use self::table::{insert, parse};
 use crate::exit::Failure;
-use crate::up::System;
+use crate::up::{Start, System};
 
 /// The shipped `seawall.toml`, which documents every key.
 // A symbolic link to the file in the repository's root: `cargo package` includes only files inside the crate.
@@ -56,10 +60,10 @@ pub(crate) struct Config {
     pub(crate) registry: seawall_registry::Config,
     pub(crate) agent: seawall_registry::agent::Config,
     pub(crate) balancer: seawall_balancer::Config,
-    pub(crate) links: seawall_links::Config,
-    pub(crate) chat: seawall_chat::Config,
-    pub(crate) graph: seawall_graph::Config,
-    pub(crate) feed: seawall_feed::Config,
+    pub(crate) links: Links,
+    pub(crate) chat: Chat,
+    pub(crate) graph: Graph,
+    pub(crate) feed: Feed,
     pub(crate) operator: seawall_operator::Config,
     /// The raw `[policy.KIND.NAME]` sections.
     #[serde(skip_serializing_if = "Table::is_empty")]
@@ -78,6 +82,13 @@ pub(crate) struct Config {
     pub(crate) warnings: Vec<String>,
     #[serde(skip)]
     pub(crate) origin: Origin,
+}
+
+sharded::bind_sections! {
+    LINKS => links: Links = seawall_links::Config, if "links";
+    CHAT => chat: Chat = seawall_chat::Config, if "chat";
+    GRAPH => graph: Graph = seawall_graph::Config, if "graph";
+    FEED => feed: Feed = seawall_feed::Config, if "feed";
 }
 
 /// Where a configuration came from. It is no setting, so it does not make two configurations differ.
@@ -257,10 +268,7 @@ impl Config {
             System::Registry => self.registry.check(),
             System::Agent => self.check_agent(systems.contains(&System::Registry)),
             System::Balancer => self.balancer.check(),
-            System::Links => self.links.check(),
-            System::Chat => self.chat.check(),
-            System::Graph => self.graph.check(),
-            System::Feed => self.feed.check(),
+            System::Sharded(index) => self.sharded()[*index].check(),
             System::Operator => self.operator.check(),
         }));
         problems

@@ -48,6 +48,17 @@ impl Failure {
     }
 }
 
+impl From<seawall_deploy::Error> for Failure {
+    fn from(error: seawall_deploy::Error) -> Failure {
+        match error {
+            seawall_deploy::Error::Failed(message) => Failure::Failed(message),
+            seawall_deploy::Error::Usage(message) => Failure::Usage(message),
+            seawall_deploy::Error::Internal(message) => Failure::Internal(message),
+            seawall_deploy::Error::Config(problems) => Failure::Config(problems),
+        }
+    }
+}
+
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_balancer::live::NEEDS_RESTART;
+use seawall_deploy::edit::map_url_files;
 use seawall_net::auth::redact;
 use seawall_policy::placement::hash;
 use toml::{Table, Value};
@@ -130,7 +131,7 @@ fn comparable(value: &Value, key: &[&str]) -> String {
             "set".to_owned()
         }
         Value::String(text) => {
-            redact(&paths::map_url_files(text, |_, _| Ok::<_, ()>(String::new())).unwrap_or_default())
+            redact(&map_url_files(text, |_, _| Ok::<_, ()>(String::new())).unwrap_or_default())
         }
         other => other.to_string(),
     }

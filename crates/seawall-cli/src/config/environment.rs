@@ -8,10 +8,11 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use seawall_deploy::edit::insert;
 use toml::{Table, Value};
 
 use super::source::is_within;
-use super::table::{deserialize_error, insert, leaves, one_line, parse_value};
+use super::table::{deserialize_error, leaves, one_line, parse_value};
 use super::{Config, policies, renamed};
 
 const PREFIX: &str = "SEAWALL_";

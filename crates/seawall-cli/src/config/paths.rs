@@ -3,15 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use seawall_deploy::edit::map_url_files;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
-
-/// The parameters of PostgreSQL and Redis URLs that name a file.
-const URL_FILES: [&str; 8] =
-    ["sslrootcert", "sslcert", "sslkey", "sslcrl", "passfile", "ssl_ca_certs", "ssl_certfile", "ssl_keyfile"];
-pub(crate) const ESCAPED_IN_URL: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -45,7 +39,7 @@ pub(crate) fn files(mut table: Table) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for (key, value) in &mut table {
         visit(value, &[key], &mut |text, key| match key {
-            ["store", "url"] | ["links" | "chat", "redis", "url"] | ["links", "analytics", "database"] => {
+            ["store", "url"] | [_, "redis", "url"] | ["links", "analytics", "database"] => {
                 drop(map_url_files(text, |_, path| {
                     files.push(path.into());
                     Ok::<_, ()>(String::new())
@@ -83,7 +77,7 @@ fn resolved(text: &str, key: &[&str], dir: &Path) -> Option<String> {
     let join = |path: &str| dir.join(path).display().to_string();
     match key {
         _ if text.is_empty() => None,
-        ["store", "url"] | ["links" | "chat", "redis", "url"] | ["links", "analytics", "database"] => {
+        ["store", "url"] | [_, "redis", "url"] | ["links", "analytics", "database"] => {
             map_url_files(text, |_, path| Ok::<_, ()>(join(path))).ok()
         }
         ["balancer", .., "backends"] | ["balancer", .., "backends", "address"] => {
@@ -91,27 +85,9 @@ fn resolved(text: &str, key: &[&str], dir: &Path) -> Option<String> {
         }
         ["balancer", "access_log", "path"] => (text != "-").then(|| join(text)),
         ["registry", "backup", "dir"] => Some(join(text)),
-        ["backup", "url"] | ["chat" | "feed", "files", "url"] => (!text.contains("://")).then(|| join(text)),
+        ["backup", "url"] | [_, "files", "url"] => (!text.contains("://")).then(|| join(text)),
         _ => names_input_file(key).then(|| join(text)),
     }
-}
-
-/// Replaces each file that a database URL names with `map(parameter, path)`.
-pub(crate) fn map_url_files<E>(
-    url: &str,
-    mut map: impl FnMut(&str, &str) -> Result<String, E>,
-) -> Result<String, E> {
-    let Some((base, query)) = url.rsplit_once('?') else { return Ok(url.to_owned()) };
-    let pairs = query.split('&').map(|pair| match pair.split_once('=') {
-        Some((name, path))
-            if URL_FILES.contains(&name) && !path.is_empty() && pair != "sslrootcert=system" =>
-        {
-            let path = map(name, &percent_decode_str(path).decode_utf8_lossy())?;
-            Ok(format!("{name}={}", utf8_percent_encode(&path, ESCAPED_IN_URL)))
-        }
-        _ => Ok(pair.to_owned()),
-    });
-    Ok(format!("{base}?{}", pairs.collect::<Result<Vec<_>, E>>()?.join("&")))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The configuration as a TOML table: overrides, merging over the defaults, and an error for each key at fault.
 
+use seawall_deploy::edit::insert;
 use toml::{Table, Value};
 
 use super::{Config, advice, policies, renamed};
@@ -40,22 +41,6 @@ pub(super) fn apply_override(table: &mut Table, setting: &str) -> Result<(), Str
 
 pub(super) fn parse_value(text: &str) -> Option<Value> {
     format!("v = {text}").parse::<Table>().ok()?.remove("v")
-}
-
-/// Sets the key at `path`, creating its sections.
-pub(crate) fn insert(table: &mut Table, path: &[&str], value: Value) -> Result<(), String> {
-    let Some((last, sections)) = path.split_last().filter(|(last, _)| !last.is_empty()) else {
-        return Err("the key is missing".into());
-    };
-    let mut current = table;
-    for part in sections {
-        current = match current.entry(*part).or_insert_with(|| Value::Table(Table::new())) {
-            Value::Table(section) => section,
-            _ => return Err(format!("{part} is a value, not a section")),
-        };
-    }
-    current.insert((*last).to_owned(), value);
-    Ok(())
 }
 
 /// Reports unknown keys and type errors. Each key is checked separately against the defaults, so that one

@@ -27,8 +27,9 @@ const TESTKIT: &str = "seawall-testkit";
 const SYSTEMS_LAYER: u8 = 3;
 
 const LAYERS: &[(&str, Layer)] = &[
-    ("seawall", Layer::Product(5)),
-    ("seawall-cli", Layer::Product(4)),
+    ("seawall", Layer::Product(6)),
+    ("seawall-cli", Layer::Product(5)),
+    ("seawall-deploy", Layer::Product(4)),
     ("seawall-registry", Layer::Product(3)),
     ("seawall-balancer", Layer::Product(3)),
     ("seawall-chat", Layer::Product(3)),

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use seawall_deploy::patroni::CATCH_UP;
 use seawall_testkit::servers::postgres::{Cluster, USER};
 use seawall_testkit::wait::eventually_blocking;
 use serde_json::json;
@@ -29,7 +30,7 @@ fn catch_up(server: &Cluster, others: &[&Cluster]) -> bool {
     }));
 
     // A busy machine can take longer to connect than a failover may.
-    let script = include_str!("catch-up.py").replace("CONNECT_TIMEOUT = 2", "CONNECT_TIMEOUT = 60");
+    let script = CATCH_UP.replace("CONNECT_TIMEOUT = 2", "CONNECT_TIMEOUT = 60");
     let mut python = Command::new("/usr/bin/python3");
     python.args(["-I", "-c", CALL]).arg(script).arg(json!([postgres, members]).to_string());
     let output = python.output().unwrap();

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{fs, thread};
 
-use super::yaml;
+use seawall_deploy::yaml;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 

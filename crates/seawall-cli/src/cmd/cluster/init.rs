@@ -4,14 +4,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use seawall_deploy::authority::{Authority, CA_CERTIFICATE};
+use seawall_deploy::database::Databases;
+use seawall_deploy::directory::{self, ADMIN_TOKEN, Manifest, Staging};
+use seawall_deploy::{PostgresOptions, host, names, patroni, prometheus, regions};
 use seawall_operator::regions::topology::Topology;
 
+use super::Validity;
 use super::apply::settings;
-use super::authority::{Authority, CA_CERTIFICATE};
-use super::database::Databases;
-use super::directory::{self, ADMIN_TOKEN, Manifest, Staging};
-use super::new_cluster::NewCluster;
-use super::{Validity, names, patroni, prometheus, regions};
+use crate::config::Config;
 use crate::exit::Failure;
 
 #[derive(Args)]
@@ -34,13 +35,13 @@ pub(crate) struct InitArgs {
     /// Where PostgreSQL's programs are on those hosts
     #[arg(long, value_name = "DIR", default_value = "/usr/lib/postgresql/15/bin", value_parser = patroni::bin_dir,
         conflicts_with = "postgres")]
-    pub(super) postgres_bin_dir: String,
+    postgres_bin_dir: String,
     /// Where backups go: s3://BUCKET/PREFIX, or a directory that all hosts share
     #[arg(long, value_name = "URL")]
-    pub(super) backup_url: Option<String>,
+    backup_url: Option<String>,
     /// Where attachments and pictures go: s3://BUCKET/PREFIX, or a directory that all hosts share
     #[arg(long, value_name = "URL")]
-    pub(super) files_url: Option<String>,
+    files_url: Option<String>,
     /// A Redis server, as a shared cache for links
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
@@ -93,7 +94,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     let expiry = written?;
     databases.warnings.iter().for_each(|warning| eprintln!("seawall: warning: {warning}"));
     match &topology {
-        Some(topology) => regions::print_next_steps(topology, &args.out),
+        Some(topology) => print_region_steps(topology, &args.out),
         None => print_next_steps(args),
     }
     if args.files_url.is_none() && (topology.is_some() || args.hosts.len() > 1) {
@@ -131,18 +132,28 @@ fn write(args: &InitArgs, topology: Option<&Topology>, databases: &mut Databases
     };
     manifest.write(root)?;
     directory::write(&root.join(settings::FILE), settings::TEMPLATE)?;
-    let mut cluster = NewCluster::new(root, &authority, &manifest, args)?;
-    let config = if let Some(topology) = topology {
-        regions::write(&mut cluster, topology, databases)?
-    } else {
-        if !args.patroni.is_empty() {
-            let tokens = patroni::write(&cluster, databases)?;
-            cluster.tokens += &tokens;
-        }
-        cluster.write_hosts(&manifest.hosts, databases, &|_, _| Ok(()))?
-    };
-    prometheus::write(root, &manifest.hosts, &config, topology)?;
-    staging.commit().map(|()| authority.expiry_date())
+
+    let options = PostgresOptions { bin_dir: &args.postgres_bin_dir, backup_url: args.backup_url.as_deref() };
+    seawall_deploy::write_cluster(root, &authority, &manifest, topology, options, databases)?;
+    let config = check(root, &manifest, topology)?;
+    prometheus::write(root, &manifest.hosts, &super::metrics_ports(&config), topology)?;
+
+    staging.commit()?;
+    Ok(authority.expiry_date())
+}
+
+/// Checks that `seawall up` would accept each host's directory. Returns one host's configuration.
+fn check(root: &Path, manifest: &Manifest, topology: Option<&Topology>) -> Result<Config, Failure> {
+    let load = |dir: PathBuf| Config::load_for_other_host(&dir.join(host::CONFIG));
+    for member in topology.map(Topology::global_members).unwrap_or_default() {
+        load(root.join(regions::GLOBAL_DIRECTORY).join(&member.host))?;
+    }
+
+    let mut config = None;
+    for name in &manifest.hosts {
+        config = Some(load(root.join(name))?);
+    }
+    config.ok_or_else(|| Failure::internal("a cluster without hosts"))
 }
 
 /// Every host gets the same text, so a path must not depend on a working directory.
@@ -166,7 +177,19 @@ fn print_next_steps(InitArgs { hosts, out, domain, .. }: &InitArgs) {
     println!("2. Point these names at the hosts, which serve them on port 8443:\n     {public}\n");
 }
 
-pub(super) fn print_first_step(dir: &Path) {
+fn print_region_steps(topology: &Topology, out: &Path) {
+    regions::warnings(topology).iter().for_each(|warning| eprintln!("seawall: warning: {warning}"));
+    let regions: Vec<&str> = topology.regions.iter().map(|region| region.name.as_str()).collect();
+    println!("Wrote {} for the regions {}.\n", out.display(), regions.join(", "));
+    print_first_step(out);
+    println!(
+        "2. Add the records in {} to your DNS. They delegate the public names to GeoDNS, on port 53.\n\
+         3. Run `seawall region status` until every standby is running.\n",
+        out.join(regions::geodns::DELEGATION).display()
+    );
+}
+
+fn print_first_step(dir: &Path) {
     println!(
         "1. Put any settings of your own into {}, and install the hosts over ssh:\n     \
          seawall cluster apply --dir {}",

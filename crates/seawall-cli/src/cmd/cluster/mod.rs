@@ -1,46 +1,31 @@
 //! `seawall cluster`: writes and maintains the directory from which a cluster's hosts are installed.
-//!
-//! ```text
-//! DIR/               stays with the operator: the CA's key, the admin token, the list of hosts
-//! DIR/HOST/          is copied to that host: its configuration, certificates and secrets
-//! DIR/patroni/HOST/  is copied to that database host
-//! DIR/global/HOST/   is copied to that member of the global registry, with regions
-//! ```
+//! [`seawall_deploy`] generates its files.
 
 mod apply;
-mod authority;
 #[cfg(test)]
 mod catch_up_tests;
-mod database;
-mod directory;
 mod disk_report;
 mod gate;
-mod host;
 mod init;
 mod members;
-mod names;
-mod new_cluster;
-mod patroni;
-mod prometheus;
-mod regions;
 mod relay;
 mod renew;
 mod renewer;
 pub(crate) mod restore;
 mod rotate;
 mod switchover;
-mod yaml;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use seawall_net::random;
+use seawall_deploy::authority;
 
-pub(crate) use self::patroni::Api as PatroniApi;
 pub(crate) use self::rotate::ROLES_SCRIPT;
+use crate::config::Config;
 use crate::exit::Failure;
+use crate::up::System;
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
@@ -136,10 +121,12 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
     .map(|()| ExitCode::SUCCESS)
 }
 
-/// 256 random bits in hexadecimal, which needs no quoting in a URL, in YAML or in SQL.
-fn random_hex() -> Result<String, Failure> {
-    let bytes = random::bytes::<32>().map_err(|error| Failure::Failed(error.to_string()))?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+/// The ports on which a host with this configuration serves metrics.
+fn metrics_ports(config: &Config) -> Vec<u16> {
+    let mut systems = System::ALL.to_vec();
+    // A directory from before the operator leaves it on loopback.
+    systems.retain(|system| *system != System::Operator || config.origin.sets_operator);
+    systems.iter().map(|system| system.ops_addr(config).port()).collect()
 }
 
 /// Raft needs a majority, so an even number of voters tolerates no more failures than one voter fewer.

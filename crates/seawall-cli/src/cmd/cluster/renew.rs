@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use clap::Args;
+use seawall_deploy::authority::Authority;
+use seawall_deploy::directory::{self, Manifest, Staging};
+use seawall_deploy::{host, names, patroni, regions};
 
-use super::authority::Authority;
-use super::directory::{self, Manifest, Staging};
-use super::{Existing, Validity, host, names, patroni, regions};
+use super::{Existing, Validity};
 use crate::exit::Failure;
 
 #[derive(Args)]
@@ -69,5 +70,5 @@ pub(super) fn issue(dir: &Path, hosts: &[String], authority: &Authority) -> Resu
         let dir = staging.directory(&format!("{}/{host}", regions::GLOBAL_DIRECTORY))?;
         host::write_node_certificate(&dir, host, authority)?;
     }
-    staging.commit()
+    Ok(staging.commit()?)
 }

@@ -10,16 +10,14 @@ use std::time::Duration;
 
 use clap::Args;
 use rustix::process::{Pid, Signal, kill_process};
+use seawall_deploy::directory;
 use seawall_net::clock::SystemClock;
 use seawall_net::file::{Durability, Replacement, unique_temporary};
 use seawall_net::tls::renewal;
 use seawall_policy::Clock;
 
-use super::{directory, disk_report};
+use super::disk_report;
 use crate::exit::Failure;
-
-pub(super) const UNIT_NAME: &str = "seawall-renew.service";
-pub(super) const UNIT: &str = include_str!("seawall-renew.service");
 
 /// Longer than Patroni takes to reload, and well within a third of the shortest lifetime.
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use clap::Args;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderValue, Request, Response, StatusCode};
+use seawall_deploy::patroni::Api as PatroniApi;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::cmd::cluster::PatroniApi;
 use crate::cmd::http::{Address, HttpClient, Server, block_on};
 use crate::cmd::peers::success;
 use crate::cmd::terminal::{self, escape, print_line};

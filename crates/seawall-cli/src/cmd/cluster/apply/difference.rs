@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use seawall_deploy::yaml;
 use similar::{ChangeTag, TextDiff};
 use toml::{Table, Value};
 
 use super::role::UNIT_DIR;
-use crate::cmd::cluster::yaml;
 
 /// A value is hidden if its key contains one of these.
 const SECRET_KEYS: [&str; 11] =

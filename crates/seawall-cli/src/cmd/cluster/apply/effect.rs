@@ -1,9 +1,10 @@
 //! What a running unit needs for a changed file to take effect. Whatever is not known to reload, restarts.
 
+use seawall_deploy::authority::CA_CERTIFICATE;
+use seawall_deploy::{host, patroni};
+
 use super::difference::{Change, Line};
 use super::role::{CLOCK_MODULE, GATE_DROP_IN, Purpose, RESTART_DROP_IN, Role, UNIT_DIR, Unit};
-use crate::cmd::cluster::authority::CA_CERTIFICATE;
-use crate::cmd::cluster::{host, patroni};
 use crate::config::compare::reload_suffices;
 
 const RELOADED: [&str; 10] = [

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use seawall_deploy::directory::{self, Staging};
 use serde::{Deserialize, Serialize};
 
 use super::survey::NO_REVISION;
-use crate::cmd::cluster::directory::{self, Staging};
 use crate::exit::Failure;
 
 const FILE: &str = "applied.toml";
@@ -45,7 +45,7 @@ impl History {
             &staging.path().join(FILE),
             format!("# Written by `seawall cluster apply`.\n{text}"),
         )?;
-        staging.commit()
+        Ok(staging.commit()?)
     }
 }
 

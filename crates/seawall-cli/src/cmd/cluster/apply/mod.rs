@@ -28,6 +28,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use seawall_deploy::directory::{self, Manifest};
+use seawall_deploy::names;
 
 use self::binary::Binary;
 use self::history::History;
@@ -37,8 +39,7 @@ use self::role::Host;
 use self::rollout::Rollout;
 use self::ssh::{Ssh, on_each};
 use self::survey::Survey;
-use super::directory::{self, Manifest};
-use super::{Existing, names};
+use super::Existing;
 use crate::cmd::terminal::{escape, print_line};
 use crate::exit::Failure;
 

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use seawall_deploy::patroni;
+
 use super::binary::Binary;
 use super::difference::Change;
 use super::effect::{self, Action};
 use super::history::History;
 use super::role::{Host, Kind, Role, Server, Unit};
 use super::survey::{Record, Survey, digest};
-use crate::cmd::cluster::patroni;
 use crate::config::SHIPPED;
 
 pub(super) struct Plan<'a> {

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use seawall_deploy::directory::{self, Manifest, Staging};
+use seawall_deploy::{host, patroni, yaml};
 use seawall_operator::regions::topology::{self, Topology};
 use toml::Table;
 
@@ -12,8 +14,7 @@ use super::role::{
 };
 use super::settings::{self, Settings};
 use super::source;
-use crate::cmd::cluster::directory::{self, Manifest, Staging};
-use crate::cmd::cluster::{gate, host, members, patroni, yaml};
+use crate::cmd::cluster::{gate, members};
 use crate::config::{self, Config};
 use crate::exit::Failure;
 

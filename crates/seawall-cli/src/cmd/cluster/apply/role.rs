@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::cmd::cluster::{host, patroni, regions};
+use seawall_deploy::{host, patroni, regions};
 
 pub(super) const UNIT_DIR: &str = "/etc/systemd/system";
 /// Lets the unit write to the directories for backups and uploads.

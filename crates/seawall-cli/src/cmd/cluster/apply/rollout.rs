@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use seawall_deploy::host::TOKENS;
+
 use super::effect::Action;
 use super::plan::Step;
 use super::role::{Kind, UNIT_DIR};
 use super::ssh::{Script, Ssh, on_each};
 use super::survey::{self, Record};
 use super::{backups, patronictl, report};
-use crate::cmd::cluster::host::TOKENS;
 use crate::exit::Failure;
 
 /// How often a wait for health looks whether a unit has failed, which ends it.

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use seawall_deploy::directory;
 use toml::{Table, Value};
 
 use super::role::Files;
 use super::source;
-use crate::cmd::cluster::directory;
 use crate::config;
 use crate::exit::Failure;
 

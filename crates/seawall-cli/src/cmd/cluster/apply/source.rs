@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use seawall_deploy::directory;
+
 use super::role::Files;
-use crate::cmd::cluster::directory;
 use crate::exit::Failure;
 
 /// The host's shell holds a file in memory. A larger one, such as a database of locations, needs an absolute path.

@@ -49,7 +49,7 @@ pub(super) struct Ssh {
 impl Ssh {
     pub(super) fn new(dir: &Path) -> Result<Ssh, Failure> {
         let config = Some(dir.join(CONFIG)).filter(|file| file.exists());
-        let revision = crate::cmd::cluster::random_hex()?[..16].to_owned();
+        let revision = seawall_deploy::random_hex()?[..16].to_owned();
         Ok(Ssh { config, revision })
     }
 

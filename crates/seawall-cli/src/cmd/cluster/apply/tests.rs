@@ -152,7 +152,7 @@ fn archive_settings_reach_patroni() {
     for cluster in [Cluster::with_backups(), Cluster::new("--patroni a.test,b.test,c.test a.test")] {
         let host = cluster.with_edit(settings::FILE, "", settings);
         let text = str::from_utf8(&host.roles[1].files["/etc/patroni/config.yml"]).unwrap();
-        let get = |key| crate::cmd::cluster::yaml::get(text, key).unwrap();
+        let get = |key| seawall_deploy::yaml::get(text, key).unwrap();
         assert_eq!(get("postgresql.parameters.archive_timeout"), "5");
         assert!(get("postgresql.recovery_conf.restore_command").contains("pgbackrest.conf other %f"));
     }
@@ -167,7 +167,7 @@ fn an_archive_is_skipped_only_if_it_does_not_respond() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("results"), results).unwrap();
         let timeout = "timeout() { read -r next rest <results; echo $rest >results; return $next; }";
-        let script = format!("{timeout}\n{}", crate::cmd::cluster::patroni::ARCHIVE_GET);
+        let script = format!("{timeout}\n{}", seawall_deploy::patroni::ARCHIVE_GET);
         let mut shell = std::process::Command::new("sh");
         shell.current_dir(&dir).args(["-c", &script, "sh", "config", "stanza", "file", "destination"]);
         assert_eq!([(); 2].map(|()| shell.status().unwrap().code().unwrap()), expected, "{results}");

@@ -11,6 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, StatusCode};
 use seawall_cluster::registry::{KeyPath, KeyValue};
+use seawall_deploy::{directory, yaml};
 use seawall_net::clock::SystemClock;
 use seawall_net::endpoint::Endpoint;
 use seawall_net::host::chain;
@@ -23,7 +24,6 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::decide::{self, State, Verdict};
-use crate::cmd::cluster::{directory, yaml};
 use crate::cmd::http::bearer;
 use crate::exit::Failure;
 

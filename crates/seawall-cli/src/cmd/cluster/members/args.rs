@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use seawall_deploy::directory::ADMIN_TOKEN;
+use seawall_deploy::names;
 
 use super::membership::Membership;
 use super::registry::Registry;
-use crate::cmd::cluster::directory::ADMIN_TOKEN;
-use crate::cmd::cluster::{Existing, Validity, names};
+use crate::cmd::cluster::{Existing, Validity};
 use crate::exit::Failure;
 
 #[derive(Args)]

@@ -2,6 +2,10 @@
 
 use std::path::Path;
 
+use seawall_deploy::database::Databases;
+use seawall_deploy::directory::{self, Manifest};
+use seawall_deploy::regions::geodns;
+use seawall_deploy::{host, patroni, regions};
 use seawall_net::resolve::with_port;
 use seawall_operator::regions::topology::Region;
 use toml::{Table, Value};
@@ -9,10 +13,6 @@ use toml::{Table, Value};
 use super::document;
 use super::files::Change;
 use super::membership::{Membership, Role};
-use crate::cmd::cluster::database::Databases;
-use crate::cmd::cluster::directory::{self, Manifest};
-use crate::cmd::cluster::regions::geodns;
-use crate::cmd::cluster::{host, patroni, regions};
 use crate::config::Config;
 use crate::exit::Failure;
 
@@ -27,7 +27,9 @@ pub(super) fn read(file: &Path) -> Result<Table, Failure> {
 
 pub(super) fn create(change: &Change<'_>, role: Role, name: &str) -> Result<(), Failure> {
     let table = derive(change, role, name)?;
-    host::write_config(&change.staged(role, name)?, &table, name, &seeds(&change.new, role, name)).map(drop)
+    let dir = change.staged(role, name)?;
+    host::write_config(&dir, &table, name, &seeds(&change.new, role, name))?;
+    Config::load_for_other_host(&dir.join(host::CONFIG)).map(drop)
 }
 
 pub(super) fn update(change: &Change<'_>, role: Role, name: &str) -> Result<(), Failure> {
@@ -130,7 +132,7 @@ fn follow_regions(change: &Change<'_>, table: &mut Table, model: &str, name: &st
         }
         _ => {}
     }
-    geodns::follow(table, old, new, &change.new.manifest.domain)
+    Ok(geodns::follow(table, old, new, &change.new.manifest.domain)?)
 }
 
 fn use_own_redis(table: &mut Table, region: &Region, dir: &Path) -> Result<(), Failure> {
@@ -140,5 +142,5 @@ fn use_own_redis(table: &mut Table, region: &Region, dir: &Path) -> Result<(), F
     let mut redis = Databases::default();
     regions::add_redis(&mut redis, region).map_err(Failure::Internal)?;
     redis.files.iter().try_for_each(|(file, contents)| directory::write(&dir.join(file), contents))?;
-    redis.keys.into_iter().try_for_each(|(key, value)| host::set(table, key, value))
+    Ok(redis.keys.into_iter().try_for_each(|(key, value)| host::set(table, key, value))?)
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use seawall_deploy::{directory, host, patroni, regions, relay, yaml};
 use seawall_net::resolve::with_port;
 use seawall_operator::regions::topology::{Database, Topology};
 
@@ -9,7 +10,6 @@ use super::config;
 use super::files::Change;
 use super::membership::{Membership, Role};
 use crate::cmd::cluster::apply::settings;
-use crate::cmd::cluster::{directory, host, patroni, regions, relay, yaml};
 use crate::exit::Failure;
 
 const STANDBY_HOST: &str = "bootstrap.dcs.standby_cluster.host";
@@ -89,12 +89,12 @@ fn database_at(membership: &Membership, index: usize) -> Option<Database> {
 fn write_lists(change: &Change<'_>, name: &str) -> Result<(), Failure> {
     let dir = change.staged(Role::Database, name)?;
     if let Some(topology) = &change.new.topology {
-        return regions::write_lists(&dir, name, topology);
+        return Ok(regions::write_lists(&dir, name, topology)?);
     }
 
     let manifest = &change.new.manifest;
     change.write(Role::Database, name, patroni::MEMBERS, &(manifest.patroni.join("\n") + "\n"))?;
-    relay::write_files(&dir, name, &manifest.hosts, change.any_config()?.registry.listen.port())
+    Ok(relay::write_files(&dir, name, &manifest.hosts, change.any_config()?.registry.listen.port())?)
 }
 
 /// Turns the configuration of `model` into that of `name`.
@@ -117,7 +117,7 @@ fn with_identity(text: &str, model: &str, name: &str, token: &str) -> Result<Str
     let text = text
         .replacen(&format!("# Patroni on {model}."), &format!("# Patroni on {name}."), 1)
         .replace(&format!("seawall.standby_name: \"{model}\""), &format!("seawall.standby_name: \"{name}\""));
-    values.iter().try_fold(text, |text, (path, value)| yaml::set(&text, path, &format!("\"{value}\"")))
+    Ok(values.iter().try_fold(text, |text, (path, value)| yaml::set(&text, path, &format!("\"{value}\"")))?)
 }
 
 /// Gives a configuration the scope of `region`'s cluster, and the settings with which that is created or restored.
@@ -138,8 +138,8 @@ fn in_cluster(text: &str, database: &Database, region: &str) -> Result<String, F
     if cluster == home {
         Ok(text)
     } else if yaml::has(&text, STANDBY_HOST) {
-        yaml::set(&text, STANDBY_HOST, &format!("\"{}\"", home.host_list()))
+        Ok(yaml::set(&text, STANDBY_HOST, &format!("\"{}\"", home.host_list()))?)
     } else {
-        yaml::append(&text, "bootstrap.dcs", &regions::standby_settings(database))
+        Ok(yaml::append(&text, "bootstrap.dcs", &regions::standby_settings(database))?)
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use seawall_cluster::registry::Request;
+use seawall_deploy::{directory, host};
 use seawall_net::access::Token;
 use seawall_operator::regions::topology::Cluster;
 use seawall_registry::removed;
@@ -15,7 +16,7 @@ use super::membership::Role;
 use super::patroni_state::{self, PatroniState};
 use super::registry::{Registry, repeat_until};
 use super::tokens;
-use crate::cmd::cluster::{apply, directory, host};
+use crate::cmd::cluster::apply;
 use crate::cmd::http::encode_segment;
 use crate::exit::Failure;
 

@@ -6,12 +6,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use seawall_deploy::authority::Authority;
+use seawall_deploy::directory::{self, Staging};
+use seawall_deploy::{host, patroni, prometheus, random_hex, regions};
+
 use super::membership::{Membership, Role};
 use super::tokens::TokenChanges;
 use super::{config, database_files};
-use crate::cmd::cluster::authority::Authority;
-use crate::cmd::cluster::directory::{self, Staging};
-use crate::cmd::cluster::{host, patroni, prometheus, random_hex, regions};
+use crate::cmd::cluster::metrics_ports;
 use crate::config::Config;
 use crate::exit::Failure;
 
@@ -59,7 +61,7 @@ impl<'a> Change<'a> {
     }
 
     pub(super) fn staged(&self, role: Role, host: &str) -> Result<PathBuf, Failure> {
-        self.staging.directory(&role.directory(host))
+        Ok(self.staging.directory(&role.directory(host))?)
     }
 
     /// Stages a file, unless it has this text already.
@@ -67,7 +69,7 @@ impl<'a> Change<'a> {
         if fs::read_to_string(self.current(role, host).join(name)).is_ok_and(|current| current == text) {
             return Ok(());
         }
-        directory::write(&self.staged(role, host)?.join(name), text)
+        Ok(directory::write(&self.staged(role, host)?.join(name), text)?)
     }
 
     /// A configuration with the ports of Seawall's hosts.
@@ -83,8 +85,8 @@ impl<'a> Change<'a> {
             manifest.hosts.iter().try_for_each(|host| self.staged(Role::Seawall, host).map(drop))?;
             regions::write_copies(root, topology, manifest)?;
         }
-        prometheus::write(root, &manifest.hosts, &self.any_config()?, topology.as_ref())?;
-        manifest.write(root)
+        prometheus::write(root, &manifest.hosts, &metrics_ports(&self.any_config()?), topology.as_ref())?;
+        Ok(manifest.write(root)?)
     }
 
     pub(super) fn write_arrivals(&mut self, authority: &Authority) -> Result<(), Failure> {
@@ -143,7 +145,7 @@ impl<'a> Change<'a> {
         match role {
             Role::Seawall => {
                 self.tokens.new.push(host::write_own_token(&dir, name, manifest.regions)?);
-                host::write_certificates(&dir, name, &manifest.domain, authority)
+                Ok(host::write_certificates(&dir, name, &manifest.domain, authority)?)
             }
             Role::Database => {
                 let (secret, token) = patroni::new_token(name, manifest.regions)?;
@@ -152,7 +154,7 @@ impl<'a> Change<'a> {
                 database_files::create(self, name, &secret)?;
                 self.copy_other_files(role, name)
             }
-            Role::Global => host::write_node_certificate(&dir, name, authority),
+            Role::Global => Ok(host::write_node_certificate(&dir, name, authority)?),
         }
     }
 

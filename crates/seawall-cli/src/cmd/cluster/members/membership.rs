@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use seawall_deploy::directory::Manifest;
+use seawall_deploy::{names, patroni, regions};
 use seawall_operator::regions::topology::{Cluster, Dcs, Member, NameServer, Region, Topology};
 
-use crate::cmd::cluster::directory::Manifest;
-use crate::cmd::cluster::{names, patroni, regions};
 use crate::exit::Failure;
 
 /// A cluster without regions counts as one region with an empty name.

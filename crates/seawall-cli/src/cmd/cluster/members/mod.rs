@@ -19,14 +19,15 @@ mod tokens;
 
 use std::path::Path;
 
+use seawall_deploy::authority::Authority;
+use seawall_deploy::{directory, prometheus, regions};
 use seawall_registry::removed;
 
 pub(super) use self::args::{AddArgs, AddRegionArgs, RemoveArgs, ReplaceArgs};
 use self::files::Change;
 use self::membership::{Membership, Role};
 use self::registry::Registry;
-use super::authority::Authority;
-use super::{Validity, directory, prometheus, regions};
+use super::Validity;
 use crate::exit::Failure;
 
 pub(super) fn add(args: &AddArgs) -> Result<(), Failure> {

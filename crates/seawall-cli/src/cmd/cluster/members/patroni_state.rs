@@ -1,12 +1,12 @@
 //! Prepares a running Patroni cluster for a change of members, through its keys in the registry.
 
 use seawall_cluster::registry::{KeyPath, KeyValue};
+use seawall_deploy::regions;
 use seawall_operator::regions::topology::Cluster;
 use serde_json::{Value, json};
 
 use super::membership::Membership;
 use super::registry::{Registry, repeat_until};
-use crate::cmd::cluster::regions;
 use crate::cmd::cluster::switchover::{self, Member, Patroni, Role};
 use crate::exit::Failure;
 

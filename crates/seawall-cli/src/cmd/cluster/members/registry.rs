@@ -10,6 +10,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode};
 use seawall_cluster::registry::{KeyPath, KeyValue, Request};
 use seawall_cluster::tokens::PREFIX;
+use seawall_deploy::directory::Manifest;
 use seawall_net::access::Token;
 use seawall_net::clock::SystemClock;
 use seawall_net::resolve::with_port;
@@ -19,7 +20,6 @@ use serde_json::Value;
 
 use super::config;
 use super::membership::{Membership, Role};
-use crate::cmd::cluster::directory::Manifest;
 use crate::cmd::http::bearer_from_file;
 use crate::cmd::peers::{self, PeerClient};
 use crate::config::Config;

@@ -3,11 +3,12 @@
 use std::fs;
 
 use clap::Parser;
+use seawall_deploy::{host, patroni, yaml};
 use seawall_net::access::{Token, TokenFile, Tokens};
 use tempfile::TempDir;
 
 use super::*;
-use crate::cmd::cluster::{host, init, patroni, yaml};
+use crate::cmd::cluster::init;
 
 const PLAIN: &str = "--patroni 192.0.2.1,192.0.2.2,192.0.2.11 192.0.2.1 192.0.2.2 192.0.2.3";
 const REGIONS: &str = r#"

@@ -1,8 +1,7 @@
 //! What a change of members does to the hosts' `tokens.jsonl`.
 
+use seawall_deploy::{host, patroni};
 use seawall_net::access::Token;
-
-use crate::cmd::cluster::{host, patroni};
 
 #[derive(Default)]
 pub(super) struct TokenChanges {

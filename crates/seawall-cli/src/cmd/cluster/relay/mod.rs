@@ -3,7 +3,6 @@
 //! It copies bytes, so TLS and the token pass from Patroni to the registry, and the relay holds no secret. Every
 //! server's certificate is valid for 127.0.0.1. It is a process of its own, because it must outlast this host's Seawall.
 
-mod files;
 mod probe;
 
 use std::net::SocketAddr;
@@ -13,6 +12,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use seawall_deploy::relay::ADDRESS;
 use seawall_net::transport::detect_silence;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -20,13 +20,10 @@ use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-pub(super) use self::files::{adopt, write_files};
 use self::probe::Prober;
 use crate::config::Log;
 use crate::exit::Failure;
 
-/// Also in `patroni.yml`.
-const ADDRESS: &str = "127.0.0.1:8520";
 /// Patroni gives a request 2 s, which must cover a second server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Each takes two of a service's 1,024 descriptors. One Patroni opens up to 10.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{Request, Uri};
+use seawall_deploy::directory;
 use seawall_net::clock::SystemClock;
 use seawall_net::endpoint::Endpoint;
 use seawall_net::host::chain;
@@ -18,7 +19,6 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::{RelayArgs, Usable};
-use crate::cmd::cluster::directory;
 use crate::exit::Failure;
 
 /// With the timeout, a silent server is left within 2 s: a third of Patroni's `retry_timeout`.

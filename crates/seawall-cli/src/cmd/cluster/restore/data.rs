@@ -10,6 +10,7 @@ use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use seawall_backup::catalog::{Plan, Target};
 use seawall_backup::{Error, Repository};
+use seawall_deploy::{directory, host, patroni};
 use seawall_net::clock::SystemClock;
 use seawall_operator::regions::topology::PATRONI_NAMESPACE;
 use seawall_policy::Clock;
@@ -21,7 +22,6 @@ use super::destination::Destination;
 use super::roles::{Role, host_of};
 use super::{RestoreArgs, failed, say};
 use crate::cmd::backup::restore::{Request, into_empty};
-use crate::cmd::cluster::{directory, host, patroni};
 use crate::config::Config;
 use crate::exit::Failure;
 
@@ -106,7 +106,7 @@ impl<'a> DataPart<'a> {
 
     fn rebuild(&self, staging: &Path) -> Result<(), Failure> {
         if self.starts_empty {
-            return directory::create(staging);
+            return Ok(directory::create(staging)?);
         }
 
         let problems = into_empty(self.config, &self.request, staging)?.finished.problems;

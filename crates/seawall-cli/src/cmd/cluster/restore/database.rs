@@ -10,7 +10,7 @@ use super::roles::{Role, Roles};
 use super::{RestoreArgs, failed, original, say};
 use crate::cmd::backup::postgres::{open, with_spinner};
 use crate::cmd::backup::revocations;
-use crate::cmd::store::SETS;
+use crate::config::sharded::{CREDENTIALS, SETS};
 use crate::exit::Failure;
 
 pub(super) struct DatabasePart {
@@ -31,7 +31,7 @@ impl DatabasePart {
         // On a standby too, which proves that it will be able to read the repository.
         let mut backups = open(&role.config)?.along(args.timeline);
         if !args.undo_revocations {
-            backups = backups.keeping_revocations(revocations::CREDENTIALS);
+            backups = backups.keeping_revocations(&CREDENTIALS);
         }
         let base = backups.base_of(&target).map_err(failed)?;
 

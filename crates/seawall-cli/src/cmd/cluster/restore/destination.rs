@@ -53,7 +53,7 @@ impl Destination {
 
     /// Keeps another run out of the directory, which must exist, until the result is dropped.
     pub(super) fn lock(&self) -> Result<File, Failure> {
-        crate::cmd::cluster::directory::lock(&self.dir)
+        Ok(seawall_deploy::directory::lock(&self.dir)?)
     }
 
     pub(super) fn staging(&self) -> PathBuf {

@@ -14,6 +14,7 @@ mod steps;
 use std::path::PathBuf;
 
 use clap::Args;
+use seawall_deploy::names;
 use seawall_net::host::chain;
 use seawall_policy::Wall;
 
@@ -21,7 +22,6 @@ use self::data::DataPart;
 use self::database::DatabasePart;
 pub(crate) use self::destination::RECEIPT;
 use self::roles::Roles;
-use super::names;
 use crate::cmd::terminal::{escape, print_line};
 use crate::exit::Failure;
 

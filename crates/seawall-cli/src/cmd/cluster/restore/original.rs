@@ -6,12 +6,12 @@
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
+use seawall_deploy::patroni;
 use seawall_net::resolve::with_port;
 use seawall_store::installation::{Installation, InstallationError};
 
 use super::failed;
 use super::roles::Roles;
-use crate::cmd::cluster::patroni;
 use crate::config;
 use crate::exit::Failure;
 

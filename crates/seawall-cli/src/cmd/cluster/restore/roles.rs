@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use seawall_deploy::{directory, host, patroni};
 use seawall_net::access::Token;
 
 use super::RestoreArgs;
-use crate::cmd::cluster::{directory, host, patroni};
 use crate::config::{self, Config};
 use crate::exit::Failure;
 

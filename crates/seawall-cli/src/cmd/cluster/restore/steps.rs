@@ -2,6 +2,7 @@
 
 use super::RestoreArgs;
 use super::roles::Roles;
+use crate::up::uploads;
 
 pub(super) fn next(roles: &Roles, args: &RestoreArgs) -> Vec<String> {
     let mut lines = vec![String::new(), "This host is ready. Next:".to_owned()];
@@ -44,7 +45,7 @@ pub(super) fn next(roles: &Roles, args: &RestoreArgs) -> Vec<String> {
 
     if let Some(role) = &roles.seawall {
         let file = role.file.display();
-        if !role.config.chat.files.url.is_empty() || !role.config.feed.files.url.is_empty() {
+        if uploads::stores(&role.config, &args.data).iter().any(|store| store.is_shared) {
             add(
                 "If the file store was lost too, run on one host, as Seawall's user:",
                 &[format!("seawall files restore --config {file} --data {}", args.data.display())],

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
+use seawall_deploy::authority::{Authority, CA_CERTIFICATE, CA_KEY, Root};
+use seawall_deploy::{directory, host};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{self, Layout};
 use super::state::{Pair, Phase};
 use super::step::{Request, Step};
 use super::{Change, Steps, database};
-use crate::cmd::cluster::authority::{Authority, CA_CERTIFICATE, CA_KEY, Root};
-use crate::cmd::cluster::{directory, host, renew};
+use crate::cmd::cluster::renew;
 use crate::exit::Failure;
 
 /// The new CA with its key, from which the user can sign agents' certificates during the pause.

@@ -5,6 +5,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use seawall_deploy::authority::CA_CERTIFICATE;
+use seawall_deploy::{patroni, random_hex, yaml};
 use seawall_net::key_ring::KeyRing;
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +14,6 @@ use super::layout::{self, Layout, Server};
 use super::state::{Pair, Phase};
 use super::step::{Login, Request, Step};
 use super::{Change, Steps, keys};
-use crate::cmd::cluster::authority::CA_CERTIFICATE;
-use crate::cmd::cluster::{patroni, random_hex, yaml};
 use crate::exit::Failure;
 
 /// Beside Patroni's configuration: sets the roles as the hosts' files expect them. A restore runs it too.

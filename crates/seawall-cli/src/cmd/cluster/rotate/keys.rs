@@ -1,5 +1,6 @@
 //! Replaces the Raft key of each registry cluster, and the key of the balancers' session tickets.
 
+use seawall_deploy::random_hex;
 use seawall_net::key_ring::{ALSO, KeyRing};
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +8,6 @@ use super::layout::{HostDir, Layout};
 use super::state::{Pair, Phase};
 use super::step::Step;
 use super::{Change, Steps};
-use crate::cmd::cluster::random_hex;
 use crate::exit::Failure;
 
 const RAFT_KEY: &str = "raft.key";

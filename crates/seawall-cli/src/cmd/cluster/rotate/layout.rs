@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use seawall_deploy::directory::{self, Manifest, Staging};
+use seawall_deploy::regions::GLOBAL_DIRECTORY;
+use seawall_deploy::{host, patroni, yaml};
 use seawall_net::resolve::with_port;
 
 use super::step::Psql;
-use crate::cmd::cluster::directory::{self, Manifest, Staging};
-use crate::cmd::cluster::regions::GLOBAL_DIRECTORY;
-use crate::cmd::cluster::{host, patroni, yaml};
 use crate::config::Config;
 use crate::exit::Failure;
 
@@ -81,7 +81,7 @@ impl HostDir {
     }
 
     pub(super) fn read(&self, name: &str) -> Result<String, Failure> {
-        directory::read(&self.dir.join(name))
+        Ok(directory::read(&self.dir.join(name))?)
     }
 
     pub(super) fn write(&self, name: &str, contents: &str) -> Result<(), Failure> {
@@ -131,5 +131,5 @@ pub(super) fn replace(dir: &Path, name: &str, contents: &str) -> Result<(), Fail
         fs::set_permissions(&staged, old.permissions())
             .map_err(|error| Failure::cannot_write(&staged, error))?;
     }
-    staging.commit()
+    Ok(staging.commit()?)
 }

@@ -19,13 +19,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use seawall_deploy::authority::CA_CERTIFICATE;
+use seawall_deploy::directory::{self, ADMIN_TOKEN, METRICS_TOKEN};
 
 pub(crate) use self::database::ROLES_SCRIPT;
 use self::layout::Layout;
 use self::state::{Phase, Rotation, Secrets};
 use self::step::Step;
-use super::authority::CA_CERTIFICATE;
-use super::directory::{self, ADMIN_TOKEN, METRICS_TOKEN};
 use super::{Existing, Validity, apply};
 use crate::exit::Failure;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use std::{fmt, fs};
 
 use clap::ValueEnum;
+use seawall_deploy::directory;
 use serde::{Deserialize, Serialize};
 
 use super::Change;
@@ -13,7 +14,6 @@ use super::database::DatabaseChange;
 use super::keys::KeyChange;
 use super::layout::{self, Layout};
 use super::tokens::TokenChange;
-use crate::cmd::cluster::directory;
 use crate::exit::Failure;
 
 /// No host can have this name.

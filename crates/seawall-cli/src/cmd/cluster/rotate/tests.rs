@@ -4,6 +4,7 @@ use std::fs;
 use std::sync::Arc;
 
 use clap::Parser;
+use seawall_deploy::authority::DAY;
 use seawall_net::access::{TokenFile, Tokens};
 use seawall_net::clock::SystemClock;
 use seawall_net::key_ring::KeyRing;
@@ -11,7 +12,6 @@ use seawall_net::tls::{NodeFiles, NodeTls, PEER_NAME};
 use tempfile::TempDir;
 
 use super::*;
-use crate::cmd::cluster::authority::DAY;
 use crate::cmd::cluster::init::{self, InitArgs};
 
 const REGIONS: &str = r#"region = [

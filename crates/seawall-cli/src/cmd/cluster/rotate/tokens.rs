@@ -4,6 +4,9 @@
 //! registry reaches processes that `cluster apply` does not manage.
 
 use seawall_cluster::registry::KeyPath;
+use seawall_deploy::authority::CA_CERTIFICATE;
+use seawall_deploy::regions::FEDERATION_TOKEN;
+use seawall_deploy::{directory, host, patroni};
 use seawall_net::access::{Token, TokenFile};
 use seawall_operator::regions::topology::PATRONI_NAMESPACE;
 use serde::{Deserialize, Serialize};
@@ -12,10 +15,8 @@ use super::layout::{HostDir, Layout};
 use super::state::{Pair, Phase};
 use super::step::{Request, Step};
 use super::{Change, Steps};
-use crate::cmd::cluster::authority::CA_CERTIFICATE;
+use crate::cmd::cluster::apply;
 use crate::cmd::cluster::members::registry::Registry;
-use crate::cmd::cluster::regions::FEDERATION_TOKEN;
-use crate::cmd::cluster::{apply, directory, host, patroni};
 use crate::exit::Failure;
 
 /// The token of the global registry's members, which no region accepts.

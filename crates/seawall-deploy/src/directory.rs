@@ -9,35 +9,35 @@ use seawall_operator::regions::topology::{self, Topology};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::names;
-use crate::exit::Failure;
+use crate::error::Error;
+use crate::names;
 
-pub(super) const ADMIN_TOKEN: &str = "admin.token";
-pub(super) const METRICS_TOKEN: &str = "metrics.token";
+pub const ADMIN_TOKEN: &str = "admin.token";
+pub const METRICS_TOKEN: &str = "metrics.token";
 const MANIFEST: &str = "cluster.toml";
 const STAGING_PREFIX: &str = ".new-";
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Manifest {
-    pub(super) domain: String,
+pub struct Manifest {
+    pub domain: String,
     /// Not empty.
-    pub(super) hosts: Vec<String>,
+    pub hosts: Vec<String>,
     /// The database hosts, if Patroni runs the database.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) patroni: Vec<String>,
+    pub patroni: Vec<String>,
     /// Whether `regions.toml` divides the hosts into regions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) regions: bool,
+    pub regions: bool,
     /// The hosts that were removed and not added again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) removed: Vec<String>,
+    pub removed: Vec<String>,
 }
 
 impl Manifest {
-    pub(super) fn read(dir: &Path) -> Result<Manifest, Failure> {
+    pub fn read(dir: &Path) -> Result<Manifest, Error> {
         let file = dir.join(MANIFEST);
-        let invalid = |error: &str| Failure::cannot_read(&file, error);
+        let invalid = |error: &str| Error::cannot_read(&file, error);
         let text = fs::read_to_string(&file).map_err(|error| {
             invalid(&format!("{error}; pass the directory that `seawall cluster init` wrote as --dir"))
         })?;
@@ -57,12 +57,12 @@ impl Manifest {
     }
 
     /// The regions of the cluster in `dir`, if it has any.
-    pub(super) fn topology(&self, dir: &Path) -> Result<Option<Topology>, Failure> {
-        self.regions.then(|| Topology::read(&dir.join(topology::FILE))).transpose().map_err(Failure::Config)
+    pub fn topology(&self, dir: &Path) -> Result<Option<Topology>, Error> {
+        self.regions.then(|| Topology::read(&dir.join(topology::FILE))).transpose().map_err(Error::Config)
     }
 
-    pub(super) fn write(&self, dir: &Path) -> Result<(), Failure> {
-        let text = toml::to_string(self).map_err(Failure::internal)?;
+    pub fn write(&self, dir: &Path) -> Result<(), Error> {
+        let text = toml::to_string(self).map_err(Error::internal)?;
         write(
             &dir.join(MANIFEST),
             format!("# Change it with `seawall cluster add`, `remove` and `replace`.\n{text}"),
@@ -71,11 +71,11 @@ impl Manifest {
 }
 
 /// Keeps other `seawall cluster` commands out of `dir` until the result is dropped.
-pub(super) fn lock(dir: &Path) -> Result<File, Failure> {
-    let handle = File::open(dir).map_err(|error| Failure::cannot_read(dir, error))?;
+pub fn lock(dir: &Path) -> Result<File, Error> {
+    let handle = File::open(dir).map_err(|error| Error::cannot_read(dir, error))?;
     match handle.try_lock() {
         Err(fs::TryLockError::WouldBlock) => {
-            Err(Failure::Failed(format!("another `seawall cluster` command is using {}", dir.display())))
+            Err(Error::Failed(format!("another `seawall cluster` command is using {}", dir.display())))
         }
         Ok(()) if dir.join(MANIFEST).exists() => {
             remove_abandoned(dir);
@@ -97,31 +97,31 @@ fn remove_abandoned(dir: &Path) {
 }
 
 /// Files that take their place in a directory only once all of them are written and checked.
-pub(super) struct Staging {
+pub struct Staging {
     temporary: TempDir,
     target: PathBuf,
 }
 
 impl Staging {
-    pub(super) fn new(target: &Path) -> Result<Staging, Failure> {
+    pub fn new(target: &Path) -> Result<Staging, Error> {
         let temporary = tempfile::Builder::new().prefix(STAGING_PREFIX).tempdir_in(target);
-        let temporary = temporary.map_err(|error| Failure::cannot_write(target, error))?;
+        let temporary = temporary.map_err(|error| Error::cannot_write(target, error))?;
         Ok(Staging { temporary, target: target.to_owned() })
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         self.temporary.path()
     }
 
     /// Creates a subdirectory.
-    pub(super) fn directory(&self, name: &str) -> Result<PathBuf, Failure> {
+    pub fn directory(&self, name: &str) -> Result<PathBuf, Error> {
         let dir = self.path().join(name);
         create(&dir).map(|()| dir)
     }
 
     /// Moves the files into place. Each replaces its predecessor atomically, because a process may be watching it.
-    pub(super) fn commit(self) -> Result<(), Failure> {
-        merge(self.path(), &self.target).map_err(|error| Failure::cannot_write(&self.target, error))
+    pub fn commit(self) -> Result<(), Error> {
+        merge(self.path(), &self.target).map_err(|error| Error::cannot_write(&self.target, error))
     }
 }
 
@@ -138,30 +138,26 @@ fn merge(from: &Path, to: &Path) -> std::io::Result<()> {
 }
 
 /// Creates a directory that only its owner can enter.
-pub(super) fn create(dir: &Path) -> Result<(), Failure> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
-        .map_err(|error| Failure::cannot_write(dir, error))
+pub fn create(dir: &Path) -> Result<(), Error> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| Error::cannot_write(dir, error))
 }
 
 /// Creates a file that only its owner can read.
-pub(super) fn write(file: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
+pub fn write(file: &Path, contents: impl AsRef<[u8]>) -> Result<(), Error> {
     write_with_mode(file, contents.as_ref(), 0o600)
 }
 
 /// Creates a file that holds no secret and is copied to where other users read it.
-pub(super) fn write_public(file: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
+pub fn write_public(file: &Path, contents: impl AsRef<[u8]>) -> Result<(), Error> {
     write_with_mode(file, contents.as_ref(), 0o644)
 }
 
-fn write_with_mode(file: &Path, contents: &[u8], mode: u32) -> Result<(), Failure> {
+fn write_with_mode(file: &Path, contents: &[u8], mode: u32) -> Result<(), Error> {
     let created = OpenOptions::new().write(true).create_new(true).mode(mode).open(file);
     let written = created.and_then(|mut handle| handle.write_all(contents).and_then(|()| handle.sync_all()));
-    written.map_err(|error| Failure::cannot_write(file, error))
+    written.map_err(|error| Error::cannot_write(file, error))
 }
 
-pub(super) fn read(file: &Path) -> Result<String, Failure> {
-    crate::input::read_to_string(file).map_err(|error| Failure::cannot_read(file, error))
+pub fn read(file: &Path) -> Result<String, Error> {
+    seawall_input::read_to_string(file).map_err(|error| Error::cannot_read(file, error))
 }

@@ -8,12 +8,12 @@ use seawall_net::resolve::with_port;
 use seawall_operator::regions::topology::{BALANCER_PORT, DNS_TTL, Region, Topology};
 use toml::{Table, Value};
 
-use crate::cmd::cluster::{host, names};
-use crate::exit::Failure;
+use crate::error::Error;
+use crate::{host, names};
 
-pub(in crate::cmd::cluster) const DELEGATION: &str = "delegation.zone";
+pub const DELEGATION: &str = "delegation.zone";
 
-pub(in crate::cmd::cluster) fn is_name_server(topology: &Topology, host: &str) -> bool {
+pub fn is_name_server(topology: &Topology, host: &str) -> bool {
     topology.name_servers().iter().any(|server| server.host == host)
 }
 
@@ -21,7 +21,7 @@ fn pool_name(region: &Region) -> String {
     format!("region-{}", region.name)
 }
 
-pub(super) fn add(config: &mut Table, topology: &Topology, domain: &str) -> Result<(), Failure> {
+pub(super) fn add(config: &mut Table, topology: &Topology, domain: &str) -> Result<(), Error> {
     let mut regions = Vec::new();
     for region in &topology.regions {
         let backends: Vec<_> = region.hosts.iter().map(|host| with_port(host, BALANCER_PORT)).collect();
@@ -66,17 +66,13 @@ fn pool_key(region: &Region) -> String {
     format!("balancer.pool.{}", pool_name(region))
 }
 
-pub(in crate::cmd::cluster) fn remove(config: &mut Table, topology: &Topology) -> Result<(), Failure> {
+pub fn remove(config: &mut Table, topology: &Topology) -> Result<(), Error> {
     keys(topology).for_each(|key| drop(host::unset(config, &key)));
     host::set(config, "exposure.insecure", false)
 }
 
 /// Makes a host a name server like the one whose configuration is `from`.
-pub(in crate::cmd::cluster) fn copy(
-    mut from: Table,
-    to: &mut Table,
-    topology: &Topology,
-) -> Result<(), Failure> {
+pub fn copy(mut from: Table, to: &mut Table, topology: &Topology) -> Result<(), Error> {
     for key in keys(topology).chain(["exposure.insecure".to_owned()]) {
         if let Some(value) = host::unset(&mut from, &key) {
             host::set(to, &key, value)?;
@@ -86,12 +82,7 @@ pub(in crate::cmd::cluster) fn copy(
 }
 
 /// Adapts a name server to new hosts and regions. The operator's changes stay, such as another port for the balancers.
-pub(in crate::cmd::cluster) fn follow(
-    config: &mut Table,
-    old: &Topology,
-    new: &Topology,
-    domain: &str,
-) -> Result<(), Failure> {
+pub fn follow(config: &mut Table, old: &Topology, new: &Topology, domain: &str) -> Result<(), Error> {
     let Some(pool) = host::get_mut(config, &pool_key(&old.regions[0])).cloned() else { return Ok(()) };
     let first = pool.get("backends").and_then(|backends| backends.get(0)?.as_str());
     let port = first.and_then(|address| address.rsplit(':').next()?.parse().ok()).unwrap_or(BALANCER_PORT);

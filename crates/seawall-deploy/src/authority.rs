@@ -15,33 +15,33 @@ use seawall_net::tls::renewal::{BACKDATED, ISSUER_KEY_LABEL, ISSUER_NAME, leaf_p
 use seawall_policy::{Clock, Wall};
 use serde::{Deserialize, Serialize};
 
-use super::directory;
-use crate::exit::Failure;
+use crate::directory;
+use crate::error::Error;
 
-pub(super) const CA_CERTIFICATE: &str = "ca.pem";
-pub(super) const CA_KEY: &str = "ca.key";
+pub const CA_CERTIFICATE: &str = "ca.pem";
+pub const CA_KEY: &str = "ca.key";
 
-pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+pub const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const CA_DAYS: u32 = 3650;
 
 /// A CA's certificate and key, in PEM.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Root {
-    pub(super) certificate: String,
-    pub(super) key: String,
+pub struct Root {
+    pub certificate: String,
+    pub key: String,
 }
 
 impl Root {
-    pub(super) fn generate() -> Result<Root, Failure> {
+    pub fn generate() -> Result<Root, Error> {
         let key = new_key()?;
         let mut params = root_params(&key);
         set_validity(&mut params, now(), now() + DAY * CA_DAYS);
-        let certificate = params.self_signed(&key).map_err(Failure::internal)?.pem();
+        let certificate = params.self_signed(&key).map_err(Error::internal)?.pem();
         Ok(Root { certificate, key: key.serialize_pem() })
     }
 }
 
-pub(super) struct Authority {
+pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: String,
     /// Times since the Unix epoch.
@@ -52,32 +52,32 @@ pub(super) struct Authority {
 
 impl Authority {
     /// Creates a CA in `dir`, whose certificates are valid for `lifetime`.
-    pub(super) fn create(dir: &Path, lifetime: Duration) -> Result<Authority, Failure> {
+    pub fn create(dir: &Path, lifetime: Duration) -> Result<Authority, Error> {
         let root = Root::generate()?;
         directory::write_public(&dir.join(CA_CERTIFICATE), &root.certificate)?;
         directory::write(&dir.join(CA_KEY), &root.key)?;
         Authority::new(&root, lifetime)
     }
 
-    pub(super) fn open(dir: &Path, lifetime: Duration) -> Result<Authority, Failure> {
+    pub fn open(dir: &Path, lifetime: Duration) -> Result<Authority, Error> {
         let certificate_file = dir.join(CA_CERTIFICATE);
         let key_file = dir.join(CA_KEY);
         // Its errors name the files.
-        Certificate::load(&certificate_file, &key_file).map_err(|e| Failure::Failed(e.to_string()))?;
+        Certificate::load(&certificate_file, &key_file).map_err(|e| Error::Failed(e.to_string()))?;
 
         let root =
             Root { certificate: directory::read(&certificate_file)?, key: directory::read(&key_file)? };
         Authority::new(&root, lifetime)
     }
 
-    pub(super) fn new(root: &Root, lifetime: Duration) -> Result<Authority, Failure> {
+    pub fn new(root: &Root, lifetime: Duration) -> Result<Authority, Error> {
         let loaded = Certificate::from_pem(root.certificate.as_bytes(), root.key.as_bytes());
-        let end = loaded.map_err(|error| Failure::Failed(error.to_string()))?.not_after();
-        let key = KeyPair::from_pem(&root.key).map_err(|e| Failure::cannot_read(Path::new(CA_KEY), e))?;
+        let end = loaded.map_err(|error| Error::Failed(error.to_string()))?.not_after();
+        let key = KeyPair::from_pem(&root.key).map_err(|e| Error::cannot_read(Path::new(CA_KEY), e))?;
 
         let now = now();
         if now + lifetime > since_epoch(end) {
-            return Err(Failure::Failed(format!(
+            return Err(Error::Failed(format!(
                 "the CA expires at {end}, before the certificates would; run `seawall cluster rotate ca`, or pass \
                  fewer --days"
             )));
@@ -92,12 +92,12 @@ impl Authority {
     }
 
     /// The CA's certificate, in PEM.
-    pub(super) fn certificate(&self) -> &str {
+    pub fn certificate(&self) -> &str {
         &self.certificate
     }
 
     /// Whether its certificates renew themselves. A CA of release 0.2.0 may not sign issuers.
-    pub(super) fn allows_renewal(&self) -> bool {
+    pub fn allows_renewal(&self) -> bool {
         let path_length = || {
             let (_, pem) = x509_parser::pem::parse_x509_pem(self.certificate.as_bytes()).ok()?;
             pem.parse_x509().ok()?.basic_constraints().ok()??.value.path_len_constraint
@@ -106,21 +106,21 @@ impl Authority {
     }
 
     /// When the certificates that it issues can no longer be used or renewed.
-    pub(super) fn expiry_date(&self) -> String {
+    pub fn expiry_date(&self) -> String {
         let end = if self.allows_renewal() { self.own_expiry } else { self.expiry };
         (date_time_ymd(1970, 1, 1) + end).date().to_string()
     }
 
     /// Returns a certificate, an issuer that can renew it, and their keys as one PEM text, so that all are replaced
     /// at once.
-    pub(super) fn issue(
+    pub fn issue(
         &self,
         common_name: &str,
         names: Vec<String>,
         usages: &[ExtendedKeyUsagePurpose],
-    ) -> Result<String, Failure> {
+    ) -> Result<String, Error> {
         let constraints = only(&names);
-        let mut leaf = leaf_params(common_name, names, usages.to_vec()).map_err(Failure::internal)?;
+        let mut leaf = leaf_params(common_name, names, usages.to_vec()).map_err(Error::internal)?;
         set_validity(&mut leaf, self.now, self.expiry);
         let key = new_key()?;
         if !self.allows_renewal() {
@@ -163,12 +163,12 @@ fn only(names: &[String]) -> NameConstraints {
     NameConstraints { permitted_subtrees, excluded_subtrees }
 }
 
-fn new_key() -> Result<KeyPair, Failure> {
-    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Failure::internal)
+fn new_key() -> Result<KeyPair, Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Error::internal)
 }
 
-fn sign(params: &CertificateParams, key: &KeyPair, issuer: &Issuer<'_, KeyPair>) -> Result<String, Failure> {
-    params.signed_by(key, issuer).map(|certificate| certificate.pem()).map_err(Failure::internal)
+fn sign(params: &CertificateParams, key: &KeyPair, issuer: &Issuer<'_, KeyPair>) -> Result<String, Error> {
+    params.signed_by(key, issuer).map(|certificate| certificate.pem()).map_err(Error::internal)
 }
 
 fn root_params(key: &KeyPair) -> CertificateParams {

@@ -1,9 +1,9 @@
 //! A cluster of several regions, from `regions.toml`.
 
-pub(super) mod geodns;
+pub mod geodns;
 mod global;
 mod patroni;
-mod steps;
+mod warnings;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,24 +12,23 @@ use seawall_net::access::Network;
 use seawall_operator::regions::topology::{self, Dcs, OnLag, Region, Topology};
 use toml::{Table, Value};
 
-pub(super) use self::global::DIRECTORY as GLOBAL_DIRECTORY;
-pub(super) use self::patroni::{standby_settings, synchronous_settings, write_lists};
-pub(super) use self::steps::{print_next_steps, warnings};
-use super::database::Databases;
-use super::directory::{self, Manifest};
-use super::new_cluster::NewCluster;
-use super::{host, names};
-use crate::config::Config;
-use crate::exit::Failure;
+pub use self::global::DIRECTORY as GLOBAL_DIRECTORY;
+pub use self::patroni::{standby_settings, synchronous_settings, write_lists};
+pub use self::warnings::warnings;
+use crate::database::Databases;
+use crate::directory::{self, Manifest};
+use crate::error::Error;
+use crate::new_cluster::NewCluster;
+use crate::{host, names};
 
-pub(super) const FEDERATION_TOKEN: &str = "federation.token";
+pub const FEDERATION_TOKEN: &str = "federation.token";
 /// Each system starts with as many shards as the shares need, and every shard costs each process memory and polling.
 const SHARDS_MAX: u32 = 64;
 
-pub(super) fn read(file: &Path, domain: &str) -> Result<Topology, Failure> {
+pub fn read(file: &Path, domain: &str) -> Result<Topology, Error> {
     let text = directory::read(file)?;
     let located = |problems: Vec<String>| {
-        Failure::Config(problems.iter().map(|text| format!("{}: {text}", file.display())).collect())
+        Error::Config(problems.iter().map(|text| format!("{}: {text}", file.display())).collect())
     };
     let topology = Topology::parse(&text).map_err(located)?;
     let problems = problems(&topology, domain);
@@ -37,14 +36,14 @@ pub(super) fn read(file: &Path, domain: &str) -> Result<Topology, Failure> {
 }
 
 /// Reads a file that holds one `[[region]]` and nothing else.
-pub(super) fn read_one(file: &Path) -> Result<Region, Failure> {
+pub fn read_one(file: &Path) -> Result<Region, Error> {
     #[derive(serde::Deserialize)]
     #[serde(deny_unknown_fields)]
     struct File {
         region: Vec<Region>,
     }
 
-    let invalid = |problem: &str| Failure::Config(vec![format!("{}: {problem}", file.display())]);
+    let invalid = |problem: &str| Error::Config(vec![format!("{}: {problem}", file.display())]);
     // The error's own display quotes the line, which may hold a password.
     let parsed: File = toml::from_str(&directory::read(file)?).map_err(|error| invalid(error.message()))?;
     let [region] = <[Region; 1]>::try_from(parsed.region).map_err(|_| invalid("list only the new region"))?;
@@ -52,9 +51,9 @@ pub(super) fn read_one(file: &Path) -> Result<Region, Failure> {
 }
 
 /// Validates a topology that a command has changed.
-pub(super) fn check(topology: &mut Topology, domain: &str) -> Result<(), Failure> {
+pub fn check(topology: &mut Topology, domain: &str) -> Result<(), Error> {
     let problems = topology.validate().err().unwrap_or_else(|| problems(topology, domain));
-    if problems.is_empty() { Ok(()) } else { Err(Failure::Usage(problems.join("; "))) }
+    if problems.is_empty() { Ok(()) } else { Err(Error::Usage(problems.join("; "))) }
 }
 
 /// What this command requires beyond a valid topology.
@@ -77,7 +76,7 @@ fn problems(topology: &Topology, domain: &str) -> Vec<String> {
     for region in &topology.regions {
         let mut refuse = |text: String| problems.push(format!("region {:?}: {text}", region.name));
         for host in &region.hosts {
-            if [GLOBAL_DIRECTORY, super::patroni::DIRECTORY].contains(&host.as_str()) {
+            if [GLOBAL_DIRECTORY, crate::patroni::DIRECTORY].contains(&host.as_str()) {
                 refuse(format!("hosts: the directory {host} has another use; use the host's full name"));
             }
         }
@@ -92,17 +91,17 @@ fn problems(topology: &Topology, domain: &str) -> Vec<String> {
 }
 
 /// Seawall's hosts, and the database hosts.
-pub(super) fn all_hosts(topology: &Topology) -> (Vec<String>, Vec<String>) {
+pub fn all_hosts(topology: &Topology) -> (Vec<String>, Vec<String>) {
     let regions = || topology.regions.iter();
     (regions().flat_map(|r| r.hosts.clone()).collect(), regions().flat_map(|r| r.databases.clone()).collect())
 }
 
-/// Writes everything below the cluster's root but Prometheus's file. Returns one host's configuration.
-pub(super) fn write(
+/// Writes everything below the cluster's root but Prometheus's file.
+pub(crate) fn write(
     cluster: &mut NewCluster<'_>,
     topology: &Topology,
     databases: &mut Databases,
-) -> Result<Config, Failure> {
+) -> Result<(), Error> {
     let domain = &cluster.manifest.domain;
     let patroni_tokens = patroni::write(cluster, topology, databases)?;
     let (secret, token) = host::new_token("federation", &["registry:read"])?;
@@ -111,21 +110,20 @@ pub(super) fn write(
     write_copies(cluster.root, topology, cluster.manifest)?;
     global::write(cluster, topology)?;
 
-    let mut config = None;
     for region in &topology.regions {
         let mut own = databases.clone();
-        add_redis(&mut own, region).map_err(Failure::Internal)?;
+        add_redis(&mut own, region).map_err(Error::Internal)?;
         own.keys.extend(keys(topology, region));
-        config = Some(cluster.write_hosts(&region.hosts, &own, &|table, host| {
+        cluster.write_hosts(&region.hosts, &own, &|table, host| {
             if geodns::is_name_server(topology, host) { geodns::add(table, topology, domain) } else { Ok(()) }
-        })?);
+        })?;
     }
-    config.ok_or_else(|| Failure::internal("a cluster without regions"))
+    Ok(())
 }
 
 /// Writes the topology for the operator's directory and for each host, and the records that follow from it.
-pub(super) fn write_copies(root: &Path, topology: &Topology, manifest: &Manifest) -> Result<(), Failure> {
-    let text = toml::to_string(topology).map_err(Failure::internal)?;
+pub fn write_copies(root: &Path, topology: &Topology, manifest: &Manifest) -> Result<(), Error> {
+    let text = toml::to_string(topology).map_err(Error::internal)?;
     let text = format!(
         "# The hosts' files were generated from these values, and do not follow a change here.\n{text}"
     );
@@ -136,7 +134,7 @@ pub(super) fn write_copies(root: &Path, topology: &Topology, manifest: &Manifest
 }
 
 /// Links and chat share the region's server.
-pub(super) fn add_redis(databases: &mut Databases, region: &Region) -> Result<(), String> {
+pub fn add_redis(databases: &mut Databases, region: &Region) -> Result<(), String> {
     let Some(url) = &region.redis else { return Ok(()) };
     databases.add_redis(url, None)?;
     for (from, to) in
@@ -158,7 +156,7 @@ fn shares(topology: &Topology) -> Vec<u32> {
 }
 
 /// What the hosts of `region` add to the configuration of a cluster without regions.
-pub(super) fn keys(topology: &Topology, region: &Region) -> Vec<(&'static str, Value)> {
+pub fn keys(topology: &Topology, region: &Region) -> Vec<(&'static str, Value)> {
     let by_region = |value: &dyn Fn(&Region) -> Vec<String>| -> Value {
         topology
             .regions

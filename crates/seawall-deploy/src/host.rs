@@ -9,18 +9,17 @@ use seawall_net::resolve::with_port;
 use seawall_net::tls::PEER_NAME;
 use toml::{Table, Value};
 
-use super::authority::Authority;
-use super::{directory, names};
-use crate::config::{self, Config};
-use crate::exit::Failure;
+use crate::authority::Authority;
+use crate::error::Error;
+use crate::{directory, edit, names};
 
-pub(super) const CONFIG: &str = "seawall.toml";
-pub(super) const NODE_CERTIFICATE: &str = "node.pem";
-pub(super) const BALANCER_CERTIFICATE: &str = "balancer.pem";
+pub const CONFIG: &str = "seawall.toml";
+pub const NODE_CERTIFICATE: &str = "node.pem";
+pub const BALANCER_CERTIFICATE: &str = "balancer.pem";
 /// The secret that the host presents.
-pub(super) const OWN_TOKEN: &str = "host.token";
+pub const OWN_TOKEN: &str = "host.token";
 /// The hashes of the tokens that it accepts.
-pub(super) const TOKENS: &str = "tokens.jsonl";
+pub const TOKENS: &str = "tokens.jsonl";
 
 /// What one host's systems do on the others: register and hold leases, store the feed's posts, and rank them.
 /// `seawall status` and the operator read all metrics. The operator also reads and pins degradation levels, shows who
@@ -34,58 +33,48 @@ const REGION_SCOPE: &str = "operator:read";
 const COMMON_NAME_LEN_MAX: usize = 64;
 
 /// Returns the secret and its stored form.
-pub(super) fn new_token(name: &str, scopes: &[&str]) -> Result<(String, Token), Failure> {
+pub fn new_token(name: &str, scopes: &[&str]) -> Result<(String, Token), Error> {
     let scopes =
-        scopes.iter().map(|scope| scope.parse()).collect::<Result<_, _>>().map_err(Failure::Internal)?;
-    Token::generate(name, scopes).map_err(|error| Failure::Failed(error.to_string()))
+        scopes.iter().map(|scope| scope.parse()).collect::<Result<_, _>>().map_err(Error::Internal)?;
+    Token::generate(name, scopes).map_err(|error| Error::Failed(error.to_string()))
 }
 
 /// Creates a token, writes its secret to `file`, and returns its stored form.
-pub(super) fn write_token(file: &Path, name: &str, scopes: &[&str]) -> Result<Token, Failure> {
+pub fn write_token(file: &Path, name: &str, scopes: &[&str]) -> Result<Token, Error> {
     let (secret, token) = new_token(name, scopes)?;
     directory::write(file, secret + "\n").map(|()| token)
 }
 
-pub(super) fn write_own_token(dir: &Path, host: &str, has_regions: bool) -> Result<Token, Failure> {
+pub fn write_own_token(dir: &Path, host: &str, has_regions: bool) -> Result<Token, Error> {
     let scopes: Vec<_> = SCOPES.into_iter().chain(has_regions.then_some(REGION_SCOPE)).collect();
     write_token(&dir.join(OWN_TOKEN), &token_name(host), &scopes)
 }
 
-pub(super) fn token_name(host: &str) -> String {
+pub fn token_name(host: &str) -> String {
     format!("host-{}", plain_name(host))
 }
 
 /// `host` without the colons of an IPv6 address, for the names of tokens and backups.
-pub(super) fn plain_name(host: &str) -> String {
+pub fn plain_name(host: &str) -> String {
     host.replace(':', "-")
 }
 
-pub(super) fn write_certificates(
-    dir: &Path,
-    host: &str,
-    domain: &str,
-    ca: &Authority,
-) -> Result<(), Failure> {
+pub fn write_certificates(dir: &Path, host: &str, domain: &str, ca: &Authority) -> Result<(), Error> {
     write_node_certificate(dir, host, ca)?;
     // It faces the public, so it has neither the peer name nor the right to act as a client.
     let public = names::PUBLIC.map(|system| format!("{system}.{domain}")).to_vec();
     directory::write(&dir.join(BALANCER_CERTIFICATE), ca.issue("Seawall balancer", public, &[ServerAuth])?)
 }
 
-pub(super) fn write_node_certificate(dir: &Path, host: &str, ca: &Authority) -> Result<(), Failure> {
+pub fn write_node_certificate(dir: &Path, host: &str, ca: &Authority) -> Result<(), Error> {
     let mut own = [host, "localhost", "127.0.0.1", PEER_NAME].map(str::to_owned).to_vec();
     own.dedup();
     let common_name = &host[..host.len().min(COMMON_NAME_LEN_MAX)];
     directory::write(&dir.join(NODE_CERTIFICATE), ca.issue(common_name, own, &[ServerAuth, ClientAuth])?)
 }
 
-/// Writes `shared` with the keys of `host`, one of `hosts`, and checks that `seawall up` would accept the directory.
-pub(super) fn write_config(
-    dir: &Path,
-    shared: &Table,
-    host: &str,
-    hosts: &[String],
-) -> Result<Config, Failure> {
+/// Writes `shared` with the keys of `host`, one of `hosts`.
+pub fn write_config(dir: &Path, shared: &Table, host: &str, hosts: &[String]) -> Result<(), Error> {
     let mut table = shared.clone();
     for (key, value) in own_keys(shared, host, hosts) {
         set(&mut table, key, value)?;
@@ -99,14 +88,13 @@ pub(super) fn write_config(
     if ip.is_some_and(|ip| ip.is_ipv6()) {
         table.iter_mut().for_each(|(key, value)| listen_on_ipv6(key, value));
     }
-    let text = toml::to_string(&table).map_err(Failure::internal)?;
+    let text = toml::to_string(&table).map_err(Error::internal)?;
     let header = "`seawall config explain KEY` describes a key; those left out have their defaults.";
-    directory::write(&dir.join(CONFIG), format!("# Seawall on {host}.\n# {header}\n\n{text}"))?;
-    Config::load_for_other_host(&dir.join(CONFIG))
+    directory::write(&dir.join(CONFIG), format!("# Seawall on {host}.\n# {header}\n\n{text}"))
 }
 
 /// Those whose values are lists name the other hosts.
-pub(super) fn own_keys(shared: &Table, host: &str, hosts: &[String]) -> Vec<(&'static str, Value)> {
+pub fn own_keys(shared: &Table, host: &str, hosts: &[String]) -> Vec<(&'static str, Value)> {
     let get = |key: &str| {
         let (section, rest) = key.split_once('.')?;
         rest.split('.').try_fold(shared.get(section)?, |value, name| value.get(name))
@@ -114,7 +102,7 @@ pub(super) fn own_keys(shared: &Table, host: &str, hosts: &[String]) -> Vec<(&'s
     let port = |key, default: SocketAddr| {
         get(key).and_then(|listen| listen.as_str()?.parse().ok()).unwrap_or(default).port()
     };
-    let default = Config::default().registry;
+    let default = seawall_registry::Config::default();
     let (http, raft) =
         (port("registry.listen", default.listen), port("registry.cluster.listen", default.cluster.listen));
     let others = || hosts.iter().map(String::as_str).filter(|other| *other != host);
@@ -132,7 +120,7 @@ pub(super) fn own_keys(shared: &Table, host: &str, hosts: &[String]) -> Vec<(&'s
         keys.push(("balancer.pool.registry.backends", registries.into()));
     }
     if get("balancer.pool.operator.backends").is_some() {
-        let port = port("operator.listen", Config::default().operator.listener.listen);
+        let port = port("operator.listen", seawall_operator::Config::default().listener.listen);
         let operators: Vec<_> = hosts.iter().map(|host| with_port(host, port)).collect();
         keys.push(("balancer.pool.operator.backends", operators.into()));
     }
@@ -156,20 +144,19 @@ fn listen_on_ipv6(key: &str, value: &mut Value) {
     }
 }
 
-pub(super) fn get_mut<'a>(table: &'a mut Table, key: &str) -> Option<&'a mut Value> {
+pub fn get_mut<'a>(table: &'a mut Table, key: &str) -> Option<&'a mut Value> {
     let mut names = key.split('.');
     let section = table.get_mut(names.next()?)?;
     names.try_fold(section, |value, name| value.get_mut(name))
 }
 
 /// Returns the value that the key had.
-pub(super) fn unset(table: &mut Table, key: &str) -> Option<Value> {
+pub fn unset(table: &mut Table, key: &str) -> Option<Value> {
     let (section, name) = key.rsplit_once('.')?;
     get_mut(table, section)?.as_table_mut()?.remove(name)
 }
 
-pub(super) fn set(table: &mut Table, key: &str, value: impl Into<Value>) -> Result<(), Failure> {
+pub fn set(table: &mut Table, key: &str, value: impl Into<Value>) -> Result<(), Error> {
     let path: Vec<&str> = key.split('.').collect();
-    config::insert(table, &path, value.into())
-        .map_err(|error| Failure::Config(vec![format!("{key}: {error}")]))
+    edit::insert(table, &path, value.into()).map_err(|error| Error::Config(vec![format!("{key}: {error}")]))
 }

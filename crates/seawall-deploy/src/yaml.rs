@@ -2,34 +2,34 @@
 
 use std::ops::Range;
 
-use crate::exit::Failure;
+use crate::error::Error;
 
 /// Whether the key with this dotted path exists.
-pub(super) fn has(text: &str, path: &str) -> bool {
+pub fn has(text: &str, path: &str) -> bool {
     find(text, path).is_some()
 }
 
 /// The value of a scalar key, without its quotes.
-pub(super) fn get(text: &str, path: &str) -> Option<String> {
+pub fn get(text: &str, path: &str) -> Option<String> {
     let (_, value) = text[find(text, path)?].split_once(':')?;
     Some(value.split(" #").next()?.trim().trim_matches(['"', '\'']).to_owned())
 }
 
 /// Replaces the value of an existing key. `value` is YAML.
-pub(super) fn set(text: &str, path: &str, value: &str) -> Result<String, Failure> {
+pub fn set(text: &str, path: &str, value: &str) -> Result<String, Error> {
     let lines = require(text, path)?;
     let key = text[lines.clone()].split(':').next().unwrap_or_default();
     Ok(splice(text, lines, &format!("{key}: {value}\n")))
 }
 
 /// Adds `lines`, which are already indented, to the end of a mapping.
-pub(super) fn append(text: &str, path: &str, lines: &str) -> Result<String, Failure> {
+pub fn append(text: &str, path: &str, lines: &str) -> Result<String, Error> {
     let end = require(text, path)?.end;
     Ok(splice(text, end..end, lines))
 }
 
 /// Removes a key, with the comment above it.
-pub(super) fn remove(text: &str, path: &str) -> String {
+pub fn remove(text: &str, path: &str) -> String {
     let Some(lines) = find(text, path) else { return text.to_owned() };
     let above = text[..lines.start].split_inclusive('\n').rev();
     let comment: usize = above.take_while(|line| line.trim_start().starts_with('#')).map(str::len).sum();
@@ -40,9 +40,9 @@ fn splice(text: &str, range: Range<usize>, new: &str) -> String {
     [&text[..range.start], new, &text[range.end..]].concat()
 }
 
-fn require(text: &str, path: &str) -> Result<Range<usize>, Failure> {
+fn require(text: &str, path: &str) -> Result<Range<usize>, Error> {
     find(text, path).ok_or_else(|| {
-        Failure::Failed(format!("Patroni's configuration lacks {path} on a line of its own; put it back"))
+        Error::Failed(format!("Patroni's configuration lacks {path} on a line of its own; put it back"))
     })
 }
 

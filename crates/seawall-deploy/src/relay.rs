@@ -4,16 +4,17 @@ use std::path::Path;
 
 use seawall_net::resolve::with_port;
 
-use super::ADDRESS;
-use crate::cmd::cluster::directory;
-use crate::exit::Failure;
+use crate::directory;
+use crate::error::Error;
 
+/// Where the relay listens. Also in `patroni.yml`.
+pub const ADDRESS: &str = "127.0.0.1:8520";
 const UNIT_NAME: &str = "seawall-relay.service";
 const REGISTRIES: &str = "registries";
-const UNIT: &str = include_str!("seawall-relay.service");
+const UNIT: &str = include_str!("templates/seawall-relay.service");
 
 /// Writes the unit and the list of servers for `host`. Its own server comes first, which no other host's loss affects.
-pub(crate) fn write_files(dir: &Path, host: &str, registries: &[String], port: u16) -> Result<(), Failure> {
+pub fn write_files(dir: &Path, host: &str, registries: &[String], port: u16) -> Result<(), Error> {
     let mut ordered = registries.to_vec();
     ordered.sort_by_key(|registry| registry != host);
     let list: String = ordered.iter().map(|registry| with_port(registry, port) + "\n").collect();
@@ -23,7 +24,7 @@ pub(crate) fn write_files(dir: &Path, host: &str, registries: &[String], port: u
 }
 
 /// Points a Patroni configuration of release 0.2.0, which names one server, at the relay.
-pub(crate) fn adopt(config: &str) -> String {
+pub fn adopt(config: &str) -> String {
     let mut is_in_consul = false;
     let adopt_line = |line: &str| {
         if line.starts_with(char::is_alphabetic) {
@@ -44,7 +45,7 @@ mod tests {
 
     #[test]
     fn adoption_changes_only_the_url_of_consul() {
-        let current = format!("{}other:\n  url: kept\n", include_str!("../patroni.yml"));
+        let current = format!("{}other:\n  url: kept\n", include_str!("templates/patroni.yml"));
         let released = current.replace(ADDRESS, "sw1:8500");
         assert_ne!(released, current);
         assert_eq!(adopt(&released), current);

@@ -1,25 +1,8 @@
-//! What the operator of a cluster with regions has to do next.
-
-use std::path::Path;
+//! Weaknesses of a valid topology.
 
 use seawall_operator::regions::topology::{Replication, Topology};
 
-use super::geodns;
-use crate::cmd::cluster::init;
-
-pub(in crate::cmd::cluster) fn print_next_steps(topology: &Topology, out: &Path) {
-    warnings(topology).iter().for_each(|warning| eprintln!("seawall: warning: {warning}"));
-    let regions: Vec<&str> = topology.regions.iter().map(|region| region.name.as_str()).collect();
-    println!("Wrote {} for the regions {}.\n", out.display(), regions.join(", "));
-    init::print_first_step(out);
-    println!(
-        "2. Add the records in {} to your DNS. They delegate the public names to GeoDNS, on port 53.\n\
-         3. Run `seawall region status` until every standby is running.\n",
-        out.join(geodns::DELEGATION).display()
-    );
-}
-
-pub(in crate::cmd::cluster) fn warnings(topology: &Topology) -> Vec<String> {
+pub fn warnings(topology: &Topology) -> Vec<String> {
     let mut warnings = Vec::new();
     if !topology.has_global_registry() {
         warnings.push(

@@ -5,21 +5,14 @@ use std::path::Path;
 use seawall_net::resolve::with_port;
 use seawall_operator::regions::topology::{GLOBAL_DATACENTER, GLOBAL_REGISTRY_PORT, Topology};
 
-use super::authority::CA_CERTIFICATE;
-use super::directory::{self, METRICS_TOKEN};
-use crate::config::Config;
-use crate::exit::Failure;
-use crate::up::System;
+use crate::authority::CA_CERTIFICATE;
+use crate::directory::{self, METRICS_TOKEN};
+use crate::error::Error;
 
-pub(super) const FILE: &str = "prometheus.yml";
+pub const FILE: &str = "prometheus.yml";
 
-/// `config` gives the ports of all `hosts`.
-pub(super) fn write(
-    dir: &Path,
-    hosts: &[String],
-    config: &Config,
-    topology: Option<&Topology>,
-) -> Result<(), Failure> {
+/// Each of `hosts` serves metrics on all `ports`.
+pub fn write(dir: &Path, hosts: &[String], ports: &[u16], topology: Option<&Topology>) -> Result<(), Error> {
     let mut text = format!(
         "# `seawall cluster` rewrites this file. Copy it with {CA_CERTIFICATE} and {METRICS_TOKEN}. Use it as\n\
          # Prometheus's configuration, or from version 2.43 list it under scrape_config_files.\n\
@@ -30,12 +23,8 @@ pub(super) fn write(
              authorization: {{ credentials_file: {METRICS_TOKEN} }}\n    \
              static_configs:\n"
     );
-    let mut systems = System::ALL.to_vec();
-    // A directory from before the operator leaves it on loopback.
-    systems.retain(|system| *system != System::Operator || config.origin.sets_operator);
     for host in hosts {
-        let targets: Vec<_> =
-            systems.iter().map(|system| with_port(host, system.ops_addr(config).port())).collect();
+        let targets: Vec<_> = ports.iter().map(|port| with_port(host, *port)).collect();
         let region = topology.and_then(|topology| topology.region_of(host));
         text += &group(&targets, host, region.map(|region| region.name.as_str()));
     }

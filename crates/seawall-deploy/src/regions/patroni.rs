@@ -7,11 +7,11 @@ use seawall_operator::regions::topology::{
 };
 use serde_json::Value;
 
-use crate::cmd::cluster::database::Databases;
-use crate::cmd::cluster::new_cluster::NewCluster;
-use crate::cmd::cluster::patroni::{MEMBERS, Patroni, Server, fill};
-use crate::cmd::cluster::{directory, relay};
-use crate::exit::Failure;
+use crate::database::Databases;
+use crate::error::Error;
+use crate::new_cluster::NewCluster;
+use crate::patroni::{MEMBERS, Patroni, Server, fill};
+use crate::{directory, relay};
 
 const FAILOVER: &str = include_str!("failover.yml");
 const CLONE: &str = include_str!("clone.sh");
@@ -29,7 +29,7 @@ pub(super) fn write(
     new: &NewCluster<'_>,
     topology: &Topology,
     databases: &mut Databases,
-) -> Result<String, Failure> {
+) -> Result<String, Error> {
     let hosts = &new.manifest.patroni;
     let patroni = Patroni::new(new)?;
     let all = topology.databases();
@@ -68,11 +68,7 @@ pub(super) fn write(
 /// Writes the members of each database for a restore, those of its home first, and the relay's registries.
 ///
 /// All Patronis on a host use the same registry: the global one if there is one, or else their region's.
-pub(in crate::cmd::cluster) fn write_lists(
-    dir: &Path,
-    host: &str,
-    topology: &Topology,
-) -> Result<(), Failure> {
+pub fn write_lists(dir: &Path, host: &str, topology: &Topology) -> Result<(), Error> {
     for database in topology.databases() {
         let members = database.clusters.iter().flat_map(|cluster| &cluster.members);
         let hosts = Vec::from_iter(members.map(|member| member.host.as_str()));
@@ -100,7 +96,7 @@ fn settings(database: &Database, cluster: &Cluster) -> String {
 }
 
 /// The part of the dynamic configuration that depends on the number of members.
-pub(in crate::cmd::cluster) fn synchronous_settings(cluster: &Cluster) -> [(&'static str, Value); 3] {
+pub fn synchronous_settings(cluster: &Cluster) -> [(&'static str, Value); 3] {
     let count = cluster.synchronous_node_count();
     [
         ("synchronous_mode", (count > 0).into()),
@@ -110,7 +106,7 @@ pub(in crate::cmd::cluster) fn synchronous_settings(cluster: &Cluster) -> [(&'st
 }
 
 /// The lines that make a cluster follow the home.
-pub(in crate::cmd::cluster) fn standby_settings(database: &Database) -> String {
+pub fn standby_settings(database: &Database) -> String {
     format!(
         "    # The leader streams from the first of these that responds. The operator changes them at a failover.\n    \
          standby_cluster:\n      host: \"{}\"\n      port: {}\n      create_replica_methods: [clone]\n",

@@ -10,29 +10,25 @@ use std::path::Path;
 use percent_encoding::{percent_decode_str, percent_encode};
 use toml::Value;
 
-use super::names::is_loopback;
-use crate::config::paths::{ESCAPED_IN_URL, map_url_files};
+use crate::edit::{ESCAPED_IN_URL, map_url_files};
+use crate::names::is_loopback;
 
 /// Several times the largest bundle of a cloud provider's CAs.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const ENCODE: &str = "percent-encode the special characters of the user and the password: @ as %40, / as %2F";
 
 #[derive(Clone, Default)]
-pub(super) struct Databases {
+pub struct Databases {
     /// Values by dotted key.
-    pub(super) keys: Vec<(&'static str, Value)>,
+    pub keys: Vec<(&'static str, Value)>,
     /// Contents by file name.
-    pub(super) files: BTreeMap<String, Vec<u8>>,
-    pub(super) warnings: Vec<&'static str>,
+    pub files: BTreeMap<String, Vec<u8>>,
+    pub warnings: Vec<&'static str>,
 }
 
 impl Databases {
     /// `fallback_password` applies if the URL has none.
-    pub(super) fn add_postgres(
-        &mut self,
-        url: &str,
-        fallback_password: Option<String>,
-    ) -> Result<(), String> {
+    pub fn add_postgres(&mut self, url: &str, fallback_password: Option<String>) -> Result<(), String> {
         let url = Url::split(url).map_err(str::to_owned)?;
         if !["postgres", "postgresql"].contains(&url.scheme) {
             return Err("use postgres://USER@HOST:PORT/DATABASE".into());
@@ -57,13 +53,13 @@ impl Databases {
     }
 
     /// For servers that the cluster's own CA vouches for, so that `urls` name only files that each host has.
-    pub(super) fn add_own_postgres(&mut self, urls: &[String], password: String) -> Result<(), String> {
+    pub fn add_own_postgres(&mut self, urls: &[String], password: String) -> Result<(), String> {
         self.keys
             .push(("store.url", if let [url] = urls { url.as_str().into() } else { urls.to_vec().into() }));
         self.add_password("store.password_file", "postgres.password", Some(password))
     }
 
-    pub(super) fn add_redis(&mut self, url: &str, ca_file: Option<&Path>) -> Result<(), String> {
+    pub fn add_redis(&mut self, url: &str, ca_file: Option<&Path>) -> Result<(), String> {
         let ca_file = ca_file
             .map(|file| percent_encode(file.as_os_str().as_encoded_bytes(), ESCAPED_IN_URL).to_string());
         let mut url = Url::split(url).map_err(str::to_owned)?;

@@ -5,21 +5,21 @@ use seawall_operator::regions::topology::{
 };
 use toml::Table;
 
-use crate::cmd::cluster::authority::CA_CERTIFICATE;
-use crate::cmd::cluster::new_cluster::{NewCluster, UNIT};
-use crate::cmd::cluster::{directory, host, random_hex};
-use crate::exit::Failure;
+use crate::authority::CA_CERTIFICATE;
+use crate::error::Error;
+use crate::new_cluster::{NewCluster, UNIT};
+use crate::{directory, host, random_hex};
 
 const TEMPLATE: &str = include_str!("global.toml");
 /// In the operator's directory: the parent of the members' directories.
-pub(in crate::cmd::cluster) const DIRECTORY: &str = "global";
+pub const DIRECTORY: &str = "global";
 
-pub(super) fn write(cluster: &NewCluster<'_>, topology: &Topology) -> Result<(), Failure> {
+pub(super) fn write(cluster: &NewCluster<'_>, topology: &Topology) -> Result<(), Error> {
     let members = topology.global_members();
     // A cluster forms once all servers in `join` have responded, so learners are left out of it.
     let voters: Vec<String> =
         members.iter().filter(|member| member.votes).map(|member| member.host.clone()).collect();
-    let mut config: Table = TEMPLATE.parse().map_err(Failure::internal)?;
+    let mut config: Table = TEMPLATE.parse().map_err(Error::internal)?;
     host::set(&mut config, "registry.datacenter", GLOBAL_DATACENTER)?;
     host::set(&mut config, "registry.listen", format!("0.0.0.0:{GLOBAL_REGISTRY_PORT}"))?;
     host::set(&mut config, "registry.cluster.listen", format!("0.0.0.0:{GLOBAL_RAFT_PORT}"))?;

@@ -6,59 +6,65 @@ use seawall_net::tls::PEER_NAME;
 use seawall_store::installation::InstallationId;
 use toml::Table;
 
-use super::authority::{Authority, CA_CERTIFICATE};
-use super::database::Databases;
-use super::directory::{self, ADMIN_TOKEN, METRICS_TOKEN, Manifest};
-use super::init::InitArgs;
-use super::{host, random_hex};
-use crate::config::Config;
-use crate::exit::Failure;
+use crate::authority::{Authority, CA_CERTIFICATE};
+use crate::database::Databases;
+use crate::directory::{self, ADMIN_TOKEN, METRICS_TOKEN, Manifest};
+use crate::error::Error;
+use crate::{host, random_hex};
 
-const TEMPLATE: &str = include_str!("template.toml");
+const TEMPLATE: &str = include_str!("templates/template.toml");
 // A symbolic link to the packages' unit: `cargo package` includes only files inside the crate.
-pub(super) const UNIT: &str = include_str!("seawall.service");
+pub(crate) const UNIT: &str = include_str!("templates/seawall.service");
 
 /// Changes the configuration of the named host.
-type Adjust<'a> = &'a dyn Fn(&mut Table, &str) -> Result<(), Failure>;
+type Adjust<'a> = &'a dyn Fn(&mut Table, &str) -> Result<(), Error>;
 
-pub(super) struct NewCluster<'a> {
-    pub(super) root: &'a Path,
-    pub(super) authority: &'a Authority,
-    pub(super) manifest: &'a Manifest,
-    pub(super) args: &'a InitArgs,
+/// Settings of the servers that Patroni runs.
+#[derive(Clone, Copy)]
+pub struct PostgresOptions<'a> {
+    /// Where PostgreSQL's programs are.
+    pub bin_dir: &'a str,
+    pub backup_url: Option<&'a str>,
+}
+
+pub(crate) struct NewCluster<'a> {
+    pub(crate) root: &'a Path,
+    pub(crate) authority: &'a Authority,
+    pub(crate) manifest: &'a Manifest,
+    pub(crate) options: PostgresOptions<'a>,
     /// The contents of `tokens.jsonl`.
-    pub(super) tokens: String,
+    pub(crate) tokens: String,
     installation: InstallationId,
 }
 
 impl<'a> NewCluster<'a> {
     /// Writes the operator's tokens, and each host's.
-    pub(super) fn new(
+    pub(crate) fn new(
         root: &'a Path,
         authority: &'a Authority,
         manifest: &'a Manifest,
-        args: &'a InitArgs,
-    ) -> Result<NewCluster<'a>, Failure> {
+        options: PostgresOptions<'a>,
+    ) -> Result<NewCluster<'a>, Error> {
         let mut tokens = host::write_token(&root.join(ADMIN_TOKEN), "admin", &["all:admin"])?.to_line();
         tokens += &host::write_token(&root.join(METRICS_TOKEN), "metrics", &["all:metrics"])?.to_line();
         for name in &manifest.hosts {
             directory::create(&root.join(name))?;
             tokens += &host::write_own_token(&root.join(name), name, manifest.regions)?.to_line();
         }
-        let installation = InstallationId::random().map_err(Failure::internal)?;
-        Ok(NewCluster { root, authority, manifest, args, tokens, installation })
+        let installation = InstallationId::random().map_err(Error::internal)?;
+        Ok(NewCluster { root, authority, manifest, options, tokens, installation })
     }
 
-    /// Completes the directories of `hosts`, which form one registry cluster. Returns the first one's configuration.
-    pub(super) fn write_hosts(
+    /// Completes the directories of `hosts`, which form one registry cluster.
+    pub(crate) fn write_hosts(
         &self,
         hosts: &[String],
         databases: &Databases,
         adjust: Adjust<'_>,
-    ) -> Result<Config, Failure> {
+    ) -> Result<(), Error> {
         let domain = &self.manifest.domain;
         let template = TEMPLATE.replace("{domain}", domain).replace("{peer_name}", PEER_NAME);
-        let mut shared: Table = template.parse().map_err(Failure::internal)?;
+        let mut shared: Table = template.parse().map_err(Error::internal)?;
         host::set(&mut shared, "up.installation", self.installation.to_string())?;
         for (key, value) in &databases.keys {
             host::set(&mut shared, key, value.clone())?;
@@ -68,7 +74,6 @@ impl<'a> NewCluster<'a> {
         secrets.insert("raft.key".into(), (random_hex()? + "\n").into());
         secrets.insert("ticket.key".into(), (random_hex()? + "\n").into());
 
-        let mut first = None;
         for name in hosts {
             let dir = self.root.join(name);
             secrets.iter().try_for_each(|(file, contents)| directory::write(&dir.join(file), contents))?;
@@ -77,8 +82,8 @@ impl<'a> NewCluster<'a> {
             host::write_certificates(&dir, name, domain, self.authority)?;
             let mut own = shared.clone();
             adjust(&mut own, name)?;
-            first = first.or(Some(host::write_config(&dir, &own, name, hosts)?));
+            host::write_config(&dir, &own, name, hosts)?;
         }
-        first.ok_or_else(|| Failure::internal("a cluster without hosts"))
+        Ok(())
     }
 }
