@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use http::StatusCode;
 use seawall_net::problem::Problem;
-use seawall_store::{Sql, hk};
+use seawall_store::{Op, Sql, hk};
 
-use crate::storage::{any, one};
 use crate::{Accounts, internal, sha256_of};
 
 /// A counter lasts this long from its first attempt.
@@ -138,14 +137,14 @@ impl Accounts {
 
     /// Returns false if the counter is at its limit.
     async fn increment(&self, Counter { limit, id, hk }: Counter) -> Result<bool, Problem> {
-        let count = one(&COUNT, vec![hk.into(), id.into(), self.time(WINDOW).into(), limit.max().into()]);
-        self.store.write(hk, vec![any(&PRUNE, vec![self.time(Duration::ZERO).into()]), count]).await
+        let count = Op::one(&COUNT, vec![hk.into(), id.into(), self.time(WINDOW).into(), limit.max().into()]);
+        self.store.write(hk, vec![Op::any(&PRUNE, vec![self.time(Duration::ZERO).into()]), count]).await
     }
 
     /// Takes back an attempt that succeeded. If that fails, it counts until the window ends.
     pub(crate) async fn refund_attempt(&self, counters: &[Counter]) {
         for &Counter { id, hk, .. } in counters {
-            drop(self.store.write(hk, vec![any(&REFUND, vec![hk.into(), id.into()])]).await);
+            drop(self.store.write(hk, vec![Op::any(&REFUND, vec![hk.into(), id.into()])]).await);
         }
     }
 

@@ -8,12 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_net::problem::Problem;
-use seawall_store::{Sql, hk};
+use seawall_store::{Op, Sql, hk};
 use tokio::sync::oneshot;
 
 use crate::attempts::Limit;
 use crate::logins::{Caller, Purpose, credentials_changed};
-use crate::storage::{any, one};
 use crate::{Accounts, GroupInvite, Link, NewUser, SignUp, UserId, internal, random_code, sha256};
 
 const LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -72,8 +71,9 @@ impl Accounts {
     pub(crate) async fn create_invite(&self, inviter: UserId) -> Result<Link, Problem> {
         let code = random_code()?;
         let (hash, hk) = placement(&code);
-        let insert = any(&INSERT, vec![hk.into(), hash.into(), inviter.into(), self.time(LIFETIME).into()]);
-        self.store.write(hk, vec![any(&PRUNE, vec![self.time(Duration::ZERO).into()]), insert]).await?;
+        let insert =
+            Op::any(&INSERT, vec![hk.into(), hash.into(), inviter.into(), self.time(LIFETIME).into()]);
+        self.store.write(hk, vec![Op::any(&PRUNE, vec![self.time(Duration::ZERO).into()]), insert]).await?;
         Ok(Link { path: format!("/invite/{code}"), lifetime: LIFETIME })
     }
 
@@ -163,7 +163,7 @@ impl Accounts {
 
     async fn use_invite(&self, code: &str, user: UserId) -> Result<bool, Problem> {
         let (hash, hk) = placement(code);
-        self.store.write(hk, vec![one(&USE, vec![hk.into(), hash.into(), user.into()])]).await
+        self.store.write(hk, vec![Op::one(&USE, vec![hk.into(), hash.into(), user.into()])]).await
     }
 }
 

@@ -5,10 +5,7 @@ use std::time::Duration;
 
 use seawall_net::problem::Problem;
 use seawall_policy::Clock;
-use seawall_store::{
-    Batch, Expect, Freshness, IdempotencyKey, Op, ReadError, RejectReason, Rows, Shard, ShardSet, Sql, Value,
-    WriteOutcome,
-};
+use seawall_store::{Batch, Expect, IdempotencyKey, Op, Rows, Shard, ShardSet, Sql, StorageError, Value};
 
 use crate::{UserId, internal, random_code};
 
@@ -144,21 +141,13 @@ pub(crate) struct UserRows {
 impl UserRows {
     /// A statement that may touch any number of rows.
     pub(crate) fn any(self, sql: &'static Sql, rest: impl Into<Vec<Value>>) -> Op {
-        any(sql, [vec![self.hk.into(), self.user.into()], rest.into()].concat())
+        Op::any(sql, [vec![self.hk.into(), self.user.into()], rest.into()].concat())
     }
 
     /// A statement that must touch exactly one row, or the batch conflicts.
     pub(crate) fn one(self, sql: &'static Sql, rest: impl Into<Vec<Value>>) -> Op {
         Op { expect: Expect::Rows(1), ..self.any(sql, rest) }
     }
-}
-
-pub(crate) fn any(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: Expect::Any }
-}
-
-pub(crate) fn one(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: Expect::Rows(1) }
 }
 
 /// A batch with a key of its own, so that the system may repeat it after an unknown outcome.
@@ -194,16 +183,11 @@ impl Store {
 
     /// Commits a batch. False if a statement's row count was not as expected.
     pub(crate) async fn write(&self, hk: i64, ops: Vec<Op>) -> Result<bool, Problem> {
-        let batch = Batch { hk, key: None, owned: None, ops, tell: Vec::new() };
-        match self.shards.of(hk).write(batch, self.clock.now() + WRITE_TIMEOUT).await {
-            WriteOutcome::Committed { .. } => Ok(true),
-            WriteOutcome::Rejected(RejectReason::Conflict { .. }) => Ok(false),
-            WriteOutcome::Rejected(RejectReason::Busy) => Err(unavailable()),
-            WriteOutcome::Rejected(RejectReason::ReadOnly) => {
-                Err(Problem::read_only("the server cannot save anything right now; try again later"))
-            }
-            WriteOutcome::Rejected(reason) => Err(internal(reason)),
-            WriteOutcome::Unknown => Err(Problem::outcome_unknown("the database did not respond; try again")),
+        match self.shards.of(hk).commit(Batch::new(hk, ops), self.clock.now() + WRITE_TIMEOUT).await {
+            Ok(_) => Ok(true),
+            Err(StorageError::Conflict { .. }) => Ok(false),
+            Err(error @ StorageError::Fenced) => Err(internal(error)),
+            Err(error) => Err(error.into_problem()),
         }
     }
 
@@ -211,24 +195,15 @@ impl Store {
     pub(crate) async fn secret(&self) -> Result<String, Problem> {
         let mut found = self.read(&SECRET, SECRET_HK, Vec::new()).await?;
         if found.is_empty() {
-            self.write(SECRET_HK, vec![any(&SECRET_PUT, vec![SECRET_HK.into(), random_code()?.into()])])
+            self.write(SECRET_HK, vec![Op::any(&SECRET_PUT, vec![SECRET_HK.into(), random_code()?.into()])])
                 .await?;
             found = self.read(&SECRET, SECRET_HK, Vec::new()).await?;
         }
-        Ok(found.first().ok_or_else(unavailable)?.text(0).map_err(internal)?.to_owned())
+        let row = found.first().ok_or_else(|| StorageError::Busy.into_problem())?;
+        Ok(row.text(0).map_err(internal)?.to_owned())
     }
 }
 
 async fn read_shard(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Result<Rows, Problem> {
-    let read = shard.timeout(READ_TIMEOUT, shard.read(Freshness::Primary, sql, args)).await;
-    match read.unwrap_or(Err(ReadError::Deadline)) {
-        Ok(found) => Ok(found.rows),
-        Err(error @ (ReadError::TooMany | ReadError::Invalid(_))) => Err(internal(error)),
-        // The store logs its own failures.
-        Err(_) => Err(unavailable()),
-    }
-}
-
-fn unavailable() -> Problem {
-    Problem::unavailable("the database is busy or unreachable; try again")
+    shard.query(sql, args, READ_TIMEOUT).await.map_err(StorageError::into_problem)
 }

@@ -102,7 +102,7 @@ impl Directory for Users {
         } else {
             let result = write.await;
             // Also after another error, since the write may have committed.
-            if result != Err(StorageError::Conflict) {
+            if !matches!(result, Err(StorageError::Conflict { .. })) {
                 self.0.announce_revocation(user).await;
             }
             result
@@ -110,7 +110,7 @@ impl Directory for Users {
 
         match result {
             Ok(()) => Ok(true),
-            Err(StorageError::Conflict) => Ok(false),
+            Err(StorageError::Conflict { .. }) => Ok(false),
             Err(error) => Err(problem(error)),
         }
     }

@@ -10,7 +10,7 @@ use seawall_store::{Expect, Op, Row, Sql};
 
 use crate::access::Permission;
 use crate::location::FileStore;
-use crate::table::{any, parse_file, read};
+use crate::table::{parse_file, read};
 use crate::{Error, File, Key, Media, location};
 
 /// Says whether a subject exists, given its owner's id and its own; `None` if that is unknown.
@@ -188,7 +188,7 @@ impl Cleanup {
         }
         if table.write(key.hk, ops).await? {
             self.delete_objects(store, &key, &file).await?;
-            table.write(key.hk, vec![any(&DELETE, vec![key.hk.into(), key.id.as_str().into()])]).await?;
+            table.write(key.hk, vec![Op::any(&DELETE, vec![key.hk.into(), key.id.as_str().into()])]).await?;
             metrics.deleted.inc();
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::StatusCode;
 use seawall_net::problem::Problem;
 use seawall_store::objects::ObjectError;
-use seawall_store::{Mismatch, ReadError};
+use seawall_store::{Mismatch, StorageError};
 
 /// The message is for the client. The text in a variant is for the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,10 +40,10 @@ impl From<ObjectError> for Error {
     }
 }
 
-impl From<ReadError> for Error {
-    fn from(error: ReadError) -> Error {
+impl From<StorageError> for Error {
+    fn from(error: StorageError) -> Error {
         match error {
-            ReadError::Busy => Error::Busy,
+            StorageError::Busy => Error::Busy,
             error => Error::Storage(error.to_string()),
         }
     }

@@ -14,14 +14,14 @@ use futures_util::TryStreamExt;
 use seawall_net::host::{Fault, Host};
 use seawall_net::random;
 use seawall_net::telemetry::Gauge;
-use seawall_store::Sql;
 use seawall_store::claim::{Claim, RENEW_INTERVAL};
 use seawall_store::objects::{Location, Objects, S3Settings};
 use seawall_store::uploads::{MARKER_CONTENTS, MARKER_PREFIX, claim_location};
+use seawall_store::{Op, Sql};
 use tokio::sync::OnceCell;
 
 use crate::access::{Access, Permission, Rows};
-use crate::table::{Table, any, read};
+use crate::table::{Table, read};
 use crate::{Config, Error, Members, Setup};
 
 /// How long a release may delay the stop. Without it the claim expires.
@@ -135,7 +135,7 @@ impl SharedLocation {
             let name =
                 format!("{MARKER_PREFIX}{}", random::hex_id().map_err(|e| Error::Storage(e.to_string()))?);
             objects.put(&name, Bytes::from_static(MARKER_CONTENTS)).await?;
-            table.write(0, vec![any(&SET_MARKER, vec![name.into()])]).await?;
+            table.write(0, vec![Op::any(&SET_MARKER, vec![name.into()])]).await?;
         }
 
         let marker = marker(table).await?.ok_or(Error::Busy)?;

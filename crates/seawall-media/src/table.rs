@@ -7,10 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::{Clock, Wall};
-use seawall_store::{
-    Batch, Expect, Freshness, Op, ReadError, RejectReason, Row, Rows, Shard, ShardSet, Sql, Value,
-    WriteOutcome,
-};
+use seawall_store::{Batch, Expect, Op, Row, Rows, Shard, ShardSet, Sql, StorageError, Value};
 
 use crate::{Error, File, Key, Owner};
 
@@ -115,13 +112,13 @@ impl Subject {
     /// Stops serving its files, and has them deleted.
     #[must_use]
     pub fn release(self) -> Op {
-        any(&RELEASE, self.args())
+        Op::any(&RELEASE, self.args())
     }
 
     /// Has its files deleted at `at` if it does not exist then. Commit it before deleting a subject in another store.
     #[must_use]
     pub fn check_at(self, at: Wall) -> Op {
-        any(&CHECK, [self.args(), vec![at.0.into()]].concat())
+        Op::any(&CHECK, [self.args(), vec![at.0.into()]].concat())
     }
 
     fn args(self) -> Vec<Value> {
@@ -133,17 +130,13 @@ impl Owner {
     /// Releases all its files.
     #[must_use]
     pub fn release(self) -> Op {
-        any(&RELEASE_OWNER, vec![self.hk.into(), self.id.into()])
+        Op::any(&RELEASE_OWNER, vec![self.hk.into(), self.id.into()])
     }
 
     #[must_use]
     pub fn release_scope(self, scope: i64) -> Op {
-        any(&RELEASE_SCOPE, vec![self.hk.into(), self.id.into(), scope.into()])
+        Op::any(&RELEASE_SCOPE, vec![self.hk.into(), self.id.into(), scope.into()])
     }
-}
-
-pub(crate) fn any(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: Expect::Any }
 }
 
 /// Reads and writes the table.
@@ -181,13 +174,10 @@ impl Table {
 
     /// Commits statements on the shard of `hk`. Returns false if one conflicts.
     pub async fn write(&self, hk: i64, ops: Vec<Op>) -> Result<bool, Error> {
-        let batch = Batch { hk, key: None, owned: None, ops, tell: Vec::new() };
-        match self.shards.of(hk).write(batch, self.clock.now() + TIMEOUT).await {
-            WriteOutcome::Committed { .. } => Ok(true),
-            WriteOutcome::Rejected(RejectReason::Conflict { .. }) => Ok(false),
-            WriteOutcome::Rejected(RejectReason::Busy) => Err(Error::Busy),
-            WriteOutcome::Rejected(reason) => Err(Error::Storage(reason.to_string())),
-            WriteOutcome::Unknown => Err(Error::Storage("the outcome of a write is unknown".to_owned())),
+        match self.shards.of(hk).commit(Batch::new(hk, ops), self.clock.now() + TIMEOUT).await {
+            Ok(_) => Ok(true),
+            Err(StorageError::Conflict { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -196,13 +186,12 @@ impl Table {
         let file = serde_json::to_string(file).map_err(|error| Error::Storage(error.to_string()))?;
         let due_at = self.clock.wall().0 + UNCLAIMED_MS;
         let args = vec![key.hk.into(), key.id.as_str().into(), owner.id.into(), due_at.into(), file.into()];
-        self.write(key.hk, vec![any(&INSERT, args)]).await?.then_some(()).ok_or(Error::Busy)
+        self.write(key.hk, vec![Op::any(&INSERT, args)]).await?.then_some(()).ok_or(Error::Busy)
     }
 }
 
 pub(crate) async fn read(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Result<Rows, Error> {
-    let read = shard.timeout(TIMEOUT, shard.read(Freshness::Primary, sql, args));
-    Ok(read.await.unwrap_or(Err(ReadError::Deadline))?.rows)
+    Ok(shard.query(sql, args, TIMEOUT).await?)
 }
 
 /// Parses the first column.

@@ -328,7 +328,7 @@ impl Api {
         // Authenticate before reading the body or looking anything else up.
         let mut found = self.tokens.authenticate(&head.headers, now).await;
         let mut is_stale = false;
-        if matches!(found, Err(StorageError::Busy))
+        if found.as_ref().is_err_and(StorageError::is_unresponsive)
             && messages::is_newest_page(&head)
             && let Some(caller) = self.tokens.last_known(&head.headers, now)
         {

@@ -391,7 +391,7 @@ impl Indexer {
     {
         loop {
             match read().await {
-                Err(StorageError::Busy) => sleep(BATCH_DELAY).await,
+                Err(error) if error.is_unresponsive() => sleep(BATCH_DELAY).await,
                 result => return Ok(result?),
             }
         }

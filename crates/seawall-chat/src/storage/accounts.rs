@@ -6,11 +6,10 @@
 
 use seawall_accounts::Revoked;
 use seawall_policy::Wall;
-use seawall_store::{Op, Row, Sql};
+use seawall_store::{Batch, Op, Row, Sql};
 
-use super::rows::{expect_any, expect_one};
 use super::users::parse_user;
-use super::{Storage, StorageError, batch, credentials, hk_user};
+use super::{Storage, StorageError, credentials, hk_user};
 use crate::id::Id;
 use crate::model::User;
 
@@ -68,12 +67,12 @@ pub(crate) struct Account {
 
 /// Conflicts if the account is deactivated. Shard key: the user.
 pub(crate) fn require_active(user: Id) -> Op {
-    expect_one(&REQUIRE_ACTIVE, vec![hk_user(user).into(), user.into()])
+    Op::one(&REQUIRE_ACTIVE, vec![hk_user(user).into(), user.into()])
 }
 
 /// Shard key: the user.
 pub(super) fn deactivation_delete(user: Id) -> Op {
-    expect_any(&DELETE, vec![hk_user(user).into(), user.into()])
+    Op::any(&DELETE, vec![hk_user(user).into(), user.into()])
 }
 
 impl Storage {
@@ -95,18 +94,18 @@ impl Storage {
     /// Ends all of an account's credentials and sessions, in one commit. Idempotent.
     pub(crate) async fn deactivate(&self, user: Id) -> Result<(), StorageError> {
         let hk = hk_user(user);
-        let mut ops = vec![expect_any(&DEACTIVATE, vec![hk.into(), user.into(), self.now().0.into()])];
+        let mut ops = vec![Op::any(&DEACTIVATE, vec![hk.into(), user.into(), self.now().0.into()])];
         ops.extend(credentials::revoke_all(user));
 
         // No token has this hash.
-        self.revoke_tokens(user, batch(hk, None, ops), Revoked::AllExcept([0; 32])).await
+        self.revoke_tokens(user, Batch::new(hk, ops), Revoked::AllExcept([0; 32])).await
     }
 
     /// Restores the password, and no token. Idempotent.
     pub(crate) async fn reactivate(&self, user: Id) -> Result<(), StorageError> {
         let hk = hk_user(user);
-        let restore = expect_any(&RESTORE_PASSWORD, vec![hk.into(), user.into()]);
-        self.write_resolved(batch(hk, None, vec![restore, deactivation_delete(user)])).await.map(drop)
+        let restore = Op::any(&RESTORE_PASSWORD, vec![hk.into(), user.into()]);
+        self.write_resolved(Batch::new(hk, vec![restore, deactivation_delete(user)])).await.map(drop)
     }
 }
 

@@ -3,7 +3,7 @@
 use seawall_store::{Op, Row, Sql};
 use serde_json::Value;
 
-use super::rows::{expect_any, expect_one, json, to_json};
+use super::rows::{json, to_json};
 use super::{ChannelLocation, Storage, StorageError, hk_guild, hk_user};
 use crate::bots::{EPHEMERAL_TTL, Interaction, TOKEN_TTL, Webhook, expiry};
 use crate::id::Id;
@@ -136,20 +136,20 @@ impl BotRow {
         let put = |channel: Id, id: Id, is_message: bool, body, ttl| {
             let expires_at = expiry(id, ttl).0.into();
             let args = vec![hk.into(), channel.into(), id.into(), is_message.into(), body, expires_at];
-            expect_one(&INTERACTION_PUT, args)
+            Op::one(&INTERACTION_PUT, args)
         };
         match self {
             BotRow::Interaction(i) => put(i.channel, i.id, false, to_json(i), TOKEN_TTL),
             BotRow::Ephemeral(m) => put(m.channel_id, m.id, true, to_json(m), EPHEMERAL_TTL),
             BotRow::EphemeralDeleted(channel, id) => {
-                expect_any(&INTERACTION_DELETE, vec![hk.into(), (*channel).into(), (*id).into()])
+                Op::any(&INTERACTION_DELETE, vec![hk.into(), (*channel).into(), (*id).into()])
             }
             BotRow::Webhook(w) => {
                 let args = vec![hk.into(), w.guild_id.into(), w.id.into(), w.channel_id.into(), to_json(w)];
-                expect_one(&WEBHOOK_PUT, args)
+                Op::one(&WEBHOOK_PUT, args)
             }
             BotRow::WebhookDeleted(guild, id) => {
-                expect_one(&WEBHOOK_DELETE, vec![hk.into(), (*guild).into(), (*id).into()])
+                Op::one(&WEBHOOK_DELETE, vec![hk.into(), (*guild).into(), (*id).into()])
             }
         }
     }
@@ -167,13 +167,13 @@ impl CommandSet {
     pub(crate) fn replace(&self, bot: Id, guild: Option<Id>, commands: &[Value]) -> Op {
         let mut args = vec![hk_user(bot).into(), bot.into(), guild.unwrap_or_default().into()];
         args.extend([(self.version + 1).into(), to_json(commands), self.version.into()]);
-        expect_one(&COMMANDS_PUT, args)
+        Op::one(&COMMANDS_PUT, args)
     }
 }
 
 /// Shard key: the bot.
 pub(super) fn commands_delete(bot: Id) -> Op {
-    expect_any(&COMMANDS_DELETE, vec![hk_user(bot).into(), bot.into()])
+    Op::any(&COMMANDS_DELETE, vec![hk_user(bot).into(), bot.into()])
 }
 
 impl Storage {
@@ -225,7 +225,7 @@ impl Storage {
         for row in &self.merged(&EXPIRED, vec![self.now().0.into()], max).await? {
             newest.insert(row.int(1)?, row.int(0)?);
         }
-        let delete = |(hk, at): (i64, i64)| (hk, expect_any(&EXPIRED_DELETE, vec![hk.into(), at.into()]));
+        let delete = |(hk, at): (i64, i64)| (hk, Op::any(&EXPIRED_DELETE, vec![hk.into(), at.into()]));
         Ok(newest.into_iter().map(delete).collect())
     }
 

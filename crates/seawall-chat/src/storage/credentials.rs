@@ -2,7 +2,6 @@
 
 use seawall_store::{Op, Sql};
 
-use super::rows::{expect_any, expect_one};
 use super::{Storage, StorageError, hk_user, ops, push};
 use crate::id::Id;
 
@@ -42,11 +41,7 @@ pub(crate) fn revoke_all(user: Id) -> Vec<Op> {
 /// Makes `hash` the only token. Conflicts if the user's first token has been revoked. Shard key: the user.
 pub(crate) fn replace_first_token(user: Id, hash: [u8; 32]) -> Vec<Op> {
     let args = || vec![hk_user(user).into(), user.into(), hash.into()];
-    vec![
-        expect_one(&REPLACE_FIRST, args()),
-        expect_any(&REVOKE_OTHERS, args()),
-        push::subscriptions_delete(user),
-    ]
+    vec![Op::one(&REPLACE_FIRST, args()), Op::any(&REVOKE_OTHERS, args()), push::subscriptions_delete(user)]
 }
 
 impl Storage {

@@ -4,7 +4,7 @@
 use seawall_policy::Wall;
 use seawall_store::{Op, Row, Sql};
 
-use super::rows::{expect_any, id, opt_text};
+use super::rows::{id, opt_text};
 use super::{ScanKey, Storage, StorageError, Subject, hk_direct, hk_guild, hk_user};
 use crate::id::Id;
 use crate::model::User;
@@ -86,8 +86,8 @@ impl Deletion {
     pub(crate) fn begin(user: &User, now: Wall) -> Vec<Op> {
         let (hk, id) = (hk_user(user.id), user.id);
         let mut ops = vec![
-            expect_any(&BEGIN, vec![hk.into(), id.into(), user.username.as_str().into(), now.0.into()]),
-            expect_any(&DELETE_USER, vec![hk.into(), id.into()]),
+            Op::any(&BEGIN, vec![hk.into(), id.into(), user.username.as_str().into(), now.0.into()]),
+            Op::any(&DELETE_USER, vec![hk.into(), id.into()]),
             super::accounts::deactivation_delete(id),
             super::files::user(id).release(),
             super::bots::commands_delete(id),
@@ -100,21 +100,18 @@ impl Deletion {
 
     /// Shard key: the user.
     pub(crate) fn finish(user: Id, messages: u64, now: Wall) -> Op {
-        expect_any(
-            &FINISH,
-            vec![hk_user(user).into(), user.into(), now.0.into(), messages.cast_signed().into()],
-        )
+        Op::any(&FINISH, vec![hk_user(user).into(), user.into(), now.0.into(), messages.cast_signed().into()])
     }
 }
 
 /// Deletes a DM, which makes its messages unreachable. Shard key: the DM.
 pub(crate) fn direct_delete(channel: Id) -> Op {
-    expect_any(&DELETE_DIRECT, vec![hk_direct(channel).into(), channel.into()])
+    Op::any(&DELETE_DIRECT, vec![hk_direct(channel).into(), channel.into()])
 }
 
 /// Shard key: `user`.
 pub(crate) fn direct_lookup_delete(user: Id, other: Id) -> Op {
-    expect_any(&DELETE_DIRECT_LOOKUP, vec![hk_user(user).into(), user.into(), other.into()])
+    Op::any(&DELETE_DIRECT_LOOKUP, vec![hk_user(user).into(), user.into(), other.into()])
 }
 
 /// A LIKE pattern for JSON that contains an object with this id.

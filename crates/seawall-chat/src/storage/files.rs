@@ -6,7 +6,6 @@ use seawall_media::Owner;
 use seawall_media::table::{Claim, Subject};
 use seawall_store::{Op, Sql};
 
-use super::rows::expect_any;
 use super::{ChannelLocation, hk_user};
 use crate::attachments;
 use crate::id::Id;
@@ -67,7 +66,7 @@ pub(crate) fn release_messages(location: ChannelLocation, deleted: &[(Id, Id)]) 
     match deleted.iter().min_by_key(|(_, message)| message) {
         Some((channel, oldest)) if deleted.len() > SINGLE_RELEASES_MAX => {
             let Owner { hk, id } = owner(location, *channel);
-            vec![expect_any(&RELEASE_DELETED, vec![hk.into(), id.into(), (*oldest).into()])]
+            vec![Op::any(&RELEASE_DELETED, vec![hk.into(), id.into(), (*oldest).into()])]
         }
         _ => {
             deleted.iter().map(|(channel, message)| subject(location, *channel, *message).release()).collect()
@@ -78,7 +77,7 @@ pub(crate) fn release_messages(location: ChannelLocation, deleted: &[(Id, Id)]) 
 /// Releases the files of a channel and of its threads. Commit it before the deletion of the threads.
 pub(crate) fn release_channel(location: ChannelLocation, channel: Id) -> [Op; 2] {
     let owner = owner(location, channel);
-    let in_threads = expect_any(&RELEASE_IN_THREADS, vec![owner.hk.into(), owner.id.into(), channel.into()]);
+    let in_threads = Op::any(&RELEASE_IN_THREADS, vec![owner.hk.into(), owner.id.into(), channel.into()]);
     [owner.release_scope(channel.to_sql()), in_threads]
 }
 

@@ -14,10 +14,10 @@ use seawall_policy::admission::{AdmissionRequest, Chain, Parts};
 use seawall_policy::breaker::{self, Breaker, State};
 use seawall_policy::priority::Priority;
 use seawall_policy::{Clock, Outcome};
-use seawall_store::{Freshness, ReadError, RejectReason, Shard, Sql, WriteOutcome};
+use seawall_store::{Batch, Freshness, ReadError, RejectReason, Shard, Sql, WriteOutcome, read_outcome};
 use tokio::sync::Notify;
 
-use super::{READ_TIMEOUT, batch};
+use super::READ_TIMEOUT;
 
 /// How often the background task asks a breaker for a probe. The policy decides when it gets one.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -61,13 +61,7 @@ impl Guards {
         &self,
         read: impl Future<Output = Result<T, ReadError>>,
     ) -> Result<T, ReadError> {
-        let classify = |result: &Result<T, ReadError>| match result {
-            Ok(_) | Err(ReadError::TooMany | ReadError::Invalid(_)) => Outcome::Success,
-            Err(ReadError::Busy) => Outcome::Overloaded,
-            Err(ReadError::Deadline) => Outcome::Timeout,
-            Err(ReadError::Engine(_) | ReadError::Lost) => Outcome::Failed,
-        };
-        self.reads.call(read, classify).await.unwrap_or(Err(ReadError::Busy))
+        self.reads.call(read, read_outcome).await.unwrap_or(Err(ReadError::Busy))
     }
 
     /// Runs a write that has `time` left, or rejects it at once as busy.
@@ -103,7 +97,7 @@ impl Guards {
             loop {
                 self.writes.until_half_open().await;
                 let deadline = self.writes.clock.now() + READ_TIMEOUT;
-                let write = shard.write_unannounced(batch(shard.hk_min(), None, Vec::new()), deadline);
+                let write = shard.write_unannounced(Batch::new(shard.hk_min(), Vec::new()), deadline);
                 drop(self.write(write, READ_TIMEOUT).await);
             }
         };

@@ -2,10 +2,9 @@
 //! `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
-use seawall_store::{Fork, Sql};
+use seawall_store::{Batch, Fork, Op, Sql};
 
-use super::rows::{expect_any, expect_one};
-use super::{Storage, StorageError, batch, hk_session};
+use super::{Storage, StorageError, hk_session};
 
 pub(super) const SCHEMA: &str = "
     -- client is the token's hash with the intents and the shard of the session.
@@ -60,7 +59,7 @@ impl Storage {
             session.seq.cast_signed().into(),
             self.now().0.into(),
         ];
-        self.write_resolved(batch(hk, None, vec![expect_one(&PUT, args)])).await.map(drop)
+        self.write_resolved(Batch::new(hk, vec![Op::one(&PUT, args)])).await.map(drop)
     }
 
     /// The client's session that was refused at `since` or later.
@@ -79,7 +78,7 @@ impl Storage {
     pub(crate) async fn interrupted_delete(&self, session: &InterruptedSession) -> Result<(), StorageError> {
         let hk = hk_session(&session.client);
         let args = vec![hk.into(), session.client.as_str().into(), session.id.as_str().into()];
-        self.write_resolved(batch(hk, None, vec![expect_any(&DELETE, args)])).await.map(drop)
+        self.write_resolved(Batch::new(hk, vec![Op::any(&DELETE, args)])).await.map(drop)
     }
 
     /// Where each shard's history left the previous one.

@@ -3,10 +3,9 @@
 
 use seawall_policy::Wall;
 use seawall_policy::placement::hash;
-use seawall_store::{Migration, Op, Row, Sql, Value};
+use seawall_store::{Batch, Migration, Op, Row, Sql, Value};
 
-use super::rows::{expect_any, expect_one};
-use super::{Committed, Storage, StorageError, batch};
+use super::{Committed, Storage, StorageError};
 
 /// Maximum bytes of one row: half of the store's limit for a batch.
 pub const JOURNAL_ROW_BYTES: usize = 512 << 10;
@@ -144,8 +143,8 @@ impl Storage {
         let hk = hk_journal(gateway);
         let (now, data) = (self.now().0.into(), row.data.as_slice().into());
         let ops = vec![
-            expect_any(&APPEND, vec![hk.into(), gateway.into(), int(row.end), int(row.segment), now, data]),
-            expect_any(&FENCES, vec![hk.into(), gateway.into(), after.into(), int(FENCES_MAX as u64)]),
+            Op::any(&APPEND, vec![hk.into(), gateway.into(), int(row.end), int(row.segment), now, data]),
+            Op::any(&FENCES, vec![hk.into(), gateway.into(), after.into(), int(FENCES_MAX as u64)]),
         ];
         let fence = |row: &Row| {
             let generation = row.int(2)?.cast_unsigned();
@@ -164,7 +163,7 @@ impl Storage {
     ) -> Result<(), StorageError> {
         let hk = hk_journal(gateway);
         let args = vec![hk.into(), gateway.into(), session.into(), int(generation), self.now().0.into()];
-        self.write_journal(hk, vec![expect_one(&FENCE, args)]).await.map(drop)
+        self.write_journal(hk, vec![Op::one(&FENCE, args)]).await.map(drop)
     }
 
     /// The offset of a journal's newest complete segment, or `None` if the journal has no rows.
@@ -193,7 +192,7 @@ impl Storage {
     pub async fn journals_sweep(&self, before: Wall) -> Result<(), StorageError> {
         for shard in self.shards.iter() {
             for _ in 0..SWEEP_STEPS_MAX {
-                let sweep = |sql| expect_any(sql, vec![before.0.into(), int(SWEEP_ROWS as u64)]);
+                let sweep = |sql| Op::any(sql, vec![before.0.into(), int(SWEEP_ROWS as u64)]);
                 let swept =
                     self.write_journal(shard.hk_min(), vec![sweep(&SWEEP), sweep(&SWEEP_FENCES)]).await?;
                 if swept.rows.iter().all(|rows| rows.len() < SWEEP_ROWS) {
@@ -206,6 +205,6 @@ impl Storage {
 
     /// Takes no change stream position, because gateways would journal that position in turn.
     async fn write_journal(&self, hk: i64, ops: Vec<Op>) -> Result<Committed, StorageError> {
-        self.write_unannounced(batch(hk, None, ops)).await
+        self.write_unannounced(Batch::new(hk, ops)).await
     }
 }

@@ -3,7 +3,7 @@
 use seawall_store::{Op, Row, Sql, Value};
 use serde::{Deserialize, Serialize};
 
-use super::rows::{expect_any, id, opt_id};
+use super::rows::{id, opt_id};
 use super::{Storage, StorageError, hk_guild};
 use crate::id::Id;
 
@@ -60,8 +60,8 @@ impl ReferenceKey {
     /// The write that deletes the row, with its shard-key hash.
     pub(crate) fn delete(self) -> (i64, Op) {
         match self {
-            ReferenceKey::Location(key) => (key[0], expect_any(&DELETE_LOCATION, args(&key))),
-            ReferenceKey::ReadState(key) => (key[0], expect_any(&DELETE_READ_STATE, args(&key))),
+            ReferenceKey::Location(key) => (key[0], Op::any(&DELETE_LOCATION, args(&key))),
+            ReferenceKey::ReadState(key) => (key[0], Op::any(&DELETE_READ_STATE, args(&key))),
         }
     }
 }

@@ -49,8 +49,8 @@ use seawall_net::host::{Fault, Host};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Wall};
 use seawall_store::{
-    Batch, Epoch, Files, Freshness, IdempotencyKey, Op, Position, ReadError, ReadResponse, RejectReason,
-    Rows, Shard, ShardSet, Sql, Topology, Value, WriteOutcome,
+    Batch, Epoch, Files, Freshness, Position, ReadError, ReadResponse, RejectReason, Rows, Shard, ShardSet,
+    Sql, Topology, Value, WriteOutcome,
 };
 use tokio::sync::watch;
 
@@ -62,7 +62,7 @@ pub use deletions::Deletion;
 pub(crate) use deletions::{direct_delete, direct_lookup_delete};
 pub use directs::DIRECTS_MAX;
 pub use encoded::{ChangeReader, EncodedChange};
-pub use error::{ChangeStreamError, Committed, StorageError};
+pub use error::ChangeStreamError;
 pub(crate) use interrupted::InterruptedSession;
 pub use invites::INVITES_MAX;
 pub use journals::{FENCES_MAX, Fence, JOURNAL_ROW_BYTES, JournalPage, JournalRow};
@@ -78,6 +78,7 @@ pub use revocable::CREDENTIALS;
 pub use scan::ReactionKey;
 pub(crate) use scan::{MessageUsers, ScanKey, progress_put};
 pub use schema::{OWNERSHIP, SCHEMA, SET};
+pub use seawall_store::{Committed, StorageError};
 pub use sessions::SessionRecord;
 pub use summary::{Summary, Trait};
 pub use threads::ThreadRow;
@@ -250,11 +251,9 @@ impl Storage {
             Err(StorageError::OutcomeUnknown) => {}
             result => return result,
         }
-        match Committed::from_written(self.write_despite_lag(batch, self.write_deadline()).await) {
-            // Only these results reflect the first attempt; after any other, its outcome is still unknown.
-            result @ (Ok(_) | Err(StorageError::Conflict { .. } | StorageError::KeyReused)) => result,
-            Err(_) => Err(StorageError::OutcomeUnknown),
-        }
+
+        let retried = self.write_despite_lag(batch, self.write_deadline()).await;
+        Committed::from_written(retried).map_err(StorageError::after_unknown_outcome)
     }
 
     /// One attempt at an idempotent batch. It takes no change stream position, and so wakes no follower.
@@ -294,6 +293,11 @@ impl Storage {
             None => read.await,
         }
     }
+
+    /// See [`ShardSet::query_merged`].
+    async fn merged(&self, sql: &'static Sql, args: Vec<Value>, max: usize) -> Result<Rows, StorageError> {
+        self.shards.query_merged(sql, args, max, READ_TIMEOUT).await
+    }
 }
 
 async fn read_shard(
@@ -303,9 +307,4 @@ async fn read_shard(
 ) -> Result<ReadResponse<Rows>, ReadError> {
     let read = shard.read(Freshness::Primary, sql, args);
     shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline))
-}
-
-/// A batch without fencing or events.
-fn batch(hk: i64, key: Option<IdempotencyKey>, ops: Vec<Op>) -> Batch {
-    Batch { hk, key, owned: None, ops, tell: Vec::new() }
 }

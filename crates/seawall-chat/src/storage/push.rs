@@ -1,10 +1,10 @@
 //! Push subscriptions, the VAPID key, and the messages that wait to become notifications. `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
-use seawall_store::{Op, Position, Row, Sql, Value, cursor};
+use seawall_store::{Batch, Op, Position, Row, Sql, Value, cursor};
 
-use super::rows::{expect_any, expect_one, id, opt_id};
-use super::{ChannelLocation, Committed, Storage, StorageError, batch, hk_user, read_shard};
+use super::rows::{id, opt_id};
+use super::{ChannelLocation, Committed, Storage, StorageError, hk_user, read_shard};
 use crate::id::Id;
 
 pub(crate) const SUBSCRIPTIONS_MAX: i64 = 16;
@@ -164,17 +164,17 @@ impl Pending {
     /// Adds these messages to the stored ones.
     pub(crate) fn add(&self) -> Op {
         let rest = [self.guild.into(), self.message.into(), self.messages.into(), self.last_at.0.into()];
-        expect_one(&PENDING_ADD, self.key().into_iter().chain(rest).collect())
+        Op::one(&PENDING_ADD, self.key().into_iter().chain(rest).collect())
     }
 
     /// Replaces or deletes the row, and conflicts if it has changed since it was read.
     pub(crate) fn replace(&self, next: Option<Pending>) -> Op {
         let mut args = self.key();
         args.extend([self.message.into(), self.due_at.0.into()]);
-        let Some(next) = next else { return expect_one(&PENDING_DELETE, args) };
+        let Some(next) = next else { return Op::one(&PENDING_DELETE, args) };
         args.extend([next.messages.into(), next.first_at.0.into()]);
         args.extend([next.session.as_str().into(), next.due_at.0.into()]);
-        expect_one(&PENDING_REPLACE, args)
+        Op::one(&PENDING_REPLACE, args)
     }
 
     fn key(&self) -> Vec<Value> {
@@ -184,12 +184,12 @@ impl Pending {
 
 /// Shard key: the user.
 pub(crate) fn subscriptions_delete(user: Id) -> Op {
-    expect_any(&UNSUBSCRIBE_ALL, vec![hk_user(user).into(), user.into()])
+    Op::any(&UNSUBSCRIBE_ALL, vec![hk_user(user).into(), user.into()])
 }
 
 /// Deletes the subscriptions that were created with one token. Shard key: the user.
 pub(super) fn token_subscriptions_delete(user: Id, token_hash: [u8; 32]) -> Op {
-    expect_any(&UNSUBSCRIBE_TOKEN, vec![hk_user(user).into(), user.into(), token_hash.into()])
+    Op::any(&UNSUBSCRIBE_TOKEN, vec![hk_user(user).into(), user.into(), token_hash.into()])
 }
 
 /// Conflicts unless the cursor is at `from`.
@@ -205,8 +205,8 @@ impl Storage {
 
     /// Does nothing if there is a key.
     pub(crate) async fn vapid_key_put(&self, pkcs8: &[u8]) -> Result<(), StorageError> {
-        let put = expect_any(&KEY_PUT, vec![KEY_HK.into(), pkcs8.into()]);
-        self.write_resolved(batch(KEY_HK, None, vec![put])).await.map(drop)
+        let put = Op::any(&KEY_PUT, vec![KEY_HK.into(), pkcs8.into()]);
+        self.write_resolved(Batch::new(KEY_HK, vec![put])).await.map(drop)
     }
 
     pub(crate) async fn subscriptions(&self, user: Id) -> Result<Vec<Subscription>, StorageError> {
@@ -241,7 +241,7 @@ impl Storage {
         new: &Subscription,
     ) -> Result<Option<Refusal>, StorageError> {
         let hk = hk_user(user);
-        let op = |sql, rest: &[Value]| expect_one(sql, [&[hk.into(), user.into()][..], rest].concat());
+        let op = |sql, rest: &[Value]| Op::one(sql, [&[hk.into(), user.into()][..], rest].concat());
         let [id, origin, path] = [&new.id, &new.origin, &new.path].map(|text| Value::from(text.as_str()));
         let [p256dh, auth] = [&new.p256dh, &new.auth].map(|bytes| Value::from(bytes.as_slice()));
         let ops = vec![
@@ -253,7 +253,7 @@ impl Storage {
             op(&LIMIT_SUBSCRIPTIONS, &[SUBSCRIPTIONS_MAX.into()]),
             op(&LIMIT_SERVICES, &[id, origin, SERVICES_MAX.into()]),
         ];
-        match self.write_resolved(batch(hk, None, ops)).await {
+        match self.write_resolved(Batch::new(hk, ops)).await {
             Ok(_) => Ok(None),
             Err(StorageError::Conflict { op: 0 }) => Ok(Some(Refusal::TokenRevoked)),
             Err(StorageError::Conflict { op: 2 }) => Ok(Some(Refusal::TooManySubscriptions)),
@@ -264,8 +264,8 @@ impl Storage {
 
     pub(crate) async fn unsubscribe(&self, user: Id, subscription: &str) -> Result<(), StorageError> {
         let hk = hk_user(user);
-        let delete = expect_any(&UNSUBSCRIBE, vec![hk.into(), user.into(), subscription.into()]);
-        self.write_resolved(batch(hk, None, vec![delete])).await.map(drop)
+        let delete = Op::any(&UNSUBSCRIBE, vec![hk.into(), user.into(), subscription.into()]);
+        self.write_resolved(Batch::new(hk, vec![delete])).await.map(drop)
     }
 
     pub(crate) async fn push_cursor(&self, shard: u32) -> Result<Option<Position>, StorageError> {
@@ -284,19 +284,19 @@ impl Storage {
 
     /// Removes a shard's cursor and pending notifications.
     pub(crate) async fn push_end(&self, shard: u32) -> Result<(), StorageError> {
-        self.push_commit(shard, vec![cursor::delete(CURSOR), expect_any(&PENDING_CLEAR, Vec::new())]).await
+        self.push_commit(shard, vec![cursor::delete(CURSOR), Op::any(&PENDING_CLEAR, Vec::new())]).await
     }
 
     /// Commits without waking the shard's followers.
     pub(crate) async fn push_commit(&self, shard: u32, ops: Vec<Op>) -> Result<(), StorageError> {
         let shard = self.shards.get(shard);
-        let write = shard.write_unannounced(batch(shard.hk_min(), None, ops), self.write_deadline().at);
+        let write = shard.write_unannounced(Batch::new(shard.hk_min(), ops), self.write_deadline().at);
         Committed::from_written(write.await).map(drop)
     }
 
     /// Commits, and wakes the outbox.
     pub(crate) async fn push_enqueue(&self, hk: i64, ops: Vec<Op>) -> Result<(), StorageError> {
-        Committed::from_written(self.write(batch(hk, None, ops), self.write_deadline()).await).map(drop)
+        Committed::from_written(self.write(Batch::new(hk, ops), self.write_deadline()).await).map(drop)
     }
 
     /// The `max` rows of a shard that are due first.

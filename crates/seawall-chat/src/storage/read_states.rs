@@ -5,12 +5,12 @@
 
 use std::collections::HashMap;
 
-use seawall_store::{Op, Sql};
+use seawall_store::{Batch, Op, Sql};
 use serde_json::json;
 
 use super::deletions::json_pattern;
-use super::rows::{expect_any, expect_one, id, list};
-use super::{ChannelLocation, Storage, StorageError, batch, hk_user};
+use super::rows::{id, list};
+use super::{ChannelLocation, Storage, StorageError, hk_user};
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 
@@ -63,7 +63,7 @@ const DELETE: Sql = Sql {
 
 /// Shard key: the user.
 pub(super) fn delete(user: Id) -> Op {
-    expect_any(&DELETE, vec![hk_user(user).into(), user.into()])
+    Op::any(&DELETE, vec![hk_user(user).into(), user.into()])
 }
 
 impl Storage {
@@ -88,7 +88,7 @@ impl Storage {
             mentions: Vec::new(),
             d: serde_json::value::to_raw_value(&d).map_err(|e| StorageError::Failed(e.to_string()))?,
         };
-        let mut write = batch(hk, None, vec![expect_one(&ACK, args)]);
+        let mut write = Batch::new(hk, vec![Op::one(&ACK, args)]);
         write.tell.push(super::event(&event, user));
         match self.write_resolved(write).await {
             Ok(_) | Err(StorageError::Conflict { .. }) => Ok(()),

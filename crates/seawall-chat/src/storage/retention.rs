@@ -4,7 +4,7 @@
 use seawall_policy::Wall;
 use seawall_store::{Op, Row, Sql};
 
-use super::rows::{expect_any, id, narrow_int};
+use super::rows::{id, narrow_int};
 use super::{Storage, StorageError, hk_guild, hk_user};
 use crate::id::Id;
 
@@ -85,18 +85,18 @@ impl Subject {
         let is_guild = matches!(self, Subject::Guild(_));
         let mut args = vec![self.hk().into(), self.id().into(), is_guild.into()];
         args.extend([i64::from(days).into(), version.into(), now.0.into()]);
-        expect_any(&PUT, args)
+        Op::any(&PUT, args)
     }
 
     pub(crate) fn clear(self) -> Op {
-        expect_any(&DELETE, vec![self.hk().into(), self.id().into()])
+        Op::any(&DELETE, vec![self.hk().into(), self.id().into()])
     }
 
     /// Records a sweep and schedules the next, unless the policy has changed since `version`.
     pub(crate) fn schedule(self, version: Id, swept_at: Wall, due_at: Wall) -> Op {
         let args =
             vec![self.hk().into(), self.id().into(), version.into(), swept_at.0.into(), due_at.0.into()];
-        expect_any(&SWEPT, args)
+        Op::any(&SWEPT, args)
     }
 }
 

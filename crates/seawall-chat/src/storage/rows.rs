@@ -1,10 +1,9 @@
 //! Conversions between Rust values and SQL columns.
 
-use seawall_store::{Op, Row, Sql, Value};
+use seawall_store::{Row, StorageError, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::error::StorageError;
 use crate::id::Id;
 
 pub(super) fn id(row: &Row, column: usize) -> Result<Id, StorageError> {
@@ -53,14 +52,4 @@ impl From<Id> for Value {
     fn from(id: Id) -> Value {
         Value::Int(id.to_sql())
     }
-}
-
-/// A statement that must touch exactly one row.
-pub(super) fn expect_one(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: seawall_store::Expect::Rows(1) }
-}
-
-/// A statement that may touch any number of rows.
-pub(super) fn expect_any(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: seawall_store::Expect::Any }
 }

@@ -4,12 +4,12 @@
 //! shard is split.
 
 use seawall_policy::Wall;
-use seawall_store::{Op, ReadError, Row, Rows, Sql, Value, hk};
+use seawall_store::{Op, ReadError, Row, Sql, hk};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::rows::{expect_any, id, json, list, opt_id, to_json};
-use super::{ChannelLocation, Storage, StorageError, read_shard};
+use super::rows::{id, json, list, opt_id, to_json};
+use super::{ChannelLocation, Storage, StorageError};
 use crate::id::Id;
 
 const CHANNELS: Sql = Sql {
@@ -88,8 +88,8 @@ struct Mention {
 pub(crate) fn progress_put(name: &str, state: Option<&impl Serialize>) -> (i64, Op) {
     let hk = hk(name.as_bytes());
     let op = match state {
-        Some(state) => expect_any(&PROGRESS_PUT, vec![hk.into(), name.into(), to_json(state)]),
-        None => expect_any(&PROGRESS_DELETE, vec![hk.into(), name.into()]),
+        Some(state) => Op::any(&PROGRESS_PUT, vec![hk.into(), name.into(), to_json(state)]),
+        None => Op::any(&PROGRESS_DELETE, vec![hk.into(), name.into()]),
     };
     (hk, op)
 }
@@ -164,23 +164,5 @@ impl Storage {
     ) -> Result<Vec<(Id, Wall)>, StorageError> {
         let found = self.read(&PIN_TIMES, location.hk(channel), vec![channel.into()]).await?;
         found.rows.iter().map(|row| Ok((id(row, 0)?, Wall(row.int(1)?)))).collect()
-    }
-
-    /// Runs a statement on every shard and returns the first `max` rows of all, ordered by their first two columns,
-    /// which must be integers. `max` is bound as the last argument.
-    pub(super) async fn merged(
-        &self,
-        sql: &'static Sql,
-        mut args: Vec<Value>,
-        max: usize,
-    ) -> Result<Rows, StorageError> {
-        args.push((max as i64).into());
-        let mut all = Rows::new();
-        for shard in self.shards.iter() {
-            all.extend(read_shard(shard, sql, args.clone()).await?.rows);
-            all.sort_by_key(|row| (row.int(0).ok(), row.int(1).ok()));
-            all.truncate(max);
-        }
-        Ok(all)
     }
 }

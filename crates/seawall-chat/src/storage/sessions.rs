@@ -2,11 +2,11 @@
 //! `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
-use seawall_store::Sql;
+use seawall_store::{Batch, Op, Sql};
 
 use super::changes::{self, SessionMove};
-use super::rows::{expect_any, expect_one, id};
-use super::{Storage, StorageError, batch, hk_session};
+use super::rows::id;
+use super::{Storage, StorageError, hk_session};
 use crate::id::Id;
 
 /// Records deleted or refreshed in one step, so that no caller waits behind a long write.
@@ -87,7 +87,7 @@ impl Storage {
             record.created.0.into(),
             self.now().0.into(),
         ];
-        let committed = self.write_resolved(batch(hk, None, vec![expect_one(&PUT, args)])).await?;
+        let committed = self.write_resolved(Batch::new(hk, vec![Op::one(&PUT, args)])).await?;
         self.share_session(record, committed.at).await;
         Ok(())
     }
@@ -133,8 +133,7 @@ impl Storage {
         ];
         let is_move = gateway != to_gateway;
         // A move is announced only if it happens, so the batch must fail otherwise.
-        let mut take_over =
-            batch(hk, None, vec![if is_move { expect_one } else { expect_any }(&TAKE_OVER, args)]);
+        let mut take_over = Batch::new(hk, vec![if is_move { Op::one } else { Op::any }(&TAKE_OVER, args)]);
         if is_move {
             let session_move =
                 SessionMove { session: session.to_owned(), gateway: to_gateway.to_owned(), generation: next };
@@ -165,8 +164,8 @@ impl Storage {
         presence: String,
     ) -> Result<(), StorageError> {
         let hk = hk_session(session);
-        let set = expect_any(&SET_PRESENCE, vec![hk.into(), session.into(), gateway.into(), presence.into()]);
-        self.write_resolved(batch(hk, None, vec![set])).await.map(|_| ())
+        let set = Op::any(&SET_PRESENCE, vec![hk.into(), session.into(), gateway.into(), presence.into()]);
+        self.write_resolved(Batch::new(hk, vec![set])).await.map(|_| ())
     }
 
     /// Empty if none was saved.
@@ -178,10 +177,9 @@ impl Storage {
     /// Deletes a session's record, unless another gateway than `gateway` has taken it over.
     pub async fn session_delete(&self, session: &str, gateway: &str) -> Result<(), StorageError> {
         let hk = hk_session(session);
-        self.write_resolved(batch(
+        self.write_resolved(Batch::new(
             hk,
-            None,
-            vec![expect_any(&DELETE, vec![hk.into(), session.into(), gateway.into()])],
+            vec![Op::any(&DELETE, vec![hk.into(), session.into(), gateway.into()])],
         ))
         .await
         .map(|_| ())
@@ -194,7 +192,7 @@ impl Storage {
         for shard in self.shards.iter() {
             for _ in 0..TOUCH_STEPS_MAX {
                 let args = vec![gateway.into(), self.now().0.into(), before.0.into(), STEP_ROWS.into()];
-                let touch = batch(shard.hk_min(), None, vec![expect_any(&TOUCH, args)]);
+                let touch = Batch::new(shard.hk_min(), vec![Op::any(&TOUCH, args)]);
                 let rows = self.write_resolved(touch).await?.rows.iter().flatten().count();
                 touched += rows;
                 if rows < STEP_ROWS as usize {
@@ -209,9 +207,9 @@ impl Storage {
     pub async fn sessions_sweep(&self, before: Wall) -> Result<usize, StorageError> {
         let mut swept = 0;
         for shard in self.shards.iter() {
-            let sweep = |sql| expect_any(sql, vec![before.0.into(), STEP_ROWS.into()]);
+            let sweep = |sql| Op::any(sql, vec![before.0.into(), STEP_ROWS.into()]);
             let sweeps = vec![sweep(&SWEEP), sweep(&super::interrupted::SWEEP)];
-            let committed = self.write_resolved(batch(shard.hk_min(), None, sweeps)).await?;
+            let committed = self.write_resolved(Batch::new(shard.hk_min(), sweeps)).await?;
             swept += committed.rows.iter().map(Vec::len).sum::<usize>();
         }
         Ok(swept)

@@ -2,10 +2,9 @@
 //!
 //! Losing it costs little: the URLs that were handed out end, and each message gets new ones when it is read.
 
-use seawall_store::Sql;
+use seawall_store::{Batch, Op, Sql};
 
-use super::rows::expect_any;
-use super::{Storage, StorageError, batch};
+use super::{Storage, StorageError};
 use crate::attachments::{self, Signer};
 use crate::model::Message;
 
@@ -40,8 +39,8 @@ impl Storage {
 
         let secret =
             seawall_net::random::hex_id().map_err(|fault| StorageError::Failed(fault.to_string()))?;
-        let put = expect_any(&KEY_PUT, vec![KEY_HK.into(), secret.into()]);
-        self.write_resolved(batch(KEY_HK, None, vec![put])).await?;
+        let put = Op::any(&KEY_PUT, vec![KEY_HK.into(), secret.into()]);
+        self.write_resolved(Batch::new(KEY_HK, vec![put])).await?;
         self.existing_signer().await?.ok_or(StorageError::Busy)
     }
 

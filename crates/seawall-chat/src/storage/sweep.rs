@@ -1,10 +1,9 @@
 //! Incremental deletion of a deleted channel's messages. There may be millions, and a single batch would
 //! block the shard's writer throughout. `hk` is the shard-key hash.
 
-use seawall_store::Sql;
+use seawall_store::{Batch, Op, Sql};
 
-use super::rows::expect_any;
-use super::{ChannelLocation, Storage, StorageError, batch};
+use super::{ChannelLocation, Storage, StorageError};
 use crate::id::Id;
 
 /// Rows deleted in one step.
@@ -31,7 +30,7 @@ impl Storage {
     pub async fn sweep_channel(&self, location: ChannelLocation, channel: Id) -> Result<bool, StorageError> {
         let hk = location.hk(channel);
         let args = || vec![hk.into(), channel.into(), STEP_ROWS.into()];
-        let sweep = batch(hk, None, vec![expect_any(&REACTIONS, args()), expect_any(&MESSAGES, args())]);
+        let sweep = Batch::new(hk, vec![Op::any(&REACTIONS, args()), Op::any(&MESSAGES, args())]);
         let committed = self.write_resolved(sweep).await?;
         Ok(committed.rows.iter().all(|rows| (rows.len() as i64) < STEP_ROWS))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use seawall_store::{Op, Row, Sql};
 
-use super::rows::{expect_one, id, json, opt_id, to_json};
+use super::rows::{id, json, opt_id, to_json};
 use super::{Storage, StorageError, hk_guild};
 use crate::id::Id;
 use crate::state::GuildState;
@@ -62,7 +62,7 @@ impl ThreadRow {
             ThreadRow::Message(thread, message) => (&COUNT_MESSAGE, *thread, vec![(*message).into()]),
             ThreadRow::Deleted(thread) => (&DELETE, *thread, Vec::new()),
         };
-        expect_one(sql, [vec![hk_guild(guild).into(), guild.into(), id.into()], rest].concat())
+        Op::one(sql, [vec![hk_guild(guild).into(), guild.into(), id.into()], rest].concat())
     }
 }
 

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::people::user_at;
 use super::revocations::{RECORD_REVOCATION, REQUIRE_NO_REVOCATION};
-use super::{Storage, StorageError, batch, expect_any, hk_user, user_condition, user_op};
+use super::{Storage, StorageError, hk_user, user_condition, user_op};
 use crate::graph::RequestKey;
 use crate::id::Id;
 
@@ -137,7 +137,7 @@ impl Storage {
     ) -> Result<ClaimResult, StorageError> {
         let hk = hk(handle.as_bytes());
         let args = vec![hk.into(), handle.into(), user.to_sql().into(), sign_up_key.bytes().into()];
-        self.write(batch(hk, None, vec![expect_any(&CLAIM, args)]), deadline).await?;
+        self.write(Batch::new(hk, vec![Op::any(&CLAIM, args)]), deadline).await?;
         match self.account(handle).await? {
             Some(account) if account.id == user => Ok(ClaimResult::Claimed),
             Some(account) => Ok(ClaimResult::Taken(account)),
@@ -152,13 +152,13 @@ impl Storage {
         user: Id,
         deadline: Deadline,
     ) -> Result<(), StorageError> {
-        let revoke = expect_any(&DELETE_TOKENS, vec![hk_user(user).into(), user.to_sql().into()]);
+        let revoke = Op::any(&DELETE_TOKENS, vec![hk_user(user).into(), user.to_sql().into()]);
         let mut ops = vec![revoke];
         ops.extend(seawall_accounts::delete_rows(hk_user(user), user.to_sql()));
-        self.write(batch(hk_user(user), None, ops), deadline).await?;
+        self.write(Batch::new(hk_user(user), ops), deadline).await?;
         let hk = hk(handle.as_bytes());
-        let release = expect_any(&UNCLAIM, vec![hk.into(), handle.into(), user.to_sql().into()]);
-        self.write(batch(hk, None, vec![release]), deadline).await.map(drop)
+        let release = Op::any(&UNCLAIM, vec![hk.into(), handle.into(), user.to_sql().into()]);
+        self.write(Batch::new(hk, vec![release]), deadline).await.map(drop)
     }
 
     /// Stores the token of a sign-up. Returns false if the user's tokens were revoked since its first attempt.
@@ -215,10 +215,10 @@ impl Storage {
         ops: Vec<Op>,
         deadline: Deadline,
     ) -> Result<bool, StorageError> {
-        match self.write(batch(hk_user(user), None, ops), deadline).await {
+        match self.write(Batch::new(hk_user(user), ops), deadline).await {
             Ok(_) => Ok(true),
             // The condition also fails if an earlier attempt committed and its response was lost.
-            Err(StorageError::Conflict) => Ok(self.verify_token(token).await?.is_some()),
+            Err(StorageError::Conflict { .. }) => Ok(self.verify_token(token).await?.is_some()),
             Err(error) => Err(error),
         }
     }

@@ -2,9 +2,9 @@
 //!
 //! A write only sets a bit, so it needs no fence and may be repeated, and a range's new owner needs no hand-over.
 
-use seawall_store::Sql;
+use seawall_store::{Batch, Op, Sql};
 
-use super::{Scan, Storage, StorageError, batch, expect_any, hk_user};
+use super::{Scan, Storage, StorageError, hk_user};
 use crate::id::Id;
 
 const ADD: Sql = Sql {
@@ -46,15 +46,15 @@ impl Storage {
         let (hk, day) = (hk_user(user), i64::from(hour / 24));
         let add = vec![hk.into(), user.to_sql().into(), day.into(), (1_i64 << (hour % 24)).into()];
         let trim = vec![hk.into(), user.to_sql().into(), (day - i64::from(ACTIVITY_DAYS)).into()];
-        let ops = vec![expect_any(&ADD, add), expect_any(&TRIM, trim)];
-        self.write(batch(hk, None, ops), self.background_deadline()).await.map(drop)
+        let ops = vec![Op::any(&ADD, add), Op::any(&TRIM, trim)];
+        self.write(Batch::new(hk, ops), self.background_deadline()).await.map(drop)
     }
 
     /// Drops a user's activity before `day`.
     pub(crate) async fn trim_activity(&self, user: Id, day: u32) -> Result<(), StorageError> {
         let hk = hk_user(user);
-        let trim = expect_any(&TRIM, vec![hk.into(), user.to_sql().into(), i64::from(day).into()]);
-        self.write(batch(hk, None, vec![trim]), self.background_deadline()).await.map(drop)
+        let trim = Op::any(&TRIM, vec![hk.into(), user.to_sql().into(), i64::from(day).into()]);
+        self.write(Batch::new(hk, vec![trim]), self.background_deadline()).await.map(drop)
     }
 
     /// Returns the next page. Each user's days are adjacent and ascending.

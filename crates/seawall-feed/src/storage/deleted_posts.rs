@@ -1,10 +1,10 @@
 //! The queue of deleted posts whose comments, reactions and shares are still in the graph.
 
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Row, Sql};
+use seawall_store::{Batch, Row, Sql};
 
 use super::deletions::id_at;
-use super::{Storage, StorageError, batch, hk_user, user_op};
+use super::{Storage, StorageError, hk_user, user_op};
 use crate::id::Id;
 
 const ADD: Sql = Sql {
@@ -36,7 +36,7 @@ impl Storage {
         deadline: Deadline,
     ) -> Result<(), StorageError> {
         let add = user_op(&ADD, author, [post.to_sql().into()]);
-        self.write(batch(hk_user(author), None, vec![add]), deadline).await.map(drop)
+        self.write(Batch::new(hk_user(author), vec![add]), deadline).await.map(drop)
     }
 
     pub(crate) async fn deleted_posts(&self, max: usize) -> Result<Vec<DeletedPost>, StorageError> {

@@ -2,7 +2,7 @@
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Op, Row, Rows, Sql, Value, hk};
+use seawall_store::{Batch, Op, Row, Sql, Value, hk};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,7 @@ use super::held::DELETE_HELD;
 use super::people::DELETE_WORDS;
 use super::read_marks::DELETE_READ_MARK;
 use super::revocations::DELETE_REVOCATION;
-use super::{Storage, StorageError, StoredNotification, batch, expect_any, hk_user, read_shard, user_op};
+use super::{Storage, StorageError, StoredNotification, hk_user, user_op};
 use crate::id::Id;
 
 const FIND: Sql = Sql {
@@ -100,7 +100,7 @@ impl Storage {
         let begin = user_op(&BEGIN, user, [handle.into(), self.clock.wall().0.into()]);
         let mut ops = vec![begin, user_op(&DELETE_TOKENS, user, [])];
         ops.extend(seawall_accounts::delete_rows(hk_user(user), user.to_sql()));
-        self.write(batch(hk_user(user), None, ops), deadline).await.map(drop)
+        self.write(Batch::new(hk_user(user), ops), deadline).await.map(drop)
     }
 
     /// Deletes a deleted user's handle, tokens, activity and own notifications.
@@ -108,7 +108,7 @@ impl Storage {
         let user = deletion.user;
         if let Some(handle) = deletion.handle.as_deref() {
             let hk = hk(handle.as_bytes());
-            let release = expect_any(&RELEASE_HANDLE, vec![hk.into(), handle.into(), user.to_sql().into()]);
+            let release = Op::any(&RELEASE_HANDLE, vec![hk.into(), handle.into(), user.to_sql().into()]);
             self.write_background(hk, vec![release]).await?;
         }
         let ops = [
@@ -161,7 +161,7 @@ impl Storage {
     }
 
     pub(crate) async fn delete_notification(&self, key: NotificationKey) -> Result<(), StorageError> {
-        self.write_background(key.0[0], vec![expect_any(&DELETE_NOTIFICATION, key.args())]).await
+        self.write_background(key.0[0], vec![Op::any(&DELETE_NOTIFICATION, key.args())]).await
     }
 
     /// The saved progress of the pass called `name`, which is the shard key of its row.
@@ -183,33 +183,14 @@ impl Storage {
     ) -> Result<(), StorageError> {
         let hk = hk(name.as_bytes());
         let op = match state {
-            Some(state) => expect_any(&SAVE_PROGRESS, vec![hk.into(), state.into()]),
-            None => expect_any(&DELETE_PROGRESS, vec![hk.into()]),
+            Some(state) => Op::any(&SAVE_PROGRESS, vec![hk.into(), state.into()]),
+            None => Op::any(&DELETE_PROGRESS, vec![hk.into()]),
         };
         self.write_background(hk, vec![op]).await
     }
 
     pub(super) async fn write_background(&self, hk: i64, ops: Vec<Op>) -> Result<(), StorageError> {
-        self.write(batch(hk, None, ops), self.background_deadline()).await.map(drop)
-    }
-
-    /// Runs a statement on every shard and returns the first `max` rows of all, ordered by their leading integer
-    /// columns. `max` is bound as the last argument.
-    pub(super) async fn merged(
-        &self,
-        sql: &'static Sql,
-        mut args: Vec<Value>,
-        max: usize,
-    ) -> Result<Rows, StorageError> {
-        args.push((max as i64).into());
-        let mut all = Rows::new();
-        for shard in self.shards.iter() {
-            all.extend(read_shard(shard, sql, args.clone()).await?);
-            // The sort is stable, and rows that are equal in both columns come from one shard, in order.
-            all.sort_by_key(|row| (row.int(0).ok(), row.int(1).ok()));
-            all.truncate(max);
-        }
-        Ok(all)
+        self.write(Batch::new(hk, ops), self.background_deadline()).await.map(drop)
     }
 }
 

@@ -1,10 +1,10 @@
 //! Stores notifications that wait for the next batch. `hk` is the shard-key hash of the recipient.
 
 use seawall_policy::deadline::Deadline;
-use seawall_store::Sql;
+use seawall_store::{Batch, Op, Sql};
 
 use super::notifications::{add_op, trim_op};
-use super::{Scan, Storage, StorageError, StoredNotification, batch, expect_any, hk_user};
+use super::{Scan, Storage, StorageError, StoredNotification, hk_user};
 use crate::cluster::range_of;
 use crate::id::Id;
 
@@ -40,7 +40,7 @@ impl Storage {
         // The sender's range is this process's, so no other process makes the same id.
         let id = self.next_job_id(range_of(notification.from));
         let row = vec![hk.into(), to.to_sql().into(), id.into(), body.into()];
-        self.write(batch(hk, None, vec![expect_any(&HOLD, row)]), deadline).await.map(drop)
+        self.write(Batch::new(hk, vec![Op::any(&HOLD, row)]), deadline).await.map(drop)
     }
 
     /// Returns the next page, with the recipients. Each recipient's notifications are adjacent, oldest first.
@@ -73,13 +73,12 @@ impl Storage {
         let add = |held: &StoredNotification| {
             add_op(to, &StoredNotification { id: self.next_job_id(range_of(to)), ..*held })
         };
-        let delete = |held: &StoredNotification| {
-            expect_any(&DELETE, vec![hk.into(), to.to_sql().into(), held.id.into()])
-        };
+        let delete =
+            |held: &StoredNotification| Op::any(&DELETE, vec![hk.into(), to.to_sql().into(), held.id.into()]);
         let mut ops: Vec<_> = released.iter().map(add).collect();
         ops.extend(released.iter().chain(&discarded).map(delete));
         ops.extend(released.iter().find_map(|held| trim_op(to, held)));
-        let rows = self.write(batch(hk, None, ops), self.background_deadline()).await?;
+        let rows = self.write(Batch::new(hk, ops), self.background_deadline()).await?;
         Ok(released
             .into_iter()
             .zip(rows)

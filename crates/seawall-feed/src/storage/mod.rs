@@ -22,10 +22,7 @@ use std::time::Duration;
 use seawall_net::host::{Fault, Host};
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
-use seawall_store::{
-    Batch, Expect, Files, Freshness, IdempotencyKey, Mismatch, Op, Position, ReadError, RejectReason, Rows,
-    Shard, ShardSet, Sql, Value, WriteOutcome,
-};
+use seawall_store::{Batch, Files, Op, Position, Rows, Shard, ShardSet, Sql, Value};
 use tokio::sync::watch;
 
 use crate::error::FeedError;
@@ -42,6 +39,7 @@ pub use revocable::CREDENTIALS;
 pub use scan::RangeSet;
 pub(crate) use scan::Scan;
 pub use schema::{OWNERSHIP, SCHEMA, SET};
+pub use seawall_store::StorageError;
 
 /// Timeout of one read. A point read takes microseconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,71 +50,18 @@ const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Suggested retry delay while the store is read-only.
 const READ_ONLY_RETRY_AFTER: Duration = Duration::from_secs(5);
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum StorageError {
-    /// The store is overloaded or timed out. Nothing was written.
-    #[error("the store is busy")]
-    Busy,
-    /// The store rejects writes because the disk is full.
-    #[error("the store is read-only")]
-    ReadOnly,
-    /// A statement affected an unexpected number of rows.
-    #[error("write conflict in the store")]
-    Conflict,
-    #[error("the idempotency key was used for a different request")]
-    KeyReused,
-    /// The write may have been applied. Retrying with the same key resolves it.
-    #[error("the outcome of the write is unknown")]
-    OutcomeUnknown,
-    /// The database has failed, or the shard has a newer epoch. Nothing was written, and a retry may succeed.
-    #[error("{0}")]
-    Unavailable(String),
-    /// An invalid request or corrupt data, which a retry cannot fix. The message is only for the log.
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl From<RejectReason> for StorageError {
-    fn from(reason: RejectReason) -> StorageError {
-        match reason {
-            RejectReason::Conflict { .. } => StorageError::Conflict,
-            RejectReason::KeyReused => StorageError::KeyReused,
-            RejectReason::ReadOnly => StorageError::ReadOnly,
-            RejectReason::Busy => StorageError::Busy,
-            RejectReason::Fenced { .. } => StorageError::Unavailable(reason.to_string()),
-            RejectReason::TooLarge | RejectReason::Invalid(_) => StorageError::Failed(reason.to_string()),
-        }
-    }
-}
-
-impl From<ReadError> for StorageError {
-    fn from(error: ReadError) -> StorageError {
-        match error {
-            ReadError::Busy | ReadError::Deadline => StorageError::Busy,
-            ReadError::Engine(_) | ReadError::Lost => StorageError::Unavailable(error.to_string()),
-            ReadError::TooMany | ReadError::Invalid(_) => StorageError::Failed(error.to_string()),
-        }
-    }
-}
-
-impl From<Mismatch> for StorageError {
-    fn from(mismatch: Mismatch) -> StorageError {
-        StorageError::Failed(mismatch.to_string())
-    }
-}
-
 impl From<StorageError> for FeedError {
     fn from(error: StorageError) -> FeedError {
         match error {
-            StorageError::Busy => FeedError::Overloaded,
+            StorageError::Busy | StorageError::Timeout => FeedError::Overloaded,
             StorageError::ReadOnly => FeedError::ReadOnly { retry_after: READ_ONLY_RETRY_AFTER },
             StorageError::KeyReused => FeedError::KeyReused,
             StorageError::OutcomeUnknown => FeedError::OutcomeUnknown,
-            StorageError::Unavailable(reason) => {
-                tracing::debug!(reason, "the store is unavailable");
+            StorageError::Unavailable(_) | StorageError::Fenced => {
+                tracing::debug!(reason = %error, "the store is unavailable");
                 FeedError::Unavailable { retry_after: UNAVAILABLE_RETRY_AFTER }
             }
-            StorageError::Conflict | StorageError::Failed(_) => FeedError::Internal(error.to_string()),
+            StorageError::Conflict { .. } | StorageError::Failed(_) => FeedError::Internal(error.to_string()),
         }
     }
 }
@@ -159,34 +104,29 @@ impl Storage {
     /// write here may be repeated.
     async fn write(&self, batch: Batch, deadline: Deadline) -> Result<Vec<Rows>, StorageError> {
         let shard = self.shards.of(batch.hk);
-        let mut outcome = shard.write(batch.clone(), deadline.at).await;
-        if matches!(outcome, WriteOutcome::Unknown) {
-            outcome = match shard.write(batch, self.background_deadline().at).await {
-                // Only these results reflect the first attempt. Any other leaves its outcome unknown.
-                resolved @ (WriteOutcome::Committed { .. }
-                | WriteOutcome::Rejected(
-                    RejectReason::Conflict { .. } | RejectReason::KeyReused,
-                )) => resolved,
-                _ => WriteOutcome::Unknown,
-            };
-        }
-        match outcome {
-            WriteOutcome::Committed { rows, .. } => Ok(rows),
-            WriteOutcome::Rejected(reason) => Err(reason.into()),
-            WriteOutcome::Unknown => Err(StorageError::OutcomeUnknown),
-        }
+        let committed = match shard.commit(batch.clone(), deadline.at).await {
+            Err(StorageError::OutcomeUnknown) => {
+                let retried = shard.commit(batch, self.background_deadline().at).await;
+                retried.map_err(StorageError::after_unknown_outcome)?
+            }
+            result => result?,
+        };
+        Ok(committed.rows)
     }
 
     async fn read(&self, sql: &'static Sql, hk: i64, other_args: Vec<Value>) -> Result<Rows, StorageError> {
         let args = std::iter::once(hk.into()).chain(other_args).collect();
         read_shard(self.shards.of(hk), sql, args).await
     }
+
+    /// See [`ShardSet::query_merged`].
+    async fn merged(&self, sql: &'static Sql, args: Vec<Value>, max: usize) -> Result<Rows, StorageError> {
+        self.shards.query_merged(sql, args, max, READ_TIMEOUT).await
+    }
 }
 
 async fn read_shard(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Result<Rows, StorageError> {
-    let reading = shard.read(Freshness::Primary, sql, args);
-    let read = shard.timeout(READ_TIMEOUT, reading).await.unwrap_or(Err(ReadError::Deadline));
-    Ok(read.map(|fresh| fresh.rows)?)
+    shard.query(sql, args, READ_TIMEOUT).await
 }
 
 /// The shard-key hash of a user's rows.
@@ -194,26 +134,12 @@ pub(crate) fn hk_user(user: Id) -> i64 {
     seawall_store::hk(&user.get().to_be_bytes())
 }
 
-fn batch(hk: i64, key: Option<IdempotencyKey>, ops: Vec<Op>) -> Batch {
-    Batch { hk, key, owned: None, ops, tell: Vec::new() }
-}
-
-/// A statement that must touch exactly one row.
-fn expect_one(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: Expect::Rows(1) }
-}
-
-/// A statement that may touch any number of rows.
-fn expect_any(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: Expect::Any }
-}
-
 /// A statement whose first arguments are `hk` and the user. It may touch any number of rows.
 fn user_op(sql: &'static Sql, user: Id, other_args: impl IntoIterator<Item = Value>) -> Op {
-    expect_any(sql, [hk_user(user).into(), user.to_sql().into()].into_iter().chain(other_args).collect())
+    Op::any(sql, [hk_user(user).into(), user.to_sql().into()].into_iter().chain(other_args).collect())
 }
 
 /// Like [`user_op`], but the batch conflicts unless it touches exactly one row.
 fn user_condition(sql: &'static Sql, user: Id, other_args: impl IntoIterator<Item = Value>) -> Op {
-    expect_one(sql, user_op(sql, user, other_args).args)
+    Op::one(sql, user_op(sql, user, other_args).args)
 }

@@ -2,9 +2,9 @@
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
-use seawall_store::Sql;
+use seawall_store::{Batch, Op, Sql};
 
-use super::{Storage, StorageError, batch, expect_any, expect_one, read_shard};
+use super::{Storage, StorageError, read_shard};
 
 const ADD: Sql = Sql {
     name: "add a model",
@@ -50,23 +50,22 @@ impl Storage {
     /// Stores a model, activates it and returns its version.
     pub async fn add_model(&self, text: &str, deadline: Deadline) -> Result<u64, StorageError> {
         let hk = self.shards.get(0).hk_min();
-        let add = expect_one(&ADD, vec![hk.into(), self.clock.wall().0.into(), text.into()]);
-        let rows = self.write(batch(hk, None, vec![add]), deadline).await?;
+        let add = Op::one(&ADD, vec![hk.into(), self.clock.wall().0.into(), text.into()]);
+        let rows = self.write(Batch::new(hk, vec![add]), deadline).await?;
         let version = rows.first().and_then(|rows| rows.first()).map_or(Ok(0), |row| row.int(0))?;
-        let prune = expect_any(&PRUNE, vec![hk.into(), (version - MODELS_MAX).into()]);
-        let activate = expect_one(&ACTIVATE, vec![hk.into(), version.into()]);
-        self.write(batch(hk, None, vec![activate, prune]), deadline).await?;
+        let prune = Op::any(&PRUNE, vec![hk.into(), (version - MODELS_MAX).into()]);
+        let activate = Op::one(&ACTIVATE, vec![hk.into(), version.into()]);
+        self.write(Batch::new(hk, vec![activate, prune]), deadline).await?;
         Ok(version.cast_unsigned())
     }
 
     /// Activates a version; 0 is the built-in model. Returns false if the version does not exist.
     pub async fn activate_model(&self, version: u64, deadline: Deadline) -> Result<bool, StorageError> {
         let hk = self.shards.get(0).hk_min();
-        let activate =
-            expect_one(&ACTIVATE, vec![hk.into(), i64::try_from(version).unwrap_or(i64::MAX).into()]);
-        match self.write(batch(hk, None, vec![activate]), deadline).await {
+        let activate = Op::one(&ACTIVATE, vec![hk.into(), i64::try_from(version).unwrap_or(i64::MAX).into()]);
+        match self.write(Batch::new(hk, vec![activate]), deadline).await {
             Ok(_) => Ok(true),
-            Err(StorageError::Conflict) => Ok(false),
+            Err(StorageError::Conflict { .. }) => Ok(false),
             Err(error) => Err(error),
         }
     }

@@ -1,10 +1,10 @@
 //! Stores notifications of follows, reactions, comments, shares and mentions. `hk` is the shard-key hash.
 
-use seawall_store::{Op, ReadError, Sql};
+use seawall_store::{Batch, Op, ReadError, Sql};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{READ_TIMEOUT, Storage, StorageError, batch, expect_any, hk_user};
+use super::{READ_TIMEOUT, Storage, StorageError, hk_user};
 use crate::id::Id;
 
 const ADD: Sql = Sql {
@@ -111,13 +111,13 @@ pub(super) fn add_op(to: Id, notification: &StoredNotification) -> Op {
     // Serialising our own types cannot fail.
     let body = serde_json::to_string(notification).unwrap_or_default();
     let (id, dedup_key) = (notification.id, notification.dedup_key());
-    expect_any(&ADD, vec![hk_user(to).into(), to.to_sql().into(), id.into(), body.into(), dedup_key.into()])
+    Op::any(&ADD, vec![hk_user(to).into(), to.to_sql().into(), id.into(), body.into(), dedup_key.into()])
 }
 
 /// Trims on about 1 insert in 64, because it scans the user's whole list.
 pub(super) fn trim_op(to: Id, notification: &StoredNotification) -> Option<Op> {
     let args = || vec![hk_user(to).into(), to.to_sql().into(), i64::from(NOTIFICATIONS_MAX).into()];
-    ((notification.id >> 20) % 64 == 0).then(|| expect_any(&TRIM, args()))
+    ((notification.id >> 20) % 64 == 0).then(|| Op::any(&TRIM, args()))
 }
 
 impl Storage {
@@ -128,7 +128,7 @@ impl Storage {
         notification: &StoredNotification,
     ) -> Result<bool, StorageError> {
         let ops = [add_op(to, notification)].into_iter().chain(trim_op(to, notification)).collect();
-        let rows = self.write(batch(hk_user(to), None, ops), self.background_deadline()).await?;
+        let rows = self.write(Batch::new(hk_user(to), ops), self.background_deadline()).await?;
         Ok(rows.first().is_some_and(|added| !added.is_empty()))
     }
 

@@ -4,9 +4,9 @@
 //! each shard.
 
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Row, Sql, hk};
+use seawall_store::{Batch, Op, Row, Sql, hk};
 
-use super::{Storage, StorageError, batch, expect_any, hk_user, read_shard};
+use super::{Storage, StorageError, hk_user, read_shard};
 use crate::id::Id;
 
 const ADD: Sql = Sql {
@@ -53,11 +53,11 @@ impl Storage {
         deadline: Deadline,
     ) -> Result<(), StorageError> {
         let (hk, id, all) = (hk_user(user), user.to_sql(), format!(" {}", words.join(" ")));
-        let delete = replace.then(|| expect_any(&DELETE_WORDS, vec![hk.into(), id.into()]));
+        let delete = replace.then(|| Op::any(&DELETE_WORDS, vec![hk.into(), id.into()]));
         let add = |word: &String| {
-            expect_any(&ADD, vec![hk.into(), id.into(), word.as_str().into(), all.as_str().into()])
+            Op::any(&ADD, vec![hk.into(), id.into(), word.as_str().into(), all.as_str().into()])
         };
-        self.write(batch(hk, None, delete.into_iter().chain(words.iter().map(add)).collect()), deadline)
+        self.write(Batch::new(hk, delete.into_iter().chain(words.iter().map(add)).collect()), deadline)
             .await
             .map(drop)
     }
@@ -90,8 +90,8 @@ impl Storage {
 
     pub(crate) async fn mark_indexed(&self, user: Id, handle: &str) -> Result<(), StorageError> {
         let hk = hk(handle.as_bytes());
-        let mark = expect_any(&MARK_INDEXED, vec![hk.into(), handle.into(), user.to_sql().into()]);
-        self.write(batch(hk, None, vec![mark]), self.background_deadline()).await.map(drop)
+        let mark = Op::any(&MARK_INDEXED, vec![hk.into(), handle.into(), user.to_sql().into()]);
+        self.write(Batch::new(hk, vec![mark]), self.background_deadline()).await.map(drop)
     }
 
     /// Up to `max` users, a different uniform sample for each viewer: neighbours in the order of the hashes.

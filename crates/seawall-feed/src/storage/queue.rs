@@ -9,10 +9,10 @@
 
 use seawall_cluster::ownership::{Range, View};
 use seawall_policy::deadline::Deadline;
-use seawall_store::{IdempotencyKey, Sql};
+use seawall_store::{Batch, IdempotencyKey, Op, Sql};
 use serde::{Deserialize, Serialize};
 
-use super::{Storage, StorageError, batch, expect_any, read_shard};
+use super::{Storage, StorageError, read_shard};
 use crate::cluster::range_of;
 use crate::graph::RequestKey;
 use crate::id::Id;
@@ -164,13 +164,14 @@ impl Storage {
             let body = serde_json::to_string(job).unwrap_or_default();
             let id = self.next_job_id(range_of(job.user()));
             let row = vec![hk.into(), (*priority as i64).into(), id.into(), body.into()];
-            expect_any(&ADD, row)
+            Op::any(&ADD, row)
         };
         // The same key always means the same jobs. Their times can differ between attempts, so the
         // fingerprint is only their count.
         let key =
             key.map(|key| IdempotencyKey { hk: key_hk, key: key.bytes(), fingerprint: jobs.len() as u64 });
-        self.write(batch(hk, key, jobs.iter().map(add).collect()), deadline).await.map(|_| ())
+        let ops = jobs.iter().map(add).collect();
+        self.write(Batch { key, ..Batch::new(hk, ops) }, deadline).await.map(|_| ())
     }
 
     /// The queue that a shard's new jobs go to.
@@ -217,15 +218,15 @@ impl Storage {
         let op = |(priority, id, outcome): &(Priority, i64, JobOutcome)| {
             let mut args = vec![hk.into(), (*priority as i64).into(), (*id).into()];
             match outcome {
-                JobOutcome::Completed => expect_any(&DELETE, args),
+                JobOutcome::Completed => Op::any(&DELETE, args),
                 JobOutcome::Deferred(to) => {
                     args.push((*to as i64).into());
-                    expect_any(&DEFER, args)
+                    Op::any(&DEFER, args)
                 }
             }
         };
         let ops = outcomes.iter().map(op).collect();
-        self.write(batch(hk, None, ops), self.background_deadline()).await.map(|_| ())
+        self.write(Batch::new(hk, ops), self.background_deadline()).await.map(|_| ())
     }
 
     /// The jobs in all of a shard's queues.

@@ -1,9 +1,9 @@
 //! Stores the newest notification that each user has seen on the notifications page. `hk` is the shard-key hash.
 
 use seawall_policy::deadline::Deadline;
-use seawall_store::Sql;
+use seawall_store::{Batch, Op, Sql};
 
-use super::{Storage, StorageError, batch, expect_any, hk_user};
+use super::{Storage, StorageError, hk_user};
 use crate::id::Id;
 
 const FIND: Sql = Sql {
@@ -29,7 +29,7 @@ impl Storage {
 
     pub(crate) async fn mark_read(&self, user: Id, id: i64, deadline: Deadline) -> Result<(), StorageError> {
         let hk = hk_user(user);
-        let advance = expect_any(&ADVANCE, vec![hk.into(), user.to_sql().into(), id.into()]);
-        self.write(batch(hk, None, vec![advance]), deadline).await.map(drop)
+        let advance = Op::any(&ADVANCE, vec![hk.into(), user.to_sql().into(), id.into()]);
+        self.write(Batch::new(hk, vec![advance]), deadline).await.map(drop)
     }
 }

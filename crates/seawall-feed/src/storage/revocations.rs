@@ -2,10 +2,10 @@
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Op, Sql};
+use seawall_store::{Batch, Op, Sql};
 
 use super::accounts::DELETE_TOKENS;
-use super::{Storage, StorageError, batch, expect_any, hk_user, read_shard, user_condition, user_op};
+use super::{Storage, StorageError, hk_user, read_shard, user_condition, user_op};
 use crate::id::Id;
 
 pub(super) const RECORD_REVOCATION: Sql = Sql {
@@ -63,7 +63,7 @@ impl Storage {
             user_op(&DEACTIVATE, user, [self.clock.wall().0.into()]),
         ];
         ops.extend(delete_credentials(user));
-        self.write(batch(hk_user(user), None, ops), deadline).await.map(drop)
+        self.write(Batch::new(hk_user(user), ops), deadline).await.map(drop)
     }
 
     /// Reactivates a user with their password and no other credential. Leaves an active user as they are.
@@ -71,8 +71,8 @@ impl Storage {
         let mut ops = Vec::from_iter(delete_credentials(user));
         ops.push(user_op(&RESTORE_PASSWORD, user, []));
         ops.push(user_condition(&REACTIVATE, user, []));
-        match self.write(batch(hk_user(user), None, ops), deadline).await {
-            Ok(_) | Err(StorageError::Conflict) => Ok(()),
+        match self.write(Batch::new(hk_user(user), ops), deadline).await {
+            Ok(_) | Err(StorageError::Conflict { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -81,8 +81,8 @@ impl Storage {
     pub(crate) async fn delete_invites(&self, user: Id, deadline: Deadline) -> Result<(), StorageError> {
         for shard in self.shards.iter() {
             if let Some(row) = read_shard(shard, &FIND_INVITE, vec![user.to_sql().into()]).await?.first() {
-                let delete = expect_any(&DELETE_INVITES, vec![user.to_sql().into()]);
-                self.write(batch(row.int(0)?, None, vec![delete]), deadline).await?;
+                let delete = Op::any(&DELETE_INVITES, vec![user.to_sql().into()]);
+                self.write(Batch::new(row.int(0)?, vec![delete]), deadline).await?;
             }
         }
         Ok(())

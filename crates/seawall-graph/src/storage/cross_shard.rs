@@ -16,12 +16,12 @@
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Op, Row, Sql, Value};
+use seawall_store::{Committed, Op, Row, Sql, Value};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::error::{CommitError, Committed};
+use super::error::CallError;
 use super::plan::{EdgeKey, EdgeOps};
-use super::rows::{atype, data, id, one, opt_atype, time, time_columns};
+use super::rows::{atype, data, id, opt_atype, time, time_columns};
 use super::{Fence, IdPair, Intent, PlannedWrite, ShardError, Storage, StorageError, batch, write};
 use crate::call::{Data, Idempotency, Time, WriteResult};
 use crate::id::Id;
@@ -177,7 +177,7 @@ impl Storage {
         let pair = intent.pair();
         let shard = self.shard_for(pair.low);
         let build = || {
-            let ops = vec![one(&INTENT_ADD, intent_values(intent))];
+            let ops = vec![Op::one(&INTENT_ADD, intent_values(intent))];
             batch(fence, shard, pair.low.hk(), Some(intent.key()), ops, Vec::new())
         };
         match self.commit(shard, deadline, false, build).await {
@@ -186,8 +186,8 @@ impl Storage {
                 Ok(RecordOutcome::Recorded)
             }
             (Ok(committed), _) => Ok(RecordOutcome::Replayed(committed)),
-            (Err(CommitError::Conflict), _) => Ok(RecordOutcome::Occupied),
-            (Err(CommitError::Storage(error)), _) => Err(error),
+            (Err(CallError::Conflict { .. }), _) => Ok(RecordOutcome::Occupied),
+            (Err(error), _) => Err(error.into()),
         }
     }
 
@@ -242,7 +242,7 @@ impl Storage {
     ) -> Result<StepResult, ShardError> {
         let IdPair { low, high } = intent.pair();
         let args = vec![low.hk().into(), low.into(), high.into(), intent.uid.into()];
-        self.step(fence, intent, low, LOW_STEP, vec![one(&INTENT_DELETE, args)]).await
+        self.step(fence, intent, low, LOW_STEP, vec![Op::one(&INTENT_DELETE, args)]).await
     }
 
     async fn step(
@@ -278,13 +278,11 @@ impl Storage {
 type StepResult = (u32, Vec<super::plan::ListUpdate>, Committed);
 
 /// After step 1, every error is an unknown outcome for the caller: the write will complete later.
-fn unknown_outcome(error: CommitError) -> StorageError {
+fn unknown_outcome(error: CallError) -> StorageError {
     let reason = match error {
-        CommitError::Conflict => "the intent and its stored result are both missing".to_owned(),
-        CommitError::Storage(error @ (StorageError::Internal(_) | StorageError::KeyReused)) => {
-            error.to_string()
-        }
-        CommitError::Storage(_) => return StorageError::OutcomeUnknown,
+        CallError::Conflict { .. } => "the intent and its stored result are both missing".to_owned(),
+        CallError::Failed(_) | CallError::KeyReused => error.to_string(),
+        _ => return StorageError::OutcomeUnknown,
     };
     // This error is not transient and needs an operator.
     tracing::error!(reason, "cannot complete a cross-shard write; the repair scan will keep retrying");

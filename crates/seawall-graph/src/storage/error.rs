@@ -1,6 +1,6 @@
 //! Storage errors, and their conversion from the store's errors.
 
-use seawall_store::{ClaimError, Mismatch, Position, ReadError, RejectReason, Rows, WriteOutcome};
+use seawall_store::{ClaimError, Mismatch, ReadError};
 
 use crate::call::Version;
 use crate::id::InvalidId;
@@ -50,38 +50,8 @@ pub struct ShardError {
     pub error: StorageError,
 }
 
-/// Why a batch was not committed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum CommitError {
-    /// A statement's expectation failed. Only the batch's builder knows what that means.
-    Conflict,
-    /// Any other error.
-    Storage(StorageError),
-}
-
-/// A durably committed batch.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct Committed {
-    /// The change-stream position of its last event.
-    pub(super) at: Position,
-    /// What each statement returned.
-    pub(super) rows: Vec<Rows>,
-    /// Whether this is the stored result of an earlier attempt with the same key.
-    pub(super) replayed: bool,
-}
-
-impl Committed {
-    pub(super) fn from_written(written: WriteOutcome) -> Result<Committed, CommitError> {
-        match written {
-            WriteOutcome::Committed { at, rows, again: replayed } => Ok(Committed { at, rows, replayed }),
-            WriteOutcome::Unknown => Err(CommitError::Storage(StorageError::OutcomeUnknown)),
-            WriteOutcome::Rejected(reason) => Err(match reason {
-                RejectReason::Conflict { .. } => CommitError::Conflict,
-                other => CommitError::Storage(other.into()),
-            }),
-        }
-    }
-}
+/// The store's own error. Only the builder of a batch knows what its conflict means.
+pub(super) type CallError = seawall_store::StorageError;
 
 impl ShardError {
     pub(super) fn on<T: Into<StorageError>>(shard: u32) -> impl Fn(T) -> ShardError {
@@ -89,47 +59,33 @@ impl ShardError {
     }
 }
 
-impl From<CommitError> for StorageError {
-    /// For batches that cannot conflict.
-    fn from(error: CommitError) -> StorageError {
+impl From<CallError> for StorageError {
+    fn from(error: CallError) -> StorageError {
         match error {
-            CommitError::Conflict => StorageError::Internal("a statement conflicted unexpectedly".to_owned()),
-            CommitError::Storage(error) => error,
-        }
-    }
-}
-
-impl From<RejectReason> for StorageError {
-    fn from(reason: RejectReason) -> StorageError {
-        match reason {
-            RejectReason::KeyReused => StorageError::KeyReused,
-            RejectReason::Fenced { .. } => StorageError::Fenced,
-            RejectReason::ReadOnly => StorageError::ReadOnly,
-            RejectReason::Busy => StorageError::Busy,
-            RejectReason::Conflict { .. } | RejectReason::TooLarge | RejectReason::Invalid(_) => {
-                StorageError::Internal(reason.to_string())
+            CallError::Busy => StorageError::Busy,
+            CallError::Timeout => StorageError::Timeout,
+            CallError::Unavailable(reason) => StorageError::Unavailable(reason),
+            CallError::ReadOnly => StorageError::ReadOnly,
+            CallError::Fenced => StorageError::Fenced,
+            CallError::Conflict { .. } => {
+                StorageError::Internal("a statement conflicted unexpectedly".to_owned())
             }
+            CallError::KeyReused => StorageError::KeyReused,
+            CallError::OutcomeUnknown => StorageError::OutcomeUnknown,
+            CallError::Failed(reason) => StorageError::Internal(reason),
         }
     }
 }
 
 impl From<ReadError> for StorageError {
     fn from(error: ReadError) -> StorageError {
-        match error {
-            ReadError::Busy => StorageError::Busy,
-            ReadError::Deadline => StorageError::Timeout,
-            ReadError::Engine(_) | ReadError::Lost => StorageError::Unavailable(error.to_string()),
-            ReadError::TooMany | ReadError::Invalid(_) => StorageError::Internal(error.to_string()),
-        }
+        CallError::from(error).into()
     }
 }
 
 impl From<ClaimError> for StorageError {
     fn from(error: ClaimError) -> StorageError {
-        match error {
-            ClaimError::Rejected(reason) => reason.into(),
-            ClaimError::Unknown => StorageError::OutcomeUnknown,
-        }
+        CallError::from(error).into()
     }
 }
 

@@ -1,9 +1,8 @@
 //! Reads and writes single directions of an association, to make the two match after one shard has lost commits.
 
-use seawall_store::{Sql, Value};
+use seawall_store::{Op, Sql, Value};
 
 use super::plan::{self, EdgeKey, EdgeOps};
-use super::rows::one;
 use super::{Fence, IdPair, ShardError, Storage, StorageError, batch};
 use crate::call::{Data, Edge, Time};
 use crate::message::ChangeRecord;
@@ -29,7 +28,7 @@ impl Storage {
     pub(crate) async fn save_verified_histories(&self, fence: &dyn Fence) -> Result<(), StorageError> {
         let first = self.set.get(0);
         let bytes: Vec<u8> = self.set.iter().flat_map(|shard| shard.history().to_le_bytes()).collect();
-        let put = one(&VERIFIED_PUT, vec![first.hk_min().into(), Value::Blob(bytes)]);
+        let put = Op::one(&VERIFIED_PUT, vec![first.hk_min().into(), Value::Blob(bytes)]);
         let build = || batch(fence, first, first.hk_min(), None, vec![put.clone()], Vec::new());
         self.commit(first, self.internal_deadline(), false, build).await.0?;
         Ok(())

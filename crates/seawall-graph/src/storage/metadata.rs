@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 
 use seawall_cluster::ownership::Range;
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Batch, Epoch, Position, Sql, Value, WriteOutcome};
+use seawall_store::{Batch, Committed, Epoch, Op, Position, Sql, Value, WriteOutcome};
 use tokio::time::timeout;
 
-use super::error::{CommitError, Committed};
-use super::rows::{int, one};
+use super::error::CallError;
+use super::rows::int;
 use super::{OWNER_SCOPE, Storage, StorageError, WRITE_TIMEOUT, events};
 
 const SCHEMA_GET: Sql =
@@ -57,16 +57,16 @@ impl Storage {
         let build = || {
             let (is_locked, revision) =
                 (Value::Int(new.is_locked.into()), Value::Int(new.revision.cast_signed()));
-            let put = one(sql, vec![hk.into(), new.text.as_str().into(), is_locked, revision]);
+            let put = Op::one(sql, vec![hk.into(), new.text.as_str().into(), is_locked, revision]);
             Batch { hk, key: None, owned: None, ops: vec![put], tell: vec![events::schema(new.revision)] }
         };
         match self.commit(first, deadline, true, build).await {
             (Ok(_), _) => Ok(true),
             // A resubmission after an unknown outcome may conflict with its own first attempt.
-            (Err(CommitError::Conflict), repeated) => {
+            (Err(CallError::Conflict { .. }), repeated) => {
                 Ok(repeated && self.schema().await?.as_ref() == Some(new))
             }
-            (Err(CommitError::Storage(error)), _) => Err(error),
+            (Err(error), _) => Err(error.into()),
         }
     }
 

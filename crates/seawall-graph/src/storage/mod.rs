@@ -31,8 +31,8 @@ use seawall_cluster::ownership::Term;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono, Wall};
 use seawall_store::{
-    Batch, Epoch, Event, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadError, ReadResponse, Rows,
-    Shard, ShardSet, Sql, Value, WriteOutcome,
+    Batch, Committed, Epoch, Event, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadError,
+    ReadResponse, Rows, Shard, ShardSet, Sql, Value, WriteOutcome,
 };
 use tokio::sync::watch;
 
@@ -44,7 +44,7 @@ pub use tables::{OWNER_SCOPE, OWNERSHIP, SCHEMA, SET};
 use crate::call::{AssocType, Data, Idempotency, ObjectType, Time, Version};
 use crate::id::{Id, LogicalShard};
 use crate::message::Change;
-use error::{CommitError, Committed};
+use error::CallError;
 
 /// Timeout of a read, after which the store counts as failing. A point read takes microseconds; after a
 /// second, a stale cached result is more useful.
@@ -314,21 +314,17 @@ impl Storage {
         deadline: Deadline,
         conflicts_on_repeat: bool,
         mut build: impl FnMut() -> Batch,
-    ) -> (Result<Committed, CommitError>, bool) {
+    ) -> (Result<Committed, CallError>, bool) {
         let batch = build();
         let may_repeat = conflicts_on_repeat || batch.key.is_some();
         let first = self.try_commit(shard, deadline, batch).await;
-        let is_unknown = matches!(first, Err(CommitError::Storage(StorageError::OutcomeUnknown)));
+        let is_unknown = matches!(first, Err(CallError::OutcomeUnknown));
         if !is_unknown || !may_repeat || deadline.is_past(self.clock.now()) {
             return (first, false);
         }
-        let second = match self.try_commit(shard, deadline, build()).await {
-            // These results reflect the first attempt. After any other, its outcome is still unknown.
-            resolved @ (Ok(_)
-            | Err(CommitError::Conflict | CommitError::Storage(StorageError::KeyReused))) => resolved,
-            Err(_) => Err(CommitError::Storage(StorageError::OutcomeUnknown)),
-        };
-        (second, true)
+
+        let second = self.try_commit(shard, deadline, build()).await;
+        (second.map_err(CallError::after_unknown_outcome), true)
     }
 
     async fn try_commit(
@@ -336,10 +332,10 @@ impl Storage {
         shard: &Shard,
         deadline: Deadline,
         mut batch: Batch,
-    ) -> Result<Committed, CommitError> {
+    ) -> Result<Committed, CallError> {
         batch.owned.take_if(|_| self.skips_fencing);
         if deadline.is_past(self.clock.now()) {
-            return Err(CommitError::Storage(StorageError::Timeout));
+            return Err(CallError::Timeout);
         }
         // A caller with no time to spare must not make the shard look as if it failed.
         let writing = shard.write_with_grace(batch, deadline.at, WRITE_TIMEOUT);
@@ -347,9 +343,7 @@ impl Storage {
         match Committed::from_written(
             shard.timeout(WRITE_TIMEOUT, writing).await.unwrap_or(WriteOutcome::Unknown),
         ) {
-            Err(CommitError::Storage(StorageError::Busy)) if deadline.is_past(self.clock.now()) => {
-                Err(CommitError::Storage(StorageError::Timeout))
-            }
+            Err(CallError::Busy) if deadline.is_past(self.clock.now()) => Err(CallError::Timeout),
             other => other,
         }
     }

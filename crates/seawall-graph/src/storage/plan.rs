@@ -5,10 +5,9 @@
 //! then the edge row. The list statement returns (version, count, step), which is all that the client's
 //! result and the event need. `step` is the change in the count (1, 0 or -1). `hk` is the shard-key hash.
 
-use seawall_store::{Event, Op, Row, Sql, Value};
+use seawall_store::{Committed, Event, Op, Row, Sql, Value};
 
-use super::error::Committed;
-use super::rows::{any, int, one, time_columns};
+use super::rows::{int, time_columns};
 use super::{PlannedWrite, StorageError, events};
 use crate::call::{AssocType, Data, Time, Version, WriteResult};
 use crate::id::Id;
@@ -72,7 +71,7 @@ impl EdgeKey {
         let mut args = self.args();
         args.extend(time_columns(*time));
         args.push(data.into());
-        one(&EDGE_GUARD, args)
+        Op::one(&EDGE_GUARD, args)
     }
 }
 
@@ -124,12 +123,12 @@ impl EdgeOps {
             let mut args = edge.args();
             args.extend(time_columns(self.time));
             args.push((&self.data).into());
-            draft.ops.push(one(&EDGE_PUT, args));
+            draft.ops.push(Op::one(&EDGE_PUT, args));
             draft.events.push(events::put(edge, self.time, &self.data, op));
         }
         for edge in self.deletes.iter().copied().filter(|s| is_local(*s)) {
             let op = draft.list(&LIST_DELETE, edge, None);
-            draft.ops.push(any(&EDGE_DELETE, edge.args()));
+            draft.ops.push(Op::any(&EDGE_DELETE, edge.args()));
             draft.events.push(events::delete(edge, op));
         }
         draft
@@ -151,7 +150,7 @@ pub(super) type ListUpdate = (EdgeKey, usize, Option<(Time, Data)>);
 impl BatchDraft {
     fn list(&mut self, sql: &'static Sql, edge: EdgeKey, new: Option<(Time, Data)>) -> usize {
         let op = self.ops.len();
-        self.ops.push(any(sql, edge.args()));
+        self.ops.push(Op::any(sql, edge.args()));
         self.lists.push((edge, op, new));
         op
     }

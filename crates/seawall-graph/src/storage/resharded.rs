@@ -6,11 +6,10 @@
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
-use seawall_store::Sql;
 use seawall_store::limits::{IDEMPOTENCY_KEPT, ROWS_MAX};
+use seawall_store::{Op, Sql};
 
-use super::error::CommitError;
-use super::rows::one;
+use super::error::CallError;
 use super::{Fence, IdPair, Intent, PlannedWrite, ShardError, Storage, StorageError, batch};
 use crate::call::{Data, Idempotency, Time, WriteResult};
 use crate::message::Changeset;
@@ -41,11 +40,11 @@ impl Storage {
         let (pair, is_cross_shard) = (IdPair::new(id1, id2), self.pair(planned).is_some());
         let id = if is_cross_shard { id1 } else { pair.low };
         let shard = self.shard_for(id);
-        let probe = || batch(fence, shard, id.hk(), Some(key), vec![one(&PROBE, Vec::new())], Vec::new());
+        let probe = || batch(fence, shard, id.hk(), Some(key), vec![Op::one(&PROBE, Vec::new())], Vec::new());
         let committed = match self.commit(shard, deadline, false, probe).await.0 {
             Ok(committed) => committed,
-            Err(CommitError::Conflict) => return Ok(None),
-            Err(CommitError::Storage(error)) => return Err(ShardError { shard: shard.index(), error }),
+            Err(CallError::Conflict { .. }) => return Ok(None),
+            Err(error) => return Err(ShardError { shard: shard.index(), error: error.into() }),
         };
         // The number of statements tells the forms apart: one records an intent, and an edge takes two.
         match (committed.rows.len(), is_cross_shard) {

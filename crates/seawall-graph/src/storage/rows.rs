@@ -1,7 +1,7 @@
 //! Conversions between graph types and SQL values, and constructors for statements with an expected row
 //! count.
 
-use seawall_store::{Expect, Op, Row, Sql, Value};
+use seawall_store::{Row, Value};
 
 use super::StorageError;
 use crate::call::{AssocType, Data, ObjectType, Time, Version};
@@ -36,16 +36,6 @@ impl From<Version> for Value {
         // No stored version is this large, so a saturated version from a caller matches no row.
         Value::Int(i64::try_from(version.0).unwrap_or(i64::MAX))
     }
-}
-
-/// A statement that must touch exactly one row.
-pub(super) fn one(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: Expect::Rows(1) }
-}
-
-/// A statement that may touch any number of rows.
-pub(super) fn any(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: Expect::Any }
 }
 
 pub(super) fn id(row: &Row, column: usize) -> Result<Id, StorageError> {

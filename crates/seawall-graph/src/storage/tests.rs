@@ -192,7 +192,7 @@ async fn intent_of_a_merged_pair_is_completed_once() {
         }
         let shard = old.set.get(0);
         let build =
-            || batch(&old.epochs, shard, shard.hk_min(), None, vec![rows::one(&NEW_HISTORY, vec![])], vec![]);
+            || batch(&old.epochs, shard, shard.hk_min(), None, vec![Op::one(&NEW_HISTORY, vec![])], vec![]);
         // The store may notice the new history before it reports this commit.
         drop(old.storage.commit(shard, old.deadline(), false, build).await);
 
@@ -313,7 +313,7 @@ async fn corrupt_intent_row_is_rejected() {
         let args = vec![Value::Int(kind), Value::Int(id2.unwrap_or(y.to_sql()))];
         let shard = fixture.set.get(intent.shard);
         let corrupt =
-            batch(&fixture.epochs, shard, shard.hk_min(), None, vec![rows::one(&CORRUPT, args)], vec![]);
+            batch(&fixture.epochs, shard, shard.hk_min(), None, vec![Op::one(&CORRUPT, args)], vec![]);
         fixture.storage.commit(shard, fixture.deadline(), false, || corrupt.clone()).await.0.unwrap();
         let found = fixture.storage.intents(intent.shard, Wall(i64::MAX), 9).await;
         assert!(matches!(found, Err(StorageError::Internal(_))), "{found:?}");
@@ -387,7 +387,7 @@ async fn every_statement_uses_an_index() {
         let explain: &'static Sql = Box::leak(Box::new(Sql { name: sql.name, text }));
         let shard = fixture.set.get(0);
         // Run it as a write, because the read path rejects even the `EXPLAIN` of a write.
-        let op = rows::any(explain, vec![Value::Int(1); args]);
+        let op = Op::any(explain, vec![Value::Int(1); args]);
         let explain = batch(&fixture.epochs, shard, shard.hk_min(), None, vec![op], Vec::new());
         let explained =
             fixture.storage.commit(shard, fixture.deadline(), false, || explain.clone()).await.0.unwrap();

@@ -1,11 +1,11 @@
 //! Executes writes. A single-shard write is one batch. `hk` is the shard-key hash.
 
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Op, Position, Shard, Sql, Value};
+use seawall_store::{Committed, Op, Position, Shard, Sql, Value};
 
-use super::error::{CommitError, Committed, ShardError};
+use super::error::{CallError, ShardError};
 use super::plan::{self, EdgeKey, EdgeOps};
-use super::rows::{any, id, one, version};
+use super::rows::{id, version};
 use super::{Fence, PlannedWrite, Storage, StorageError, batch, events};
 use crate::call::{Data, Idempotency, Time, Version, WriteResult};
 use crate::id::Id;
@@ -96,7 +96,7 @@ impl Storage {
             let Some(edge_ops) = EdgeOps::from_write(planned, &existing) else { break };
             let guards = vec![old.guard(&existing)];
             match self.write_edges(fence, planned, &edge_ops, guards, key, deadline).await {
-                Err(CommitError::Conflict) => {}
+                Err(CallError::Conflict { .. }) => {}
                 other => return other.map_err(ShardError::on(shard)),
             }
         }
@@ -141,7 +141,7 @@ impl Storage {
         let shard = self.shard_of(planned.id());
         // A placeholder for a type change's guard, so that statement indices match the original batch.
         let has_guard = matches!(planned, PlannedWrite::AssocChangeType { .. });
-        let guards = has_guard.then(|| any(&plan::EDGE_GUARD, Vec::new())).into_iter().collect();
+        let guards = has_guard.then(|| Op::any(&plan::EDGE_GUARD, Vec::new())).into_iter().collect();
         let edge_ops = EdgeOps::from_write(planned, &(Time::from_seconds(0), Data::default()));
         let lists = edge_ops.map(|edge_ops| edge_ops.draft(guards, |_| true).lists).unwrap_or_default();
         let mut changeset =
@@ -162,7 +162,7 @@ impl Storage {
         guards: Vec<Op>,
         key: Option<Idempotency>,
         deadline: Deadline,
-    ) -> Result<Changeset, CommitError> {
+    ) -> Result<Changeset, CallError> {
         let id = planned.id();
         let shard = self.shard_for(id);
         let mut lists = Vec::new();
@@ -176,7 +176,8 @@ impl Storage {
             // A replay of a type change that found no edge.
             return Ok(no_changes(WriteResult::AssocChanged(false), true));
         }
-        build_changeset(planned, &[(shard.index(), lists, committed)]).map_err(CommitError::Storage)
+        build_changeset(planned, &[(shard.index(), lists, committed)])
+            .map_err(|error| CallError::Failed(error.to_string()))
     }
 
     async fn write_object(
@@ -201,11 +202,11 @@ impl Storage {
         };
         match self.commit(shard, deadline, conflicts_on_repeat, build).await {
             (Ok(committed), _) => object_committed(planned, shard, &committed),
-            (Err(CommitError::Conflict), repeated) => {
+            (Err(CallError::Conflict { .. }), repeated) => {
                 let found = self.object(id).await.map_err(ShardError::on(shard.index()))?;
                 resolve_conflict(planned, repeated && key.is_none(), shard, found)
             }
-            (Err(CommitError::Storage(error)), _) => Err(error),
+            (Err(error), _) => Err(error.into()),
         }
         .map_err(ShardError::on(shard.index()))
     }
@@ -242,13 +243,13 @@ fn object_op(planned: &PlannedWrite) -> Op {
     match planned {
         PlannedWrite::ObjectAdd { otype, data, .. } => {
             args.extend([(*otype).into(), data.into()]);
-            one(&OBJECT_ADD, args)
+            Op::one(&OBJECT_ADD, args)
         }
         PlannedWrite::ObjectReplace { otype, data, if_version, .. } => {
             args.extend([(*otype).into(), data.into(), (*if_version).into()]);
-            one(&OBJECT_REPLACE, args)
+            Op::one(&OBJECT_REPLACE, args)
         }
-        _ => any(&OBJECT_DELETE, args),
+        _ => Op::any(&OBJECT_DELETE, args),
     }
 }
 

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use seawall_policy::Wall;
-use seawall_store::{Freshness, ShardSet, Sql, Value};
+use seawall_store::{Freshness, Op, ShardSet, Sql, Value};
 
 use super::day_of;
 use super::journal::SALT_HK;
 use super::report::totals;
 use super::schema::{BUCKETS, bucket_hk, link_hk};
-use super::store::{StoreError, Tables, op};
+use super::store::{StoreError, Tables};
 
 /// A salt outlives its day by this long, for processes whose clocks are behind.
 const SALT_GRACE_MS: i64 = 5 * 60 * 1000;
@@ -50,15 +50,20 @@ const DELETED: Sql = Sql {
 /// A day expires once all of it is older than `retention`, unless that is zero.
 pub(super) async fn expire(tables: &Tables, retention: Duration, now: Wall) -> Result<(), StoreError> {
     let day_before = |ms: i64| i64::from(day_of(Wall(now.0.saturating_sub(ms))));
-    tables.write(SALT_HK, vec![op(&SALTS, vec![day_before(SALT_GRACE_MS).into()])]).await?;
+    tables.write(SALT_HK, vec![Op::any(&SALTS, vec![day_before(SALT_GRACE_MS).into()])]).await?;
     for shard in tables.set.iter() {
-        tables.write(shard.hk_min(), vec![op(&WRITERS, vec![(day_before(0) - WRITER_DAYS).into()])]).await?;
+        tables
+            .write(shard.hk_min(), vec![Op::any(&WRITERS, vec![(day_before(0) - WRITER_DAYS).into()])])
+            .await?;
     }
     let first_kept = day_before(retention.as_millis().try_into().unwrap_or(i64::MAX));
     for hk in (0..BUCKETS).map(bucket_hk).filter(|_| !retention.is_zero()) {
         while !tables.read(hk, &HAS_EXPIRED, vec![hk.into(), first_kept.into()]).await?.is_empty() {
             tables
-                .write(hk, vec![op(&EXPIRE, [hk, first_kept, STEP_ROWS as i64].map(Value::from).to_vec())])
+                .write(
+                    hk,
+                    vec![Op::any(&EXPIRE, [hk, first_kept, STEP_ROWS as i64].map(Value::from).to_vec())],
+                )
                 .await?;
         }
     }
@@ -68,8 +73,8 @@ pub(super) async fn expire(tables: &Tables, retention: Duration, now: Wall) -> R
 /// Deletes a link's rows, but not its clicks that are still in the journal.
 pub(super) async fn erase(tables: &Tables, link: &str) -> Result<(), StoreError> {
     let hk = link_hk(link);
-    let of_link = |sql| op(sql, vec![hk.into(), link.into()]);
-    let ops = vec![op(&NEW_VERSION, vec![hk.into()]), of_link(&ERASE_DAYS), of_link(&ERASE_TOTAL)];
+    let of_link = |sql| Op::any(sql, vec![hk.into(), link.into()]);
+    let ops = vec![Op::any(&NEW_VERSION, vec![hk.into()]), of_link(&ERASE_DAYS), of_link(&ERASE_TOTAL)];
     tables.write(hk, ops).await.map(drop)
 }
 

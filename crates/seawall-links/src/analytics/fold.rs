@@ -14,7 +14,7 @@ use super::click::read_salted;
 use super::day::{Added, Day};
 use super::journal::CHUNK_BYTES;
 use super::sketch::Sketch;
-use super::store::{StoreError, Tables, op};
+use super::store::{StoreError, Tables};
 use crate::notifications::Notifications;
 
 /// A pass reads pages of the journal until it has this much, which bounds its memory.
@@ -168,7 +168,7 @@ impl Pass<'_> {
             }
         }
         self.done = 0;
-        self.pending.ops.push(op(&TRIM, vec![self.hk.into(), self.fold_to.into()]));
+        self.pending.ops.push(Op::any(&TRIM, vec![self.hk.into(), self.fold_to.into()]));
         self.commit().await?;
         Ok(left.len())
     }
@@ -189,8 +189,8 @@ impl Pass<'_> {
         pending.clicks += clicks + bots;
         let (hk, text) = (self.hk, &*link);
         let row = vec![hk.into(), text.into(), i64::from(*date).into(), counters.into(), sketch.into()];
-        pending.ops.push(op(&PUT_DAY, row));
-        pending.ops.push(op(&ADD_TOTAL, vec![hk.into(), text.into(), clicks.cast_signed().into()]));
+        pending.ops.push(Op::any(&PUT_DAY, row));
+        pending.ops.push(Op::any(&ADD_TOTAL, vec![hk.into(), text.into(), clicks.cast_signed().into()]));
         if self.folder.notifications.wants_clicks() {
             let (code, domain) =
                 text.split_once('@').map_or((text, None), |(code, domain)| (code, Some(domain)));
@@ -238,11 +238,11 @@ mod tests {
         let (mut journal, folder) = (Journal::new(1, Counter::default()), Folder::default());
         links.iter().for_each(|link| push(&buffers, link));
         journal.flush(&buffers, &tables).await.unwrap();
-        tables.write(0, vec![op(&REFUSE_TRIM, Vec::new())]).await.unwrap();
+        tables.write(0, vec![Op::any(&REFUSE_TRIM, Vec::new())]).await.unwrap();
         folder.fold(&tables, 0).await.unwrap_err();
         assert_eq!(folder.folded.get(), 500);
 
-        tables.write(0, vec![op(&ALLOW_TRIM, Vec::new())]).await.unwrap();
+        tables.write(0, vec![Op::any(&ALLOW_TRIM, Vec::new())]).await.unwrap();
         // Links that are new to the journal must not shift the groups of the unfinished fold.
         links.iter().for_each(|link| push(&buffers, link));
         push(&buffers, &(0..).map(|n| format!("a{n}")).find(|link| link_hk(link) == 0).unwrap());

@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 
 use seawall_net::telemetry::Counter;
-use seawall_store::Sql;
+use seawall_store::{Op, Sql};
 
 use super::buffer::Buffers;
 use super::click::unsalted;
 use super::schema::{BUCKETS, bucket, bucket_hk};
-use super::store::{StoreError, Tables, op};
+use super::store::{StoreError, Tables};
 
 /// A chunk ends with the click that takes it past this size.
 pub(super) const CHUNK_BYTES: usize = 32 << 10;
@@ -141,9 +141,9 @@ impl Journal {
                     break;
                 }
                 let args = |last| vec![chunk.hk.into(), self.writer.into(), chunk.number.into(), last];
-                ops.push(op(&NEXT_SEQ, vec![chunk.hk.into()]));
-                ops.push(op(&APPEND, args(chunk.records.as_slice().into())));
-                ops.push(op(&REMEMBER, args(today.into())));
+                ops.push(Op::any(&NEXT_SEQ, vec![chunk.hk.into()]));
+                ops.push(Op::any(&APPEND, args(chunk.records.as_slice().into())));
+                ops.push(Op::any(&REMEMBER, args(today.into())));
                 count += 1;
             }
             tables.write(hk, ops).await?;
@@ -166,7 +166,7 @@ async fn salt(
     let new: [u8; 16] =
         seawall_net::random::bytes().map_err(|error| StoreError::Failed(error.to_string()))?;
     let rows = tables
-        .write(SALT_HK, vec![op(&SALT, vec![SALT_HK.into(), i64::from(day).into(), new.into()])])
+        .write(SALT_HK, vec![Op::any(&SALT, vec![SALT_HK.into(), i64::from(day).into(), new.into()])])
         .await?;
     let stored = rows.iter().flatten().find_map(|row| row.blob(0).ok()?.try_into().ok());
     let salt = stored.ok_or_else(|| StoreError::Failed("the day's salt is damaged".to_owned()))?;

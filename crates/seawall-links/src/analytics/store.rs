@@ -7,15 +7,13 @@ use seawall_net::host::{Fault, Host, chain};
 use seawall_policy::Clock;
 use seawall_store::installation::Installation;
 use seawall_store::{
-    Expect, Files, Freshness, Mismatch, Op, Options, RejectReason, Rows, Server, ShardSet, Sql, Value,
-    WriteOutcome,
+    Batch, Files, Freshness, Mismatch, Op, Options, Rows, Server, ShardSet, Sql, StorageError, Value,
 };
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Config;
 use super::schema::{SCHEMA, SET};
-use crate::storage::batch;
 
 /// For a write, and for the set to open.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -130,20 +128,14 @@ impl Tables {
     }
 
     pub(super) async fn write(&self, hk: i64, ops: Vec<Op>) -> Result<Vec<Rows>, StoreError> {
-        match self.set.of(hk).write(batch(hk, ops), self.clock.now() + TIMEOUT).await {
-            WriteOutcome::Committed { rows, .. } => Ok(rows),
-            WriteOutcome::Rejected(RejectReason::Conflict { .. }) => Err(StoreError::Conflict),
-            WriteOutcome::Rejected(reason) => Err(self.failed(&reason)),
-            WriteOutcome::Unknown => Err(self.failed(&"the outcome of a write is unknown")),
+        match self.set.of(hk).commit(Batch::new(hk, ops), self.clock.now() + TIMEOUT).await {
+            Ok(committed) => Ok(committed.rows),
+            Err(StorageError::Conflict { .. }) => Err(StoreError::Conflict),
+            Err(error) => Err(self.failed(&error)),
         }
     }
 
     fn failed(&self, error: &dyn std::fmt::Display) -> StoreError {
         self.set.outdated().map_or_else(|| StoreError::Failed(error.to_string()), |_| StoreError::Outdated)
     }
-}
-
-/// A statement that may affect any number of rows.
-pub(super) fn op(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: Expect::Any }
 }

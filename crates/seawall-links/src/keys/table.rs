@@ -3,11 +3,11 @@
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
-use seawall_store::{Expect, Op, Row, Rows, Shard, Sql, Value};
+use seawall_store::{Batch, Op, Row, Rows, Shard, Sql, Value};
 
 use super::{CreateKey, Issued, KEYS_MAX, Key, KeyLevel, KeyState};
 use crate::service::Service;
-use crate::storage::{Storage, StorageError, batch};
+use crate::storage::{Storage, StorageError};
 
 /// Leaves room for as many revoked keys as there can be others.
 const LISTED_MAX: i64 = 2 * KEYS_MAX as i64;
@@ -124,8 +124,8 @@ impl Table<'_> {
             self.now.0.into(),
             expires_at.map(|at| at.0).into(),
         ];
-        let is_unique = one_row(&WITH_NAME, vec![self.hk.into(), new.name.as_str().into()]);
-        self.write(vec![one_row(&INSERT, args), is_unique], deadline).await
+        let is_unique = Op::one(&WITH_NAME, vec![self.hk.into(), new.name.as_str().into()]);
+        self.write(vec![Op::one(&INSERT, args), is_unique], deadline).await
     }
 
     /// `None` if there is no such key, or it is revoked.
@@ -137,11 +137,11 @@ impl Table<'_> {
         deadline: Deadline,
     ) -> Result<Option<Key>, StorageError> {
         let args = vec![self.hk.into(), id.into(), hash.into(), expires_at.map(|at| at.0).into()];
-        self.write(vec![one_row(&ROTATE, args)], deadline).await
+        self.write(vec![Op::one(&ROTATE, args)], deadline).await
     }
 
     pub(super) async fn revoke(&self, id: &str, deadline: Deadline) -> Result<Option<Key>, StorageError> {
-        self.write(vec![one_row(&REVOKE, vec![self.hk.into(), id.into(), self.now.0.into()])], deadline).await
+        self.write(vec![Op::one(&REVOKE, vec![self.hk.into(), id.into(), self.now.0.into()])], deadline).await
     }
 
     fn shard(&self) -> &Shard {
@@ -153,8 +153,8 @@ impl Table<'_> {
     }
 
     async fn write(&self, ops: Vec<Op>, deadline: Deadline) -> Result<Option<Key>, StorageError> {
-        match self.storage.write(self.shard(), &batch(self.hk, ops), deadline).await {
-            Ok((_, rows, _)) => rows.first().map_or(Ok(None), |rows| self.first(rows)),
+        match self.storage.write(self.shard(), &Batch::new(self.hk, ops), deadline).await {
+            Ok(committed) => committed.rows.first().map_or(Ok(None), |rows| self.first(rows)),
             Err(StorageError::Conflict) => Ok(None),
             Err(error) => Err(error),
         }
@@ -183,8 +183,4 @@ impl Table<'_> {
             revoked_at: revoked_at.map(|at| at.to_string()),
         })
     }
-}
-
-fn one_row(sql: &'static Sql, args: Vec<Value>) -> Op {
-    Op { sql, args, expect: Expect::Rows(1) }
 }

@@ -4,9 +4,9 @@ use std::ops::RangeInclusive;
 
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
-use seawall_store::{Expect, Op, Shard, Sql, Value};
+use seawall_store::{Batch, Expect, Op, Shard, Sql, Value};
 
-use super::{Storage, StorageError, batch, first_row};
+use super::{Storage, StorageError, first_row};
 
 const LEASE: Sql = Sql {
     name: "lease a block of ids",
@@ -42,7 +42,7 @@ impl Storage {
         }
         let args = vec![shard.hk_min().into(), candidate.into()];
         let insert = Op { sql: &INSERT_SECRET, args, expect: Expect::Any };
-        self.write(shard, &batch(shard.hk_min(), vec![insert]), deadline).await?;
+        self.write(shard, &Batch::new(shard.hk_min(), vec![insert]), deadline).await?;
         self.find_secret(shard)
             .await?
             .ok_or_else(|| StorageError::Internal("the secret is missing after it was written".to_owned()))
@@ -87,9 +87,9 @@ impl Storage {
         args: Vec<Value>,
         deadline: Deadline,
     ) -> Result<u64, StorageError> {
-        let lease = batch(owner.hk_min(), vec![Op { sql, args, expect: Expect::Rows(1) }]);
+        let lease = Batch::new(owner.hk_min(), vec![Op { sql, args, expect: Expect::Rows(1) }]);
         // Repeating a lease only skips a block, which is harmless.
-        let (_, rows, _) = self.write(owner, &lease, deadline).await?;
+        let rows = self.write(owner, &lease, deadline).await?.rows;
         let end = first_row(&rows)?.int(0)? as u64;
         self.metrics.block_leases.inc();
         tracing::debug!(shard = owner.index(), end, "block of ids leased");

@@ -2,10 +2,10 @@
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Expect, Freshness, Op, Sql, Value};
+use seawall_store::{Batch, Expect, Freshness, Op, Sql, Value};
 
 use super::row::{self, columns};
-use super::{READ_TIMEOUT, Storage, StorageError, batch, read_error};
+use super::{READ_TIMEOUT, Storage, StorageError};
 use crate::abuse::{FollowUp, Signals};
 use crate::link::StoredLink;
 
@@ -56,7 +56,7 @@ impl Storage {
         let shard = self.shards.get(shard);
         let read = shard.read(Freshness::Primary, &DUE, vec![now.0.into(), Value::Int(max as i64)]);
         let found = shard.timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)?;
-        row::parse_all(&found.map_err(read_error)?.rows)
+        row::parse_all(&found?.rows)
     }
 
     /// Gives each link another follow-up, unless the link or its due time has changed since it was read. Returns the
@@ -83,7 +83,7 @@ impl Storage {
             Op { sql: &REPLACE, args, expect: Expect::Any }
         });
         let shard = self.shards.get(shard);
-        let (_, rows, _) = self.write(shard, &batch(shard.hk_min(), ops.collect()), deadline).await?;
+        let rows = self.write(shard, &Batch::new(shard.hk_min(), ops.collect()), deadline).await?.rows;
         let changed = changes.into_iter().zip(rows).filter(|(_, rows)| !rows.is_empty());
         Ok(changed.map(|((link, follow_up), _)| StoredLink { follow_up, ..link }).collect())
     }

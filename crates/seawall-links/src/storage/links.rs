@@ -9,10 +9,10 @@
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
 use seawall_store::limits::STANDBY_TIME_MAX;
-use seawall_store::{Batch, Event, Expect, Freshness, IdempotencyKey, Op, Position, Sql, Value};
+use seawall_store::{Batch, Committed, Event, Expect, Freshness, IdempotencyKey, Op, Position, Sql, Value};
 
 use super::row::{self, columns};
-use super::{Committed, Storage, StorageError, batch, first_row};
+use super::{Storage, StorageError, first_row};
 use crate::link::{LinkId, StoredLink};
 use crate::name::Name;
 
@@ -75,7 +75,7 @@ pub struct Written {
 }
 
 impl Written {
-    fn parse((position, rows, replayed): Committed) -> Result<Written, StorageError> {
+    fn parse(Committed { at: position, rows, replayed }: Committed) -> Result<Written, StorageError> {
         let same_code = rows.get(1).filter(|_| !replayed).map(|rows| row::parse_all(rows)).transpose()?;
         Ok(Written { link: row::parse(first_row(&rows)?)?, same_code, position })
     }
@@ -100,7 +100,7 @@ impl Storage {
         let ops = [insert, same_code].into_iter().chain(also).collect();
         let tell = is_alias.then(|| change_event(code)).into_iter().collect();
         match self
-            .write_with_retry(self.shards.of(hk), &Batch { key, tell, ..batch(hk, ops) }, deadline)
+            .write_with_retry(self.shards.of(hk), &Batch { key, tell, ..Batch::new(hk, ops) }, deadline)
             .await
         {
             // Without an idempotency key, compare the row: if it is identical, the first attempt inserted it.
@@ -130,7 +130,7 @@ impl Storage {
         let update = Op { sql: &UPDATE, args, expect: Expect::Rows(1) };
         let ops = [update, find_all(hk, code, Expect::Any)].into_iter().chain(also).collect();
         let tell = (!self.drops_events).then(|| change_event(code)).into_iter().collect();
-        let update = Batch { tell, ..batch(hk, ops) };
+        let update = Batch { tell, ..Batch::new(hk, ops) };
         Written::parse(self.write_with_retry(self.shards.of(hk), &update, deadline).await.0?)
     }
 
@@ -147,7 +147,7 @@ impl Storage {
     ) -> Result<(), StorageError> {
         let hk = self.hk(&id.code);
         let args = vec![hk.into(), id.to_string().into(), i64::from(version).into(), i64::from(max).into()];
-        let count = batch(hk, vec![Op { sql: &COUNT_VISIT, args, expect: Expect::Rows(1) }]);
+        let count = Batch::new(hk, vec![Op { sql: &COUNT_VISIT, args, expect: Expect::Rows(1) }]);
         self.write(self.shards.of(hk), &count, deadline).await.map(drop)
     }
 
@@ -160,7 +160,7 @@ impl Storage {
         deadline: Deadline,
     ) -> Result<(Position, Vec<Option<StoredLink>>), StorageError> {
         let shard = self.shards.get(shard);
-        let mut all = batch(shard.hk_min(), Vec::new());
+        let mut all = Batch::new(shard.hk_min(), Vec::new());
         for link in links {
             let hk = self.hk(&link.id.code);
             let mut args = row::values(hk, link);
@@ -173,7 +173,7 @@ impl Storage {
             });
             all.tell.push(change_event(&link.id.code));
         }
-        let (position, rows, _) = self.write_with_retry(shard, &all, deadline).await.0?;
+        let Committed { at: position, rows, .. } = self.write_with_retry(shard, &all, deadline).await.0?;
         let existing = rows.chunks_exact(2).map(|pair| match pair[0].is_empty() {
             true => row::parse(first_row(&pair[1..])?).map(Some),
             false => Ok(None),

@@ -17,8 +17,8 @@ use seawall_policy::priority::Priority;
 use seawall_policy::{Clock, Mono, Outcome};
 use seawall_store::cache::LoadAborted;
 use seawall_store::{
-    Batch, Freshness, Mismatch, Op, Position, ReadError, ReadResponse, RejectReason, Row, Rows, Shard,
-    ShardSet, Spread, Sql, Value, WriteOutcome,
+    Batch, Committed, Freshness, Mismatch, ReadError, ReadResponse, RejectReason, Row, Rows, Shard, ShardSet,
+    Spread, Sql, StorageError as CallError, Value, WriteOutcome, read_outcome,
 };
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -68,6 +68,26 @@ pub enum StorageError {
     ClockBehind,
     /// An engine failure or an invalid statement; the text is for the log.
     Internal(String),
+}
+
+impl From<CallError> for StorageError {
+    fn from(error: CallError) -> StorageError {
+        match error {
+            CallError::Busy => StorageError::Busy,
+            CallError::Timeout | CallError::Unavailable(_) => StorageError::Unavailable(error.to_string()),
+            CallError::ReadOnly | CallError::Fenced => StorageError::ReadOnly,
+            CallError::Conflict { .. } => StorageError::Conflict,
+            CallError::KeyReused => StorageError::KeyReused,
+            CallError::OutcomeUnknown => StorageError::OutcomeUnknown,
+            CallError::Failed(reason) => StorageError::Internal(reason),
+        }
+    }
+}
+
+impl From<ReadError> for StorageError {
+    fn from(error: ReadError) -> StorageError {
+        CallError::from(error).into()
+    }
 }
 
 impl From<GuardRejection> for StorageError {
@@ -185,7 +205,7 @@ impl Storage {
             |read: &Result<_, _>| self.unless_outdated(read.as_ref().map_or(Outcome::Timeout, read_outcome));
         let read = guard.call(priority, read, classify).await?;
         self.metrics.store_read_seconds.observe(self.clock.now().since(started).as_secs_f64());
-        read.map_err(|_| StorageError::Busy)?.map_err(read_error)
+        read.map_err(|_| StorageError::Busy)?.map_err(StorageError::from)
     }
 
     /// An outdated set rejects every call, which says nothing about the store.
@@ -240,30 +260,13 @@ impl Storage {
         let written = guard.call(Priority::P0, write, classify).await?;
         let now = self.clock.now();
         self.metrics.store_write_seconds.observe(now.since(started).as_secs_f64());
-        match written {
-            WriteOutcome::Committed { at: position, rows, again: replayed } => Ok((position, rows, replayed)),
-            WriteOutcome::Unknown if deadline.is_past(now) => Err(StorageError::DeadlineExceeded),
-            WriteOutcome::Unknown => Err(StorageError::OutcomeUnknown),
-            WriteOutcome::Rejected(reason) => Err(match reason {
-                RejectReason::Conflict { .. } => StorageError::Conflict,
-                RejectReason::KeyReused => StorageError::KeyReused,
-                RejectReason::Busy if deadline.is_past(now) => StorageError::DeadlineExceeded,
-                RejectReason::Busy => StorageError::Busy,
-                RejectReason::ReadOnly | RejectReason::Fenced { .. } => StorageError::ReadOnly,
-                RejectReason::TooLarge | RejectReason::Invalid(_) => {
-                    StorageError::Internal(reason.to_string())
-                }
-            }),
-        }
+        Committed::from_written(written).map_err(|error| match StorageError::from(error) {
+            StorageError::OutcomeUnknown | StorageError::Busy if deadline.is_past(now) => {
+                StorageError::DeadlineExceeded
+            }
+            error => error,
+        })
     }
-}
-
-/// The position, each statement's rows, and whether the write was a replay.
-pub(crate) type Committed = (Position, Vec<Rows>, bool);
-
-/// A batch without an idempotency key or events.
-pub(crate) fn batch(hk: i64, ops: Vec<Op>) -> Batch {
-    Batch { hk, key: None, owned: None, ops, tell: Vec::new() }
 }
 
 fn first_row(rows: &[Rows]) -> Result<&Row, StorageError> {
@@ -291,25 +294,6 @@ fn write_outcome(written: &WriteOutcome, deadline: Deadline, now: Mono) -> Outco
             RejectReason::ReadOnly | RejectReason::Fenced { .. } => Outcome::Failed,
             RejectReason::Busy => Outcome::Overloaded,
         },
-    }
-}
-
-fn read_outcome(read: &Result<ReadResponse<Rows>, ReadError>) -> Outcome {
-    match read {
-        Ok(_) | Err(ReadError::TooMany | ReadError::Invalid(_)) => Outcome::Success,
-        Err(ReadError::Busy) => Outcome::Overloaded,
-        Err(ReadError::Deadline) => Outcome::Timeout,
-        Err(ReadError::Engine(_) | ReadError::Lost) => Outcome::Failed,
-    }
-}
-
-fn read_error(error: ReadError) -> StorageError {
-    match error {
-        ReadError::Busy => StorageError::Busy,
-        ReadError::Deadline | ReadError::Engine(_) | ReadError::Lost => {
-            StorageError::Unavailable(error.to_string())
-        }
-        other => StorageError::Internal(other.to_string()),
     }
 }
 

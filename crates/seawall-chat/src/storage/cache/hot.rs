@@ -119,7 +119,7 @@ impl Storage {
             self.load_page(location, channel, limit, reader).await
         };
         match (current.await, cached) {
-            (Err(StorageError::Busy), Some(page)) => {
+            (Err(error), Some(page)) if error.is_unresponsive() => {
                 self.lookups.count("messages", "stale");
                 Ok((self.with_fresh_urls(page.view(location, limit, reader)), true))
             }

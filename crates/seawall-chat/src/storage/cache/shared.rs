@@ -17,7 +17,7 @@ use seawall_net::host::{Fault, Host};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Mono;
 use seawall_store::cache::{Invalidation, Redis, RedisTier};
-use seawall_store::{Batch, Event, Freshness, Position, Sql};
+use seawall_store::{Batch, Event, Freshness, Op, Position, Sql};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -27,10 +27,9 @@ use crate::model::{Guild, Member, Role, User};
 use crate::state::GuildState;
 use crate::storage::changes::{SESSION_TOPIC, TOKEN_TOPIC, TOPIC};
 use crate::storage::placement::short_hash;
-use crate::storage::rows::expect_one;
 use crate::storage::users::parse_user;
 use crate::storage::{
-    ChannelLocation, Storage, StorageError, Summary, Trait, batch, hk_channel, hk_guild, hk_user, token_hash,
+    ChannelLocation, Storage, StorageError, Summary, Trait, hk_channel, hk_guild, hk_user, token_hash,
     token_user,
 };
 
@@ -116,8 +115,8 @@ impl Shared {
         let unavailable =
             |error| Fault::because("cannot prepare the chat database for Redis", error).and_transient();
         let hk = storage.shards.get(0).hk_min();
-        let propose = expect_one(&SECRET, vec![hk.into(), seawall_net::random::hex_id()?.into()]);
-        let stored = storage.write_resolved(batch(hk, None, vec![propose])).await.map_err(unavailable)?;
+        let propose = Op::one(&SECRET, vec![hk.into(), seawall_net::random::hex_id()?.into()]);
+        let stored = storage.write_resolved(Batch::new(hk, vec![propose])).await.map_err(unavailable)?;
         let secret = stored.rows.first().and_then(|rows| rows.first()?.text(0).ok());
         let secret =
             secret.ok_or_else(|| Fault::new("the chat database did not return its secret"))?.to_owned();

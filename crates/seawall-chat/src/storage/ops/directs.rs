@@ -4,7 +4,7 @@ use seawall_store::{Op, Sql};
 
 use crate::id::Id;
 use crate::model::User;
-use crate::storage::rows::{expect_any, expect_one, to_json};
+use crate::storage::rows::to_json;
 use crate::storage::{ChannelLocation, hk_channel, hk_direct, hk_user};
 
 const LOCATION: Sql = Sql {
@@ -32,7 +32,7 @@ const PUT: Sql = Sql {
 /// Records a channel's location; written before the channel. Shard key: the channel.
 #[must_use]
 pub fn location_put(channel: Id, location: ChannelLocation) -> Op {
-    expect_any(&LOCATION, vec![hk_channel(channel).into(), channel.into(), location.guild().into()])
+    Op::any(&LOCATION, vec![hk_channel(channel).into(), channel.into(), location.guild().into()])
 }
 
 /// Claims `channel` as `user`'s DM with `other`, and returns the channel of the first claim. `open` opens the
@@ -40,17 +40,17 @@ pub fn location_put(channel: Id, location: ChannelLocation) -> Op {
 /// authoritative, then with its result for the younger. Shard key: `user`.
 #[must_use]
 pub fn direct_claim(user: Id, other: Id, channel: Id, open: bool) -> Op {
-    expect_one(&CLAIM, vec![hk_user(user).into(), user.into(), other.into(), channel.into(), open.into()])
+    Op::one(&CLAIM, vec![hk_user(user).into(), user.into(), other.into(), channel.into(), open.into()])
 }
 
 /// Closes a DM for `user`. Shard key: `user`.
 #[must_use]
 pub fn direct_close(user: Id, other: Id) -> Op {
-    expect_any(&CLOSE, vec![hk_user(user).into(), user.into(), other.into(), false.into()])
+    Op::any(&CLOSE, vec![hk_user(user).into(), user.into(), other.into(), false.into()])
 }
 
 /// Inserts a DM or updates its recipients' profiles. Shard key: the DM.
 #[must_use]
 pub fn direct_put(channel: Id, recipients: &[User]) -> Op {
-    expect_one(&PUT, vec![hk_direct(channel).into(), channel.into(), to_json(recipients)])
+    Op::one(&PUT, vec![hk_direct(channel).into(), channel.into(), to_json(recipients)])
 }

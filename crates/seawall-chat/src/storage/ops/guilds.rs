@@ -6,7 +6,7 @@ use seawall_store::{Op, Sql, Value};
 use crate::id::Id;
 use crate::model::{Ban, Channel, Guild, Member, Role};
 use crate::storage::bots::{DELETE_CHANNEL_WEBHOOKS, DELETE_WEBHOOKS};
-use crate::storage::rows::{expect_any, expect_one, to_json};
+use crate::storage::rows::to_json;
 use crate::storage::threads::{DELETE_CHANNEL_THREADS, DELETE_THREADS};
 use crate::storage::{Subject, hk_guild};
 
@@ -91,12 +91,12 @@ const BAN_DELETE: Sql = Sql {
 /// Inserts a guild's settings. Returns its id.
 #[must_use]
 pub fn guild_insert(guild: &Guild) -> Op {
-    expect_one(&INSERT, settings(guild))
+    Op::one(&INSERT, settings(guild))
 }
 
 #[must_use]
 pub fn guild_update(guild: &Guild) -> Op {
-    expect_one(&UPDATE, settings(guild))
+    Op::one(&UPDATE, settings(guild))
 }
 
 fn settings(guild: &Guild) -> Vec<Value> {
@@ -126,8 +126,8 @@ pub fn guild_delete(guild: Id) -> Vec<Op> {
         &DELETE_THREADS,
         &DELETE_WEBHOOKS,
     ];
-    let rest = all.map(|sql| expect_any(sql, args()));
-    [expect_one(&DELETE, args()), Subject::Guild(guild).clear()].into_iter().chain(rest).collect()
+    let rest = all.map(|sql| Op::any(sql, args()));
+    [Op::one(&DELETE, args()), Subject::Guild(guild).clear()].into_iter().chain(rest).collect()
 }
 
 /// Upserts a role. Returns its id.
@@ -142,14 +142,14 @@ pub fn role_put(guild: Id, role: &Role) -> Op {
         role.permissions.0.cast_signed().into(),
         role.mentionable.into(),
     ]);
-    expect_one(&ROLE_PUT, args)
+    Op::one(&ROLE_PUT, args)
 }
 
 /// Deletes a role. References from members and overwrites remain and are filtered out when the guild is
 /// loaded.
 #[must_use]
 pub fn role_delete(guild: Id, role: Id) -> Op {
-    expect_one(&ROLE_DELETE, key_args(guild, role))
+    Op::one(&ROLE_DELETE, key_args(guild, role))
 }
 
 /// Upserts a channel, whose location must already be written. Returns its id.
@@ -166,19 +166,19 @@ pub fn channel_put(guild: Id, channel: &Channel) -> Op {
         i64::from(channel.rate_limit_per_user).into(),
         to_json(&channel.permission_overwrites),
     ]);
-    expect_one(&CHANNEL_PUT, args)
+    Op::one(&CHANNEL_PUT, args)
 }
 
 /// Deletes a channel. Its messages are swept as for [`guild_delete`].
 #[must_use]
 pub fn channel_delete(guild: Id, channel: Id) -> Op {
-    expect_one(&CHANNEL_DELETE, key_args(guild, channel))
+    Op::one(&CHANNEL_DELETE, key_args(guild, channel))
 }
 
 /// Deletes the threads and webhooks of a channel.
 #[must_use]
 pub fn channel_contents_delete(guild: Id, channel: Id) -> [Op; 2] {
-    [&DELETE_CHANNEL_THREADS, &DELETE_CHANNEL_WEBHOOKS].map(|sql| expect_any(sql, key_args(guild, channel)))
+    [&DELETE_CHANNEL_THREADS, &DELETE_CHANNEL_WEBHOOKS].map(|sql| Op::any(sql, key_args(guild, channel)))
 }
 
 /// Upserts a member, with a copy of its profile.
@@ -192,21 +192,21 @@ pub fn member_put(guild: Id, member: &Member) -> Op {
         member.joined_at.as_str().into(),
         member.flags.cast_signed().into(),
     ]);
-    expect_one(&MEMBER_PUT, args)
+    Op::one(&MEMBER_PUT, args)
 }
 
 #[must_use]
 pub fn member_delete(guild: Id, user: Id) -> Op {
-    expect_one(&MEMBER_DELETE, key_args(guild, user))
+    Op::one(&MEMBER_DELETE, key_args(guild, user))
 }
 
 /// Sets the end of a user's timeout, or removes the timeout.
 #[must_use]
 pub fn timeout_set(guild: Id, user: Id, until: Option<&str>) -> Op {
     let mut args = key_args(guild, user);
-    let Some(until) = until else { return expect_any(&TIMEOUT_DELETE, args) };
+    let Some(until) = until else { return Op::any(&TIMEOUT_DELETE, args) };
     args.push(until.into());
-    expect_one(&TIMEOUT_PUT, args)
+    Op::one(&TIMEOUT_PUT, args)
 }
 
 /// Upserts a ban, with a copy of the user's profile.
@@ -214,13 +214,13 @@ pub fn timeout_set(guild: Id, user: Id, until: Option<&str>) -> Op {
 pub fn ban_put(guild: Id, ban: &Ban) -> Op {
     let mut args = key_args(guild, ban.user.id);
     args.extend([to_json(&ban.user), ban.reason.clone().into()]);
-    expect_one(&BAN_PUT, args)
+    Op::one(&BAN_PUT, args)
 }
 
 /// Removes a ban; conflicts if there is none.
 #[must_use]
 pub fn ban_delete(guild: Id, user: Id) -> Op {
-    expect_one(&BAN_DELETE, key_args(guild, user))
+    Op::one(&BAN_DELETE, key_args(guild, user))
 }
 
 fn key_args(guild: Id, id: Id) -> Vec<Value> {

@@ -7,7 +7,7 @@ use seawall_store::{Op, Sql};
 
 use crate::id::Id;
 use crate::model::Invite;
-use crate::storage::rows::{expect_any, expect_one, to_json};
+use crate::storage::rows::to_json;
 use crate::storage::{hk_guild, hk_invite};
 
 const LOOKUP_PUT: Sql = Sql {
@@ -41,13 +41,13 @@ const DELETE: Sql = Sql {
 /// Maps a code to its guild; conflicts if it maps to another. Written before the invite. Shard key: the code.
 #[must_use]
 pub fn invite_lookup_put(code: &str, guild: Id) -> Op {
-    expect_one(&LOOKUP_PUT, vec![hk_invite(code).into(), code.into(), guild.into()])
+    Op::one(&LOOKUP_PUT, vec![hk_invite(code).into(), code.into(), guild.into()])
 }
 
 /// Deletes a code's lookup row, after the invite. Shard key: the code.
 #[must_use]
 pub fn invite_lookup_delete(code: &str) -> Op {
-    expect_any(&LOOKUP_DELETE, vec![hk_invite(code).into(), code.into()])
+    Op::any(&LOOKUP_DELETE, vec![hk_invite(code).into(), code.into()])
 }
 
 /// Inserts an invite created at `now`. Shard key: the guild.
@@ -68,18 +68,18 @@ pub fn invite_put(invite: &Invite, now: Wall) -> Op {
         i64::from(invite.uses).into(),
         invite.temporary.into(),
     ];
-    expect_one(&PUT, args)
+    Op::one(&PUT, args)
 }
 
 /// Counts one use; conflicts if the invite has expired or is used up. Batched with the new member. Shard key:
 /// the guild.
 #[must_use]
 pub fn invite_use(guild: Id, code: &str, now: Wall) -> Op {
-    expect_one(&USE, vec![hk_guild(guild).into(), guild.into(), code.into(), now.0.into()])
+    Op::one(&USE, vec![hk_guild(guild).into(), guild.into(), code.into(), now.0.into()])
 }
 
 /// Deletes an invite; conflicts if there is none. Shard key: the guild.
 #[must_use]
 pub fn invite_delete(guild: Id, code: &str) -> Op {
-    expect_one(&DELETE, vec![hk_guild(guild).into(), guild.into(), code.into()])
+    Op::one(&DELETE, vec![hk_guild(guild).into(), guild.into(), code.into()])
 }

@@ -7,7 +7,7 @@ use seawall_store::{Op, Sql, Value};
 use crate::id::Id;
 use crate::model::{Message, extended};
 use crate::storage::ChannelLocation;
-use crate::storage::rows::{expect_any, expect_one, to_json, to_list};
+use crate::storage::rows::{to_json, to_list};
 
 const INSERT: Sql = Sql {
     name: "insert a message",
@@ -71,7 +71,7 @@ pub fn message_insert(location: ChannelLocation, message: &Message) -> Op {
         to_list(&message.components),
         to_list(&message.attachments),
     ]);
-    expect_one(&INSERT, args)
+    Op::one(&INSERT, args)
 }
 
 /// Updates a message; conflicts if it does not exist.
@@ -90,7 +90,7 @@ pub fn message_update(location: ChannelLocation, message: &Message) -> Op {
         author_json(message),
         to_list(&message.attachments),
     ]);
-    expect_one(&UPDATE, args)
+    Op::one(&UPDATE, args)
 }
 
 /// The column `author`: the profile, and in the same object the message's [`Origin`](crate::bots::Origin), if any.
@@ -105,10 +105,7 @@ fn author_json(message: &Message) -> Value {
 /// delete, concatenate the statements.
 #[must_use]
 pub fn message_delete(location: ChannelLocation, channel: Id, message: Id) -> [Op; 2] {
-    [
-        expect_one(&DELETE, key_args(location, channel, message)),
-        reactions_remove_all(location, channel, message),
-    ]
+    [Op::one(&DELETE, key_args(location, channel, message)), reactions_remove_all(location, channel, message)]
 }
 
 /// Pins or unpins a message; conflicts if it does not exist.
@@ -116,7 +113,7 @@ pub fn message_delete(location: ChannelLocation, channel: Id, message: Id) -> [O
 pub fn message_pin(location: ChannelLocation, channel: Id, message: Id, pinned_at: Option<Wall>) -> Op {
     let mut args = key_args(location, channel, message);
     args.push(pinned_at.map(|at| at.0).into());
-    expect_one(&PIN, args)
+    Op::one(&PIN, args)
 }
 
 /// Adds a reaction; conflicts on a duplicate. The caller must check that the message exists.
@@ -131,7 +128,7 @@ pub fn reaction_add(
 ) -> Op {
     let mut args = key_args(location, channel, message);
     args.extend([emoji.into(), user.into(), now.0.into()]);
-    expect_one(&REACT, args)
+    Op::one(&REACT, args)
 }
 
 /// Removes one user's reaction; conflicts if there is none.
@@ -139,19 +136,19 @@ pub fn reaction_add(
 pub fn reaction_remove(location: ChannelLocation, channel: Id, message: Id, emoji: &str, user: Id) -> Op {
     let mut args = key_args(location, channel, message);
     args.extend([emoji.into(), user.into()]);
-    expect_one(&UNREACT, args)
+    Op::one(&UNREACT, args)
 }
 
 #[must_use]
 pub fn reactions_remove_emoji(location: ChannelLocation, channel: Id, message: Id, emoji: &str) -> Op {
     let mut args = key_args(location, channel, message);
     args.push(emoji.into());
-    expect_any(&UNREACT_EMOJI, args)
+    Op::any(&UNREACT_EMOJI, args)
 }
 
 #[must_use]
 pub fn reactions_remove_all(location: ChannelLocation, channel: Id, message: Id) -> Op {
-    expect_any(&UNREACT_ALL, key_args(location, channel, message))
+    Op::any(&UNREACT_ALL, key_args(location, channel, message))
 }
 
 fn key_args(location: ChannelLocation, channel: Id, message: Id) -> Vec<Value> {

@@ -5,7 +5,6 @@ use seawall_store::{Op, Sql};
 
 use crate::id::Id;
 use crate::model::User;
-use crate::storage::rows::{expect_any, expect_one};
 use crate::storage::{fold_case, hk_name, hk_user};
 
 const INSERT: Sql = Sql {
@@ -60,7 +59,7 @@ pub fn user_insert(user: &User, now: Wall) -> Op {
         user.flags.cast_signed().into(),
         now.0.into(),
     ];
-    expect_one(&INSERT, args)
+    Op::one(&INSERT, args)
 }
 
 /// Updates a profile. Claim a new name before, and release the old one after. Shard key: the user.
@@ -74,48 +73,48 @@ pub fn user_update(user: &User) -> Op {
         user.avatar.clone().into(),
         user.flags.cast_signed().into(),
     ];
-    expect_one(&UPDATE, args)
+    Op::one(&UPDATE, args)
 }
 
 /// Claims a name; conflicts if another user holds it. Idempotent. Shard key: the name.
 #[must_use]
 pub fn name_claim(username: &str, user: Id) -> Op {
-    expect_one(&CLAIM, vec![hk_name(username).into(), fold_case(username).into(), user.into()])
+    Op::one(&CLAIM, vec![hk_name(username).into(), fold_case(username).into(), user.into()])
 }
 
 /// Takes over a name from a user that was never created. Shard key: the name.
 #[must_use]
 pub fn name_take_over(username: &str, from: Id, user: Id) -> Op {
     let args = vec![hk_name(username).into(), fold_case(username).into(), from.into(), user.into()];
-    expect_one(&TAKE_OVER, args)
+    Op::one(&TAKE_OVER, args)
 }
 
 /// Releases a name if `user` holds it. Shard key: the name.
 #[must_use]
 pub fn name_release(username: &str, user: Id) -> Op {
-    expect_any(&RELEASE, vec![hk_name(username).into(), fold_case(username).into(), user.into()])
+    Op::any(&RELEASE, vec![hk_name(username).into(), fold_case(username).into(), user.into()])
 }
 
 /// Adds a valid token, as its [hash](crate::storage::token_hash). Shard key: the user.
 #[must_use]
 pub fn token_put(user: Id, hash: [u8; 32], now: Wall) -> Op {
-    expect_one(&TOKEN, vec![hk_user(user).into(), user.into(), hash.into(), now.0.into()])
+    Op::one(&TOKEN, vec![hk_user(user).into(), user.into(), hash.into(), now.0.into()])
 }
 
 /// Revokes all tokens of a user. Shard key: the user.
 #[must_use]
 pub fn tokens_revoke(user: Id) -> Op {
-    expect_any(&REVOKE, vec![hk_user(user).into(), user.into()])
+    Op::any(&REVOKE, vec![hk_user(user).into(), user.into()])
 }
 
 /// Adds a guild lookup row; written before the user becomes a member. Shard key: the user.
 #[must_use]
 pub fn user_guild_put(user: Id, guild: Id) -> Op {
-    expect_any(&GUILD_PUT, vec![hk_user(user).into(), user.into(), guild.into()])
+    Op::any(&GUILD_PUT, vec![hk_user(user).into(), user.into(), guild.into()])
 }
 
 /// Deletes that lookup row after the user has left. Shard key: the user.
 #[must_use]
 pub fn user_guild_delete(user: Id, guild: Id) -> Op {
-    expect_any(&GUILD_DELETE, vec![hk_user(user).into(), user.into(), guild.into()])
+    Op::any(&GUILD_DELETE, vec![hk_user(user).into(), user.into(), guild.into()])
 }
