@@ -53,10 +53,10 @@ pub enum Step {
 #[derive(Debug)]
 pub struct Core {
     me: String,
-    address: String,
+    pub(crate) address: String,
     /// The last observed holder and renewal time, and when they were first observed.
     seen: Option<(String, Wall, Mono)>,
-    has_observed: bool,
+    pub(crate) has_observed: bool,
     /// Whether the wait for that renewal to expire has started over.
     has_restarted: bool,
 }
@@ -108,18 +108,6 @@ impl Core {
 #[doc(hidden)]
 #[deprecated = "use `POLL_INTERVAL`"]
 pub const LOOK: Duration = POLL_INTERVAL;
-
-#[doc(hidden)]
-impl Core {
-    #[deprecated = "use `observe`; this also takes a lease by the wall clock or by its address, so terms can overlap"]
-    pub fn look(&mut self, row: Option<Row<'_>>, now: Mono, wall: Wall) -> Step {
-        let step = self.observe(row, now);
-        let Some(row) = row.filter(|_| step != Step::Ours) else { return step };
-        let is_first = !std::mem::replace(&mut self.has_observed, true);
-        let is_old = i128::from(wall.0) - i128::from(row.renewed_at.0) > TTL.as_millis().cast_signed();
-        if is_old || is_first && row.address == self.address { Step::Take } else { step }
-    }
-}
 
 #[cfg(test)]
 mod tests {

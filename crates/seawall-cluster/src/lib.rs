@@ -7,6 +7,7 @@
 
 #![warn(missing_docs)]
 
+mod compat;
 #[doc(hidden)]
 pub mod descriptor;
 pub mod discovery;

@@ -173,14 +173,6 @@ impl Drop for Selection {
 #[deprecated = "use `Selection`"]
 pub type Chosen = Selection;
 
-#[doc(hidden)]
-impl Pool {
-    #[deprecated = "use `choose_from`"]
-    pub fn in_turn(&self, start: usize, now: Mono) -> Option<(usize, Selection)> {
-        self.choose_from(start, now)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

@@ -49,6 +49,7 @@
 #![warn(missing_docs)]
 
 pub mod atomic_file;
+mod compat;
 pub mod disk;
 mod error;
 pub mod limits;

@@ -183,16 +183,3 @@ impl Admitted {
 #[doc(hidden)]
 #[deprecated = "use `AdmissionPermit`"]
 pub type Place = AdmissionPermit;
-
-#[doc(hidden)]
-impl Admission {
-    #[deprecated = "use `reject`"]
-    pub fn refuse(&self, rejection: Rejection, now: Mono) -> Problem {
-        self.reject(rejection, now)
-    }
-
-    #[deprecated = "use `observe_external_wait`"]
-    pub fn observe_beside(&self, wait: Duration) {
-        self.observe_external_wait(wait)
-    }
-}

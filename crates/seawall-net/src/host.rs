@@ -350,11 +350,3 @@ pub type Life = RestartHistory;
 #[doc(hidden)]
 #[deprecated = "use `Failpoints`"]
 pub type Plants = Failpoints;
-
-#[doc(hidden)]
-impl RestartHistory {
-    #[deprecated = "use `record_restart`"]
-    pub fn note(&self, reason: String) {
-        self.record_restart(reason)
-    }
-}

@@ -12,6 +12,7 @@ pub mod auth;
 pub mod body;
 pub mod client;
 pub mod clock;
+mod compat;
 pub mod degradation;
 pub mod dns;
 pub mod endpoint;

@@ -190,11 +190,3 @@ fn text_response(status: StatusCode, content_type: &'static str, body: String) -
     response.headers_mut().insert(http::header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
-
-#[doc(hidden)]
-impl Ops {
-    #[deprecated = "use `handle`"]
-    pub fn answer(&self, method: &Method, path: &str) -> Option<Response<Body>> {
-        self.handle(method, path)
-    }
-}

@@ -152,14 +152,6 @@ fn find_references<'d>(value: &'d Value, found: &mut Vec<&'d str>) {
     }
 }
 
-#[doc(hidden)]
-impl<S: Clone + Send + Sync + 'static> Routes<S> {
-    #[deprecated = "use `mismatches`"]
-    pub fn misfits(&self, document: &str) -> Vec<String> {
-        self.mismatches(document)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -284,14 +284,6 @@ pub fn panic_text(panic: &(dyn Any + Send)) -> String {
         .unwrap_or_else(|| "panic without a message".into())
 }
 
-#[doc(hidden)]
-impl Tasks {
-    #[deprecated = "use `critical`"]
-    pub fn vital(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.critical(name, task)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -147,14 +147,6 @@ impl Scope {
     }
 }
 
-#[doc(hidden)]
-impl Scope {
-    #[deprecated = "use `attach`"]
-    pub fn show(&self, registry: Registry) {
-        self.attach(registry)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

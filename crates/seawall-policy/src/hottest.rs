@@ -79,14 +79,6 @@ impl<K: Hash + Eq + Clone> Hottest<K> {
     }
 }
 
-#[doc(hidden)]
-impl<K: Hash + Eq + Clone> Hottest<K> {
-    #[deprecated = "use `record`"]
-    pub fn note(&mut self, key: &K) {
-        self.record(key)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -32,6 +32,7 @@ mod alias;
 pub mod autoscale;
 pub mod breaker;
 pub mod cache;
+mod compat;
 mod counter;
 pub mod deadline;
 pub mod degradation;

@@ -31,6 +31,7 @@ mod call;
 mod changes;
 #[doc(hidden)]
 pub mod claim;
+mod compat;
 #[doc(hidden)]
 pub mod credentials;
 pub mod cursor;

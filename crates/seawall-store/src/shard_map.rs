@@ -462,24 +462,6 @@ impl Servers {
 #[deprecated = "use `ShardMapStore`"]
 pub type Maps = ShardMapStore;
 
-#[doc(hidden)]
-impl ShardMap {
-    #[deprecated = "use `merge`"]
-    pub fn join(&mut self, update: &ShardMap) {
-        self.merge(update)
-    }
-
-    #[deprecated = "use `is_same_set`"]
-    pub fn is_of(&self, other: &ShardMap) -> bool {
-        self.is_same_set(other)
-    }
-
-    #[deprecated = "use `is_created`"]
-    pub fn is_made(&self) -> bool {
-        self.is_created()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

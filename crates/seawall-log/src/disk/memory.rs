@@ -261,11 +261,3 @@ impl File for MemoryFile {
 #[doc(hidden)]
 #[deprecated = "use `MemoryDisk`"]
 pub type Memory = MemoryDisk;
-
-#[doc(hidden)]
-impl MemoryDisk {
-    #[deprecated = "use `set_free_space`"]
-    pub fn set_room(&self, bytes: Option<u64>) {
-        self.set_free_space(bytes)
-    }
-}

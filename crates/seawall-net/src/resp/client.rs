@@ -403,27 +403,6 @@ pub type Answered = PipelineReplies;
 #[deprecated = "use `PipelineError`"]
 pub use self::PipelineError as Lost;
 
-#[doc(hidden)]
-impl Pipeline {
-    #[deprecated = "use `arg`"]
-    pub fn word(&mut self, arg: impl AsRef<[u8]>) -> &mut Pipeline {
-        self.arg(arg)
-    }
-}
-
-#[doc(hidden)]
-impl Connection {
-    #[deprecated = "use `is_closed`"]
-    pub fn is_over(&self) -> bool {
-        self.is_closed()
-    }
-
-    #[deprecated = "use `send`"]
-    pub async fn ask(&self, pipeline: Pipeline) -> Result<PipelineReplies, PipelineError> {
-        self.send(pipeline).await
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::net::{TcpListener, TcpStream};

@@ -168,14 +168,6 @@ pub fn folded<'r>(name: &[u8], buffer: &'r mut [u8; NAME_MAX]) -> Option<&'r [u8
     fold_case(name, buffer)
 }
 
-#[doc(hidden)]
-impl Spec {
-    #[deprecated = "use `accepts_arity`"]
-    pub fn takes(&self, arg_count: usize) -> bool {
-        self.accepts_arity(arg_count)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

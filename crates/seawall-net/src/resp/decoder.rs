@@ -401,29 +401,3 @@ pub use self::ProtocolError as Fault;
 #[doc(hidden)]
 #[deprecated = "use `Decoded`"]
 pub type Taken<'d> = Decoded<'d>;
-
-#[doc(hidden)]
-impl ProtocolError {
-    #[deprecated = "use `write_message`"]
-    pub fn words(self, out: &mut Vec<u8>) {
-        self.write_message(out)
-    }
-}
-
-#[doc(hidden)]
-impl Decoder {
-    #[deprecated = "use `set_unauthenticated`"]
-    pub fn set_stranger(&mut self, is_unauthenticated: bool) {
-        self.set_unauthenticated(is_unauthenticated)
-    }
-
-    #[deprecated = "use `heap_size`"]
-    pub fn held(&self) -> usize {
-        self.heap_size()
-    }
-
-    #[deprecated = "use `decode`"]
-    pub fn take<'d>(&'d mut self, unread: &'d [u8]) -> Result<Decoded<'d>, ProtocolError> {
-        self.decode(unread)
-    }
-}

@@ -254,14 +254,6 @@ fn double_text(value: f64, buffer: &mut [u8; 32]) -> &[u8] {
     &buffer[..len]
 }
 
-#[doc(hidden)]
-impl<'o> Reply<'o> {
-    #[deprecated = "use `truncate`"]
-    pub fn cut_back(&mut self, len: usize) {
-        self.truncate(len)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

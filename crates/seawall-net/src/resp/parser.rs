@@ -164,14 +164,6 @@ fn parse_value(bytes: &[u8], offset: usize) -> Result<Option<(Value<'_>, usize)>
 #[deprecated = "use `Replies`"]
 pub type Answers<'a> = Replies<'a>;
 
-#[doc(hidden)]
-impl<'a> Replies<'a> {
-    #[deprecated = "use `skip_value`"]
-    pub fn pass(&mut self) {
-        self.skip_value()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

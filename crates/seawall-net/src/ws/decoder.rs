@@ -248,11 +248,3 @@ fn event(opcode: Opcode, payload: &[u8]) -> Result<Event<'_>, ProtocolError> {
         }
     })
 }
-
-#[doc(hidden)]
-impl Decoder {
-    #[deprecated = "use `heap_size`"]
-    pub fn held(&self) -> usize {
-        self.heap_size()
-    }
-}

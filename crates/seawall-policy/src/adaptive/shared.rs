@@ -123,16 +123,3 @@ impl Adaptive {
         }
     }
 }
-
-#[doc(hidden)]
-impl Adaptive {
-    #[deprecated = "use `try_acquire`"]
-    pub fn enter(&self) -> Result<BorrowedPermit<'_>, Full> {
-        self.try_acquire()
-    }
-
-    #[deprecated = "use `try_acquire_owned`"]
-    pub fn admit(&self) -> Result<OwnedPermit, Full> {
-        self.try_acquire_owned()
-    }
-}

@@ -105,36 +105,3 @@ impl Policy {
         self
     }
 }
-
-#[doc(hidden)]
-impl Policy {
-    #[deprecated = "use `failure_count`"]
-    pub fn s0_chat() -> Policy {
-        Self::failure_count()
-    }
-
-    #[deprecated = "use `failure_count_slow_close`"]
-    pub fn s1_feed() -> Policy {
-        Self::failure_count_slow_close()
-    }
-
-    #[deprecated = "use `consecutive_failures`"]
-    pub fn s2_links() -> Policy {
-        Self::consecutive_failures()
-    }
-
-    #[deprecated = "use `failure_ratio`"]
-    pub fn s3_balancer() -> Policy {
-        Self::failure_ratio()
-    }
-
-    #[deprecated = "use `ratio_or_consecutive`"]
-    pub fn s4_registry() -> Policy {
-        Self::ratio_or_consecutive()
-    }
-
-    #[deprecated = "use `fixed_open`"]
-    pub fn verbatim(self) -> Policy {
-        self.fixed_open()
-    }
-}

@@ -283,16 +283,3 @@ pub type UnknownRung = UnknownLevel;
 #[doc(hidden)]
 #[deprecated = "use `LevelStatus`"]
 pub type Standing<'a> = LevelStatus<'a>;
-
-#[doc(hidden)]
-impl Core {
-    #[deprecated = "use `restart_grace`"]
-    pub fn disturbed(&mut self, now: Mono) {
-        self.restart_grace(now)
-    }
-
-    #[deprecated = "use `statuses`"]
-    pub fn standings(&self) -> impl Iterator<Item = LevelStatus<'_>> {
-        self.statuses()
-    }
-}

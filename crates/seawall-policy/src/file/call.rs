@@ -195,11 +195,3 @@ mod optional {
 #[doc(hidden)]
 #[deprecated = "use `FallbackTarget`"]
 pub type Elsewhere = FallbackTarget;
-
-#[doc(hidden)]
-impl Call {
-    #[deprecated = "use `attempt_timeout`"]
-    pub fn try_timeout(&self) -> Duration {
-        self.attempt_timeout()
-    }
-}

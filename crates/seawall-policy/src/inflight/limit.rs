@@ -186,19 +186,6 @@ pub type Place = OwnedPermit;
 #[deprecated = "use `BorrowedPermit`"]
 pub type Inside<'a> = BorrowedPermit<'a>;
 
-#[doc(hidden)]
-impl Limit {
-    #[deprecated = "use `try_acquire`"]
-    pub fn enter(&self) -> Result<BorrowedPermit<'_>, Full> {
-        self.try_acquire()
-    }
-
-    #[deprecated = "use `try_acquire_owned`"]
-    pub fn admit(&self) -> Result<OwnedPermit, Full> {
-        self.try_acquire_owned()
-    }
-}
-
 #[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;

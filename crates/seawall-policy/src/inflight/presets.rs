@@ -35,16 +35,3 @@ impl Policy {
         Policy::in_flight_50()
     }
 }
-
-#[doc(hidden)]
-impl Policy {
-    #[deprecated = "use `in_flight_100`"]
-    pub fn s3_service_a() -> Policy {
-        Self::in_flight_100()
-    }
-
-    #[deprecated = "use `in_flight_50`"]
-    pub fn s3_service_b() -> Policy {
-        Self::in_flight_50()
-    }
-}

@@ -229,16 +229,3 @@ impl Set {
         tats.enumerate().min_by_key(|(_, tat)| *tat).unwrap_or((0, MOVING))
     }
 }
-
-#[doc(hidden)]
-impl Keyed {
-    #[deprecated = "use `quota`"]
-    pub fn left(&self, key_hash: u64, now: Mono) -> Quota {
-        self.quota(key_hash, now)
-    }
-
-    #[deprecated = "use `evictions`"]
-    pub fn forgotten(&self) -> u64 {
-        self.evictions()
-    }
-}

@@ -95,11 +95,3 @@ impl Policy {
         self.burst.clamp(1, BURST_MAX)
     }
 }
-
-#[doc(hidden)]
-impl Policy {
-    #[deprecated = "use `refill_time`"]
-    pub fn burst_lasts(&self) -> Duration {
-        self.refill_time()
-    }
-}

@@ -36,11 +36,3 @@ impl Policy {
         Policy { rate: Rate::new(2_000, Per::Second), burst: 200, keys_max: 0 }
     }
 }
-
-#[doc(hidden)]
-impl Policy {
-    #[deprecated = "use `reconnect`"]
-    pub fn s0_reconnect() -> Policy {
-        Self::reconnect()
-    }
-}

@@ -168,14 +168,6 @@ impl Replay {
 #[deprecated = "use `degradation`"]
 pub use self::degradation as ladder;
 
-#[doc(hidden)]
-impl Replay {
-    #[deprecated = "use `degradation`"]
-    pub fn ladder(policy: crate::degradation::Policy, capacity: Option<u32>) -> Replay {
-        Self::degradation(policy, capacity)
-    }
-}
-
 #[allow(deprecated, reason = "re-exports the deprecated names")]
 pub use {
     self::in_flight::Crowded,

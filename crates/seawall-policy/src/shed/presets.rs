@@ -38,11 +38,3 @@ impl Policy {
         }
     }
 }
-
-#[doc(hidden)]
-impl Policy {
-    #[deprecated = "use `priority_default`"]
-    pub fn s0_chat() -> Policy {
-        Self::priority_default()
-    }
-}

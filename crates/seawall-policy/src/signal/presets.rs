@@ -39,32 +39,3 @@ impl Spike {
         Spike::new(Duration::from_secs(60), 600, now)
     }
 }
-
-#[doc(hidden)]
-impl Share {
-    #[deprecated = "use `feed_cache_hits`"]
-    pub fn s1_feed_cache() -> Share {
-        Self::feed_cache_hits()
-    }
-
-    #[deprecated = "use `graph_errors`"]
-    pub fn s1_graph() -> Share {
-        Self::graph_errors()
-    }
-}
-
-#[doc(hidden)]
-impl Latency {
-    #[deprecated = "use `ranking_p95`"]
-    pub fn s1_ranking() -> Latency {
-        Self::ranking_p95()
-    }
-}
-
-#[doc(hidden)]
-impl Spike {
-    #[deprecated = "use `balancer_requests`"]
-    pub fn s3_requests(now: Mono) -> Spike {
-        Self::balancer_requests(now)
-    }
-}

@@ -369,29 +369,3 @@ pub type Answer = Lookup;
 #[doc(hidden)]
 #[deprecated = "use `LoadAborted`"]
 pub use self::LoadAborted as GivenUp;
-
-#[doc(hidden)]
-impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
-    #[deprecated = "use `insert`"]
-    pub fn remember(&self, shard: u32, key: &Arc<str>, value: Option<Bytes>, at: Position) -> bool {
-        self.insert(shard, key, value, at)
-    }
-}
-
-#[doc(hidden)]
-impl<E> Cache<E> {
-    #[deprecated = "use `invalidate`"]
-    pub fn forget(&self, shard: u32, key: &str, at: Position) {
-        self.invalidate(shard, key, at)
-    }
-
-    #[deprecated = "use `record_access`"]
-    pub fn note(&self, key: &str) {
-        self.record_access(key)
-    }
-
-    #[deprecated = "use `invalidated_up_to`"]
-    pub fn heard(&self, shard: u32) -> Position {
-        self.invalidated_up_to(shard)
-    }
-}

@@ -272,11 +272,3 @@ impl std::fmt::Display for ShardLocation {
 #[doc(hidden)]
 #[deprecated = "use `Failpoints`"]
 pub type Plants = Failpoints;
-
-#[doc(hidden)]
-impl Files {
-    #[deprecated = "use `data_dir`"]
-    pub fn folder(&self) -> &Path {
-        self.data_dir()
-    }
-}
