@@ -74,12 +74,16 @@ enum Noun {
     /// Inspect backends and routing, drain backends, and change the running configuration
     Balancer(cmd::balancer::BalancerArgs),
     /// Create and manage short links
+    #[cfg(feature = "links")]
     Links(cmd::links::LinksArgs),
     /// Send and follow messages, and manage users, guilds and sessions
+    #[cfg(feature = "chat")]
     Chat(cmd::chat::ChatArgs),
     /// Read and write objects and associations, and audit cache consistency
+    #[cfg(feature = "graph")]
     Graph(cmd::graph::GraphArgs),
     /// Post, follow and read home feeds; manage degradation levels and ranking models
+    #[cfg(feature = "feed")]
     Feed(cmd::feed::FeedArgs),
     /// Migrate data to another database, or verify its integrity
     #[command(subcommand)]
@@ -171,6 +175,10 @@ enum ConfigVerb {
 
 impl Cli {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
+        if matches!(self.noun, Noun::Cluster(_) | Noun::Store(_)) {
+            crate::left_out::require_all()?;
+        }
+
         match self.noun {
             Noun::Up(up) => up.run(),
             Noun::Status(args) => cmd::status::run(&args),
@@ -191,9 +199,13 @@ impl Cli {
             Noun::Plan(args) => cmd::plan::run(&args),
             Noun::Registry(args) => cmd::registry::run(args),
             Noun::Balancer(args) => cmd::balancer::run(args),
+            #[cfg(feature = "links")]
             Noun::Links(args) => cmd::links::run(args),
+            #[cfg(feature = "chat")]
             Noun::Chat(args) => cmd::chat::run(args),
+            #[cfg(feature = "graph")]
             Noun::Graph(args) => cmd::graph::run(args),
+            #[cfg(feature = "feed")]
             Noun::Feed(args) => cmd::feed::run(args),
             Noun::Store(verb) => cmd::store::run(verb),
             Noun::Installation(args) => cmd::installation::run(&args),

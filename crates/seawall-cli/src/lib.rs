@@ -5,12 +5,17 @@
 //! to commands.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a CLI prints to the terminal")]
+#![cfg_attr(
+    not(feature = "default"),
+    allow(dead_code, unused_imports, reason = "helpers of left-out commands")
+)]
 
 mod cli;
 mod cmd;
 mod config;
 mod exit;
 mod input;
+mod left_out;
 mod private;
 #[cfg(test)]
 mod reference;
@@ -18,7 +23,7 @@ mod up;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use seawall_net::auth::redact;
 
 /// Runs the command that the process's arguments name.
@@ -27,6 +32,11 @@ pub fn run() -> ExitCode {
     let cli = match cli::Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
+            if let Err(error) = left_out::require(system_of_command().as_slice()) {
+                eprintln!("seawall: {error}");
+                return exit::Failure::from(error).code();
+            }
+
             let (text, redacted) = (error.to_string(), redact(&error.to_string()));
             if !error.use_stderr() || redacted == text {
                 error.exit();
@@ -42,4 +52,10 @@ pub fn run() -> ExitCode {
             failure.code()
         }
     }
+}
+
+/// The system that the first argument names.
+fn system_of_command() -> Option<up::System> {
+    let command = std::env::args_os().nth(1)?;
+    up::System::from_str(command.to_str()?, false).ok()
 }

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use rustix::fs::Mode;
+use seawall_net::systems;
 
 use crate::up::System;
 
@@ -34,8 +35,7 @@ pub(crate) fn data_directory(data: &Path) -> io::Result<()> {
 
 fn is_ours(name: &str) -> bool {
     let (stem, suffix) = name.split_at(name.find(['-', '.']).unwrap_or(name.len()));
-    let is_system =
-        System::ALL.iter().any(|system| system.name() == stem) || stem == seawall_links::analytics::SET;
+    let is_system = System::ALL.iter().any(|system| system.name() == stem) || systems::of_set(stem).is_some();
     matches!(name, "format" | "agent" | "backup" | "discovery" | "witness" | "seawall.pid" | "reserve.tmp")
         || matches!(name, "registry-gossip" | "forgotten" | "installation.json" | "installation.lock")
         || (is_system && suffix == ".not-restored")

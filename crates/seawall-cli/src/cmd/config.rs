@@ -12,6 +12,7 @@ use crate::exit::Failure;
 use crate::up::System;
 
 pub(crate) fn check(systems: &[System], source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
+    crate::left_out::require(systems)?;
     let systems = if systems.is_empty() { &System::ALL } else { systems };
     let result = Config::load_to_start(source.file.as_deref(), &source.set, systems);
     if !json {
@@ -91,12 +92,12 @@ fn explain_without_default(key: &str, value: Option<&Value>, json: bool) -> Resu
 /// Loads the configuration for display, with the passwords in its URLs masked.
 fn load_redacted(source: &ConfigSource) -> Result<Config, Failure> {
     let mut config = source.load()?;
-    for url in
-        config.store.url.iter_mut().chain([&mut config.links.redis.url, &mut config.links.analytics.database])
-    {
+    for url in &mut config.store.url {
         *url = redact(url);
     }
-    config.chat.redis.url = redact(&config.chat.redis.url);
+    for url in config.sharded_mut().into_iter().flat_map(|system| system.urls_mut()) {
+        *url = redact(url);
+    }
     Ok(config)
 }
 

@@ -6,10 +6,11 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use seawall_net::host::chain;
+use seawall_net::systems::{FEED, SHARDED};
 use seawall_store::installation::{DatabaseAccess, Engine, Identity, Installation, Pin, Record, SetRecord};
 
-use super::store::SETS;
 use super::terminal::{escape, print, table};
+use crate::config::sharded::set_names;
 use crate::exit::Failure;
 use crate::up::backup::layout::lock_stopped;
 use crate::up::check_data_directory;
@@ -49,14 +50,19 @@ enum Verb {
 #[derive(Args)]
 struct Sets {
     /// The systems, which must be stopped; links includes analytics
-    #[arg(value_name = "SYSTEM", required = true, value_parser = SETS.map(|(set, _)| set))]
+    #[arg(value_name = "SYSTEM", required = true, value_parser = set_names())]
     names: Vec<String>,
 }
 
 impl Sets {
     fn all(&self) -> impl Iterator<Item = &str> {
-        let has_links = self.names.iter().any(|name| name == seawall_links::storage::SET);
-        self.names.iter().map(String::as_str).chain(has_links.then_some(seawall_links::analytics::SET))
+        let mut sets: Vec<&str> = self.names.iter().map(String::as_str).collect();
+        for system in SHARDED {
+            if sets.contains(&system.name) {
+                sets.extend_from_slice(system.other_sets);
+            }
+        }
+        sets.into_iter()
     }
 }
 
@@ -112,7 +118,7 @@ fn forget(data: &Path, sets: &Sets) -> Result<(), Failure> {
 
 fn trust_graph(data: &Path, graph: &Identity) -> Result<(), Failure> {
     let installation = open(data)?;
-    let Some(feed) = installation.record().map_err(failed)?.sets.remove(seawall_feed::storage::SET) else {
+    let Some(feed) = installation.record().map_err(failed)?.sets.remove(FEED.name) else {
         return Err(Failure::Failed(format!(
             "no feed has run on {}; pass the feed's --data",
             data.display()

@@ -5,17 +5,21 @@ pub(crate) mod alerts;
 mod backoff;
 pub(crate) mod backup;
 pub(crate) mod balancer;
+#[cfg(feature = "chat")]
 pub(crate) mod chat;
 pub(crate) mod cluster;
 pub(crate) mod config;
 mod confirm;
 pub(crate) mod drill;
+#[cfg(feature = "feed")]
 pub(crate) mod feed;
 pub(crate) mod files;
 pub(crate) mod generate;
+#[cfg(feature = "graph")]
 pub(crate) mod graph;
 mod http;
 pub(crate) mod installation;
+#[cfg(feature = "links")]
 pub(crate) mod links;
 pub(crate) mod load;
 mod peers;

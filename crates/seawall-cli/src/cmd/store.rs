@@ -19,13 +19,13 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
 use seawall_policy::{Clock, duration};
-use seawall_store::Migration;
 use seawall_store::moving::{
     Move, MoveError, MoveFailpoints, MoveReport, Phase, Progress, TableChecksum, VerifyReport, verify,
 };
 use serde_json::{Value, json};
 
 use super::terminal::{json as json_line, print_line};
+use crate::config::sharded::SETS;
 use crate::exit::Failure;
 use crate::up::random_seed;
 
@@ -124,16 +124,6 @@ pub(crate) struct VerifyArgs {
     #[arg(long)]
     json: bool,
 }
-
-/// The shard sets that can be stored in a database. The registry and the balancer always use the data
-/// directory.
-pub(crate) const SETS: [(&str, &[Migration]); 5] = [
-    (seawall_links::storage::SET, seawall_links::storage::SCHEMA),
-    (seawall_links::analytics::SET, seawall_links::analytics::SCHEMA),
-    (seawall_chat::storage::SET, seawall_chat::storage::SCHEMA),
-    (seawall_graph::storage::SET, seawall_graph::storage::SCHEMA),
-    (seawall_feed::storage::SET, seawall_feed::storage::SCHEMA),
-];
 
 pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());

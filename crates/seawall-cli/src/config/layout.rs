@@ -29,8 +29,8 @@ impl Config {
     pub(crate) fn all_databases(&self) -> Vec<Server> {
         let of_store = self.store.databases(None).unwrap_or_default().into_iter();
         let of_store = of_store.map(|server| server.with_password_file(&self.store.password_file));
-        let analytics = &self.links.analytics;
-        of_store.chain(analytics.server().ok().flatten().filter(|_| analytics.enabled)).collect()
+        let own = self.own_databases().into_iter().filter(|database| database.is_used);
+        of_store.chain(own.filter_map(|database| database.server)).collect()
     }
 
     /// The key of another system's listener that has the operator's port.

@@ -12,31 +12,18 @@ use toml::{Table, Value};
 use crate::exit::Failure;
 
 /// The configuration keys that hold a policy, each with the policy's kind.
-pub(crate) const POLICY_KEYS: [(&str, &str); 24] = [
+pub(crate) fn policy_keys() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let of_sharded = super::definitions().into_iter().flat_map(|system| system.policy_keys).copied();
+    BALANCER_KEYS.into_iter().chain(of_sharded).chain([("operator.shed", "shed")])
+}
+
+const BALANCER_KEYS: [(&str, &str); 6] = [
     ("balancer.breaker", "breaker"),
     ("balancer.retry", "retry"),
     ("balancer.retry_connect", "retry"),
     ("balancer.retry_timeout", "retry"),
     ("balancer.retry_budget", "budget"),
     ("balancer.shed", "shed"),
-    ("links.store_breaker", "breaker"),
-    ("links.redis.breaker", "breaker"),
-    ("links.shed", "shed"),
-    ("links.create_rate", "rate"),
-    ("chat.store_breaker", "breaker"),
-    ("chat.redis.breaker", "breaker"),
-    ("chat.shed", "shed"),
-    ("chat.degradation", "degradation"),
-    ("graph.store_breaker", "breaker"),
-    ("graph.degradation", "degradation"),
-    ("graph.shed", "shed"),
-    ("feed.rank_breaker", "breaker"),
-    ("feed.degradation", "degradation"),
-    ("feed.shed", "shed"),
-    ("feed.sign_up_rate", "rate"),
-    ("feed.follow_rate", "rate"),
-    ("feed.write_rate", "rate"),
-    ("operator.shed", "shed"),
 ];
 
 /// Policy keys inside arrays of tables, as (array, key, kind).
@@ -79,7 +66,7 @@ pub(super) fn duplicate_levels(table: &Table) -> Vec<String> {
         let policy = key.split('.').try_fold(table, |current, part| current.get(part)?.as_table());
         policy.is_some_and(|policy| policy.contains_key("level") && policy.contains_key("rung"))
     };
-    let keys = POLICY_KEYS.iter().filter(|(key, kind)| *kind == "degradation" && has_both(key));
+    let keys = policy_keys().filter(|(key, kind)| *kind == "degradation" && has_both(key));
     keys.map(|(key, _)| format!("{key}.rung: this is the older spelling of `level`; keep only one of them"))
         .collect()
 }
@@ -88,7 +75,7 @@ pub(super) fn duplicate_levels(table: &Table) -> Vec<String> {
 /// `defined` holds the file's raw policies, so that an invalid policy is not also reported as unknown.
 pub(super) fn resolve(table: &mut Table, policies: &file::Set, defined: &Table) -> Vec<String> {
     let mut problems = Vec::new();
-    for (key, kind) in POLICY_KEYS {
+    for (key, kind) in policy_keys() {
         if let Some((section, field)) = key.rsplit_once('.')
             && let Some(section) = find_mut(table, section)
         {
@@ -168,7 +155,7 @@ mod tests {
     #[test]
     fn every_policy_key_holds_a_policy_of_its_kind() {
         let default = Table::try_from(Config::default()).unwrap();
-        for (key, kind) in POLICY_KEYS {
+        for (key, kind) in policy_keys() {
             let policy =
                 key.split('.').try_fold(&default, |current, part| current.get(part)?.as_table()).unwrap();
             let table = |name: &str, inner: Table| Table::from_iter([(name.to_owned(), Value::Table(inner))]);

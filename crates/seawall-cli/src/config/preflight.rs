@@ -36,7 +36,7 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
     for system in systems {
         for (key, addr, purpose) in listeners(config, *system) {
             // The balancer's traffic listeners and Raft have their own encryption settings.
-            let uses_node_tls = purpose == Purpose::Api || matches!(system, System::Chat | System::Feed);
+            let uses_node_tls = purpose == Purpose::Api || matches!(system, System::Sharded(_));
             let may_expose = config.exposure.insecure || (uses_node_tls && tls.is_some());
             problems.extend(check_exposure(may_expose, has_tokens, &key, addr, purpose).err());
         }
@@ -51,22 +51,8 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
                 problems.extend(seawall_balancer::check_files(&config.balancer));
                 problems.extend(access_log(config));
             }
-            System::Links => {
-                problems.extend(seawall_links::notifications::check_files(&config.links));
-                problems.extend(seawall_links::abuse::check_files(&config.links.abuse));
-                problems.extend(config.links.geo.check_file());
-                problems.extend(unreadable(
-                    "links.analytics.password_file",
-                    &config.links.analytics.password_file,
-                ));
-            }
-            System::Chat => {
-                problems.extend(config.chat.push.check_files());
-                problems.extend(config.chat.files.check_files("chat"));
-            }
-            System::Feed => problems.extend(config.feed.files.check_files("feed")),
+            System::Sharded(index) => problems.extend(config.sharded()[*index].check_files()),
             System::Operator => problems.extend(config.operator.check_files()),
-            System::Graph => {}
         }
     }
     problems
@@ -87,7 +73,7 @@ fn unreadable(key: &str, file: &Path) -> Option<String> {
 
 /// The addresses that a system binds, each with its key.
 pub(super) fn listeners(config: &Config, system: System) -> Vec<(String, SocketAddr, Purpose)> {
-    let Config { registry, balancer, links, chat, graph, feed, .. } = config;
+    let Config { registry, balancer, .. } = config;
     let api = |key: &str, addr| (key.to_owned(), addr, Purpose::Api);
     let proxy = |key: &str, addr| (key.to_owned(), addr, Purpose::Proxy);
     match system {
@@ -106,15 +92,9 @@ pub(super) fn listeners(config: &Config, system: System) -> Vec<(String, SocketA
             let traffic = traffic.chain(dns.map(|(key, addr)| (key, addr, Purpose::Proxy)));
             traffic.chain([api("balancer.admin.listen", balancer.admin.listen)]).collect()
         }
-        System::Links => vec![api("links.listen", links.listener.listen)],
-        System::Chat => vec![proxy("chat.listen", chat.listener.listen)],
-        System::Graph => {
-            vec![api("graph.listen", graph.listener.listen), api("graph.resp_listen", graph.resp_listen)]
-        }
-        System::Feed => {
-            let has_ranker = feed.role != seawall_feed::Role::Api;
-            let ranker = has_ranker.then(|| proxy("feed.ranker_listen", feed.ranker_listen));
-            [proxy("feed.listen", feed.listener.listen)].into_iter().chain(ranker).collect()
+        System::Sharded(index) => {
+            let ports = config.sharded()[index].ports().into_iter().filter(|port| port.is_bound);
+            ports.map(|port| (port.key.to_owned(), port.addr, port.purpose)).collect()
         }
     }
 }

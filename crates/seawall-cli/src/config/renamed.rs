@@ -1,5 +1,6 @@
 //! Deprecated spellings of configuration keys. They are accepted wherever a key is.
 
+use seawall_net::systems::SHARDED;
 use toml::{Table, Value};
 
 /// Each renamed key as (section, old name, current name).
@@ -41,9 +42,9 @@ pub(super) fn upgrade(file: &mut Table) -> Vec<String> {
 
 /// Renames `rung`, under which the policy library serializes a degradation policy's levels, to `level`.
 pub(crate) fn rename_levels(config: &mut Table) {
-    for system in ["chat", "graph", "feed"] {
+    for system in SHARDED {
         if let Some(Value::Table(policy)) =
-            config.get_mut(system).and_then(|section| section.get_mut("degradation"))
+            config.get_mut(system.name).and_then(|section| section.get_mut("degradation"))
             && let Some(levels) = policy.remove("rung")
         {
             policy.insert("level".to_owned(), levels);

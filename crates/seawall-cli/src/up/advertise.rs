@@ -38,9 +38,8 @@ fn listens_everywhere(config: &Config, systems: &[System]) -> bool {
     let registered = systems.iter().flat_map(|system| match system {
         System::Registry if config.registry.advertise.is_empty() => vec![config.registry.listen],
         System::Registry | System::Agent | System::Balancer => vec![],
-        System::Links | System::Chat | System::Operator => vec![system.ops_addr(config)],
-        System::Graph => vec![system.ops_addr(config), config.graph.resp_listen],
-        System::Feed => vec![system.ops_addr(config), config.feed.ranker_listen],
+        System::Operator => vec![system.ops_addr(config)],
+        System::Sharded(index) => config.sharded()[*index].ports().iter().map(|port| port.addr).collect(),
     });
     registered.into_iter().any(|addr| addr.ip().is_unspecified())
 }

@@ -17,8 +17,8 @@ use seawall_policy::Clock;
 use seawall_store::claim::Probation;
 use tokio::sync::watch;
 
-use crate::cmd::store::SETS;
 use crate::config::Config;
+use crate::config::sharded::SETS;
 
 /// How long the last upload may delay the exit.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -91,6 +91,7 @@ pub(super) fn schedule_postgres(
     metrics: &Metrics,
 ) -> Result<Option<Scheduler>, String> {
     if config.backup.postgres.is_enabled() {
+        crate::left_out::require_all().map_err(|error| format!("backup.postgres: {error}"))?;
         let scheduler = Scheduler::start(&config.backup, &SETS, metrics.clone(), clock.clone());
         return scheduler.map(Some).map_err(|error| chain(&error));
     }

@@ -16,7 +16,7 @@ use seawall_store::installation::Installation;
 
 use super::System;
 use crate::config::{self, Config};
-use crate::private;
+use crate::{left_out, private};
 
 /// Version of the directory layout. Bumped when an older build could misread it; each file also has its own
 /// version.
@@ -65,7 +65,8 @@ pub(crate) fn check(data: &Path) -> Result<(), String> {
         format!("cannot read {} ({error}); is this a seawall data directory?", file.display())
     })?;
     match text.trim().parse::<u32>() {
-        Ok(found) if found <= FORMAT => Ok(()),
+        Ok(found) if found <= FORMAT => left_out::require_users_of(data)
+            .map_err(|error| format!("cannot use the data in {}: {error}", data.display())),
         Ok(found) => Err(format!(
             "the data directory {} has format {found} and this build reads up to {FORMAT}; use a newer seawall",
             data.display()
@@ -125,7 +126,7 @@ pub(super) fn storage(
 pub(super) struct Storage {
     local: Files,
     /// Checked against the directory's record. The same files as `local`, unless a database is configured.
-    store: Files,
+    pub(super) store: Files,
 }
 
 impl Storage {
@@ -140,7 +141,7 @@ impl Storage {
             System::Registry | System::Agent | System::Operator => &self.local,
             // It opens no shards, and only reads the record.
             System::Balancer => &self.store,
-            System::Links | System::Chat | System::Graph | System::Feed => &self.store,
+            System::Sharded(_) => &self.store,
         }
     }
 }

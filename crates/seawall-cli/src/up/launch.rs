@@ -14,21 +14,13 @@ pub(super) fn of(up: &Up, config: &Config, systems: &[System]) -> Launch {
     let mut args = vec![flag("--data", up.data.as_ref())];
     args.extend(up.source.file.iter().map(|file| flag("--config", file.as_ref())));
     args.extend(up.source.set.iter().map(|setting| flag("--set", setting.as_ref())));
-    let Config { links, chat, graph, feed, .. } = config;
-    let ports = [
-        ("links.listen", links.listener.listen),
-        ("chat.listen", chat.listener.listen),
-        ("graph.listen", graph.listener.listen),
-        ("graph.resp_listen", graph.resp_listen),
-        ("feed.listen", feed.listener.listen),
-        ("feed.ranker_listen", feed.ranker_listen),
-    ];
+    let ports = config.sharded().into_iter().flat_map(|system| system.ports());
     Launch {
         binary: upgrade::binary_path().unwrap_or_else(|_| "seawall".into()),
         data: up.data.clone(),
         args,
         up_args: up.failpoint.iter().map(|name| flag("--failpoint", name.as_ref())).collect(),
-        ports: ports.map(|(key, addr)| (key, addr.ip())).into(),
+        ports: ports.map(|port| (port.key, port.addr.ip())).collect(),
         is_alone: systems == [System::Operator],
     }
 }

@@ -5,6 +5,7 @@
 use std::fmt;
 use std::io::IsTerminal;
 
+use seawall_net::systems;
 use tracing::field::Field;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::EnvFilter;
@@ -38,7 +39,7 @@ fn missing_system(fields: &impl RecordFields) -> Option<&'static str> {
     fields.record(&mut |field: &Field, _: &dyn fmt::Debug| is_named |= field.name() == "system");
     let thread = std::thread::current();
     let prefix = thread.name()?.split('-').next()?;
-    let prefix = if prefix == seawall_links::analytics::SET { seawall_links::NAME } else { prefix };
+    let prefix = systems::of_set(prefix).map_or(prefix, |system| system.name);
     System::ALL.into_iter().chain([System::Agent]).map(System::name).find(|name| *name == prefix && !is_named)
 }
 

@@ -53,7 +53,7 @@ pub(crate) use logging::init as init_logging;
 use main_pid::PidFile;
 use shortcut::Shortcut;
 use supervise::{Event, Shared, SystemThread};
-pub(crate) use system::System;
+pub(crate) use system::{Start, System};
 use upgrade::Predecessor;
 
 /// Capacity of the main thread's event queue. A system normally sends two events.
@@ -194,7 +194,7 @@ impl Up {
     /// The systems to run, in the order of the ready table.
     fn systems(&self) -> Result<Vec<System>, Failure> {
         let mut systems = match (self.systems.is_empty(), self.shortcut.to.is_empty()) {
-            (true, true) => System::ALL.to_vec(),
+            (true, true) => System::built(),
             (true, false) => vec![System::Balancer],
             (false, _) => self.systems.clone(),
         };
@@ -203,6 +203,7 @@ impl Up {
                 "--to and --listen configure the balancer; add it to the systems".into(),
             ));
         }
+        crate::left_out::require(&systems)?;
         systems.sort();
         systems.dedup();
         Ok(systems)
@@ -407,7 +408,7 @@ async fn stop_all(
     let started_at = clock.now();
     let mut halfway = std::pin::pin!(tokio::time::sleep(drain / 2));
     let mut is_first_half = true;
-    for group in System::STOP_ORDER {
+    for group in System::stop_order() {
         let grace = drain.saturating_sub(clock.now() - started_at).max(GRACE_MIN);
         for thread in group.iter().filter_map(|system| threads.get(system)) {
             thread.stop(grace);

@@ -3,56 +3,82 @@
 use std::sync::Arc;
 
 use clap::ValueEnum;
+use clap::builder::PossibleValue;
 use seawall_cluster::Deps;
-use seawall_net::host::{Fault, Host, Running, chain};
+use seawall_cluster::descriptor::ShardedSystem;
+use seawall_net::host::{Fault, Host, Running, Starting, chain};
+use seawall_net::systems::SHARDED;
 use seawall_operator::collect::Layout;
 use tokio::sync::watch;
 
 use super::supervise::Shared;
-use crate::config::Config;
+use crate::config::{Config, IS_BUILT, STARTS};
 
 /// A system. The ready table lists them in this order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum System {
-    /// Console, alerts and autoscaling.
     Operator,
-    /// Service discovery and key-value store with the Consul API.
     Registry,
-    /// This machine's agent for a registry on other machines; runs only if named.
     Agent,
-    /// L7 load balancer.
     Balancer,
-    /// URL shortener.
-    Links,
-    /// Chat with the Discord gateway and REST APIs.
-    Chat,
-    /// Graph store of objects and associations, over RESP and HTTP.
-    Graph,
-    /// Social feed with posts, follows and a ranked home feed.
-    Feed,
+    /// An index into [`SHARDED`].
+    Sharded(usize),
+}
+
+impl ValueEnum for System {
+    fn value_variants<'a>() -> &'a [System] {
+        static VARIANTS: [System; SHARDED.len() + 4] =
+            with_sharded(&[System::Operator, System::Registry, System::Agent, System::Balancer]);
+        &VARIANTS
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        let help = match *self {
+            System::Operator => "Console, alerts and autoscaling",
+            System::Registry => "Service discovery and key-value store with the Consul API",
+            System::Agent => "This machine's agent for a registry on other machines; runs only if named",
+            System::Balancer => "L7 load balancer",
+            System::Sharded(index) => SHARDED[index].summary,
+        };
+        Some(PossibleValue::new(self.name()).help(help).hide(!self.is_built()))
+    }
+}
+
+const fn with_sharded<const N: usize>(first: &[System]) -> [System; N] {
+    let mut systems = [System::Operator; N];
+    let mut index = 0;
+    while index < N {
+        systems[index] =
+            if index < first.len() { first[index] } else { System::Sharded(index - first.len()) };
+        index += 1;
+    }
+    systems
 }
 
 impl System {
-    /// The systems that run by default. The agent takes the place of the registry, so it is not among them.
-    pub(crate) const ALL: [System; 7] = [
-        System::Operator,
-        System::Registry,
-        System::Balancer,
-        System::Links,
-        System::Chat,
-        System::Graph,
-        System::Feed,
-    ];
+    /// All systems but the agent, which takes the place of the registry.
+    pub(crate) const ALL: [System; SHARDED.len() + 3] =
+        with_sharded(&[System::Operator, System::Registry, System::Balancer]);
+
+    /// Those of [`System::ALL`] that this build has. They run by default.
+    pub(crate) fn built() -> Vec<System> {
+        System::ALL.into_iter().filter(|system| system.is_built()).collect()
+    }
+
+    pub(crate) fn is_built(self) -> bool {
+        !matches!(self, System::Sharded(index) if !IS_BUILT[index])
+    }
 
     /// Shutdown order. Systems in the same group stop concurrently.
-    pub(super) const STOP_ORDER: &[&[System]] = &[
-        &[System::Operator, System::Links, System::Chat, System::Feed],
-        // After its clients.
-        &[System::Graph],
-        &[System::Balancer],
-        &[System::Agent],
-        &[System::Registry],
-    ];
+    pub(super) fn stop_order() -> [Vec<System>; 5] {
+        let mut callers = vec![System::Operator];
+        let mut backends = Vec::new();
+        for (index, system) in SHARDED.iter().enumerate() {
+            let group = if system.is_backend { &mut backends } else { &mut callers };
+            group.push(System::Sharded(index));
+        }
+        [callers, backends, vec![System::Balancer], vec![System::Agent], vec![System::Registry]]
+    }
 
     /// The name used on the command line, in metrics and in logs.
     pub(crate) fn name(self) -> &'static str {
@@ -61,10 +87,7 @@ impl System {
             System::Registry => "registry",
             System::Agent => "agent",
             System::Balancer => "balancer",
-            System::Links => "links",
-            System::Chat => "chat",
-            System::Graph => "graph",
-            System::Feed => "feed",
+            System::Sharded(index) => SHARDED[index].name,
         }
     }
 
@@ -80,10 +103,7 @@ impl System {
             System::Registry => config.registry.listen,
             System::Agent => config.agent.listen,
             System::Balancer => config.balancer.admin.listen,
-            System::Links => config.links.listener.listen,
-            System::Chat => config.chat.listener.listen,
-            System::Graph => config.graph.listener.listen,
-            System::Feed => config.feed.listener.listen,
+            System::Sharded(index) => config.sharded()[index].listener().listen,
         }
     }
 
@@ -99,7 +119,7 @@ impl System {
                 let layout = operator_layout(&current, shared);
                 let mut deps = deps(self, host, shared, live_config, |c| c.operator.clone());
                 // It opens no shards, but verifies a region's failover with a write to their database.
-                deps.files = shared.storage.for_system(System::Links).clone();
+                deps.files = shared.storage.store.clone();
                 let mut config = current.operator.clone();
                 config.scaling.launch = shared.launch.clone();
                 config.shared_key_file.clone_from(&current.registry.cluster.key_file);
@@ -120,23 +140,29 @@ impl System {
                 let problems = shared.file_problems.subscribe();
                 seawall_balancer::start_with_file_problems(current.balancer.clone(), deps, problems).await
             }
-            System::Links => {
-                let deps = deps(self, host, shared, live_config, |c| c.links.clone());
-                seawall_links::start(current.links.clone(), deps).await
-            }
-            System::Chat => {
-                let deps = deps(self, host, shared, live_config, |c| c.chat.clone());
-                seawall_chat::start(current.chat.clone(), deps).await
-            }
-            System::Graph => {
-                let deps = deps(self, host, shared, live_config, |c| c.graph.clone());
-                seawall_graph::start(current.graph.clone(), deps).await
-            }
-            System::Feed => {
-                let deps = deps(self, host, shared, live_config, |c| c.feed.clone());
-                seawall_feed::start(current.feed.clone(), deps).await
+            System::Sharded(index) => {
+                let starting = STARTS[index](Start { system: self, host, shared, live_config });
+                starting.await
             }
         }
+    }
+}
+
+/// What a sharded system starts with.
+pub(crate) struct Start<'a> {
+    system: System,
+    host: Host,
+    shared: &'a Shared,
+    live_config: watch::Receiver<Arc<Config>>,
+}
+
+impl Start<'_> {
+    pub(crate) fn sharded<C>(self, section: fn(&Config) -> C) -> Starting
+    where
+        C: ShardedSystem + PartialEq + Send + Sync + 'static,
+    {
+        let current = section(&self.live_config.borrow());
+        current.start(deps(self.system, self.host, self.shared, self.live_config, section))
     }
 }
 

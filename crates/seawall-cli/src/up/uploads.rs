@@ -76,12 +76,6 @@ pub(super) async fn refill(uploads: Uploads, system: &'static str) {
     }
 }
 
-fn stores(config: &Config, data: &Path) -> Vec<FileStore> {
-    let sections = [(seawall_chat::NAME, &config.chat.files), (seawall_feed::NAME, &config.feed.files)];
-    let stores = sections.into_iter().filter_map(|(system, files)| {
-        // Loading the configuration has checked the URL.
-        let location = files.location(system, data).ok()?;
-        Some(FileStore { system, location, s3: files.s3.settings(), is_shared: !files.url.is_empty() })
-    });
-    stores.collect()
+pub(crate) fn stores(config: &Config, data: &Path) -> Vec<FileStore> {
+    config.sharded().into_iter().filter_map(|system| system.file_store(data)).collect()
 }

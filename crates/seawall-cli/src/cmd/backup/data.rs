@@ -19,9 +19,9 @@ use tokio::sync::oneshot;
 
 use super::parts::Coverage;
 use super::progress::with_bar;
-use crate::cmd::store::SETS;
 use crate::cmd::terminal::{escape, print};
 use crate::config::Config;
+use crate::config::sharded::SETS;
 use crate::exit::Failure;
 use crate::up::backup::finish::{Purpose, finish, upload_problems};
 use crate::up::backup::layout;

@@ -1,7 +1,7 @@
 //! `seawall backup open`: restores into a temporary directory, and serves that read-only until a signal arrives.
 //!
 //! Two things keep the copy away from everything live. Its configuration starts from the defaults and takes over only
-//! the keys listed here, so a new key is left out by itself. And the process is
+//! the keys listed here and in each system's `for_copy`, so a new key is left out by itself. And the process is
 //! [isolated](seawall_net::node::Node::is_isolated), which covers the addresses in the restored data: checks,
 //! instances, push subscriptions and moved shards. The balancer and the operator only act on others, and do not run.
 
@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use seawall_backup::catalog::Target;
 use seawall_backup::restore::Restored;
 use seawall_net::host::Endpoint;
+use seawall_net::systems::SHARDED;
 use seawall_rig::fault::process::free_ports;
 use serde_json::json;
 
@@ -23,8 +24,6 @@ use crate::config::Config;
 use crate::exit::Failure;
 use crate::up::backup::layout;
 use crate::up::{System, Up};
-
-const SERVED: [System; 5] = [System::Registry, System::Links, System::Chat, System::Graph, System::Feed];
 
 pub(super) fn run(
     live: &Config,
@@ -49,8 +48,8 @@ pub(super) fn run(
         let data = data.clone();
         move || restore::into_empty(&config, &request, &data)
     })??;
-    if restored.finished.in_postgres.contains_key(seawall_links::analytics::SET) {
-        config.links.analytics.enabled = false;
+    for set in restored.finished.in_postgres.keys() {
+        config.sharded_mut().into_iter().for_each(|system| system.run_without(set));
     }
 
     print(json, &json!({ "restored": restored, "data": data, "token_file": token_file }), || {
@@ -73,21 +72,21 @@ pub(super) fn run(
 pub(crate) fn hint(system: System, endpoint: &Endpoint, config: &Config) -> String {
     let addr = endpoint.addr;
     let token_file = config.exposure.token_file.display().to_string().replace('\'', r"'\''");
+    let token_file = format!("'{token_file}'");
+
     let command = match system {
-        System::Graph if addr == config.graph.resp_listen => {
-            return format!("REDISCLI_AUTH=$(cat '{token_file}') redis-cli -p {} PING", addr.port());
+        System::Registry => {
+            Some(format!("seawall registry services --addr {addr} --token-file {token_file}"))
         }
-        System::Registry => "registry services",
-        System::Links => "links ls",
-        System::Graph => "graph schema show",
-        _ => return format!("open http://{addr}/ in a browser"),
+        System::Sharded(index) => config.sharded()[index].read_command(addr, &token_file),
+        _ => None,
     };
-    format!("seawall {command} --addr {addr} --token-file '{token_file}'")
+    command.unwrap_or_else(|| format!("open http://{addr}/ in a browser"))
 }
 
 /// The defaults, and from `live` the keys that decide how the stored data is read and who may see it.
 fn isolated_config(live: &Config, token_file: &Path) -> Config {
-    let mut config = Config { log: live.log.clone(), ..Config::default() };
+    let mut config = Config { log: live.log.clone(), ..live.for_copy() };
     config.origin.is_isolated = true;
 
     // A backup does not know which tokens were revoked since, nor whether the original allows anonymous reads.
@@ -96,63 +95,46 @@ fn isolated_config(live: &Config, token_file: &Path) -> Config {
 
     config.registry.datacenter.clone_from(&live.registry.datacenter);
     config.registry.node_name.clone_from(&live.registry.node_name);
-
-    config.links.public_url.clone_from(&live.links.public_url);
-    config.links.domains.clone_from(&live.links.domains);
-    config.links.spread = live.links.spread;
-    config.chat.privileged_intents = live.chat.privileged_intents;
-
-    config.links.shards = live.links.shards;
-    config.chat.shards = live.chat.shards;
-    config.graph.shards = live.graph.shards;
-    config.feed.shards = live.feed.shards;
-
-    config.links.listener.shed = live.links.listener.shed.clone();
-    config.chat.listener.shed = live.chat.listener.shed.clone();
-    config.graph.listener.shed = live.graph.listener.shed.clone();
-    config.feed.listener.shed = live.feed.listener.shed.clone();
     config
 }
 
 /// Gives each system a free loopback port, and tells the others.
 fn choose_ports(config: &mut Config) -> Result<(), Failure> {
-    let addresses = [
-        &mut config.registry.listen,
-        &mut config.registry.cluster.listen,
-        &mut config.links.listener.listen,
-        &mut config.chat.listener.listen,
-        &mut config.graph.listener.listen,
-        &mut config.graph.resp_listen,
-        &mut config.feed.listener.listen,
-        &mut config.feed.ranker_listen,
-    ];
-    let ports = free_ports(addresses.len());
+    let sharded: usize = config.sharded().iter().map(|system| system.ports().len()).sum();
+    let ports = free_ports(2 + sharded);
     let ports = ports.map_err(|error| Failure::Failed(format!("cannot find free ports: {error}")))?;
-    for (address, port) in addresses.into_iter().zip(ports) {
-        *address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let free: Vec<_> = ports.into_iter().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
+
+    config.registry.listen = free[0];
+    config.registry.cluster.listen = free[1];
+    let addresses = config.sharded_mut().into_iter().flat_map(|system| system.addresses_mut());
+    for (address, free) in addresses.zip(&free[2..]) {
+        *address = *free;
     }
 
     config.origin.sets_registry = true;
     config.discovery.registry = vec![config.registry.listen.to_string()];
-    for (service, address) in [
-        (seawall_graph::NAME, config.graph.listener.listen),
-        (seawall_graph::RESP_NAME, config.graph.resp_listen),
-        (seawall_feed::home::rank::SERVICE, config.feed.ranker_listen),
-    ] {
-        config.discovery.fixed.insert(service.to_owned(), vec![address.to_string()]);
+    let ports: Vec<_> = config.sharded().into_iter().flat_map(|system| system.ports()).collect();
+    for port in ports {
+        if let Some(service) = port.called_as {
+            config.discovery.fixed.insert(service.to_owned(), vec![port.addr.to_string()]);
+        }
     }
     Ok(())
 }
 
 /// A system without data is not started, since it would look as if it had been empty.
 fn systems_with_data(data: &Path, restored: &Restored) -> Result<Vec<System>, Failure> {
-    let mut systems = Vec::new();
-    for system in SERVED {
+    let mut systems: Vec<System> = Vec::new();
+    for system in System::ALL {
+        let is_served = |name: &str| systems.iter().any(|served| served.name() == name);
         let has_data = match system {
             // Not a gossip node or an agent, which store only their own registrations.
             System::Registry => data.join(system.name()).exists(),
-            System::Feed if !systems.contains(&System::Graph) => false,
-            _ => !seawall_backup::finish::shard_files(data, system.name()).map_err(failed)?.is_empty(),
+            System::Sharded(index) if SHARDED[index].needs.is_none_or(is_served) => {
+                !seawall_backup::finish::shard_files(data, system.name()).map_err(failed)?.is_empty()
+            }
+            _ => false,
         };
         let is_in_postgres = restored.finished.in_postgres.contains_key(system.name());
         if has_data && !is_in_postgres && !layout::is_left_out(data, system) {

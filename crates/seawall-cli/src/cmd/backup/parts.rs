@@ -48,7 +48,7 @@ impl Parts {
             data: only != Some(Part::Postgres),
             postgres: only.map_or(config.backup.postgres.is_enabled(), |part| part == Part::Postgres),
             is_for_all: only.is_none(),
-            names_database: !config.store.url.is_empty() || !config.links.analytics.database.is_empty(),
+            names_database: !config.store.url.is_empty() || !config.own_databases().is_empty(),
             servers: servers(config),
             json,
         }

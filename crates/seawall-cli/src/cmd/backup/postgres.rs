@@ -21,10 +21,11 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::data::describe_hold;
 use super::parts::Coverage;
-use crate::cmd::store::SETS;
 use crate::cmd::terminal::{escape, print};
 use crate::config::Config;
+use crate::config::sharded::{CREDENTIALS, SETS};
 use crate::exit::Failure;
+use crate::left_out;
 
 /// How often `schedule` looks for a signal and for changed metrics.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -199,6 +200,7 @@ pub(super) fn verify(
     json: bool,
 ) -> Result<ExitCode, Failure> {
     let (target, backups) = (target(wanted)?, open(config)?);
+    left_out::require_all()?;
     let extent = if quick { Extent::Target } else { Extent::All };
     let result =
         with_spinner("verifying PostgreSQL", |report| backups.verify(&target, extent, &SETS, report))?;
@@ -249,10 +251,11 @@ pub(super) fn restore(
     timeline: Option<u32>,
     json: bool,
 ) -> Result<(), Failure> {
+    left_out::require_all()?;
     let target = target(&request.target)?;
     let mut backups = open(config)?.along(timeline);
     if !request.undoes_revocations {
-        backups = backups.keeping_revocations(super::revocations::CREDENTIALS);
+        backups = backups.keeping_revocations(&CREDENTIALS);
     }
 
     let restored =
@@ -276,6 +279,7 @@ pub(super) fn schedule(config: &Config, metrics_file: Option<&Path>) -> Result<(
     if !config.backup.postgres.is_enabled() {
         return Err(Failure::Usage("set backup.postgres.data_dir to the server's data directory".to_owned()));
     }
+    left_out::require_all()?;
     crate::up::init_logging(&config.log)?;
     let (stop, metrics, scope) = (stop_on_signal()?, Metrics::default(), Scope::new("backup"));
     scope.attach(metrics.registry());

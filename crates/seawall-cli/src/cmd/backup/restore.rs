@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use seawall_backup::catalog::Target;
 use seawall_backup::restore::Restored;
 use seawall_backup::snapshot::CONFIG_DIR;
+use seawall_net::systems::{FEED, GRAPH};
 use seawall_store::claim::Probation;
 
 use super::data::{failed, open};
@@ -114,7 +115,8 @@ fn next_steps(
     if !restored.finished.in_postgres.is_empty() || !config.store.url.is_empty() {
         lines.push("This does not include PostgreSQL. Restore it with --pgdata, or at its provider.".into());
     }
-    if request.only.contains(&System::Feed) != request.only.contains(&System::Graph) {
+    let is_named = |name: &str| request.only.iter().any(|system| system.name() == name);
+    if is_named(FEED.name) != is_named(GRAPH.name) {
         lines.push(
             "The feed keeps its posts and follows in the graph; --only feed,graph restores both.".into(),
         );

@@ -16,12 +16,7 @@ use seawall_registry::recovery::repeat_revocations;
 use seawall_store::uploads::Shards;
 
 use crate::cmd::terminal::escape;
-
-pub(crate) const CREDENTIALS: &[Credentials] = &[
-    (seawall_links::storage::SET, seawall_links::storage::CREDENTIALS),
-    (seawall_chat::storage::SET, seawall_chat::storage::CREDENTIALS),
-    (seawall_feed::storage::SET, seawall_feed::storage::CREDENTIALS),
-];
+use crate::config::sharded::CREDENTIALS;
 
 const REGISTRY_DIR: &str = "registry/";
 const SCRATCH_DIR: &str = "newest.tmp";
@@ -92,12 +87,12 @@ fn has_shards(dir: &Path, set: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::store::SETS;
+    use crate::config::sharded::SETS;
 
     /// A restore takes a table that it does not find for one that the backup predates.
     #[test]
     fn every_named_table_and_column_is_in_the_schema() {
-        for (set, credentials) in CREDENTIALS {
+        for (set, credentials) in CREDENTIALS.iter() {
             let (_, migrations) = SETS.iter().find(|(name, _)| name == set).unwrap();
             let schema: String = migrations.iter().map(|migration| migration.sql).collect();
             let check = |table: &str, columns: &[&str]| {

@@ -9,7 +9,7 @@ use toml::Table;
 
 use super::print;
 use crate::cli::ConfigSource;
-use crate::config::policies::{POLICY_KEYS, read};
+use crate::config::policies::{policy_keys, read};
 use crate::exit::Failure;
 
 /// A policy prepared for display.
@@ -79,12 +79,12 @@ fn is_under(key: &str, prefix: &str) -> bool {
 /// Returns the policies that systems use, for the configuration keys under `prefix`.
 fn in_use(config: &Table, prefix: &str) -> Vec<PolicyView> {
     let mut used = Vec::new();
-    for (key, kind) in POLICY_KEYS.iter().filter(|(key, _)| is_under(key, prefix)) {
+    for (key, kind) in policy_keys().filter(|(key, _)| is_under(key, prefix)) {
         let Some(policy) = key.split('.').try_fold(config, |table, part| table.get(part)?.as_table()) else {
             continue;
         };
         used.extend(Entry::of(kind, key, policy).map(|entry| PolicyView {
-            name: (*key).to_owned(),
+            name: key.to_owned(),
             json_name: older_key(key),
             origin: "in use",
             sentences: entry.explain(),
@@ -99,7 +99,7 @@ fn unknown_policy_message(name: &str, set: &Set, sections: &Table) -> String {
         return format!("section [{name}] has no policies; `seawall policy explain` lists all policies");
     }
     // A known system or key had no match, so the configuration was not loaded.
-    if POLICY_KEYS.iter().any(|(key, _)| is_under(key, name)) {
+    if policy_keys().any(|(key, _)| is_under(key, name)) {
         return format!(
             "the policies that {name} uses are in the configuration, which --policies replaces; omit \
                  --policies"

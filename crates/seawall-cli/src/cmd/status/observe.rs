@@ -47,7 +47,8 @@ impl<'a> Observer<'a> {
         named: &[System],
         is_local: bool,
     ) -> Observer<'a> {
-        let systems = if named.is_empty() { &System::ALL[..] } else { named };
+        let built = System::built();
+        let systems = if named.is_empty() { &built[..] } else { named };
         // An operator that is neither named nor configured is shown only if it runs.
         let is_optional =
             |system| system == System::Operator && named.is_empty() && !config.origin.sets_operator;

@@ -9,8 +9,8 @@ use seawall_net::host::chain;
 use seawall_policy::Clock;
 use seawall_store::{Server, adopt};
 
-use super::SETS;
 use crate::cmd::terminal::print_line;
+use crate::config::sharded::set_names;
 use crate::exit::Failure;
 
 #[derive(Args)]
@@ -27,8 +27,7 @@ pub(super) fn run(args: &AdoptArgs, clock: &Arc<dyn Clock>) -> Result<ExitCode, 
     let server =
         Server::parse(&args.url, None).map_err(|error| Failure::Usage(format!("invalid URL: {error}")))?;
     let server = server.with_password_file(&args.password_file.clone().unwrap_or_default());
-    let shards =
-        adopt(&server, &SETS.map(|(set, _)| set), clock).map_err(|error| Failure::Failed(chain(&error)))?;
+    let shards = adopt(&server, &set_names(), clock).map_err(|error| Failure::Failed(chain(&error)))?;
     if shards.is_empty() {
         return Err(Failure::Failed(format!("{server} has no shards; check the URL")));
     }

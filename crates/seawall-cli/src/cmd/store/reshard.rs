@@ -8,16 +8,17 @@ use std::sync::Arc;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use indicatif::HumanBytes;
-use seawall_links::analytics;
+use seawall_cluster::descriptor::OwnDatabase;
 use seawall_policy::Clock;
 use seawall_store::Server;
 use seawall_store::moving::{MoveFailpoints, Plan, Progress, Reshard, ShardInfo, ShardState, Step};
 use serde_json::{Value, json};
 
-use super::{SETS, StepArgs, failed, print_reports, progress_bar, update_progress};
+use super::{StepArgs, failed, print_reports, progress_bar, update_progress};
 use crate::cli::ConfigSource;
 use crate::cmd::terminal::{json as json_line, print_line};
 use crate::config;
+use crate::config::sharded::{SETS, set_names};
 use crate::exit::Failure;
 use crate::up::random_seed;
 
@@ -79,32 +80,32 @@ struct CommonArgs {
 }
 
 fn systems() -> PossibleValuesParser {
-    PossibleValuesParser::new(SETS.map(|(set, _)| set))
+    PossibleValuesParser::new(set_names())
 }
 
 impl Location {
     fn job(&self, systems: &[String], plan: Plan, clock: Arc<dyn Clock>) -> Result<Reshard, Failure> {
         let config = self.source.load()?;
         let mut databases = config::databases(&config.store).map_err(Failure::Failed)?;
-        // A job has one list of databases, so analytics on their own database need their own job.
-        let mut left_out = None;
-        match config.links.analytics.server().map_err(|error| Failure::Failed(error.to_string()))? {
-            Some(server) if systems == [analytics::SET] => databases = vec![server],
-            Some(_) if systems.iter().any(|system| system == analytics::SET) => {
-                return Err(Failure::Usage(
-                    "analytics have a database of their own; name them alone".to_owned(),
-                ));
+        // A job has one list of databases, so a set on its own database needs its own job.
+        let mut left_out = Vec::new();
+        for OwnDatabase { set, server, .. } in config.own_databases() {
+            if systems == [set] {
+                databases = Vec::from_iter(server);
+            } else if systems.iter().any(|system| system == set) {
+                return Err(Failure::Usage(format!("{set} have a database of their own; name them alone")));
+            } else {
+                left_out.push(set);
             }
-            Some(_) => left_out = Some(analytics::SET),
-            None => {}
         }
-        let is_chosen = |(set, _): &(&str, _)| {
-            left_out != Some(set) && (systems.is_empty() || systems.iter().any(|system| system == set))
+
+        let is_chosen = |(set, _): &(&'static str, _)| {
+            !left_out.contains(set) && (systems.is_empty() || systems.iter().any(|system| system == set))
         };
         Ok(Reshard {
             data: self.data.clone(),
             databases,
-            sets: SETS.into_iter().filter(is_chosen).collect(),
+            sets: SETS.iter().copied().filter(is_chosen).collect(),
             plan,
             clock,
             seed: random_seed().map_err(Failure::Failed)?,

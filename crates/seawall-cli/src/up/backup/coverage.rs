@@ -87,8 +87,8 @@ pub(super) fn moved_away<'a>(in_postgres: impl Iterator<Item = &'a str>, config:
         return Vec::new();
     }
 
-    let is_named =
-        |set: &str| set == seawall_links::analytics::SET && !config.links.analytics.database.is_empty();
+    let named = config.own_databases();
+    let is_named = |set: &str| named.iter().any(|database| database.set == set);
     let advice = "set store.url, and see docs/storage/backup-postgresql.md";
     in_postgres
         .filter(|set| !is_named(set))

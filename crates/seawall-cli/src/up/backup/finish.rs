@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::layout;
 use crate::config::Config;
+use crate::left_out::{self, NotBuilt};
 use crate::up::{System, random_seed, uploads};
 
 /// The instances that the operator has started. They belong to the original, and a copy must not stop them.
@@ -41,6 +42,8 @@ enum PrepareError {
     Shards(#[from] FinishError),
     #[error(transparent)]
     Installation(#[from] InstallationError),
+    #[error(transparent)]
+    NotBuilt(#[from] NotBuilt),
     #[error("cannot change the restored files")]
     File(#[from] io::Error),
 }
@@ -66,6 +69,8 @@ struct Job<'a> {
 
 impl Job<'_> {
     fn run(&self, position: &str, seed: u64) -> Result<Finished, PrepareError> {
+        left_out::require_users_of(self.dir)?;
+
         let mut wanted = System::ALL.to_vec();
         wanted.retain(|system| self.only.is_empty() || self.only.contains(system));
         let sets: Vec<Set> = wanted.iter().copied().flat_map(layout::sets).collect();

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use seawall_backup::finish::{FinishError, Set, shard_files};
 
-use crate::cmd::store::SETS;
+use crate::config::definitions;
 use crate::up::System;
 
 /// Where `Installation::forget` puts shards. It is not backed up.
@@ -18,8 +18,11 @@ pub(crate) const FORGOTTEN_DIR: &str = "forgotten";
 const LOCKED_FILE: &str = "format";
 
 pub(crate) fn sets(system: System) -> impl Iterator<Item = Set> {
-    let owner = |set| if set == seawall_links::analytics::SET { System::Links.name() } else { set };
-    SETS.into_iter().filter(move |(set, _)| owner(*set) == system.name())
+    let sets: &'static [Set] = match system {
+        System::Sharded(index) => definitions()[index].sets,
+        _ => &[],
+    };
+    sets.iter().copied()
 }
 
 /// The directories that a system may have, relative to the data directory.
@@ -152,6 +155,6 @@ mod tests {
     #[test]
     fn every_set_belongs_to_one_system() {
         let owned: Vec<_> = System::ALL.into_iter().flat_map(sets).map(|(set, _)| set).collect();
-        assert_eq!(owned, SETS.map(|(set, _)| set));
+        assert_eq!(owned, crate::config::sharded::set_names());
     }
 }

@@ -12,11 +12,11 @@ use std::time::Duration;
 use http::Method;
 use parking_lot::Mutex;
 use seawall_backup::uploads::Uploads;
+use seawall_cluster::descriptor::Port;
 use seawall_net::access::Requirement;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::host::{Endpoint, Fault, Host, State, chain};
 use seawall_net::listener_config::ListenerConfig;
-use seawall_net::listeners::Purpose;
 use seawall_net::ops::Ops;
 use seawall_net::problem::Problem;
 use seawall_net::server::Server;
@@ -27,7 +27,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::config::Config;
+use crate::config::{Config, definitions};
 use crate::up::{System, uploads};
 
 /// An ordinary open is over sooner, and connections wait for the system in the kernel's queue.
@@ -46,8 +46,7 @@ pub(super) struct SystemStore {
     spread: Spread,
     shards: u32,
     listener: ListenerConfig,
-    /// The key and the purpose with which the system binds that port.
-    port: (&'static str, Purpose),
+    port: Port,
     /// `None` without backups.
     uploads: Option<Uploads>,
 }
@@ -55,33 +54,22 @@ pub(super) struct SystemStore {
 impl SystemStore {
     /// `None` if the system has no shards.
     pub(super) fn of(system: System, config: &Config, files: &Files) -> Option<SystemStore> {
-        let Config { links, chat, graph, feed, .. } = config;
-        let (set, shards, listener, port) = match system {
-            System::Registry | System::Agent | System::Balancer | System::Operator => return None,
-            System::Links => {
-                use seawall_links::storage::{SCHEMA, SET};
-                ((SET, SCHEMA), links.shards, &links.listener, ("links.listen", Purpose::Api))
-            }
-            System::Chat => {
-                use seawall_chat::storage::{SCHEMA, SET};
-                ((SET, SCHEMA), chat.shards, &chat.listener, ("chat.listen", Purpose::Proxy))
-            }
-            System::Graph => {
-                use seawall_graph::storage::{SCHEMA, SET};
-                ((SET, SCHEMA), graph.shards, &graph.listener, ("graph.listen", Purpose::Api))
-            }
-            System::Feed => {
-                use seawall_feed::storage::{SCHEMA, SET};
-                ((SET, SCHEMA), feed.shards, &feed.listener, ("feed.listen", Purpose::Proxy))
-            }
-        };
-        let (spread, files) = match system {
-            System::Links => (links.spread, links.link_files(files)),
-            _ => (Spread::Ranges, files.clone()),
-        };
+        let System::Sharded(index) = system else { return None };
+        let section = config.sharded()[index];
+        let files = section.store(files);
         let uploads =
             config.backup.is_enabled().then(|| uploads::of(config, files.data_dir()).ok()).flatten();
-        Some(SystemStore { system, files, set, spread, shards, listener: listener.clone(), port, uploads })
+
+        Some(SystemStore {
+            system,
+            files,
+            set: *definitions()[index].sets.first()?,
+            spread: section.spread(),
+            shards: section.shards(),
+            listener: section.listener(),
+            port: *section.ports().first()?,
+            uploads,
+        })
     }
 
     /// Returns the shards once they are open. Calls `on_waiting` if the port is serving and an attempt has failed.
@@ -99,8 +87,7 @@ impl SystemStore {
             result = &mut opening => return result,
             _ = timeout(SERVE_AFTER, state_changes.changed()) => {}
         }
-        let (key, purpose) = self.port;
-        let bound = host.listeners.tcp(key, self.listener.listen, purpose)?;
+        let bound = host.listeners.tcp(self.port.key, self.port.addr, self.port.purpose)?;
         let (addr, what) = (bound.addr, "waiting for its store");
         // Its own tasks, so that stopping it does not stop the system.
         let host = Host { tasks: Tasks::new(Handle::current()), ..host.clone() };

@@ -1,0 +1,98 @@
+//! Reaches the sections of the sharded systems without naming their types.
+
+use std::sync::LazyLock;
+
+use seawall_backup::finish::Set;
+use seawall_backup::revocations::Credentials;
+use seawall_cluster::descriptor::{OwnDatabase, ShardedSystem};
+
+use super::{Config, definitions};
+
+/// Binds each row of `SHARDED`, in its order, to a field of [`Config`]. `$alias` becomes the field's type: `$config`,
+/// or `LeftOut` without the Cargo feature.
+macro_rules! bind_sections {
+    ($($row:ident => $field:ident: $alias:ident = $config:ty, if $feature:literal;)*) => {
+        $(
+            #[cfg(feature = $feature)]
+            type $alias = $config;
+            #[cfg(not(feature = $feature))]
+            type $alias = $crate::left_out::LeftOut<{ seawall_net::systems::$row.port }>;
+        )*
+
+        /// Whether this build has each sharded system.
+        pub(crate) const IS_BUILT: [bool; SHARDED.len()] = [$(cfg!(feature = $feature)),*];
+
+        pub(crate) fn definitions() -> [Definition; SHARDED.len()] {
+            [$($alias::definition()),*]
+        }
+
+        /// The function that starts each sharded system.
+        pub(crate) const STARTS: [fn(Start<'_>) -> Starting; SHARDED.len()] =
+            [$(|start| start.sharded(|config| config.$field.clone())),*];
+
+        impl Config {
+            pub(crate) fn sharded(&self) -> [&dyn ShardedSystem; SHARDED.len()] {
+                [$(&self.$field),*]
+            }
+
+            pub(crate) fn sharded_mut(&mut self) -> [&mut dyn ShardedSystem; SHARDED.len()] {
+                [$(&mut self.$field),*]
+            }
+
+            /// The defaults, with [`ShardedSystem::for_copy`] of each sharded system.
+            pub(crate) fn for_copy(&self) -> Config {
+                Config { $($field: self.$field.for_copy(),)* ..Config::default() }
+            }
+        }
+    };
+}
+pub(super) use bind_sections;
+
+/// The shard sets that can be stored in a database. The registry and the balancer always use the data directory.
+pub(crate) static SETS: LazyLock<Vec<Set>> =
+    LazyLock::new(|| definitions().into_iter().flat_map(|system| system.sets).copied().collect());
+
+/// The shard sets that have tables of credentials.
+pub(crate) static CREDENTIALS: LazyLock<Vec<Credentials>> = LazyLock::new(|| {
+    let systems = definitions().into_iter().filter(|system| !system.credentials.is_empty());
+    systems.map(|system| (system.sets[0].0, system.credentials)).collect()
+});
+
+pub(crate) fn set_names() -> Vec<&'static str> {
+    SETS.iter().map(|(name, _)| *name).collect()
+}
+
+impl Config {
+    /// The databases that are configured apart from `store.url`.
+    pub(crate) fn own_databases(&self) -> Vec<OwnDatabase> {
+        self.sharded().into_iter().filter_map(ShardedSystem::own_database).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_net::systems::SHARDED;
+
+    use super::*;
+
+    #[test]
+    fn sections_agree_with_the_table() {
+        let mut config = Config::default();
+        for ((row, section), definition) in SHARDED.iter().zip(config.sharded_mut()).zip(definitions()) {
+            let name = row.name;
+            assert!(row.sets().eq(definition.sets.iter().map(|set| set.0)), "{name}");
+            assert_eq!(
+                row.has_levels,
+                definition.policy_keys.iter().any(|key| key.1 == "degradation"),
+                "{name}"
+            );
+
+            let ports = section.ports();
+            assert_eq!(ports[0].key, format!("{name}.listen"));
+            assert_eq!(ports[0].addr.port(), row.port);
+
+            let addresses = section.addresses_mut().into_iter().map(|addr| *addr);
+            assert!(addresses.eq(ports.iter().map(|port| port.addr)), "{name}");
+        }
+    }
+}

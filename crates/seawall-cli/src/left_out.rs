@@ -1,0 +1,118 @@
+//! What a build does about the systems whose Cargo features are off.
+//!
+//! It accepts their configuration sections, so that all hosts can share a file. It refuses their data, of which it
+//! would back up, restore or move only a part.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use seawall_backup::finish::shard_files;
+use seawall_cluster::Deps;
+use seawall_cluster::descriptor::{Definition, Port, ShardedSystem};
+use seawall_net::host::{Fault, Starting};
+use seawall_net::listener_config::ListenerConfig;
+use seawall_store::installation::Record;
+use serde::{Deserialize, Serialize};
+
+use crate::exit::Failure;
+use crate::up::System;
+
+#[derive(Debug, thiserror::Error)]
+#[error("this build leaves out {0}; use one with the Cargo feature `{0}`, which is on by default")]
+pub(crate) struct NotBuilt(&'static str);
+
+impl From<NotBuilt> for Failure {
+    fn from(error: NotBuilt) -> Failure {
+        Failure::Usage(error.to_string())
+    }
+}
+
+pub(crate) fn require(systems: &[System]) -> Result<(), NotBuilt> {
+    match systems.iter().find(|system| !system.is_built()) {
+        Some(system) => Err(NotBuilt(system.name())),
+        None => Ok(()),
+    }
+}
+
+/// For work on a whole database or cluster, which may hold any system.
+pub(crate) fn require_all() -> Result<(), NotBuilt> {
+    require(&System::ALL)
+}
+
+/// Requires the systems that have run on the directory `data`.
+pub(crate) fn require_users_of(data: &Path) -> Result<(), NotBuilt> {
+    let mut systems = System::ALL.to_vec();
+    systems.retain(|system| !system.is_built() && has_set(data, system.name()));
+    require(&systems)
+}
+
+/// A directory of version 0.2 has no record, and a set in PostgreSQL has no files.
+fn has_set(data: &Path, set: &str) -> bool {
+    Record::read(data).ok().flatten().is_some_and(|record| record.sets.contains_key(set))
+        || shard_files(data, set).is_ok_and(|files| !files.is_empty())
+}
+
+/// The section of such a system. Only its address is read, at which the operator and `seawall status` look for it.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[allow(dead_code, reason = "the default build leaves nothing out")]
+pub(crate) struct LeftOut<const PORT: u16> {
+    listen: Option<SocketAddr>,
+}
+
+impl<const PORT: u16> ShardedSystem for LeftOut<PORT> {
+    fn definition() -> Definition {
+        Definition::default()
+    }
+
+    fn start(self, _: Deps<Self>) -> Starting {
+        Box::pin(async { Err(Fault::new("this build leaves the system out")) })
+    }
+
+    fn for_copy(&self) -> Self {
+        Self::default()
+    }
+
+    fn check(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn listener(&self) -> ListenerConfig {
+        let default = ListenerConfig::loopback(PORT);
+        ListenerConfig { listen: self.listen.unwrap_or(default.listen), ..default }
+    }
+
+    fn ports(&self) -> Vec<Port> {
+        Vec::new()
+    }
+
+    fn addresses_mut(&mut self) -> Vec<&mut SocketAddr> {
+        Vec::new()
+    }
+
+    fn shards(&self) -> u32 {
+        0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn section_keeps_only_the_address() {
+        let section: LeftOut<1> = toml::from_str("shed = 'mine'\nredis.url = 'redis://:secret@a'").unwrap();
+        assert_eq!(section.listener().listen.port(), 1);
+        assert!(toml::Table::try_from(section).unwrap().is_empty());
+
+        let section: LeftOut<1> = toml::from_str("listen = '127.0.0.1:2'").unwrap();
+        assert_eq!(section.listener().listen.port(), 2);
+    }
+
+    #[test]
+    fn shards_are_found_without_a_record() {
+        let data = tempfile::tempdir().unwrap();
+        std::fs::write(data.path().join("chat-0.db"), "").unwrap();
+        assert!(has_set(data.path(), "chat"));
+        assert!(!has_set(data.path(), "feed"));
+    }
+}
