@@ -21,7 +21,7 @@ use seawall_store::Files;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
-use crate::legacy::{self, LegacyError};
+use crate::compat::{self, LegacyError};
 use crate::machine::{Command, Machine, Reply};
 use crate::metrics::Metrics;
 use crate::state::State;
@@ -169,7 +169,7 @@ pub async fn open(
     if is_server
         && raft_config.wants_vote
         && is_empty(&dir)
-        && let Some(machine) = legacy::load(files, &host.tasks).await?
+        && let Some(machine) = compat::load(files, &host.tasks).await?
     {
         state.replace(machine);
         raft_config.force_bootstrap = true;

@@ -4,8 +4,8 @@
 //! empty disk after a loss, and starting the directory that a restore has replaced. The third is starting an old clone,
 //! which has the original's identity; its `position` catches that.
 
+mod compat;
 mod elapsed;
-mod legacy;
 mod position;
 mod term;
 
@@ -164,7 +164,7 @@ impl Writer {
     fn check_unclaimed(&self, repository: &Repository) -> Result<Permit, Error> {
         let catalog = repository.catalog()?;
         let takes_over = self.claim.is_take_over_requested();
-        let is_legacy = legacy::check(repository, &catalog, &self.data, &self.identity, takes_over)?;
+        let is_legacy = compat::check(repository, &catalog, &self.data, &self.identity, takes_over)?;
 
         let names = catalog.snapshots.iter().map(|snapshot| &snapshot.series).chain(catalog.series.keys());
         let note = Note {
@@ -209,7 +209,7 @@ impl Writer {
             return Ok(None);
         }
         position.change(|position| *position = Position::start_of(&note))?;
-        legacy::fence(repository, &self.identity)?;
+        compat::fence(repository, &self.identity)?;
 
         let claim = Mutex::new(self.claim.clone());
         Ok(Some(Term { data: self.data.clone(), claim, position, note, began }))

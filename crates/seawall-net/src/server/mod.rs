@@ -5,8 +5,8 @@
 //! limits, authorization, operational endpoints, admission control.
 
 mod body;
+mod compat;
 mod connected;
-mod forward;
 mod guard;
 mod handoff;
 mod handshake;

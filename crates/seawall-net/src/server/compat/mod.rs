@@ -5,6 +5,8 @@
 //! buffered completely before it is relayed, so that the request can still be retried if the backend dies in
 //! the middle of it.
 
+mod body;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +23,9 @@ use seawall_policy::deadline::{self, Deadline};
 use seawall_policy::retry::{self, Attempt};
 use tokio::time::timeout;
 
+use self::body::{ForwardGuard, Progress, ProgressBody, ProxyBody};
 use super::FromPeer;
 use super::Port;
-use super::body::{ForwardGuard, Progress, ProgressBody, ProxyBody};
 use super::head;
 use crate::access::ClientAddr;
 use crate::admission::AdmissionPermit;
@@ -100,7 +102,14 @@ impl<E: Exchange> Port<E> {
                     exchange.on_upstream(state, Upstream::Head { status, headers, replayable }, now)
                 }
                 Err(e) => {
-                    tracing::debug!(backend = %target.addr, attempt, error = %crate::host::chain(e), "attempt failed");
+                    // Users' log filters name this target.
+                    tracing::debug!(
+                        target: "seawall_net::server::forward",
+                        backend = %target.addr,
+                        attempt,
+                        error = %crate::host::chain(e),
+                        "attempt failed"
+                    );
                     let failed = Upstream::Failed { outcome: e.outcome, reached: e.reached, replayable };
                     exchange.on_upstream(state, failed, now)
                 }

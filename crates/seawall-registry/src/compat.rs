@@ -68,7 +68,12 @@ pub(crate) async fn load(files: &Files, tasks: &Tasks) -> Result<Option<Machine>
     let set = opened.map_err(|e| LegacyError::Corrupt { location: "opening".into(), reason: e.0 })??;
     let hk = hk(SET.as_bytes());
     let machine = replay(set.of(hk), hk).await?;
-    tracing::info!(index = machine.index(), "imported registry state from the legacy database");
+    // Users' log filters name this target.
+    tracing::info!(
+        target: "seawall_registry::legacy",
+        index = machine.index(),
+        "imported registry state from the legacy database"
+    );
     Ok(Some(machine))
 }
 
