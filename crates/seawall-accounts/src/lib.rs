@@ -12,9 +12,11 @@
 //! | `invites` | who may sign up |
 //! | `attempts` | limits on guessing |
 //! | [`hasher`] | Argon2id in bounded memory |
+//! | `deletion`, `user_tables` | the records of deleted accounts, and the tables that hold a user's data |
 //! | `storage` | the tables |
 
 mod attempts;
+mod deletion;
 mod directory;
 pub mod hasher;
 mod invites;
@@ -23,6 +25,7 @@ mod page;
 mod passwords;
 pub mod revocable;
 mod storage;
+mod user_tables;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,10 +42,12 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 
 pub use async_trait::async_trait;
+pub use deletion::{Deletion, Deletions};
 pub use directory::{Directory, GroupInvite, NewUser, Revoked, System, UserId};
 pub use page::{is_page, login_token, set_login_cookie};
 pub use seawall_store::Sql;
 pub use storage::{SCHEMA, Statements, delete_rows};
+pub use user_tables::UserTables;
 
 use self::hasher::Hasher;
 use self::storage::Store;

@@ -71,7 +71,7 @@ pub(crate) fn require_active(user: Id) -> Op {
 }
 
 /// Shard key: the user.
-pub(super) fn deactivation_delete(user: Id) -> Op {
+fn deactivation_delete(user: Id) -> Op {
     Op::any(&DELETE, vec![hk_user(user).into(), user.into()])
 }
 

@@ -64,10 +64,6 @@ const COMMANDS_PUT: Sql = Sql {
            ON CONFLICT (hk, application_id, guild_id) DO UPDATE SET version = $4, commands = $5
            WHERE chat_commands.version = $6",
 };
-const COMMANDS_DELETE: Sql = Sql {
-    name: "delete all commands of a bot",
-    text: "DELETE FROM chat_commands WHERE hk = $1 AND application_id = $2",
-};
 const INTERACTION: Sql = Sql {
     name: "an interaction or ephemeral message",
     text: "SELECT body FROM chat_interactions
@@ -169,11 +165,6 @@ impl CommandSet {
         args.extend([(self.version + 1).into(), to_json(commands), self.version.into()]);
         Op::one(&COMMANDS_PUT, args)
     }
-}
-
-/// Shard key: the bot.
-pub(super) fn commands_delete(bot: Id) -> Op {
-    Op::any(&COMMANDS_DELETE, vec![hk_user(bot).into(), bot.into()])
 }
 
 impl Storage {

@@ -1,42 +1,18 @@
 //! Records of deleted accounts, and the reads that find what such an account left in guilds and DMs.
 //! `hk` is the shard-key hash.
 
+use seawall_accounts::Deletions;
 use seawall_policy::Wall;
-use seawall_store::{Op, Row, Sql};
+use seawall_store::{Op, Sql};
 
-use super::rows::{id, opt_text};
-use super::{ScanKey, Storage, StorageError, Subject, hk_direct, hk_guild, hk_user};
+use super::rows::id;
+use super::user_tables::USER_TABLES;
+use super::{ScanKey, Storage, StorageError, hk_direct, hk_guild, hk_user};
 use crate::id::Id;
 use crate::model::User;
 
-const FIND: Sql = Sql {
-    name: "a deletion",
-    text: "SELECT user_id, requested_at, finished_at, messages, username FROM chat_deletions
-           WHERE hk = $1 AND user_id = $2",
-};
-const LIST: Sql = Sql {
-    name: "a page of deletions",
-    text: "SELECT user_id, requested_at, finished_at, messages, username FROM chat_deletions
-           WHERE user_id > $1 ORDER BY user_id LIMIT $2",
-};
-const PENDING: Sql = Sql {
-    name: "the unfinished deletions",
-    text: "SELECT requested_at, user_id FROM chat_deletions WHERE finished_at IS NULL
-           ORDER BY requested_at LIMIT $1",
-};
-const BEGIN: Sql = Sql {
-    name: "begin a deletion",
-    text:
-        "INSERT INTO chat_deletions (hk, user_id, username, requested_at, messages) VALUES ($1, $2, $3, $4, 0)
-           ON CONFLICT (hk, user_id) DO NOTHING",
-};
-const FINISH: Sql = Sql {
-    name: "finish a deletion",
-    text: "UPDATE chat_deletions SET username = NULL, finished_at = $3, messages = $4
-           WHERE hk = $1 AND user_id = $2",
-};
-const DELETE_USER: Sql =
-    Sql { name: "delete a user", text: "DELETE FROM chat_users WHERE hk = $1 AND id = $2" };
+static DELETIONS: Deletions<Id> = seawall_accounts::deletions!("chat_deletions", "username", "messages", id);
+
 const DELETE_DIRECT: Sql = Sql {
     name: "delete a direct message",
     text: "DELETE FROM chat_directs WHERE hk = $1 AND channel_id = $2",
@@ -69,39 +45,22 @@ const GUILDS_NAMING: Sql = Sql {
            FROM chat_guilds AS g WHERE (g.hk, g.id) > ($1, $2) ORDER BY g.hk, g.id LIMIT $5",
 };
 
-/// The record of a deleted account. It is kept, so that deletions can be listed and repeated after a restore.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Deletion {
-    pub user: Id,
-    pub requested_at: Wall,
-    pub finished_at: Option<Wall>,
-    /// Messages deleted; set when it finishes.
-    pub messages: u64,
-    /// The name to release; removed when it finishes.
-    pub username: Option<String>,
+pub type Deletion = seawall_accounts::Deletion<Id>;
+
+/// Deletes a user's own rows, and queues the rest. Idempotent. Shard key: the user.
+pub(crate) fn deletion_begin(user: &User, now: Wall) -> Vec<Op> {
+    let hk = hk_user(user.id);
+    let mut ops = vec![
+        DELETIONS.begin(hk, user.id.to_sql(), &user.username, now),
+        super::files::user(user.id).release(),
+    ];
+    ops.extend(USER_TABLES.delete(hk, user.id.to_sql()));
+    ops
 }
 
-impl Deletion {
-    /// Deletes a user and its tokens, and queues the rest. Idempotent. Shard key: the user.
-    pub(crate) fn begin(user: &User, now: Wall) -> Vec<Op> {
-        let (hk, id) = (hk_user(user.id), user.id);
-        let mut ops = vec![
-            Op::any(&BEGIN, vec![hk.into(), id.into(), user.username.as_str().into(), now.0.into()]),
-            Op::any(&DELETE_USER, vec![hk.into(), id.into()]),
-            super::accounts::deactivation_delete(id),
-            super::files::user(id).release(),
-            super::bots::commands_delete(id),
-            Subject::User(id).clear(),
-            super::read_states::delete(id),
-        ];
-        ops.extend(super::credentials::revoke_all(id));
-        ops
-    }
-
-    /// Shard key: the user.
-    pub(crate) fn finish(user: Id, messages: u64, now: Wall) -> Op {
-        Op::any(&FINISH, vec![hk_user(user).into(), user.into(), now.0.into(), messages.cast_signed().into()])
-    }
+/// Shard key: the user.
+pub(crate) fn deletion_finish(user: Id, messages: u64, now: Wall) -> Op {
+    DELETIONS.finish(hk_user(user), user.to_sql(), messages, now)
 }
 
 /// Deletes a DM, which makes its messages unreachable. Shard key: the DM.
@@ -121,17 +80,18 @@ pub(super) fn json_pattern(user: Id) -> String {
 
 impl Storage {
     pub async fn deletion(&self, user: Id) -> Result<Option<Deletion>, StorageError> {
-        self.read(&FIND, hk_user(user), vec![user.into()]).await?.rows.first().map(parse).transpose()
+        let rows = self.read(&DELETIONS.find, hk_user(user), vec![user.into()]).await?.rows;
+        rows.first().map(|row| DELETIONS.parse(row)).transpose()
     }
 
     /// At most `max` deletions, by user id.
     pub async fn deletions(&self, after: Id, max: usize) -> Result<Vec<Deletion>, StorageError> {
-        self.merged(&LIST, vec![after.into()], max).await?.iter().map(parse).collect()
+        DELETIONS.list(&self.shards, after.to_sql(), max).await
     }
 
-    /// At most `max` users whose deletion is unfinished, the longest waiting first.
-    pub(crate) async fn pending_deletions(&self, max: usize) -> Result<Vec<Id>, StorageError> {
-        self.merged(&PENDING, Vec::new(), max).await?.iter().map(|row| id(row, 1)).collect()
+    /// At most `max` unfinished deletions with their times, the longest waiting first.
+    pub(crate) async fn pending_deletions(&self, max: usize) -> Result<Vec<(Wall, Id)>, StorageError> {
+        DELETIONS.pending(&self.shards, max).await
     }
 
     /// The other user and the channel of one of a user's DMs, open or closed.
@@ -172,14 +132,4 @@ impl Storage {
         let rows = self.merged(&GUILDS_NAMING, args, max).await?;
         rows.iter().map(|row| Ok((ScanKey::parse(row)?, row.int(2)? == 1))).collect()
     }
-}
-
-fn parse(row: &Row) -> Result<Deletion, StorageError> {
-    Ok(Deletion {
-        user: id(row, 0)?,
-        requested_at: Wall(row.int(1)?),
-        finished_at: row.opt_int(2)?.map(Wall),
-        messages: row.int(3)?.cast_unsigned(),
-        username: opt_text(row, 4)?,
-    })
 }

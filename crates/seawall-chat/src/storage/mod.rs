@@ -38,6 +38,7 @@ mod signing;
 mod summary;
 mod sweep;
 mod threads;
+mod user_tables;
 mod users;
 
 use std::sync::atomic::AtomicU64;
@@ -59,7 +60,7 @@ pub(crate) use cache::HOT_TTL;
 pub(crate) use changes::token_reset_event;
 pub use changes::{Change, SessionMove, TOPIC, TokenReset, event, parse_event};
 pub use deletions::Deletion;
-pub(crate) use deletions::{direct_delete, direct_lookup_delete};
+pub(crate) use deletions::{deletion_begin, deletion_finish, direct_delete, direct_lookup_delete};
 pub use directs::DIRECTS_MAX;
 pub use encoded::{ChangeReader, EncodedChange};
 pub use error::ChangeStreamError;

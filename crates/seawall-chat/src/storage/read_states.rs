@@ -56,15 +56,6 @@ const MENTIONS: Sql = Sql {
                AND ($7 OR u.mention_everyone OR u.mentions LIKE $6 OR u.mention_roles IS NOT NULL)
            ORDER BY u.id DESC",
 };
-const DELETE: Sql = Sql {
-    name: "delete a user's read positions",
-    text: "DELETE FROM chat_read_states WHERE hk = $1 AND user_id = $2",
-};
-
-/// Shard key: the user.
-pub(super) fn delete(user: Id) -> Op {
-    Op::any(&DELETE, vec![hk_user(user).into(), user.into()])
-}
 
 impl Storage {
     /// Sets a user's read position and sends MESSAGE_ACK to its sessions. Unless `is_manual`, the position only

@@ -28,8 +28,7 @@ impl Service {
         // After a restore, this line may be the only record of the deletion.
         tracing::info!(%user, "account deleted");
         let requested_at = self.deps.clock.wall();
-        let deletion =
-            StoredDeletion { user, requested_at, finished_at: None, items: 0, handle: Some(handle) };
+        let deletion = StoredDeletion { user, requested_at, finished_at: None, items: 0, name: Some(handle) };
         if let Err(error) = self.remove_account(&deletion, deadline).await {
             tracing::debug!(%user, %error, "cannot remove the profile yet; the erasure will");
         }

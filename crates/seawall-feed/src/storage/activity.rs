@@ -17,10 +17,6 @@ const TRIM: Sql = Sql {
     name: "delete old activity",
     text: "DELETE FROM feed_activity WHERE hk = $1 AND user_id = $2 AND day < $3",
 };
-pub(super) const DELETE_ACTIVITY: Sql = Sql {
-    name: "delete the activity of a user",
-    text: "DELETE FROM feed_activity WHERE hk = $1 AND user_id = $2",
-};
 const SCAN: Sql = Sql {
     name: "a page of activity",
     text: "SELECT hk, user_id, day, hours FROM feed_activity WHERE (hk, user_id, day) > ($1, $2, $3)

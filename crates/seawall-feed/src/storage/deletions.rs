@@ -1,5 +1,6 @@
 //! Stores the records of deleted accounts and the progress of their erasure. `hk` is the shard-key hash.
 
+use seawall_accounts::Deletions;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Batch, Op, Row, Sql, Value, hk};
@@ -7,45 +8,15 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::DELETE_TOKENS;
-use super::activity::DELETE_ACTIVITY;
-use super::held::DELETE_HELD;
-use super::people::DELETE_WORDS;
-use super::read_marks::DELETE_READ_MARK;
-use super::revocations::DELETE_REVOCATION;
+use super::user_tables::USER_TABLES;
 use super::{Storage, StorageError, StoredNotification, hk_user, user_op};
 use crate::id::Id;
 
-const FIND: Sql = Sql {
-    name: "a deletion",
-    text: "SELECT user_id, requested_at, finished_at, items, handle FROM feed_deletions
-           WHERE hk = $1 AND user_id = $2",
-};
-const LIST: Sql = Sql {
-    name: "a page of deletions",
-    text: "SELECT user_id, requested_at, finished_at, items, handle FROM feed_deletions
-           WHERE user_id > $1 ORDER BY user_id LIMIT $2",
-};
-const PENDING: Sql = Sql {
-    name: "the unfinished deletions",
-    text: "SELECT requested_at, user_id FROM feed_deletions WHERE finished_at IS NULL
-           ORDER BY requested_at LIMIT $1",
-};
-const BEGIN: Sql = Sql {
-    name: "begin a deletion",
-    text: "INSERT INTO feed_deletions (hk, user_id, handle, requested_at, items) VALUES ($1, $2, $3, $4, 0)
-           ON CONFLICT (hk, user_id) DO NOTHING",
-};
-const FINISH: Sql = Sql {
-    name: "finish a deletion",
-    text: "UPDATE feed_deletions SET handle = NULL, finished_at = $3, items = $4 WHERE hk = $1 AND user_id = $2",
-};
+static DELETIONS: Deletions<Id> = seawall_accounts::deletions!("feed_deletions", "handle", "items", id_at);
+
 const RELEASE_HANDLE: Sql = Sql {
     name: "release a handle",
     text: "DELETE FROM feed_handles WHERE hk = $1 AND handle = $2 AND user_id = $3",
-};
-const DELETE_OWN_NOTIFICATIONS: Sql = Sql {
-    name: "delete the notifications of a user",
-    text: "DELETE FROM feed_notices WHERE hk = $1 AND user_id = $2",
 };
 const ALL_NOTIFICATIONS: Sql = Sql {
     name: "a page of all notifications",
@@ -65,17 +36,7 @@ const SAVE_PROGRESS: Sql = Sql {
 const DELETE_PROGRESS: Sql =
     Sql { name: "delete the erasure's progress", text: "DELETE FROM feed_erasure WHERE hk = $1" };
 
-/// The record of a deleted account. It is kept, so that deletions can be listed and repeated after a restore.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoredDeletion {
-    pub user: Id,
-    pub requested_at: Wall,
-    pub finished_at: Option<Wall>,
-    /// Items deleted; set when it finishes.
-    pub items: u64,
-    /// The handle to release; removed when it finishes.
-    pub handle: Option<String>,
-}
+pub type StoredDeletion = seawall_accounts::Deletion<Id>;
 
 /// A notification's primary key. A scan in this order spans all shards, so its position survives a split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,7 +58,7 @@ impl Storage {
         handle: &str,
         deadline: Deadline,
     ) -> Result<(), StorageError> {
-        let begin = user_op(&BEGIN, user, [handle.into(), self.clock.wall().0.into()]);
+        let begin = DELETIONS.begin(hk_user(user), user.to_sql(), handle, self.clock.wall());
         let mut ops = vec![begin, user_op(&DELETE_TOKENS, user, [])];
         ops.extend(seawall_accounts::delete_rows(hk_user(user), user.to_sql()));
         self.write(Batch::new(hk_user(user), ops), deadline).await.map(drop)
@@ -106,30 +67,23 @@ impl Storage {
     /// Deletes a deleted user's handle, tokens, activity and own notifications.
     pub(crate) async fn delete_account_rows(&self, deletion: &StoredDeletion) -> Result<(), StorageError> {
         let user = deletion.user;
-        if let Some(handle) = deletion.handle.as_deref() {
+        if let Some(handle) = deletion.name.as_deref() {
             let hk = hk(handle.as_bytes());
             let release = Op::any(&RELEASE_HANDLE, vec![hk.into(), handle.into(), user.to_sql().into()]);
             self.write_background(hk, vec![release]).await?;
         }
-        let ops = [
-            &DELETE_TOKENS,
-            &DELETE_OWN_NOTIFICATIONS,
-            &DELETE_HELD,
-            &DELETE_ACTIVITY,
-            &DELETE_WORDS,
-            &DELETE_READ_MARK,
-            &DELETE_REVOCATION,
-        ];
-        self.write_background(hk_user(user), ops.map(|sql| user_op(sql, user, [])).into()).await
+
+        self.write_background(hk_user(user), USER_TABLES.delete(hk_user(user), user.to_sql())).await
     }
 
     pub(crate) async fn finish_deletion(&self, user: Id, items: u64) -> Result<(), StorageError> {
-        let finish = user_op(&FINISH, user, [self.clock.wall().0.into(), items.cast_signed().into()]);
+        let finish = DELETIONS.finish(hk_user(user), user.to_sql(), items, self.clock.wall());
         self.write_background(hk_user(user), vec![finish]).await
     }
 
     pub async fn deletion(&self, user: Id) -> Result<Option<StoredDeletion>, StorageError> {
-        self.read(&FIND, hk_user(user), vec![user.to_sql().into()]).await?.first().map(parse).transpose()
+        let rows = self.read(&DELETIONS.find, hk_user(user), vec![user.to_sql().into()]).await?;
+        rows.first().map(|row| DELETIONS.parse(row)).transpose()
     }
 
     /// Lists at most `max` deletions, by user id.
@@ -138,13 +92,12 @@ impl Storage {
         after: Option<Id>,
         max: usize,
     ) -> Result<Vec<StoredDeletion>, StorageError> {
-        self.merged(&LIST, vec![after.map_or(0, Id::to_sql).into()], max).await?.iter().map(parse).collect()
+        DELETIONS.list(&self.shards, after.map_or(0, Id::to_sql), max).await
     }
 
     /// Lists at most `max` unfinished deletions with their times, the longest waiting first.
     pub(crate) async fn pending_deletions(&self, max: usize) -> Result<Vec<(Wall, Id)>, StorageError> {
-        let rows = self.merged(&PENDING, Vec::new(), max).await?;
-        rows.iter().map(|row| Ok((Wall(row.int(0)?), id_at(row, 1)?))).collect()
+        DELETIONS.pending(&self.shards, max).await
     }
 
     /// Lists the next `max` notifications of all users; `None` for one that cannot be parsed.
@@ -197,14 +150,4 @@ impl Storage {
 pub(super) fn id_at(row: &Row, column: usize) -> Result<Id, StorageError> {
     Id::try_from(row.int(column)?)
         .map_err(|e| StorageError::Failed(format!("a deletion's row is corrupt: {e}")))
-}
-
-fn parse(row: &Row) -> Result<StoredDeletion, StorageError> {
-    Ok(StoredDeletion {
-        user: id_at(row, 0)?,
-        requested_at: Wall(row.int(1)?),
-        finished_at: row.opt_int(2)?.map(Wall),
-        items: row.int(3)?.cast_unsigned(),
-        handle: row.opt_text(4)?.map(str::to_owned),
-    })
 }

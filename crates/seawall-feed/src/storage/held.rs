@@ -17,10 +17,6 @@ const DELETE: Sql = Sql {
     name: "delete a held notification",
     text: "DELETE FROM feed_held_notifications WHERE hk = $1 AND user_id = $2 AND id = $3",
 };
-pub(super) const DELETE_HELD: Sql = Sql {
-    name: "delete the held notifications of a user",
-    text: "DELETE FROM feed_held_notifications WHERE hk = $1 AND user_id = $2",
-};
 const SCAN: Sql = Sql {
     name: "a page of held notifications",
     text: "SELECT hk, user_id, id, body FROM feed_held_notifications WHERE (hk, user_id, id) > ($1, $2, $3)

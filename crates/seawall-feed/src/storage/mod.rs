@@ -15,6 +15,7 @@ mod revocable;
 mod revocations;
 mod scan;
 mod schema;
+mod user_tables;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,7 +15,7 @@ const ADD: Sql = Sql {
            WHERE NOT EXISTS (SELECT 1 FROM feed_deletions WHERE hk = $1 AND user_id = $2)
            ON CONFLICT (hk, user_id, word) DO NOTHING",
 };
-pub(super) const DELETE_WORDS: Sql = Sql {
+const DELETE_WORDS: Sql = Sql {
     name: "delete the indexed words of a user",
     text: "DELETE FROM feed_people WHERE hk = $1 AND user_id = $2",
 };

@@ -17,8 +17,6 @@ const ADVANCE: Sql = Sql {
            ON CONFLICT (hk, user_id) DO UPDATE SET notification_id = EXCLUDED.notification_id
            WHERE feed_read_marks.notification_id < EXCLUDED.notification_id",
 };
-pub(super) const DELETE_READ_MARK: Sql =
-    Sql { name: "delete a read mark", text: "DELETE FROM feed_read_marks WHERE hk = $1 AND user_id = $2" };
 
 impl Storage {
     /// 0 if the user has seen none.

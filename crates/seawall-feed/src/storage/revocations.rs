@@ -16,10 +16,6 @@ pub(super) const REQUIRE_NO_REVOCATION: Sql = Sql {
     name: "require that there was no revocation",
     text: "SELECT COUNT(*) FROM feed_revocations WHERE hk = $1 AND user_id = $2 HAVING COUNT(*) = 0",
 };
-pub(super) const DELETE_REVOCATION: Sql = Sql {
-    name: "delete the record of a revocation",
-    text: "DELETE FROM feed_revocations WHERE hk = $1 AND user_id = $2",
-};
 const DEACTIVATED_AT: Sql = Sql {
     name: "the time of a deactivation",
     text: "SELECT deactivated_at FROM feed_revocations WHERE hk = $1 AND user_id = $2 AND deactivated_at IS NOT NULL",

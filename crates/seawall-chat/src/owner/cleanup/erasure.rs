@@ -10,7 +10,8 @@ use crate::id::Id;
 use crate::model::iso;
 use crate::owner::actors::ActorKey;
 use crate::storage::{
-    ChannelLocation, Deletion, ScanKey, Storage, StorageError, direct_lookup_delete, hk_name, hk_user, ops,
+    ChannelLocation, Deletion, ScanKey, Storage, StorageError, deletion_finish, direct_lookup_delete,
+    hk_name, hk_user, ops,
 };
 
 /// The name of the saved sweep.
@@ -30,7 +31,7 @@ pub(super) async fn run(job: &mut Job) -> JobResult<bool> {
             if users.is_empty() {
                 return Ok(false);
             }
-            let users = users.into_iter().map(|user| (user, Target::default())).collect();
+            let users = users.into_iter().map(|(_, user)| (user, Target::default())).collect();
             Sweep::new(users, (Id(0), Id(i64::MAX.unsigned_abs())), job.term.clock.wall())
         }
     };
@@ -46,8 +47,7 @@ pub(super) async fn run(job: &mut Job) -> JobResult<bool> {
     for (user, target) in &sweep.users {
         // A request that was in flight at the deletion may have joined a guild since. The user then stays pending.
         if !leave_everything(job, *user).await? {
-            job.write(hk_user(*user), Deletion::finish(*user, target.messages, job.term.clock.wall()))
-                .await?;
+            job.write(hk_user(*user), deletion_finish(*user, target.messages, job.term.clock.wall())).await?;
             tracing::info!(%user, messages = target.messages, "account erased");
         }
     }
@@ -57,7 +57,7 @@ pub(super) async fn run(job: &mut Job) -> JobResult<bool> {
 /// Releases a user's name, and removes it from its guilds and DMs. Returns whether it had a guild or DM.
 async fn leave_everything(job: &mut Job, user: Id) -> JobResult<bool> {
     let storage = job.term.storage.clone();
-    if let Some(name) = storage.deletion(user).await?.and_then(|deletion| deletion.username) {
+    if let Some(name) = storage.deletion(user).await?.and_then(|deletion| deletion.name) {
         job.write(hk_name(&name), ops::name_release(&name, user)).await?;
     }
     let guilds = storage.guilds_of(user).await?;
@@ -108,7 +108,7 @@ pub(crate) async fn deletion_json(
     let to_json = |deletion: &Deletion| {
         let running = sweep.as_ref().and_then(|sweep| Some((sweep.after, sweep.users.get(&deletion.user)?)));
         let (state, percent, messages) = match (deletion.finished_at, running) {
-            (Some(_), _) => ("done", 100, deletion.messages),
+            (Some(_), _) => ("done", 100, deletion.items),
             (None, Some((after, target))) => ("running", after.percent(), target.messages),
             (None, None) => ("queued", 0, 0),
         };

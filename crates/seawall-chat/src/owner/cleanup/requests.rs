@@ -10,7 +10,7 @@ use crate::owner::actors::AttemptResult;
 use crate::owner::decide::{raw, users};
 use crate::owner::term::{OwnershipTerm, empty_response};
 use crate::owner::writes;
-use crate::storage::{Deletion, Subject, TokenReset, hk_user, token_reset_event};
+use crate::storage::{Subject, TokenReset, deletion_begin, hk_user, token_reset_event};
 
 fn require_self_or_operator(requester: Option<Id>, user: Id) -> Result<(), ApiError> {
     users::require_operator(requester.filter(|requester| *requester != user))
@@ -35,7 +35,7 @@ pub(in crate::owner) async fn delete_user(
         return Err(ApiError::OwnsGuilds.into());
     }
     let hk = hk_user(id);
-    let mut batch = writes::plain(hk, Deletion::begin(&user, term.clock.wall()));
+    let mut batch = writes::plain(hk, deletion_begin(&user, term.clock.wall()));
     batch.owned = Some(term.fence(hk));
     // No token has this hash, so gateways end all of the user's sessions.
     batch.tell = vec![token_reset_event(&TokenReset { user: id, token_hash: [0; 32], only: None })];

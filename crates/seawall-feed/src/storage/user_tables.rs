@@ -1,0 +1,42 @@
+//! The tables that hold a user's data, and what removes it when the account is deleted.
+
+use seawall_accounts::{UserTables, user_rows};
+
+pub(super) const USER_TABLES: UserTables = UserTables {
+    deleted: &[
+        user_rows!("feed_tokens", "user_id"),
+        user_rows!("feed_notices", "user_id"),
+        user_rows!("feed_held_notifications", "user_id"),
+        user_rows!("feed_activity", "user_id"),
+        user_rows!("feed_people", "user_id"),
+        user_rows!("feed_read_marks", "user_id"),
+        user_rows!("feed_revocations", "user_id"),
+    ],
+    elsewhere: &[
+        // Deleted in the batch that records the deletion.
+        "account_passwords",
+        "account_tokens",
+        // Placed by the handle, so deleted in a batch of its own.
+        "feed_handles",
+        // Released by the erasure, then deleted by the clean-up of files.
+        "media_files",
+        // These rows go when their work is done, or expire.
+        "feed_jobs",
+        "feed_deleted_posts",
+        "account_invites",
+        // These rows stay.
+        "feed_deletions",
+    ],
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::SCHEMA;
+
+    #[test]
+    fn every_table_with_a_user_column_is_declared() {
+        let undeclared = USER_TABLES.undeclared(SCHEMA);
+        assert!(undeclared.is_empty(), "add {undeclared:?} to USER_TABLES");
+    }
+}
