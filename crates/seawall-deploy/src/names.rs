@@ -1,12 +1,13 @@
 //! Validates the domain and the list of hosts.
 
+use seawall_net::systems::{self, SHARDED};
 use seawall_operator::regions::topology::names::{HOSTS_MAX, NAME_LEN_MAX, dns_name};
 pub use seawall_operator::regions::topology::names::{host, is_loopback};
 
 use crate::error::Error;
 
 /// The systems that the balancer serves, each as `NAME.DOMAIN`.
-pub const PUBLIC: [&str; 6] = ["links", "chat", "feed", "graph", "registry", "operator"];
+pub const PUBLIC: [&str; SHARDED.len() + 2] = systems::names_callers_first(&[], &["registry", "operator"]);
 
 pub fn domain(text: &str) -> Result<String, String> {
     let fits = |domain: &String| PUBLIC.iter().all(|system| system.len() + 1 + domain.len() <= NAME_LEN_MAX);

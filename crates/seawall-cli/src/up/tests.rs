@@ -7,7 +7,7 @@ use super::*;
 #[tokio::test]
 async fn balancer_drains_while_an_application_uses_the_whole_period() {
     let drain = Duration::from_millis(20);
-    let systems = [System::Links, System::Balancer, System::Registry];
+    let systems = [System::Sharded(0), System::Balancer, System::Registry];
     let mut threads =
         BTreeMap::from(systems.map(|system| (system, SystemThread { stop: watch::Sender::new(None) })));
     let [links, mut balancer, registry] = systems.map(|system| threads[&system].stop.subscribe());

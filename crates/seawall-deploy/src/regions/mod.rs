@@ -7,8 +7,10 @@ mod warnings;
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use seawall_net::access::Network;
+use seawall_net::systems::SHARDED;
 use seawall_operator::regions::topology::{self, Dcs, OnLag, Region, Topology};
 use toml::{Table, Value};
 
@@ -155,6 +157,14 @@ fn shares(topology: &Topology) -> Vec<u32> {
     shares.iter().map(|share| share / divisor).collect()
 }
 
+static SHARDS_KEYS: LazyLock<Vec<String>> =
+    LazyLock::new(|| SHARDED.iter().map(|system| format!("{}.shards", system.name)).collect());
+
+static FOLLOWER_KEYS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let with_owners = SHARDED.iter().filter(|system| system.has_owners);
+    with_owners.map(|system| format!("{}.follower_only", system.name)).collect()
+});
+
 /// What the hosts of `region` add to the configuration of a cluster without regions.
 pub fn keys(topology: &Topology, region: &Region) -> Vec<(&'static str, Value)> {
     let by_region = |value: &dyn Fn(&Region) -> Vec<String>| -> Value {
@@ -186,14 +196,10 @@ pub fn keys(topology: &Topology, region: &Region) -> Vec<(&'static str, Value)> 
     ];
     if shares.len() > 1 {
         keys.push(("store.shares", shares.into()));
-        keys.extend(
-            ["links.shards", "chat.shards", "graph.shards", "feed.shards"].map(|key| (key, shards.into())),
-        );
+        keys.extend(SHARDS_KEYS.iter().map(|key| (key.as_str(), shards.into())));
     }
     if region.follower_only {
-        keys.extend(
-            ["chat.follower_only", "graph.follower_only", "feed.follower_only"].map(|key| (key, true.into())),
-        );
+        keys.extend(FOLLOWER_KEYS.iter().map(|key| (key.as_str(), true.into())));
     }
     keys
 }
