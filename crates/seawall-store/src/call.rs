@@ -5,7 +5,7 @@ use std::time::Duration;
 use seawall_policy::{Mono, Outcome};
 
 use crate::files::ShardSet;
-use crate::reader::ReadError;
+use crate::read_request::ReadError;
 use crate::shard::Shard;
 use crate::storage_error::StorageError;
 use crate::types::{Batch, Freshness, Position, Sql, WriteOutcome};

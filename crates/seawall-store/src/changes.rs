@@ -12,10 +12,11 @@ use std::sync::atomic::Ordering;
 use rusqlite::Connection;
 
 use crate::history;
+use crate::layout::address;
 use crate::limits;
-use crate::moving::forward;
-use crate::reader::ReadError;
-use crate::shard::{Core, Shard};
+use crate::read_request::{ChangesError, ReadError};
+use crate::shard::Shard;
+use crate::shard_core::Core;
 use crate::sql::sqlite::{self, Failure};
 use crate::sql::{postgres, statements};
 use crate::types::{Event, Freshness, Position, ReadResponse, Sql};
@@ -31,21 +32,6 @@ const EVENTS_OF_KEYS: Sql = Sql {
            LEFT JOIN sw_log AS l ON l.seq > $1 AND l.seq <= $2 AND l.key >= $3 AND l.key < $4
            ORDER BY l.seq LIMIT $5",
 };
-
-/// Why the change stream could not be read.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ChangesError {
-    /// Some events after the requested position were deleted. Rebuild the derived state, then resume from a
-    /// position read before the rebuild.
-    #[error("changes before position {} have been deleted", oldest.0)]
-    TooOld {
-        /// The oldest position to resume from.
-        oldest: Position,
-    },
-    /// The read itself failed.
-    #[error(transparent)]
-    Read(#[from] ReadError),
-}
 
 impl Shard {
     /// All events after `from` whose key is in `keys`, including every one that any process has acknowledged by now. It
@@ -166,7 +152,7 @@ impl Watcher {
                 }
             }
             Err(error) => {
-                let Ok(Some(location)) = forward::moved_to(&self.connection) else {
+                let Ok(Some(location)) = address::moved_to(&self.connection) else {
                     if crate::sql::schema::is_retired(&self.connection) {
                         core.record_retired();
                     }

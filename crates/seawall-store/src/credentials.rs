@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use seawall_policy::Clock;
 
-use crate::files::ShardLocation;
 use crate::layout::Found;
 use crate::moving::MoveError;
+use crate::sql::location::ShardLocation;
 use crate::uploads::{Reader, Shards};
 use crate::{Row, Rows, Value};
 

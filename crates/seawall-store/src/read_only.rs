@@ -8,12 +8,12 @@ use std::sync::Arc;
 use seawall_policy::Clock;
 
 use crate::error::OpenError;
-use crate::files::{Located, Migration, ShardLocation};
 use crate::installation::stamp;
-use crate::layout::{Found, Storage, Survey};
-use crate::moving::forward;
+use crate::layout::located::Located;
+use crate::layout::{Found, Storage, Survey, address};
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{self, SchemaLocation};
-use crate::sql::schema::Identity;
+use crate::sql::schema::{Identity, Migration};
 
 /// The set's layout, and the location of each shard. Only the set and the spread of `identity` are used.
 pub(crate) fn locate(
@@ -35,7 +35,7 @@ pub(crate) fn locate(
         let mut shard = find(&survey).map_or_else(|| survey.get(entry.id), Err)?;
         let moved;
         if let ShardLocation::File(_) = shard.location
-            && let Some(SchemaLocation { server, .. }) = forward::from_meta(&shard.meta)?
+            && let Some(SchemaLocation { server, .. }) = address::from_meta(&shard.meta)?
         {
             moved = take_survey(&Storage::Databases(&[server.read_only()]), set, clock)?;
             shard = find(&moved).map_or_else(|| moved.get(entry.id), Err)?;

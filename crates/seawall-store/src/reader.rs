@@ -13,12 +13,11 @@ use std::time::Duration;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use seawall_policy::Mono;
-use tokio::sync::oneshot;
 
-use crate::changes::ChangesError;
 use crate::limits;
 use crate::queue::TakeResult;
-use crate::shard::Core;
+use crate::read_request::{ChangesError, ReadError, ReadKind, ReadRequest};
+use crate::shard_core::Core;
 use crate::sql::{postgres, sqlite};
 use crate::types::{Event, Freshness, Position, ReadResponse, Sql};
 use crate::value::{Rows, Value};
@@ -27,53 +26,6 @@ pub(crate) use standbys::{StandbyReader, StandbyRoute, Standbys};
 
 /// Queue timeout of an idle reader. Closing the queue wakes it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
-
-/// Why a read failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
-    /// Too many reads are waiting, or the set is about to be opened again.
-    #[error("the shard is busy")]
-    Busy,
-    /// The read, or the wait for its position, took longer than [`limits::READ_TIME_MAX`].
-    #[error("the read took longer than {:?}", limits::READ_TIME_MAX)]
-    Deadline,
-    /// More than [`limits::ROWS_MAX`] rows or [`limits::ROWS_BYTES_MAX`] bytes: add a LIMIT.
-    #[error("the result has more than {} rows or {} bytes", limits::ROWS_MAX, limits::ROWS_BYTES_MAX)]
-    TooMany,
-    /// The statement is invalid: unknown table, wrong arguments, or it writes.
-    #[error("{0}")]
-    Invalid(String),
-    /// The engine failed: disk, file or server.
-    #[error("the engine failed: {0}")]
-    Engine(String),
-    /// The store is closing or the reader thread failed; retry.
-    #[error("the reader stopped before it replied")]
-    Lost,
-}
-
-/// A queued read and its reply channel.
-pub(crate) struct ReadRequest {
-    pub(crate) deadline: Mono,
-    pub(crate) kind: ReadKind,
-}
-
-pub(crate) enum ReadKind {
-    Rows {
-        freshness: Freshness,
-        sql: &'static Sql,
-        args: Vec<Value>,
-        reply: oneshot::Sender<Result<ReadResponse<Rows>, ReadError>>,
-    },
-    Changes {
-        from: Position,
-        max: usize,
-        /// A standby may serve it if it has reached this position.
-        standby_from: Option<Position>,
-        reply: oneshot::Sender<Result<Vec<(Position, Event)>, ChangesError>>,
-    },
-    /// The position of a standby. The reply is dropped if none responds.
-    Replayed(oneshot::Sender<Position>),
-}
 
 impl ReadRequest {
     /// Passes the request to a standby if one is ready and the freshness allows it; otherwise returns it.
@@ -86,24 +38,6 @@ impl ReadRequest {
         match &core.standbys {
             Some(route) if is_allowed => route.standbys.submit(core, self).err(),
             _ => Some(self),
-        }
-    }
-
-    /// Whether the caller has stopped waiting.
-    fn is_abandoned(&self) -> bool {
-        match &self.kind {
-            ReadKind::Rows { reply, .. } => reply.is_closed(),
-            ReadKind::Changes { reply, .. } => reply.is_closed(),
-            ReadKind::Replayed(reply) => reply.is_closed(),
-        }
-    }
-
-    fn reject(self, error: ReadError) {
-        // The send fails only if the caller has stopped waiting.
-        match self.kind {
-            ReadKind::Rows { reply, .. } => drop(reply.send(Err(error))),
-            ReadKind::Changes { reply, .. } => drop(reply.send(Err(error.into()))),
-            ReadKind::Replayed(_) => {}
         }
     }
 }

@@ -12,8 +12,10 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::limits;
-use crate::reader::{ReadKind, ReadRequest, StandbyRoute};
-use crate::shard::{Core, Shard};
+use crate::read_request::{ReadKind, ReadRequest};
+use crate::reader::StandbyRoute;
+use crate::shard::Shard;
+use crate::shard_core::Core;
 use crate::sql::postgres::Server;
 use crate::types::{Freshness, Position};
 

@@ -15,9 +15,8 @@
 //!
 //! SQLite has no network to spare, so there every body is read.
 
-use crate::changes::ChangesError;
 use crate::headers::{Header, SLOTS, WINDOW, window_end};
-use crate::reader::ReadError;
+use crate::read_request::{ChangesError, ReadError};
 use crate::shard::Shard;
 use crate::types::{Event, Position, ReadResponse, Sql};
 use crate::value::{Mismatch, Row};

@@ -4,115 +4,31 @@
 //! uses that epoch, so a fenced handle stays fenced even if the process opens the set again. Once the set is
 //! [outdated](crate::Files::outdated), its handles reject every read and write as busy.
 
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use seawall_net::trace::{Kind, Span};
-use seawall_policy::{Clock, Mono};
+use seawall_policy::Mono;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
-use crate::changes::ChangesError;
-use crate::headers::RecentHeaders;
+use crate::history::{FORK_KEY, Fork};
+use crate::job::{Job, Work, WriteKind};
 use crate::job_state::JobState;
 use crate::layout::Placement;
 use crate::limits;
-use crate::metrics::Metrics;
-use crate::outdated::{OutdatedFlag, Parent};
-use crate::queue::Queue;
-use crate::reader::{ReadError, ReadKind, ReadRequest, StandbyRoute};
-use crate::sql::postgres::history::Witness;
-use crate::sql::postgres::replica::Replica;
-use crate::sql::postgres::{Databases, Lag, Watch};
+use crate::outdated::Parent;
+use crate::read_request::{ChangesError, ReadError, ReadKind, ReadRequest};
+use crate::shard_core::Core;
+use crate::sql::postgres::Watch;
 use crate::sql::{fence, statements};
-use crate::tail::Tail;
 use crate::types::{
     Batch, Epoch, Event, Expect, Freshness, Op, Position, ReadResponse, RejectReason, Scope, Sql,
     WriteOutcome,
 };
 use crate::value::{Rows, Value};
-use crate::writer::{Job, Work, WriteKind};
-
-/// State shared by a shard's handles and threads.
-pub(crate) struct Core {
-    /// The location as errors print it: a file, or a schema and its server.
-    pub(crate) location: String,
-    /// The file that the shard was opened from. It holds the forwarding address if the shard has moved.
-    pub(crate) file: Option<PathBuf>,
-    pub(crate) set: &'static str,
-    /// For logs: `links-0`.
-    pub(crate) name: String,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) seed: u64,
-    pub(crate) ack_before_commit: bool,
-    pub(crate) metrics: Metrics,
-    pub(crate) writes: Queue<Job>,
-    /// Write queue length when the last group's first reply was sent; [`usize::MAX`] until then.
-    pub(crate) backlog: AtomicUsize,
-    pub(crate) reads: Queue<ReadRequest>,
-    /// Present if the server has standbys.
-    pub(crate) standbys: Option<StandbyRoute>,
-    /// Present if the process has a region.
-    pub(crate) lag: Option<Arc<Lag>>,
-    /// The process's PostgreSQL connections. A SQLite shard needs them once it has moved.
-    pub(crate) databases: Arc<Databases>,
-    pub(crate) tail: Tail,
-    pub(crate) headers: RecentHeaders,
-    /// The newest position this process knows to be committed.
-    pub(crate) newest: watch::Sender<Position>,
-    /// The shard's epoch when this process last opened the set. Housekeeping writes use it.
-    pub(crate) epoch: AtomicU64,
-    /// The fencing epoch last logged, and whether a write failure was logged, so that each state change is
-    /// logged once.
-    pub(crate) fenced_by: AtomicU64,
-    pub(crate) is_failing: AtomicBool,
-    pub(crate) closed: AtomicBool,
-    pub(crate) outdated: OutdatedFlag,
-    /// See [`Shard::history`].
-    pub(crate) history: u64,
-    /// What this process has seen of the shard on PostgreSQL.
-    pub(crate) witness: Witness,
-    pub(crate) parent: Option<Parent>,
-    /// The shard has no writer thread, and is opened again instead of following a move.
-    pub(crate) is_read_only: bool,
-    /// Takes the place of the witness if the shard is read-only and on PostgreSQL.
-    pub(crate) replica: Option<Replica>,
-}
-
-impl Core {
-    /// Records that `position` was committed, by this process or another.
-    pub(crate) fn advance_to(&self, position: Position) {
-        self.newest.send_if_modified(|newest| {
-            let is_newer = position > *newest;
-            if is_newer {
-                *newest = position;
-            }
-            is_newer
-        });
-    }
-
-    /// Whether the process would be left without the shard if it moved back to a file. A read-only process never
-    /// keeps a writer from doing that.
-    pub(crate) fn is_direct_use(&self) -> bool {
-        self.file.is_none() && !self.is_read_only
-    }
-
-    /// Records a write failure, and logs the first of a series.
-    pub(crate) fn record_write_failure(&self, error: &dyn std::fmt::Display) {
-        if !self.is_failing.swap(true, Ordering::AcqRel) {
-            tracing::error!(shard = self.name, %error, "writes are failing and being rejected; each write retries the engine");
-        }
-    }
-
-    pub(crate) fn record_write_success(&self) {
-        if self.is_failing.swap(false, Ordering::AcqRel) {
-            tracing::info!(shard = self.name, "writes recovered");
-        }
-    }
-}
 
 /// Awaits a read's reply with a timeout. Readers enforce the deadline themselves, except while connecting to
 /// an unresponsive host.
@@ -593,6 +509,20 @@ impl Shard {
 
     fn control_deadline(&self) -> Mono {
         self.core().clock.now() + limits::CONTROL_TIME_MAX
+    }
+
+    /// Where the shard's [history](Shard::history) began, if that was on a promoted or restored PostgreSQL server.
+    ///
+    /// # Errors
+    /// If the read fails.
+    pub async fn fork(&self) -> Result<Option<Fork>, ReadError> {
+        const ENTRY: Sql =
+            Sql { name: "read the history's fork", text: "SELECT value FROM sw_meta WHERE name = $1" };
+        if self.history() == 0 {
+            return Ok(None);
+        }
+        let response = self.read(Freshness::Primary, &ENTRY, vec![FORK_KEY.into()]).await?;
+        Ok(response.rows.first().and_then(|row| Fork::parse(row.text(0).ok()?, self.history())))
     }
 }
 

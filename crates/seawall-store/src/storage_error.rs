@@ -2,7 +2,7 @@
 
 use seawall_net::problem::Problem;
 
-use crate::reader::ReadError;
+use crate::read_request::ReadError;
 use crate::shard::ClaimError;
 use crate::types::RejectReason;
 use crate::value::Mismatch;

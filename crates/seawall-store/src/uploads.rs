@@ -11,13 +11,13 @@ use futures_util::future::BoxFuture;
 use seawall_policy::Clock;
 use serde::Deserialize;
 
-use crate::files::ShardLocation;
 use crate::installation::{Identity, META_KEY};
-use crate::layout::{Found, Storage, Survey};
+use crate::layout::{Found, Storage, Survey, address};
+use crate::moving::MoveError;
 use crate::moving::file::SqliteSource;
 use crate::moving::source::Source;
-use crate::moving::{MoveError, forward};
 use crate::objects::{Location, S3Settings};
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::BulkConnection;
 use crate::{OpenError, Row, Rows, Server, Value, limits};
 
@@ -221,7 +221,7 @@ impl Shards {
             let mut shard = survey.get(entry.id)?;
             let moved;
             if let ShardLocation::File(_) = shard.location
-                && let Some(target) = forward::from_meta(&shard.meta)?
+                && let Some(target) = address::from_meta(&shard.meta)?
             {
                 moved = Survey::take(&Storage::Databases(&[target.server]), set, clock)?;
                 shard = moved.get(entry.id)?;

@@ -13,7 +13,7 @@
 //!
 //! Before the transaction begins, the only reply is busy. All others, including rejections, are sent after
 //! COMMIT, because a conflict with a batch of the same group holds only once that batch is durable. A caller
-//! whose deadline comes first does not wait: see [`JobState`].
+//! whose deadline comes first does not wait: see [`JobState`](crate::job_state::JobState).
 
 mod gather;
 
@@ -22,91 +22,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seawall_policy::{Mono, Rng};
+use seawall_policy::Mono;
 use tokio::sync::oneshot;
 
-use crate::files::ShardLocation;
 use crate::housekeeping::{Ages, Cutoffs};
-use crate::job_state::JobState;
+use crate::job::{Job, Work};
 use crate::limits;
 use crate::queue::TakeResult;
-use crate::shard::Core;
+use crate::shard_core::Core;
+use crate::sql::location::ShardLocation;
 use crate::sql::{postgres, sqlite};
-use crate::types::{Batch, Epoch, RejectReason, WriteOutcome};
+use crate::types::{Epoch, RejectReason, WriteOutcome};
 use gather::{Gather, Group};
 
 /// How long the `ack_before_commit` failpoint pauses between reply and commit: long enough for a kill to
 /// land.
 pub(crate) const FAILPOINT_PAUSE: Duration = Duration::from_millis(20);
-
-/// A queued write and its reply channel.
-pub(crate) struct Job {
-    pub(crate) work: Work,
-    /// The epoch of the handle that submitted it.
-    pub(crate) epoch: Epoch,
-    pub(crate) deadline: Mono,
-    pub(crate) state: JobState,
-    pub(crate) reply: oneshot::Sender<WriteOutcome>,
-}
-
-impl Job {
-    /// The job's batch. Fences are removed before a group is formed.
-    pub(crate) fn batch(&self) -> &Batch {
-        let Work::Batch { batch, .. } = &self.work else { unreachable!("a group contains no fences") };
-        batch
-    }
-
-    /// Marks the job as started. Returns false if the caller cancelled it, or left while the writer waited
-    /// for the lock.
-    pub(crate) fn begin(&self) -> bool {
-        !self.reply.is_closed() && self.state.begin()
-    }
-
-    /// Whether the batch has an idempotency key, so that its client retries after an unknown outcome.
-    pub(crate) fn has_key(&self) -> bool {
-        matches!(&self.work, Work::Batch { batch, .. } if batch.key.is_some())
-    }
-}
-
-pub(crate) enum Work {
-    Batch { batch: Batch, kind: WriteKind },
-    FenceShard(Epoch),
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WriteKind {
-    /// Takes a position even without events.
-    Announced,
-    /// Does not, like a write to the internal tables.
-    Unannounced,
-    /// Unannounced, and its caller repeats it after an unknown outcome.
-    Repeatable,
-}
-
-impl Work {
-    pub(crate) fn size(&self) -> usize {
-        match self {
-            Work::Batch { batch, .. } => batch.size(),
-            Work::FenceShard(_) => 0,
-        }
-    }
-
-    /// The number of positions it takes: one per event, so that a follower can resume between any two.
-    pub(crate) fn positions(&self) -> u64 {
-        match self {
-            Work::Batch { batch, kind } => {
-                (batch.tell.len() as u64).max(u64::from(*kind == WriteKind::Announced))
-            }
-            Work::FenceShard(_) => 0,
-        }
-    }
-}
-
-/// A jittered backoff before retrying a lock.
-pub(crate) fn lock_backoff(rng: &mut Rng) -> Duration {
-    let (min, max) = (limits::LOCK_RETRY_MIN.as_micros() as u64, limits::LOCK_RETRY_MAX.as_micros() as u64);
-    Duration::from_micros(min + rng.below(max - min + 1))
-}
 
 /// A reply held back until COMMIT.
 pub(crate) type PendingReply = (oneshot::Sender<WriteOutcome>, WriteOutcome);

@@ -5,9 +5,9 @@ use std::path::Path;
 use rusqlite::{Connection, ErrorCode};
 
 use crate::error::OpenError;
-use crate::files::{Migration, retry_while_locked};
-use crate::moving::forward;
-use crate::sql::schema::{self, FileKind, PrepareError};
+use crate::files::retry_while_locked;
+use crate::layout::address;
+use crate::sql::schema::{self, FileKind, Migration, PrepareError};
 use crate::sql::sqlite;
 
 /// What a restored shard's file says about itself.
@@ -31,7 +31,7 @@ pub fn inspect(path: &Path, migrations: &[Migration]) -> Result<Option<Summary>,
         // A shard that is not active here has no table of this name.
         let is_new =
             connection.query_row("SELECT seq = 0 FROM sw_shard", [], |row| row.get(0)).unwrap_or(false);
-        Ok(Some(Summary { moved_to: meta.0.get(forward::URL).cloned(), is_new }))
+        Ok(Some(Summary { moved_to: meta.0.get(address::URL).cloned(), is_new }))
     })
 }
 

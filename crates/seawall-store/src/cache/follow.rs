@@ -11,7 +11,7 @@ use seawall_net::tasks::Tasks;
 
 use super::Cache;
 use super::shared::SharedCache;
-use crate::changes::ChangesError;
+use crate::read_request::ChangesError;
 use crate::shard::Shard;
 use crate::types::{Event, Position};
 

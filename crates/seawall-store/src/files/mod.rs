@@ -4,6 +4,7 @@
 //! its writer thread alive and its queue intact. Opening a set that is already open returns handles to the
 //! same threads and re-reads each shard's epoch.
 
+mod history;
 mod open;
 mod prepare;
 mod regions;
@@ -12,58 +13,30 @@ mod threads;
 
 use std::collections::HashMap;
 use std::panic::resume_unwind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread;
 
 pub(crate) use seawall_net::file::{create_dir_durably, sync_dir};
-use seawall_policy::Clock;
 use seawall_policy::placement::spread::Spread;
 
 use crate::error::OpenError;
 use crate::installation::Installation;
 use crate::limits;
 use crate::metrics::Metrics;
+use crate::options::{Failpoints, Options};
 use crate::outdated::Outdated;
-use crate::shard_map::{Servers, ShardMapStore};
-use crate::sql::postgres::{Databases, LagBound, SchemaLocation, Server};
+use crate::shard_map::ShardMapStore;
+use crate::shard_map::servers::Servers;
+use crate::sql::postgres::{Databases, LagBound, Server};
+use crate::sql::schema::Migration;
+pub(crate) use crate::sql::sqlite::locked::retry_while_locked;
 use crate::uploads::UploadBackup;
-pub(crate) use open::Located;
+pub use history::adopt;
 use open::OpenSet;
-pub(crate) use prepare::retry_while_locked;
-pub use regions::{AppliedHold, ProbeError};
+pub use regions::ProbeError;
 pub use set::ShardSet;
-
-/// The store's settings and dependencies.
-pub struct Options {
-    /// The data directory; created if missing.
-    pub data: PathBuf,
-    /// The clock for deadlines, ages and row timestamps.
-    pub clock: Arc<dyn Clock>,
-    /// Seed for the jitter between lock attempts. Use a different one in each process.
-    pub seed: u64,
-    /// Failpoints for tests and drills; none by default.
-    pub plants: Failpoints,
-}
-
-/// Deliberate faults, used to show that a test or drill detects them.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Failpoints {
-    /// Acknowledge batches with an idempotency key before committing them, so that a kill in between loses
-    /// acknowledged writes.
-    pub ack_before_commit: bool,
-}
-
-/// One schema migration of a set. Versions increase from 1, and a released migration never changes.
-#[derive(Debug, Clone, Copy)]
-pub struct Migration {
-    /// The schema version after this migration.
-    pub version: u32,
-    /// Statements in the portable subset: BIGINT, DOUBLE PRECISION, TEXT, BYTEA, BOOLEAN; primary keys
-    /// that start with `hk`. Applied in one transaction.
-    pub sql: &'static str,
-}
 
 /// All shard sets of the process. Clones share them; dropping the last clone closes the shards that have no
 /// other handles.
@@ -250,22 +223,6 @@ impl Files {
             settled.unwrap_or_else(|| Err(OpenError::Retired { place: format!("a shard of {set}") }))
         };
         thread::scope(|scope| scope.spawn(open).join()).unwrap_or_else(|panic| resume_unwind(panic))
-    }
-}
-
-/// Where a shard's tables are.
-#[derive(Clone)]
-pub(crate) enum ShardLocation {
-    File(PathBuf),
-    Schema(SchemaLocation),
-}
-
-impl std::fmt::Display for ShardLocation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            ShardLocation::File(path) => path.display().fmt(f),
-            ShardLocation::Schema(schema_location) => schema_location.fmt(f),
-        }
     }
 }
 

@@ -6,15 +6,17 @@ use std::thread;
 
 use seawall_policy::placement::spread::Spread;
 
-use super::{Inner, Migration, ShardLocation, ShardSet, create_dir_durably, prepare, sync_dir};
+use super::{Inner, ShardSet, create_dir_durably, prepare, sync_dir};
 use crate::error::OpenError;
 use crate::installation::{self, Engine, Installation, Opening};
+use crate::layout::located::Located;
 use crate::layout::{Layout, Placement, Storage};
 use crate::outdated::{Outdated, OutdatedFlag};
 use crate::read_only;
 use crate::shard::{RunningShard, Shard};
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{self, RemotePools};
-use crate::sql::schema::Identity;
+use crate::sql::schema::{Identity, Migration};
 
 pub(super) struct OpenSet {
     spread: Spread,
@@ -27,13 +29,6 @@ impl OpenSet {
     pub(super) fn outdated(&self) -> &OutdatedFlag {
         &self.shards[0].running.core.outdated
     }
-}
-
-/// A set whose shards exist and are migrated.
-pub(crate) struct Located {
-    pub(crate) layout: Layout,
-    pub(crate) locations: Vec<ShardLocation>,
-    pub(crate) identity: Option<installation::Identity>,
 }
 
 struct OpenShard {

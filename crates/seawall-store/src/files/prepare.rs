@@ -1,22 +1,20 @@
 //! Validates and migrates a shard before any thread uses it, and follows a file to the database that it has moved to.
 
 use std::path::Path;
-use std::thread;
 
-use rusqlite::ErrorCode;
-use seawall_policy::Rng;
 use seawall_policy::placement::spread::Spread;
 
-use super::{Migration, Options, ShardLocation};
 use crate::error::OpenError;
-use crate::layout::{Layout, Storage, Survey};
-use crate::limits;
+use crate::layout::{Layout, Storage, Survey, address};
 use crate::moving::forward;
+use crate::options::Options;
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{self, SchemaLocation};
-use crate::sql::schema::{self, FileKind, Identity, PrepareError};
+use crate::sql::schema::{self, FileKind, Identity, Migration, PrepareError};
+use crate::sql::sqlite::locked::retry_while_locked;
+use crate::sql::sqlite::migration;
 use crate::sql::{fence, sqlite};
 use crate::types::Epoch;
-use crate::writer::lock_backoff;
 
 /// Finds or creates the files of a set, and migrates them.
 pub(super) fn open_files(
@@ -90,7 +88,7 @@ fn epoch_or_forward(path: &Path) -> Result<Result<Epoch, SchemaLocation>, Prepar
     if schema::is_retired(&connection) {
         return Err(OpenError::Retired { place: path.display().to_string() }.into());
     }
-    match forward::moved_to(&connection)? {
+    match address::moved_to(&connection)? {
         Some(schema_location) => Ok(Err(schema_location)),
         None => Ok(Ok(fence::shard_epoch(&connection)?)),
     }
@@ -108,37 +106,5 @@ fn prepare(
         schema::enable_wal(&connection, path)?;
     }
     sqlite::configure(&connection)?;
-    schema::migrate(&connection, path, identity, schema)
-}
-
-/// Retries `work` while another process holds the lock.
-pub(crate) fn retry_while_locked<T>(
-    path: &Path,
-    seed: u64,
-    work: impl Fn() -> Result<T, PrepareError>,
-) -> Result<T, OpenError> {
-    let mut rng = Rng::new(seed);
-    for _ in 0..limits::OPEN_TRIES_MAX {
-        match work() {
-            Ok(value) => return Ok(value),
-            Err(PrepareError::Fatal(error)) => return Err(error),
-            Err(PrepareError::Engine(error)) if sqlite::is_busy(&error) => {
-                thread::sleep(lock_backoff(&mut rng))
-            }
-            Err(PrepareError::Engine(error)) => return Err(classify_error(path, error)),
-        }
-    }
-    Err(OpenError::Locked { path: path.to_owned() })
-}
-
-fn classify_error(path: &Path, source: rusqlite::Error) -> OpenError {
-    let path = path.to_owned();
-    match source.sqlite_error_code() {
-        Some(ErrorCode::NotADatabase) => OpenError::NotADatabase { path },
-        Some(ErrorCode::DatabaseCorrupt) => OpenError::Corrupt { path, source },
-        Some(ErrorCode::CannotOpen | ErrorCode::ReadOnly | ErrorCode::PermissionDenied) => {
-            OpenError::Unwritable { path, source }
-        }
-        _ => OpenError::Engine { path, source },
-    }
+    migration::migrate(&connection, path, identity, schema)
 }

@@ -1,22 +1,9 @@
 //! What the operator needs to know about a database with regions. It names a database by its home.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use futures_util::future::BoxFuture;
 
 use super::Files;
-use crate::sql::postgres::{Server, ServerError};
-
-/// How far this process's writes can be ahead of other regions.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AppliedHold {
-    /// The primary's.
-    pub timeline: u64,
-    /// The regions for which the hold has applied ever since they were last within the bound, with that bound.
-    pub bounds: BTreeMap<String, Duration>,
-}
+use crate::sql::postgres::{AppliedHold, Server, ServerError};
 
 /// Why [`Files::probe_write`] failed.
 #[doc(hidden)]

@@ -85,3 +85,11 @@ impl ShardSet {
         self.shards.iter()
     }
 }
+
+impl ShardSet {
+    /// Waits until this set must be opened again. Unlike [`crate::Files::outdated`], it takes no lock and is not
+    /// confused by a set that was opened since.
+    pub async fn until_outdated(&self) -> Outdated {
+        self.get(0).running.core.outdated.wait().await
+    }
+}

@@ -7,14 +7,16 @@ use std::thread::{self, JoinHandle};
 
 use tokio::sync::watch;
 
-use super::{Inner, ShardLocation, retry_while_locked};
+use super::{Inner, retry_while_locked};
 use crate::changes::Watcher;
 use crate::error::OpenError;
 use crate::limits;
 use crate::outdated::{OutdatedFlag, Parent};
 use crate::queue::Queue;
 use crate::reader::{self, Reader, StandbyRoute};
-use crate::shard::{CommitWatcher, Core, RunningShard};
+use crate::shard::{CommitWatcher, RunningShard};
+use crate::shard_core::Core;
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::history::Witness;
 use crate::sql::postgres::{self, SchemaLocation};
 use crate::sql::sqlite;
@@ -40,9 +42,9 @@ impl Inner {
             }
         };
         let ((history, replica), witness) = if self.is_read_only {
-            (crate::history::load_read_only(location, &self.options.clock)?, Witness::default())
+            (super::history::load_read_only(location, &self.options.clock)?, Witness::default())
         } else {
-            let (history, witness) = crate::history::load(location, set, &self.databases)?;
+            let (history, witness) = super::history::load(location, set, &self.databases)?;
             ((history, None), witness)
         };
         let core = Arc::new(Core {

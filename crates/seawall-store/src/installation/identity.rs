@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// Generations that a lineage keeps. A copy that has missed more restores than this counts as diverged.
 const GENERATIONS_MAX: usize = 32;
 
+/// Metadata key: the shard's [`Identity`], as JSON.
+pub const META_KEY: &str = "installation";
+
 /// Text that is not an id.
 #[derive(Debug, thiserror::Error)]
 #[error("expected {digits} hexadecimal digits")]

@@ -26,11 +26,13 @@ use crate::claim::Probation;
 use crate::files::{create_dir_durably, sync_dir};
 use crate::layout::{Found, ShardId, Storage, Survey};
 pub use error::InstallationError;
-pub use identity::{Generation, GenerationId, Identity, InstallationId, InvalidId, Refusal, Relation};
+pub use identity::{
+    Generation, GenerationId, Identity, InstallationId, InvalidId, META_KEY, Refusal, Relation,
+};
 pub(crate) use opening::Opening;
 use record::RecordLock;
 pub use record::{DatabaseAccess, Engine, Pin, Record, SetRecord};
-pub use stamp::{META_KEY, restored_shard_sql};
+pub use stamp::restored_shard_sql;
 
 /// Where 0.2.0 keeps the id that its backups carry.
 const RELEASED_ID_FILE: &str = "backup/installation";

@@ -4,10 +4,11 @@
 //! A set is recorded only once all its shards exist, which lets a first start be interrupted at any point.
 
 use super::access::names;
-use super::{Engine, GenerationId, Identity, Installation, InstallationError, Refusal, SetRecord, stamp};
-use crate::files::ShardLocation;
-use crate::layout::{Found, Layout, Storage, Survey};
-use crate::moving::forward;
+use super::{
+    Engine, GenerationId, Identity, Installation, InstallationError, Refusal, SetRecord, identity, stamp,
+};
+use crate::layout::{Found, Layout, Storage, Survey, address};
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{self, Server};
 
 /// One opening of a set, which has passed the checks.
@@ -84,9 +85,10 @@ impl<'a> Opening<'a> {
 
         let is_in_database = match &self.recorded {
             // A move or its rollback leaves one of these marks. Other files are from before `store.url` was set.
-            Some(SetRecord { engine: Engine::Postgres, .. }) => {
-                !files.found.iter().any(|file| file.has_moved() || file.meta.0.contains_key(stamp::META_KEY))
-            }
+            Some(SetRecord { engine: Engine::Postgres, .. }) => !files
+                .found
+                .iter()
+                .any(|file| file.has_moved() || file.meta.0.contains_key(identity::META_KEY)),
             Some(_) => false,
             None => files.found.is_empty() && self.installation.cached_shard_map(&set).exists(),
         };
@@ -108,7 +110,7 @@ impl<'a> Opening<'a> {
 
     /// Replaces the files whose shards have moved with their schemas.
     fn follow_moves(&self, mut shards: Vec<Found>) -> Result<Vec<Found>, InstallationError> {
-        let moved = shards.iter().find_map(|file| forward::from_meta(&file.meta).transpose()).transpose()?;
+        let moved = shards.iter().find_map(|file| address::from_meta(&file.meta).transpose()).transpose()?;
         let Some(moved) = moved else { return Ok(shards) };
 
         // All shards of a directory move to one database.
@@ -218,7 +220,7 @@ impl<'a> Opening<'a> {
 
     fn current_location(&self, shard: &ShardLocation) -> Result<ShardLocation, InstallationError> {
         let ShardLocation::File(path) = shard else { return Ok(shard.clone()) };
-        let moved = forward::from_meta(&forward::read_file_meta(path)?)?;
+        let moved = address::from_meta(&address::read_file_meta(path)?)?;
         Ok(moved.map_or_else(|| shard.clone(), ShardLocation::Schema))
     }
 }

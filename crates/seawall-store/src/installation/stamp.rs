@@ -4,16 +4,15 @@ use std::sync::Arc;
 
 use seawall_policy::Clock;
 
+use super::identity::META_KEY;
 use super::{GenerationId, Identity, InstallationError};
 use crate::error::OpenError;
-use crate::files::ShardLocation;
 use crate::layout::control::{Control, set_meta_sql};
 use crate::layout::{Storage, Survey};
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{Server, history};
 use crate::sql::schema::{PrepareError, ShardMeta};
 
-/// Metadata key: the shard's [`Identity`], as JSON.
-pub const META_KEY: &str = "installation";
 /// Metadata key: the generation of a shard that had no identity when it was restored. Its installation is left to the
 /// first host that opens it, which may have been given one since the backup.
 const RESTORED_KEY: &str = "installation_restored";

@@ -9,12 +9,19 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use seawall_policy::Clock;
 
-use super::{Entry, KEPT, LAYOUT, Layout, PENDING, PREVIOUS, RETIRED, ShardId};
+use super::address::SWITCH;
+use super::{Entry, LAYOUT, Layout, PREVIOUS, ShardId};
 use crate::error::OpenError;
-use crate::files::{Migration, ShardLocation, retry_while_locked};
-use crate::moving::forward::SWITCH;
-use crate::sql::schema::{self, FORMAT, FORMAT_UNSPLIT, FileKind, PrepareError, ShardMeta, TABLES};
+use crate::files::retry_while_locked;
+use crate::sql::location::ShardLocation;
+use crate::sql::schema::{
+    self, FORMAT, FORMAT_UNSPLIT, FileKind, KEPT, Migration, PENDING, PrepareError, RETIRED, ShardMeta,
+    TABLES,
+};
 use crate::sql::{dialect, postgres, sqlite};
+
+/// Tells the monitors of all processes to poll now.
+pub(crate) const NOTIFY: &str = "NOTIFY seawall_changes;";
 
 /// A transaction on a file or schema.
 pub(crate) trait Control {
@@ -91,7 +98,7 @@ impl ShardLocation {
         sql.extend([&self.format_sql(FORMAT), DEACTIVATE]);
         if matches!(self, ShardLocation::Schema(_)) {
             // Wakes the monitors of idle processes.
-            sql.push_str(postgres::NOTIFY);
+            sql.push_str(NOTIFY);
         }
         sql
     }

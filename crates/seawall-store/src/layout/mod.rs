@@ -6,7 +6,9 @@
 //! that names what is missing. Retired shards stay as tombstones for that reason, and so that an older build
 //! refuses the set instead of creating them again. `hk` is the shard-key hash.
 
+pub(crate) mod address;
 pub(crate) mod control;
+pub(crate) mod located;
 mod placement;
 mod survey;
 
@@ -18,8 +20,7 @@ pub(crate) use self::placement::Placement;
 pub(crate) use self::survey::{Found, Storage, Survey};
 use crate::error::OpenError;
 use crate::limits;
-use crate::outdated::{Outdated, Parent};
-use crate::shard::Core;
+use crate::outdated::Parent;
 use crate::sql::schema::ShardMeta;
 use crate::types::Position;
 
@@ -27,16 +28,11 @@ use crate::types::Position;
 pub(crate) const LAYOUT: &str = "layout";
 /// Metadata key: see [`ShardId::generation`].
 pub(crate) const GENERATION: &str = "generation";
-/// Metadata key of a retired shard: [`KEPT`], [`PENDING`] or [`CLEARED`].
-pub(crate) const RETIRED: &str = "retired";
-/// The shard still has its rows.
-pub(crate) const KEPT: &str = "kept";
-/// An upper half that was retired for a rollback, which holds only if the lower half was retired too.
-pub(crate) const PENDING: &str = "pending";
-/// Only the metadata is left.
-pub(crate) const CLEARED: &str = "cleared";
 /// Metadata key of a retired shard: its [`Entry`] while it was active.
 pub(crate) const PREVIOUS: &str = "previous";
+
+/// Metadata key of a retired shard: its successors' change logs do not say what it lacks.
+pub(crate) const STALE: &str = "stale";
 
 /// Identifies a file or schema within a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -207,29 +203,6 @@ impl fmt::Display for Layout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.generation, self.created, self.highest)?;
         self.entries.iter().try_for_each(|entry| write!(f, ";{entry}"))
-    }
-}
-
-impl Core {
-    /// Records that the shard is no longer active where it was opened, which makes its set outdated.
-    pub(crate) fn record_retired(&self) {
-        if !self.is_outdated() {
-            tracing::info!(shard = self.name, "shard was replaced; its set must be opened again");
-            self.outdated.raise(Outdated::Resharded);
-        }
-    }
-
-    /// The same for a schema. A shard that was opened from a file follows the file's forwarding address instead.
-    pub(crate) fn record_inactive_schema(&self) {
-        if self.file.is_none() {
-            self.record_retired();
-        }
-    }
-
-    /// Whether the shard must be polled: for a subscriber's sake, to notice a cutover while idle, or to measure a
-    /// standby's staleness.
-    pub(crate) fn is_watched(&self) -> bool {
-        self.newest.receiver_count() > 0 || self.outdated.is_awaited() || self.replica.is_some()
     }
 }
 

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use seawall_policy::Clock;
 
 use super::control::{Control, set_meta_sql};
-use super::{Entry, LAYOUT, Layout, PENDING, RETIRED, ShardId};
+use super::{Entry, LAYOUT, Layout, ShardId, address};
 use crate::error::OpenError;
-use crate::files::{ShardLocation, retry_while_locked};
+use crate::files::retry_while_locked;
 use crate::limits;
-use crate::moving::forward;
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{self, RemotePools, SchemaLocation, Server};
-use crate::sql::schema::{self, FileKind, ShardMeta};
+use crate::sql::schema::{self, FileKind, PENDING, RETIRED, ShardMeta};
 use crate::sql::sqlite;
 
 /// Where a set's shards are.
@@ -58,7 +58,7 @@ impl Found {
 
     /// Whether it has left for the other engine.
     pub(crate) fn has_moved(&self) -> bool {
-        self.meta.0.contains_key(forward::URL)
+        self.meta.0.contains_key(address::URL)
     }
 
     pub(crate) fn retired(&self) -> Option<&str> {
@@ -263,7 +263,7 @@ fn activate(
     }
     shard.location.control(clock, |copy| {
         let is_ready = copy.tables()?.iter().any(|table| table == "moved_sw_shard")
-            && copy.read_meta()?.number(forward::SWITCH) == entry.switch;
+            && copy.read_meta()?.number(address::SWITCH) == entry.switch;
         if is_ready { copy.run(&shard.location.activate_sql(entry.id, layout)) } else { Ok(()) }
     })
 }
@@ -278,7 +278,7 @@ fn retire_again(shard: &Found, layout: &Layout, clock: &Arc<dyn Clock>) -> Resul
         let Some(entry) = own.as_ref().and_then(|own| own.get(shard.id)) else { return Ok(()) };
         tracing::warn!(location = %shard.location, "a replaced shard was active again; retiring it");
         // Its successors may have rows that it never had, so a rollback must copy everything.
-        stale.run(&set_meta_sql(crate::moving::STALE, "yes"))?;
+        stale.run(&set_meta_sql(super::STALE, "yes"))?;
         stale.run(&shard.location.retire_sql(entry, 0, Some(layout)))
     })
 }

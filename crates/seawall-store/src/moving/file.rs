@@ -6,20 +6,22 @@ use std::path::{Path, PathBuf};
 use rusqlite::Connection;
 use seawall_policy::Rng;
 
+use super::MoveError;
 use super::source::{ChangeBatch, Page, Source, change_log_name};
 use super::table::Table;
-use super::{MoveError, forward};
 use crate::error::OpenError;
-use crate::files::retry_while_locked;
 use crate::limits;
 use crate::sql::schema::{FileKind, PrepareError, inspect, set_meta};
+use crate::sql::sqlite::locked::{lock_backoff, retry_while_locked};
 use crate::sql::sqlite::{self, is_busy};
 use crate::value::{Row, Rows, Value};
-use crate::writer::lock_backoff;
 
 /// Metadata keys: the URL that the shard is moving to, and its schema version when the move began.
 pub(super) const MOVING_TO: &str = "moving_to";
 pub(super) const MOVING_SCHEMA: &str = "moving_schema";
+
+/// Name prefix of deactivated tables.
+pub(super) const INACTIVE_PREFIX: &str = "moved_";
 
 pub(crate) struct SqliteSource {
     pub(super) connection: Connection,
@@ -198,7 +200,7 @@ impl Source for SqliteSource {
 
     fn deactivate(&self, address: &[(&str, String)]) -> Result<(), MoveError> {
         self.drop_capture()?;
-        forward::deactivate(&self.connection, &self.tables)?;
+        deactivate(&self.connection, &self.tables)?;
         Ok(address.iter().try_for_each(|(name, value)| set_meta(&self.connection, name, value))?)
     }
 
@@ -254,4 +256,17 @@ fn capture_sql(table: &Table) -> String {
         ));
     }
     text
+}
+
+/// Deactivates a SQLite file's tables by renaming them.
+pub(super) fn deactivate(connection: &Connection, tables: &[Table]) -> rusqlite::Result<()> {
+    let mut names = tables.iter().map(|table| table.name.as_str()).chain(["sw_shard"]);
+    names.try_for_each(|name| {
+        connection.execute_batch(&format!("ALTER TABLE \"{name}\" RENAME TO \"{INACTIVE_PREFIX}{name}\""))
+    })
+}
+
+/// A table's name while it is active.
+pub(super) fn active_name(table: &Table) -> &str {
+    table.name.strip_prefix(INACTIVE_PREFIX).unwrap_or(&table.name)
 }

@@ -30,6 +30,7 @@
 mod error;
 pub(crate) mod file;
 pub(crate) mod forward;
+mod progress;
 mod reshard;
 mod rollback;
 mod shard;
@@ -46,23 +47,21 @@ use std::thread;
 use std::time::Duration;
 
 use seawall_policy::Clock;
-use seawall_policy::placement::spread::Spread;
 
+use self::progress::OnProgress;
 use self::shard::MovingShard;
 use self::source::Source;
 use crate::error::OpenError;
-use crate::files::Migration;
 use crate::installation::{Engine, Installation};
+use crate::layout::address;
 use crate::limits;
 use crate::sql::postgres::{self, BulkConnection};
-use crate::sql::schema::ShardMeta;
+use crate::sql::schema::Migration;
 
+pub use self::progress::{MoveFailpoints, MoveReport, Phase, Progress};
 pub use error::MoveError;
 pub use reshard::{Plan, Reshard, ShardInfo, ShardState, Step};
 pub use verify::{TableChecksum, VerifyReport, verify};
-
-/// Metadata key of a retired shard: its successors' change logs do not say what it lacks.
-pub(crate) const STALE: &str = "stale";
 
 /// A move of all shards of the given shard sets in a data directory. All methods block, and must not be
 /// called from async code.
@@ -83,53 +82,6 @@ pub struct Move {
     pub plants: MoveFailpoints,
 }
 
-/// Deliberate faults, used to show that a test or drill detects them.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct MoveFailpoints {
-    /// Drop the last changes at the switchover.
-    pub leave_changes: bool,
-}
-
-/// The progress of one shard.
-#[derive(Debug, Clone, Copy)]
-pub struct Progress<'a> {
-    /// The shard's name: `links-0`.
-    pub shard: &'a str,
-    /// The current phase.
-    pub phase: Phase,
-    /// Rows done in this phase.
-    pub rows: u64,
-    /// Total rows, as last counted.
-    pub of: u64,
-}
-
-/// The phase of a shard's move.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
-    /// Rows are being copied.
-    Copying,
-    /// Both sides are being compared.
-    Comparing,
-    /// Only recent changes remain, and writers are about to be blocked for them.
-    Switching,
-    /// The shard has moved, and changes are streamed back to its SQLite file.
-    Streaming,
-}
-
-/// The result of moving one shard.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MoveReport {
-    /// The shard's name.
-    pub shard: String,
-    /// Rows copied and compared; 0 if an earlier attempt had moved the shard.
-    pub rows: u64,
-    /// How long writers were blocked.
-    pub pause: Duration,
-}
-
-/// Receives progress reports, and can stop the move.
-type OnProgress<'t> = dyn FnMut(&Progress<'_>) -> ControlFlow<()> + 't;
-
 impl Move {
     /// Moves all shards, one after another.
     ///
@@ -138,9 +90,9 @@ impl Move {
         &self,
         mut on_progress: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
     ) -> Result<Vec<MoveReport>, MoveError> {
-        let mut address = vec![(forward::URL, self.to.clone())];
+        let mut address = vec![(address::URL, self.to.clone())];
         address.extend(
-            self.password_file.iter().map(|file| (forward::PASSWORD_FILE, file.display().to_string())),
+            self.password_file.iter().map(|file| (address::PASSWORD_FILE, file.display().to_string())),
         );
         let reports = self.move_all(Some(&address), &mut on_progress)?;
         self.record_engine(Engine::Postgres)?;
@@ -169,7 +121,7 @@ impl Move {
         let move_one = |shard: &MovingShard<'_>| match shard.has_moved {
             true => Ok(shard.unchanged_report()),
             false => match address {
-                Some(address) => shard.transfer()?.run(Some(&mut forward::Address(address)), on_progress),
+                Some(address) => shard.transfer()?.run(Some(&mut transfer::Address(address)), on_progress),
                 None => shard.transfer()?.run(None, on_progress),
             },
         };
@@ -217,9 +169,9 @@ impl Move {
             }
         }
         let dir = std::path::absolute(&self.from).unwrap_or_else(|_| self.from.clone());
-        let address = [(forward::URL, format!("sqlite://{}", dir.display()))];
+        let address = [(address::URL, format!("sqlite://{}", dir.display()))];
         let move_back = |shard: &MovingShard<'_>| match shard.has_moved {
-            true => shard.rollback_transfer()?.run(Some(&mut forward::Address(&address)), &mut on_progress),
+            true => shard.rollback_transfer()?.run(Some(&mut transfer::Address(&address)), &mut on_progress),
             false => Ok(shard.unchanged_report()),
         };
         let reports = shards.iter().map(move_back).collect::<Result<_, _>>()?;
@@ -254,7 +206,7 @@ impl Move {
             file.is_capturing(&self.to)?;
             file.stop_capture()?;
             // The shard may have switched just now.
-            if !file.meta()?.0.contains_key(forward::URL) {
+            if !file.meta()?.0.contains_key(address::URL) {
                 copies.push((shard, file));
             }
         }
@@ -299,18 +251,6 @@ fn ensure_moved(shards: &[MovingShard<'_>]) -> Result<(), MoveError> {
 fn ensure_not_completed(shards: &[MovingShard<'_>]) -> Result<(), MoveError> {
     let completed = shards.iter().find(|shard| shard.is_completed);
     completed.map_or(Ok(()), |shard| Err(MoveError::Completed { shard: shard.name.clone() }))
-}
-
-/// The migrations up to version `schema`.
-fn migrations_up_to(migrations: &'static [Migration], schema: i64) -> &'static [Migration] {
-    &migrations[..migrations.partition_point(|m| i64::from(m.version) <= schema)]
-}
-
-/// The key distribution recorded in a shard's metadata.
-fn spread(meta: &ShardMeta) -> Spread {
-    let is_recorded = |spread: &Spread| meta.0.get("spread").is_some_and(|found| found == spread.as_str());
-    // Older shards do not record it.
-    [Spread::Ranges, Spread::RingCrc32].into_iter().find(is_recorded).unwrap_or_default()
 }
 
 #[doc(hidden)]

@@ -6,16 +6,15 @@ use std::borrow::Cow;
 use rusqlite::params_from_iter;
 
 use super::MoveError;
-use super::file::{self, SqliteSource};
-use super::forward::{self, INACTIVE_PREFIX};
+use super::file::{self, INACTIVE_PREFIX, SqliteSource};
+use super::forward;
 use super::source::{ChangeBatch, Source, SwitchoverState};
 use super::table::{Table, normalize};
 use super::transfer::Target;
-use crate::files::Migration;
 use crate::layout::control::Control;
 use crate::limits;
 use crate::sql::dialect;
-use crate::sql::schema::{TABLES, set_meta};
+use crate::sql::schema::{Migration, TABLES, set_meta};
 use crate::value::{Row, Rows, Value};
 
 /// Metadata key, set once the SQLite file's rows have been deleted.
@@ -26,7 +25,7 @@ pub(super) struct SqliteTarget(pub(super) SqliteSource);
 impl SqliteTarget {
     /// The SQLite file's tables, under their active names.
     pub(super) fn tables(&self) -> Vec<Table> {
-        let active = |table: &Table| Table { name: forward::active_name(table).to_owned(), ..table.clone() };
+        let active = |table: &Table| Table { name: file::active_name(table).to_owned(), ..table.clone() };
         self.0.tables.iter().map(active).collect()
     }
 
@@ -46,7 +45,7 @@ impl SqliteTarget {
                 // A migration may have inserted rows, which the source has too.
                 connection.execute_batch(&format!("DELETE FROM \"{}\"", table.name))?;
             }
-            forward::deactivate(connection, &tables)?;
+            file::deactivate(connection, &tables)?;
             Ok(file::tables(connection, &file.path)?)
         })?;
         Ok(())
@@ -157,7 +156,7 @@ fn insert(file: &SqliteSource, table: &Table, rows: &[Row]) -> Result<(), MoveEr
 
 /// Fails if the shard has moved back in the meantime, because the tables then have their active names.
 fn drop_tables(file: &SqliteSource) -> Result<(), MoveError> {
-    for name in file.tables.iter().map(forward::active_name).chain(["sw_shard"]) {
+    for name in file.tables.iter().map(file::active_name).chain(["sw_shard"]) {
         file.connection.execute_batch(&format!("DROP TABLE \"{INACTIVE_PREFIX}{name}\""))?;
     }
     Ok(())

@@ -7,15 +7,18 @@ use seawall_net::auth::redact;
 use seawall_policy::Rng;
 
 use super::file::SqliteSource;
+use super::progress::MoveReport;
 use super::rollback::{COMPLETED, SqliteTarget};
 use super::source::Source;
 use super::transfer::{Context, Transfer};
-use super::{Move, MoveError, MoveReport, forward, migrations_up_to, reshard, spread};
+use super::{Move, MoveError, reshard};
 use crate::error::OpenError;
-use crate::files::{Migration, ShardLocation};
-use crate::layout::{CLEARED, GENERATION, LAYOUT, RETIRED, ShardId, Storage, Survey};
+use crate::layout::{GENERATION, LAYOUT, ShardId, Storage, Survey, address};
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{self, BulkConnection, PostgresSource, PostgresTarget, SchemaLocation};
-use crate::sql::schema::{FORMAT, Identity, ShardMeta};
+use crate::sql::schema::{
+    CLEARED, FORMAT, Identity, Migration, RETIRED, ShardMeta, migrations_up_to, spread,
+};
 
 pub(super) struct MovingShard<'m> {
     pub(super) job: &'m Move,
@@ -35,7 +38,7 @@ pub(super) struct MovingShard<'m> {
 impl Move {
     /// Lists the data directory's shards, with the state recorded in their SQLite files.
     pub(super) fn shards(&self) -> Result<Vec<MovingShard<'_>>, MoveError> {
-        let server = forward::server(&self.to, self.password_file.as_deref());
+        let server = address::server(&self.to, self.password_file.as_deref());
         // The URL is written to the shards' files and shown in errors.
         let server = server.and_then(|server| match server.has_inline_password() {
             true => Err(crate::UrlError::Password.to_string()),
@@ -66,7 +69,7 @@ impl Move {
                 let (index, spread) = (shard_id.index, spread(meta));
                 let identity = Identity { set, index, shards: layout.created, spread };
                 meta.check(&path(shard_id).display().to_string(), &identity, migrations)?;
-                let moved_to = meta.0.get(forward::URL);
+                let moved_to = meta.0.get(address::URL);
                 if let Some(to) = moved_to.filter(|to| **to != self.to) {
                     let shard = path(shard_id).display().to_string();
                     return Err(MoveError::Elsewhere { shard, to: to.clone() });
@@ -174,7 +177,7 @@ impl MovingShard<'_> {
         let (file, is_locked) = (self.lock_file()?, connection.try_lock_move()?);
         let meta = file.meta()?;
         // Another process may also have moved the shard since it was listed.
-        if !is_locked || meta.0.contains_key(forward::URL) != self.has_moved {
+        if !is_locked || meta.0.contains_key(address::URL) != self.has_moved {
             return Err(MoveError::Another { shard: self.name.clone() });
         }
         meta.check(&self.path.display().to_string(), &self.identity, self.migrations)?;

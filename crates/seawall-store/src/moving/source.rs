@@ -4,10 +4,11 @@
 //! writing processes need not know about the move. The queries for rows and change logs are the same on both
 //! engines.
 
+use super::MoveError;
 use super::table::Table;
-use super::{MoveError, forward};
 use crate::history::KEY as HISTORY;
 use crate::installation::META_KEY as IDENTITY;
+use crate::layout::address;
 use crate::layout::control::upsert_sql;
 use crate::limits;
 use crate::sql::schema::ShardMeta;
@@ -60,7 +61,7 @@ impl SwitchoverState {
     pub(crate) fn to_sql(&self, meta: &str) -> String {
         let SwitchoverState { epoch, seq, trimmed, switch, history, identity, .. } = self;
         let mut sql = format!("UPDATE moved_sw_shard SET epoch = {epoch}, seq = {seq}, trimmed = {trimmed};");
-        sql.push_str(&upsert_sql(meta, forward::SWITCH, &switch.to_string()));
+        sql.push_str(&upsert_sql(meta, address::SWITCH, &switch.to_string()));
         sql.extend(history.iter().map(|history| upsert_sql(meta, HISTORY, history)));
         sql.extend(identity.iter().map(|identity| upsert_sql(meta, IDENTITY, identity)));
         sql
@@ -112,7 +113,7 @@ pub(crate) trait Source {
     fn switchover_state(&self) -> Result<SwitchoverState, MoveError> {
         let [epoch, seq, trimmed] = self.query_ints("SELECT epoch, seq, trimmed FROM sw_shard")?;
         let mut meta = self.meta()?;
-        let (switch, history) = (meta.number(forward::SWITCH).max(0) + 1, meta.0.remove(HISTORY));
+        let (switch, history) = (meta.number(address::SWITCH).max(0) + 1, meta.0.remove(HISTORY));
         let identity = meta.0.remove(IDENTITY);
         Ok(SwitchoverState { epoch, seq, trimmed, switch, history, identity, activation: None })
     }

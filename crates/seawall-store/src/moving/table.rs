@@ -6,8 +6,7 @@ use rusqlite::Connection;
 
 use super::MoveError;
 use crate::error::OpenError;
-use crate::files::Migration;
-use crate::sql::schema::TABLES;
+use crate::sql::schema::{Migration, TABLES};
 use crate::sql::{codec, dialect};
 use crate::value::{Row, Value};
 

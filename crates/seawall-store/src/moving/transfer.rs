@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use seawall_policy::{Clock, Mono};
 
+use super::MoveError;
+use super::progress::{MoveFailpoints, MoveReport, OnProgress, Phase, Progress};
 use super::source::{ChangeBatch, CopyProgress, Source, SwitchoverState};
 use super::table::row_bytes;
 use super::throttle::Throttle;
-use super::{MoveError, MoveFailpoints, MoveReport, OnProgress, Phase, Progress};
+use crate::layout::address::SWITCH;
 use crate::limits;
 use crate::value::{Row, Rows};
 
@@ -460,5 +462,22 @@ impl Context {
             true => Ok(()),
             false => self.ensure_equal(target.apply_changes(changed, None)?),
         }
+    }
+}
+
+/// A move's cutover, which leaves these metadata entries as the forwarding address.
+pub(super) struct Address<'a>(pub(super) &'a [(&'a str, String)]);
+
+impl<S: Source, T: Target> Cutover<S, T> for Address<'_> {
+    fn commit(
+        &mut self,
+        source: &S,
+        target: &mut T,
+        last: LastChanges<'_>,
+    ) -> Result<Option<SwitchoverState>, MoveError> {
+        let state = last.state(source)?;
+        last.apply(target, Some(&state))?;
+        source.deactivate(&[self.0, &[(SWITCH, state.switch.to_string())]].concat())?;
+        Ok(Some(state))
     }
 }

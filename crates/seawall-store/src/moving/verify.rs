@@ -15,13 +15,13 @@ use seawall_policy::placement::hash;
 use super::file::SqliteSource;
 use super::source::Source;
 use super::table::{Table, normalize, row_bytes};
-use super::{MoveError, forward, spread};
+use super::{MoveError, file};
 use crate::error::OpenError;
-use crate::files::{Migration, ShardLocation};
-use crate::layout::{Found, Layout, Placement, Storage, Survey};
+use crate::layout::{Found, Layout, Placement, Storage, Survey, address};
 use crate::limits;
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{BulkConnection, SchemaLocation};
-use crate::sql::schema::ShardMeta;
+use crate::sql::schema::{Migration, ShardMeta, spread};
 use crate::sql::{sqlite, statements};
 use crate::value::{Row, Rows};
 
@@ -63,7 +63,7 @@ pub fn verify(
     let storage = match location.strip_prefix("sqlite://") {
         Some(dir) => Storage::Directory(Path::new(dir)),
         None => {
-            let parsed = forward::server(location, password_file);
+            let parsed = address::server(location, password_file);
             server = [parsed.map_err(|reason| MoveError::Place { to: redact(location), why: reason })?];
             Storage::Databases(&server)
         }
@@ -149,7 +149,7 @@ impl VerifyReport {
         let (placement, index) = (Placement::new(spread(meta), &layout), meta.number("shard"));
         for (number, table) in tables.iter().enumerate() {
             // A moved shard's tables remain under their inactive names.
-            let name = forward::active_name(table).to_owned();
+            let name = file::active_name(table).to_owned();
             let mut sum = TableChecksum { shard: shard.to_owned(), table: name, rows: 0, sum: 0 };
             let hk = table.hk();
             let mut misplaced = 0_u64;

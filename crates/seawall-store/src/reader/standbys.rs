@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use seawall_policy::{Clock, Mono};
 
-use super::{ReadError, ReadKind, ReadRequest};
 use crate::limits;
 use crate::queue::{Queue, TakeResult};
-use crate::shard::Core;
+use crate::read_request::{ReadError, ReadKind, ReadRequest};
+use crate::shard_core::Core;
 use crate::sql::postgres::StandbyConnection;
 use crate::types::{Freshness, Position, ReadResponse, Sql};
 use crate::value::{Rows, Value};

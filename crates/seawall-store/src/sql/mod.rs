@@ -5,6 +5,7 @@ pub(crate) mod codec;
 pub(crate) mod dialect;
 pub(crate) mod fence;
 pub(crate) mod group;
+pub(crate) mod location;
 pub(crate) mod postgres;
 pub(crate) mod schema;
 pub(crate) mod sqlite;

@@ -10,12 +10,8 @@ use std::path::Path;
 use rusqlite::{Connection, params};
 use seawall_policy::placement::spread::Spread;
 
-use super::postgres::SchemaLocation;
-use super::{dialect, statements};
+use super::statements;
 use crate::error::OpenError;
-use crate::files::Migration;
-use crate::layout::RETIRED;
-use crate::moving::forward;
 use crate::value::Row;
 
 /// "SEAW" in ASCII.
@@ -65,6 +61,25 @@ CREATE TABLE sw_log (
 
 CREATE TABLE sw_cursor (name TEXT PRIMARY KEY NOT NULL, seq BIGINT NOT NULL);
 ";
+
+/// Metadata key of a retired shard: [`KEPT`], [`PENDING`] or [`CLEARED`].
+pub(crate) const RETIRED: &str = "retired";
+/// The shard still has its rows.
+pub(crate) const KEPT: &str = "kept";
+/// An upper half that was retired for a rollback, which holds only if the lower half was retired too.
+pub(crate) const PENDING: &str = "pending";
+/// Only the metadata is left.
+pub(crate) const CLEARED: &str = "cleared";
+
+/// One schema migration of a set. Versions increase from 1, and a released migration never changes.
+#[derive(Debug, Clone, Copy)]
+pub struct Migration {
+    /// The schema version after this migration.
+    pub version: u32,
+    /// Statements in the portable subset: BIGINT, DOUBLE PRECISION, TEXT, BYTEA, BOOLEAN; primary keys
+    /// that start with `hk`. Applied in one transaction.
+    pub sql: &'static str,
+}
 
 /// Which shard a file or a schema is.
 pub(crate) struct Identity {
@@ -169,62 +184,6 @@ pub(crate) fn is_retired(connection: &Connection) -> bool {
     statement.and_then(|mut statement| statement.exists([RETIRED])).unwrap_or(false)
 }
 
-/// Creates the internal tables in an empty file, or validates an existing one, then applies missing
-/// migrations. The caller must not hold a transaction; each step is its own, so a crash leaves a complete
-/// version. A moved shard is left unchanged, and its new location and set id are returned.
-pub(crate) fn migrate(
-    connection: &Connection,
-    path: &Path,
-    identity: &Identity,
-    migrations: &[Migration],
-) -> Result<Option<(SchemaLocation, i64)>, PrepareError> {
-    let location = path.display().to_string();
-    let moved = transaction(connection, || {
-        // Another process may have created the tables first.
-        if inspect(connection, path)? == FileKind::Empty {
-            create(connection, identity)?;
-        }
-        let meta = read_meta(connection)?;
-        meta.check(&location, identity, migrations)?;
-        Ok(forward::from_meta(&meta)?.map(|location| (location, meta.number("id"))))
-    })?;
-    if moved.is_some() {
-        return Ok(moved);
-    }
-    for migration in migrations {
-        transaction(connection, || {
-            let meta = read_meta(connection)?;
-            if meta.number("schema") < i64::from(migration.version) {
-                // It may have been retired since the last step.
-                meta.check(&location, identity, migrations)?;
-                connection
-                    .execute_batch(&dialect::sqlite(migration.sql))
-                    .and_then(|()| set_meta(connection, "schema", &migration.version.to_string()))
-                    .map_err(|source| {
-                        // A full disk is not the migration's fault.
-                        if super::sqlite::is_read_only(&source) {
-                            return PrepareError::Engine(source);
-                        }
-                        let (location, version) = (location.clone(), migration.version);
-                        OpenError::Migration { place: location, version, source: source.into() }.into()
-                    })?;
-            }
-            Ok(())
-        })?;
-    }
-    Ok(None)
-}
-
-fn create(connection: &Connection, identity: &Identity) -> Result<(), PrepareError> {
-    connection.execute_batch(&dialect::sqlite(TABLES))?;
-    for (name, value) in identity.initial_meta() {
-        set_meta(connection, name, &value)?;
-    }
-    connection.pragma_update(None, "application_id", APPLICATION_ID)?;
-    connection.pragma_update(None, "user_version", FORMAT_UNSPLIT)?;
-    Ok(())
-}
-
 /// Rejects a version written by a newer build.
 pub(crate) fn check_version(
     location: &str,
@@ -270,4 +229,16 @@ pub(crate) fn transaction<T>(
 pub(crate) enum PrepareError {
     Engine(#[from] rusqlite::Error),
     Fatal(#[from] OpenError),
+}
+
+/// The migrations up to version `schema`.
+pub(crate) fn migrations_up_to(migrations: &'static [Migration], schema: i64) -> &'static [Migration] {
+    &migrations[..migrations.partition_point(|m| i64::from(m.version) <= schema)]
+}
+
+/// The key distribution recorded in a shard's metadata.
+pub(crate) fn spread(meta: &ShardMeta) -> Spread {
+    let is_recorded = |spread: &Spread| meta.0.get("spread").is_some_and(|found| found == spread.as_str());
+    // Older shards do not record it.
+    [Spread::Ranges, Spread::RingCrc32].into_iter().find(is_recorded).unwrap_or_default()
 }

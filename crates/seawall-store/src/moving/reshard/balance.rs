@@ -3,7 +3,7 @@
 use super::Change;
 use super::state::SetState;
 use crate::layout::ShardId;
-use crate::shard_map::spread_by_share;
+use crate::shard_map::servers::spread_by_share;
 
 /// A shard and its database, as indexes.
 #[derive(Debug, Clone, Copy)]

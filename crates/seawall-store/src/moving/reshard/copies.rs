@@ -9,14 +9,15 @@ use std::path::Path;
 use super::state::{COMMAND, REPLACES, SetState};
 use super::{ShardState, engine};
 use crate::error::OpenError;
-use crate::files::{ShardLocation, sync_dir};
+use crate::files::sync_dir;
 use crate::layout::control::Control;
-use crate::layout::{CLEARED, Found, GENERATION, RETIRED, ShardId};
+use crate::layout::{Found, GENERATION, STALE, ShardId};
+use crate::moving::MoveError;
 use crate::moving::file::{self, MOVING_TO, SqliteSource};
 use crate::moving::rollback::SqliteTarget;
-use crate::moving::{MoveError, STALE, migrations_up_to};
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::SchemaLocation;
-use crate::sql::schema::{PrepareError, ShardMeta};
+use crate::sql::schema::{CLEARED, PrepareError, RETIRED, ShardMeta, migrations_up_to};
 
 impl SetState<'_> {
     /// Creates an empty, inactive shard to copy `source` into.

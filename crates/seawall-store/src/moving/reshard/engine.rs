@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use super::Reshard;
-use crate::files::ShardLocation;
 use crate::moving::MoveError;
 use crate::moving::file::SqliteSource;
 use crate::moving::rollback::SqliteTarget;
 use crate::moving::source::Source;
 use crate::moving::table::Table;
 use crate::moving::transfer::Target;
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{BulkConnection, PostgresSource, PostgresTarget, SchemaLocation};
 
 /// What a file records as the destination of its captured changes. A move records a URL.

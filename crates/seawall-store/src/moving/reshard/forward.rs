@@ -6,8 +6,9 @@ use super::engine::Engine;
 use super::fan_out::{FanOut, Part};
 use super::state::SetState;
 use crate::layout::Entry;
+use crate::moving::MoveError;
+use crate::moving::progress::{MoveReport, OnProgress};
 use crate::moving::transfer::{Cutover, Transfer};
-use crate::moving::{MoveError, MoveReport, OnProgress};
 
 pub(super) fn run<E: Engine>(
     state: &mut SetState<'_>,

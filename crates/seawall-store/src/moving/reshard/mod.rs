@@ -28,14 +28,15 @@ use seawall_policy::Clock;
 
 use self::state::SetState;
 pub(super) use self::state::unfinished_command;
+use super::MoveError;
 use super::file::SqliteSource;
-use super::{MoveError, MoveFailpoints, MoveReport, OnProgress, Progress};
+use super::progress::{MoveFailpoints, MoveReport, OnProgress, Progress};
 use crate::error::OpenError;
-use crate::files::Migration;
 use crate::installation::Installation;
 use crate::layout::{ShardId, Storage, Survey};
 use crate::limits;
 use crate::sql::postgres::{PostgresSource, Server};
+use crate::sql::schema::Migration;
 
 /// A change to the shards of some shard sets. All methods block, and must not be called from async code.
 pub struct Reshard {

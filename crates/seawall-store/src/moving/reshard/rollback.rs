@@ -6,11 +6,12 @@ use super::cutover::{Merge, Replace};
 use super::engine::{self, Engine};
 use super::fan_out::FanOut;
 use super::state::SetState;
-use crate::layout::{Entry, Found, PREVIOUS, ShardId};
+use crate::layout::{Entry, Found, PREVIOUS, STALE, ShardId};
 use crate::limits;
+use crate::moving::MoveError;
+use crate::moving::progress::{MoveReport, OnProgress, Progress};
 use crate::moving::table::Table;
 use crate::moving::transfer::Transfer;
-use crate::moving::{MoveError, MoveReport, OnProgress, Progress, STALE};
 
 /// The tables that are transferred back from `successors` shards. For two halves these are the tables in hash
 /// order, which come first; [`Merge`] handles the rest.

@@ -7,8 +7,9 @@ use super::state::SetState;
 use super::{Change, engine};
 use crate::layout::{Found, ShardId};
 use crate::limits;
+use crate::moving::MoveError;
 use crate::moving::table::Table;
-use crate::moving::{MoveError, spread};
+use crate::sql::schema::spread;
 
 impl SetState<'_> {
     /// The split that is left to do, or `None` if an earlier attempt has cut over.

@@ -9,14 +9,15 @@ use seawall_policy::placement::spread::Spread;
 use super::engine::{self, DESTINATION};
 use super::{Change, Plan, Reshard, ShardInfo, ShardState, Step};
 use crate::error::OpenError;
-use crate::files::{Migration, ShardLocation};
-use crate::layout::{CLEARED, Entry, Found, KEPT, Layout, ShardId, Survey};
+use crate::layout::{Entry, Found, Layout, ShardId, Survey, address};
+use crate::moving::MoveError;
 use crate::moving::file::{self, MOVING_TO};
+use crate::moving::progress::MoveReport;
 use crate::moving::table::Table;
 use crate::moving::transfer::Context;
-use crate::moving::{MoveError, MoveReport, forward, migrations_up_to, spread};
+use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{BulkConnection, SchemaLocation};
-use crate::sql::schema::Identity;
+use crate::sql::schema::{CLEARED, Identity, KEPT, Migration, migrations_up_to, spread};
 
 /// Metadata key of a copy: the schema name of the shard that it was made from.
 pub(super) const REPLACES: &str = "replaces";
@@ -167,7 +168,7 @@ impl<'j> SetState<'j> {
             self.retired().into_iter().flat_map(|old| self.successors(old)).collect();
         involved.extend(self.active().filter(|shard| !self.copies_of(shard).is_empty()));
         for shard in self.active() {
-            if let Some(to) = shard.meta.0.get(forward::URL) {
+            if let Some(to) = shard.meta.0.get(address::URL) {
                 return Err(MoveError::Unsupported(format!(
                     "{} has moved to {to}; complete that move, and use the new location's configuration",
                     shard.location
@@ -218,7 +219,7 @@ impl<'j> SetState<'j> {
                 engine::usage(self.job, &shard.location, &tables)?
             };
             let entry = self.layout.get(shard.id).filter(|_| spread(&shard.meta) == Spread::Ranges);
-            let location = match shard.meta.0.get(forward::URL) {
+            let location = match shard.meta.0.get(address::URL) {
                 Some(to) => format!("{}, moved to {to}", shard.location),
                 None => shard.location.to_string(),
             };

@@ -12,11 +12,12 @@ use tokio_postgres::binary_copy::BinaryCopyInWriter;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
 
+use super::location::{SchemaLocation, direct_use_lock};
 use super::schema::connect;
 use super::server::{ServerError, ServerErrorKind};
 use super::session::{Session, TimedOut};
 use super::transaction::BEGIN_READ;
-use super::{SchemaLocation, direct_use_lock, values};
+use super::values;
 use crate::limits;
 use crate::moving::source::Page;
 use crate::value::{Row, Rows, Value};

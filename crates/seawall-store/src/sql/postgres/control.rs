@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use seawall_policy::Clock;
 
+use super::location::SchemaLocation;
 use super::schema::{SchemaSession, connect, lock_timeout_sql, transaction_until};
 use super::session::{Session, call};
-use super::{RemotePools, SchemaLocation, Server};
+use super::{RemotePools, Server};
 use crate::error::OpenError;
 use crate::layout::ShardId;
 use crate::layout::control::Control;
@@ -16,9 +17,6 @@ use crate::limits;
 use crate::sql::dialect;
 use crate::sql::schema::{PrepareError, ShardMeta};
 use crate::types::Sql;
-
-/// Tells the monitors of all processes to poll now.
-pub(crate) const NOTIFY: &str = "NOTIFY seawall_changes;";
 
 /// Locks `sw_shard` against writers and cutovers, if the shard is active.
 pub(super) const LOCK_IF_ACTIVE: &str = "DO $$ BEGIN

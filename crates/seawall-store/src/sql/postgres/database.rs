@@ -9,9 +9,9 @@ use std::{io, thread};
 use seawall_policy::{Clock, Mono};
 use tokio::sync::watch;
 
-use super::SchemaLocation;
 use super::budget::Access;
 use super::history::{Contacts, saved};
+use super::location::SchemaLocation;
 use super::monitor::{Monitor, Watch};
 use super::pool::{CheckoutError, Lease, Pool};
 use super::server::{Lag, LagBound, Server};
@@ -19,7 +19,7 @@ use super::standby::StandbyConnection;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::reader::{StandbyReader, Standbys};
-use crate::shard::Core;
+use crate::shard_core::Core;
 
 /// How often, 20 ms apart, the first open looks for a lag within the bound before it goes on with writes held.
 const LAG_CHECKS_MAX: usize = 100;

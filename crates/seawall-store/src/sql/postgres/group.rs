@@ -13,15 +13,16 @@
 
 use seawall_policy::{Mono, Wall};
 
+use super::failure::Failure;
 use super::session::{Call, PipelineOutput, Session, StatementResult, call, call_no_args};
 use super::transaction::{Abort, BEGIN, ROLLBACK, Uncommitted, first_int};
-use super::{Failure, history, values};
-use crate::shard::Core;
+use super::{history, values};
+use crate::job::Job;
+use crate::shard_core::Core;
 use crate::sql::group::{event_body, replay};
 use crate::sql::{ResultBudget, codec, statements};
 use crate::types::{Batch, Epoch, Expect, Position, RejectReason, Sql, WriteOutcome};
 use crate::value::{Rows, Value};
-use crate::writer::Job;
 
 const SAVEPOINT: Sql = Sql { name: "savepoint", text: "SAVEPOINT part" };
 const ROLLBACK_TO_SAVEPOINT: Sql =

@@ -29,13 +29,14 @@ use seawall_policy::Mono;
 use tokio::sync::Notify;
 
 use super::driver::TimedOut;
+use super::failure::{Failure, is_lock_timeout};
 use super::fast_poll::FastPoll;
 use super::history::{self, Source, Stamp};
 use super::pool::Pool;
+use super::replica;
 use super::session::Session;
 use super::transaction::Abort;
-use super::{Failure, is_lock_timeout, replica};
-use crate::shard::Core;
+use crate::shard_core::Core;
 use crate::types::Position;
 use crate::value::{Row, Rows, Value};
 use crate::{headers, limits};
@@ -443,7 +444,8 @@ fn isolate(shards: &[&Watched], failure: &Failure) {
     for shard in shards {
         let names_it =
             |error: &tokio_postgres::Error| chain(error).contains(&format!("{}.sw_shard", shard.schema));
-        if matches!(failure, Failure::Engine(error) if super::is_inactive(error) && names_it(error)) {
+        if matches!(failure, Failure::Engine(error) if super::failure::is_inactive(error) && names_it(error))
+        {
             shard.core.record_inactive_schema();
         }
         shard.is_isolated.store(true, Ordering::Relaxed);

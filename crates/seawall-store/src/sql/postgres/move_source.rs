@@ -14,7 +14,7 @@ use tokio_postgres::types::Type;
 
 use super::bulk::BulkConnection;
 use super::control::LOCK_IF_ACTIVE;
-use super::schema::schema_lock_sql;
+use super::schema::{CAPTURE_STATE, DROP_CAPTURE, schema_lock_sql};
 use crate::limits;
 use crate::moving::MoveError;
 use crate::moving::source::{ChangeBatch, Page, Source, change_log_name};
@@ -22,26 +22,8 @@ use crate::moving::table::Table;
 use crate::sql::statements;
 use crate::value::Value;
 
-/// The table with the last applied change log entry of each table. Exists while changes are captured.
-pub(super) const CAPTURE_STATE: &str = "sw_touched";
-
 /// Disables change capture for this connection.
 pub(super) const SKIP_CAPTURE: &str = "SET seawall.moving = on";
-
-/// Drops everything that [`capture_sql`] created, inside a transaction. First takes the locks that conflict
-/// with autovacuum, which takes a second to cancel; they do not block clients. Then locks `sw_shard`, which
-/// every client accesses first, so no client holds a lock on the other tables.
-pub(super) const DROP_CAPTURE: &str = "DO $$ DECLARE t text; BEGIN
-    IF to_regclass('sw_touched') IS NULL THEN RETURN; END IF;
-    FOR t IN SELECT name FROM sw_touched LOOP
-        EXECUTE format('LOCK TABLE %I, %I IN SHARE UPDATE EXCLUSIVE MODE', t, 'sw_touched_' || t);
-    END LOOP;
-    IF to_regclass('sw_shard') IS NOT NULL THEN LOCK TABLE sw_shard; END IF;
-    FOR t IN SELECT name FROM sw_touched LOOP
-        EXECUTE format('DROP FUNCTION %I CASCADE; DROP TABLE %I', 'sw_touch_' || t, 'sw_touched_' || t);
-    END LOOP;
-    DROP TABLE sw_touched;
-END $$";
 
 pub(crate) struct PostgresSource {
     connection: RefCell<BulkConnection>,

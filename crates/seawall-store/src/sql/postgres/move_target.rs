@@ -9,27 +9,26 @@ use std::sync::Arc;
 use seawall_policy::{Clock, Mono};
 use tokio_postgres::types::Type;
 
-use super::SchemaLocation;
 use super::bulk::BulkConnection;
+use super::location::SchemaLocation;
 use super::move_source::{SKIP_CAPTURE, capture_sql};
 use super::schema::{
-    SchemaSession, connect, lock_timeout_sql, open_shard, schema_lock_sql, transaction, transaction_until,
+    ARRIVING, SchemaSession, connect, lock_timeout_sql, open_shard, schema_lock_sql, transaction,
+    transaction_until,
 };
 use super::server::ServerError;
 use crate::error::OpenError;
-use crate::files::Migration;
+use crate::layout::address;
 use crate::limits;
+use crate::moving::MoveError;
 use crate::moving::source::{ChangeBatch, SwitchoverState};
 use crate::moving::table::Table;
 use crate::moving::transfer::Target;
-use crate::moving::{MoveError, forward};
 use crate::shard_map::ShardMap;
-use crate::sql::schema::Identity;
+use crate::sql::schema::{Identity, Migration};
 use crate::types::Sql;
 use crate::value::{Row, Rows, Value};
 
-/// The name of the metadata table (`sw_meta`) until the copy is complete.
-pub(super) const ARRIVING: &str = "sw_arriving";
 const READ_ARRIVING_META: Sql =
     Sql { name: "read a copy's metadata", text: "SELECT name, value FROM sw_arriving" };
 
@@ -271,7 +270,7 @@ fn is_active(shard: &mut SchemaSession<'_>, id: i64) -> Result<bool, OpenError> 
         return Ok(false);
     }
     let meta = shard.meta()?;
-    Ok(meta.number("id") == id && !meta.0.contains_key(forward::URL))
+    Ok(meta.number("id") == id && !meta.0.contains_key(address::URL))
 }
 
 /// Never creates a missing shard.
@@ -288,15 +287,15 @@ fn activate(shard: &mut SchemaSession<'_>, id: i64, switch: i64) -> Result<Optio
         return Err(OpenError::OtherSet { place: location.to_string(), database });
     }
     if has(ARRIVING) {
-        if meta.number(forward::SWITCH) != switch {
+        if meta.number(address::SWITCH) != switch {
             return Err(OpenError::Arriving { place: location.to_string() });
         }
         return shard.execute(ACTIVATE).map(|()| None);
     }
-    match meta.0.get(forward::URL) {
+    match meta.0.get(address::URL) {
         // Rewrite the forwarding address, so that the commit waits for the standby. A standby promoted
         // without that address would be a second active copy.
-        Some(to) => shard.set_meta(forward::URL, to).map(|()| Some(meta.number(forward::SWITCH))),
+        Some(to) => shard.set_meta(address::URL, to).map(|()| Some(meta.number(address::SWITCH))),
         None if has("sw_shard") => Ok(None),
         None => Err(missing()),
     }

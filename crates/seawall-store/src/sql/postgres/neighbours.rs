@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use seawall_policy::Clock;
 
+use super::Server;
 use super::control::to_open_error;
+use super::location::SchemaLocation;
 use super::schema::{SchemaSession, connect, schema_lock_sql, transaction_until};
 use super::session::call_no_args;
-use super::{SchemaLocation, Server};
 use crate::error::OpenError;
 use crate::layout::control::Control;
 use crate::limits;

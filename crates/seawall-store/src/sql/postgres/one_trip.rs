@@ -8,14 +8,14 @@
 
 use seawall_policy::Mono;
 
+use super::failure::{Failure, has_aborted, is_lock_timeout};
 use super::history::{GUARD, Stamp, WRITE_STAMP, guard_args};
 use super::session::{Call, PipelineOutput, Session, call, call_no_args};
 use super::transaction::{BEGIN, COMMIT, first_int};
-use super::{Failure, has_aborted, is_lock_timeout};
-use crate::shard::Core;
+use crate::job::{Job, Work, WriteKind};
+use crate::shard_core::Core;
 use crate::sql::statements;
 use crate::types::{Expect, Position, WriteOutcome};
-use crate::writer::{Job, Work, WriteKind};
 
 /// The statements before those of the batches.
 const PREAMBLE: usize = 4;

@@ -2,21 +2,23 @@
 
 use std::sync::Arc;
 
+use seawall_net::host::chain;
 use seawall_policy::Mono;
 use tokio_postgres::error::SqlState;
 
 use super::budget::Access;
 use super::database::Database;
+use super::failure::{Failure, is_inactive, with_advice};
 use super::history::{self, READ_STAMP, Stamp};
+use super::location::SchemaLocation;
 use super::pool::{CheckoutError, Lease};
+use super::replica;
 use super::session::{Call, Session, StatementResult, call, call_no_args};
 use super::transaction::{Abort, BEGIN_READ, END_READ};
-use super::{Failure, SchemaLocation, chain, is_inactive, replica, with_advice};
-use crate::changes::ChangesError;
 use crate::limits;
 use crate::moving::forward;
-use crate::reader::ReadError;
-use crate::shard::Core;
+use crate::read_request::{ChangesError, ReadError};
+use crate::shard_core::Core;
 use crate::sql::statements;
 use crate::types::{Event, Position, ReadResponse, Sql};
 use crate::value::{Mismatch, Row, Rows, Value};

@@ -22,13 +22,14 @@ use std::time::Duration;
 
 use seawall_policy::{Clock, Mono};
 
+use super::Server;
+use super::location::SchemaLocation;
 use super::schema::{SchemaSession, connect};
 use super::session::call_no_args;
-use super::{SchemaLocation, Server};
 use crate::error::OpenError;
 use crate::layout::ShardId;
 use crate::outdated::Outdated;
-use crate::shard::Core;
+use crate::shard_core::Core;
 use crate::types::{Position, Sql};
 use crate::value::Row;
 use crate::{history, limits};

@@ -9,18 +9,17 @@ use std::sync::Arc;
 
 use seawall_policy::{Clock, Mono, placement::hash::hk};
 
-use super::move_source::{CAPTURE_STATE, DROP_CAPTURE};
-use super::move_target::ARRIVING;
+use super::RemotePools;
+use super::failure::{Failure, is_inactive};
+use super::location::SchemaLocation;
 use super::server::{Server, ServerError, ServerErrorKind};
 use super::session::{Call, Session, TimedOut, call, call_no_args};
 use super::transaction::{BEGIN_READ, END_READ, first_int};
-use super::{Failure, RemotePools, SchemaLocation, is_inactive};
 use crate::error::OpenError;
-use crate::files::Migration;
+use crate::layout::address;
 use crate::limits;
-use crate::moving::forward;
 use crate::shard_map::ShardMap;
-use crate::sql::schema::{FORMAT, FORMAT_UNSPLIT, Identity, ShardMeta, TABLES, check_version};
+use crate::sql::schema::{FORMAT, FORMAT_UNSPLIT, Identity, Migration, ShardMeta, TABLES, check_version};
 use crate::sql::{dialect, statements};
 use crate::types::{Epoch, Sql};
 use crate::value::{Row, Rows};
@@ -49,6 +48,26 @@ const NARROW_ENCODING: Sql = Sql {
 
 /// Metadata key: whether all shards of the set were to be created in this database.
 const COLOCATED: &str = "together";
+
+/// The table with the last applied change log entry of each table. Exists while changes are captured.
+pub(super) const CAPTURE_STATE: &str = "sw_touched";
+/// Drops everything that `capture_sql` created, inside a transaction. First takes the locks that conflict
+/// with autovacuum, which takes a second to cancel; they do not block clients. Then locks `sw_shard`, which
+/// every client accesses first, so no client holds a lock on the other tables.
+pub(super) const DROP_CAPTURE: &str = "DO $$ DECLARE t text; BEGIN
+    IF to_regclass('sw_touched') IS NULL THEN RETURN; END IF;
+    FOR t IN SELECT name FROM sw_touched LOOP
+        EXECUTE format('LOCK TABLE %I, %I IN SHARE UPDATE EXCLUSIVE MODE', t, 'sw_touched_' || t);
+    END LOOP;
+    IF to_regclass('sw_shard') IS NOT NULL THEN LOCK TABLE sw_shard; END IF;
+    FOR t IN SELECT name FROM sw_touched LOOP
+        EXECUTE format('DROP FUNCTION %I CASCADE; DROP TABLE %I', 'sw_touch_' || t, 'sw_touched_' || t);
+    END LOOP;
+    DROP TABLE sw_touched;
+END $$";
+
+/// The name of the metadata table (`sw_meta`) until the copy is complete.
+pub(super) const ARRIVING: &str = "sw_arriving";
 
 /// Lists the shards of a set that a database holds.
 pub(crate) fn shards(server: &Server, clock: &Arc<dyn Clock>, set: &str) -> Result<Vec<u32>, OpenError> {
@@ -250,7 +269,7 @@ impl<'a> SchemaSession<'a> {
         let has = |name: &str| found.iter().flatten().any(|table| table == name);
         if has("sw_meta") {
             let (location, mut meta) = (self.location.to_string(), self.meta()?);
-            if let Some(to) = meta.0.remove(forward::URL) {
+            if let Some(to) = meta.0.remove(address::URL) {
                 return Err(OpenError::MovedBack { place: location, to });
             }
             if has(CAPTURE_STATE) {

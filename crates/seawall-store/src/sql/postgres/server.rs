@@ -33,7 +33,7 @@ use tokio_postgres::config::TargetSessionAttrs;
 pub(super) use error::ServerErrorKind;
 pub use error::{ServerError, UrlError};
 pub(crate) use lag::Lag;
-pub use lag::LagBound;
+pub use lag::{AppliedHold, LagBound};
 use primary::Opened;
 pub(super) use primary::Primary;
 pub use regions::RegionError;

@@ -23,10 +23,12 @@ use tokio_postgres::{Client, RowStream, Statement};
 
 use super::driver::Driver;
 pub(super) use super::driver::TimedOut;
+use super::failure::{Failure, has_aborted, is_server_lost};
+use super::location::direct_use_lock;
 use super::server::{Server, ServerError};
 use super::trace::{self, Trace};
 use super::transaction::{Abort, COMMIT};
-use super::{Failure, direct_use_lock, has_aborted, is_server_lost, values};
+use super::values;
 use crate::limits;
 use crate::sql::{ResultBudget, invalid, with_statement_name};
 use crate::types::Sql;

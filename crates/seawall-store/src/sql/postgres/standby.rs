@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use seawall_policy::Mono;
 
+use super::Server;
+use super::failure::with_advice;
 use super::history::STANDBY_STAMP;
 use super::pool::Pool;
 use super::read::{SnapshotError, changes_queries, events, in_snapshot, position, response, run_snapshot};
 use super::session::{Call, Session, StatementResult, call, call_no_args};
 use super::transaction::first_int;
-use super::{Server, with_advice};
 use crate::limits;
-use crate::reader::ReadError;
-use crate::shard::Core;
+use crate::read_request::ReadError;
+use crate::shard_core::Core;
 use crate::types::{Event, Position, ReadResponse, Sql};
 use crate::value::{Rows, Value};
 

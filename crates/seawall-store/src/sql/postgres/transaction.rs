@@ -2,8 +2,8 @@
 
 use tokio_postgres::error::SqlState;
 
+use super::failure::{Failure, is_inactive, is_lock_timeout, with_advice};
 use super::session::{Call, TimedOut};
-use super::{Failure, is_inactive, is_lock_timeout, with_advice};
 use crate::types::{Position, Sql, WriteOutcome};
 use crate::value::Rows;
 

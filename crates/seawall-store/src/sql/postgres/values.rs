@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type};
 
-use super::Failure;
+use super::failure::Failure;
 use crate::value::{Row, Value};
 
 type BoxError = Box<dyn std::error::Error + Sync + Send>;

@@ -10,23 +10,26 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_net::host::chain;
 use seawall_policy::{Mono, Rng};
 
 use super::budget::Access;
 use super::database::Database;
+use super::location::SchemaLocation;
 use super::maintenance::Schedule;
 use super::one_trip::{self, Attempt};
 use super::pool::{CheckoutError, Lease};
 use super::session::{Call, CommitOutcome, Session};
 use super::transaction::{Abort, Uncommitted};
-use super::{SchemaLocation, chain, group, history, maintenance};
-use crate::files::ShardLocation;
+use super::{group, history, maintenance};
 use crate::housekeeping::Cutoffs;
+use crate::job::{Job, Work};
 use crate::limits;
 use crate::moving::forward;
-use crate::shard::Core;
+use crate::shard_core::Core;
+use crate::sql::location::ShardLocation;
 use crate::types::{Epoch, Position, RejectReason, WriteOutcome};
-use crate::writer::{FAILPOINT_PAUSE, Job, Redirect, Work};
+use crate::writer::{FAILPOINT_PAUSE, Redirect};
 
 const NO_RESPONSE: &str = "the server does not respond";
 

@@ -1,6 +1,8 @@
 //! The SQLite engine: connections, statement execution and error classification.
 
 mod checkpoint;
+pub(crate) mod locked;
+pub(crate) mod migration;
 mod read;
 mod wal;
 mod write;

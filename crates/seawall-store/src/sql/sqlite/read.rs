@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rusqlite::{Connection, ErrorCode};
 use seawall_policy::{Mono, Rng};
 
+use super::locked::lock_backoff;
 use super::{Failure, configure_reader, connect, is_busy, query, with_advice};
-use crate::changes::{self, ChangesError};
+use crate::changes;
+use crate::layout::address;
 use crate::limits;
-use crate::moving::forward;
-use crate::reader::ReadError;
-use crate::shard::Core;
+use crate::read_request::{ChangesError, ReadError};
+use crate::shard_core::Core;
 use crate::sql::{ResultBudget, postgres, schema};
 use crate::types::{Event, Position, ReadResponse, Sql};
 use crate::value::{Rows, Value};
-use crate::writer::lock_backoff;
 
 /// A read connection to a file.
 pub(crate) struct ReadConnection {
@@ -71,7 +71,7 @@ impl ReadConnection {
     pub(crate) fn follow_move(&self) -> Option<postgres::ReadConnection> {
         // The previous deadline must not interrupt this query.
         self.stop_at.store(u64::MAX, Ordering::Relaxed);
-        match forward::moved_to(&self.connection) {
+        match address::moved_to(&self.connection) {
             Ok(Some(_)) if self.core.is_read_only => {
                 self.core.record_retired();
                 None

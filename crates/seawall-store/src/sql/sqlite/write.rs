@@ -7,16 +7,18 @@ use rusqlite::Connection;
 use seawall_policy::Rng;
 
 use super::checkpoint::{AUTOMATIC_FRAMES, Checkpointer};
+use super::locked::lock_backoff;
 use super::{configure, connect, is_busy, is_read_only, with_advice};
 use crate::archive::descriptors::{self, FileId};
-use crate::files::ShardLocation;
 use crate::housekeeping::{self, Cutoffs};
-use crate::moving::forward;
-use crate::shard::Core;
+use crate::job::Job;
+use crate::layout::address;
+use crate::shard_core::Core;
+use crate::sql::location::ShardLocation;
 use crate::sql::schema::{PrepareError, is_retired};
 use crate::sql::{fence, group};
 use crate::types::{Epoch, Position, RejectReason, WriteOutcome};
-use crate::writer::{FAILPOINT_PAUSE, Job, PendingReply, Redirect, lock_backoff};
+use crate::writer::{FAILPOINT_PAUSE, PendingReply, Redirect};
 
 /// The write connection of a file.
 pub(crate) struct WriteConnection {
@@ -112,7 +114,7 @@ impl WriteConnection {
             Err(error) if is_busy(&error) => 0,
             Err(error) => {
                 // A moved shard has nothing to delete here, and the next write follows it.
-                if !matches!(forward::moved_to(connection), Ok(Some(_))) && !is_retired(connection) {
+                if !matches!(address::moved_to(connection), Ok(Some(_))) && !is_retired(connection) {
                     tracing::warn!(shard = self.core.name, %error, "cannot delete expired rows");
                 }
                 self.connection = None;
@@ -136,7 +138,7 @@ impl WriteConnection {
             };
             match result {
                 Ok(()) => match &self.connection {
-                    Some(connection) if !connection.is_autocommit() => match forward::moved_to(connection) {
+                    Some(connection) if !connection.is_autocommit() => match address::moved_to(connection) {
                         Ok(None) if is_retired(connection) => return Ok(self.reject_retired(group)),
                         Ok(None) if self.is_deleted() => return Ok(self.reject_deleted(group)),
                         Ok(None) => return Ok(group),
@@ -153,7 +155,7 @@ impl WriteConnection {
                 },
                 Err(error) if is_busy(&error) => {
                     // A move may hold the lock for long on a file whose shard has already left.
-                    if let Some(Ok(Some(to))) = self.connection.as_ref().map(forward::moved_to) {
+                    if let Some(Ok(Some(to))) = self.connection.as_ref().map(address::moved_to) {
                         return Err(Redirect { to: Box::new(ShardLocation::Schema(to)), jobs: group });
                     }
                     if self.connection.as_ref().is_some_and(is_retired) {

@@ -5,8 +5,7 @@ use seawall_policy::Mono;
 
 use super::identity::{Contact, Contacts, Identity};
 use super::record::{COMMITS, FORKS, LINEAGE, Lineage, Mark, PROCESS, Record, SCHEMA};
-use super::saved::Saved;
-use super::verdict::{Candidate, Seen, Verdict, decide, decide_after_restart};
+use super::verdict::{Candidate, Saved, Seen, Verdict, decide, decide_after_restart};
 use super::witness::{ADMISSION_STAMP, Admitted, Stamp};
 use crate::sql::postgres::session::{Call, CommitOutcome, Session, call, call_no_args};
 use crate::sql::postgres::transaction::{Abort, BEGIN, ROLLBACK};
@@ -123,7 +122,7 @@ fn transact(
     let results = session.run_all(&calls, deadline)?;
     let [_, _, meta, stamp, names, target] = &results[..] else { unreachable!("one result per statement") };
     let (Some(stamp), Some(names)) = (stamp.rows.first().and_then(Stamp::parse), names.rows.first()) else {
-        return Err(super::missing_row());
+        return Err(super::record::missing_row());
     };
     // A pooler has changed servers since the first query.
     if stamp.source.started != primary.started {

@@ -25,22 +25,23 @@ use std::thread;
 
 use seawall_policy::{Clock, Mono};
 
+use super::Databases;
+use super::location::SchemaLocation;
 use super::schema::{SchemaSession, connect};
 use super::server::{Server, ServerError, ServerErrorKind};
 use super::session::{Session, call, call_no_args};
 use super::transaction::{Abort, ROLLBACK};
-use super::{Databases, SchemaLocation};
 use crate::error::OpenError;
 use crate::limits;
-use crate::shard::Core;
+use crate::shard_core::Core;
 use crate::types::Sql;
 use crate::value::{Rows, Value};
 pub(crate) use admission::FORGET_PROCESSES;
 use admission::{Admission, Applicant};
 pub(super) use identity::Contacts;
 use identity::{NOW, started_sql};
-use record::PROCESS;
 pub(crate) use record::registrations;
+use record::{PROCESS, missing_row};
 pub(crate) use witness::Witness;
 pub(super) use witness::{READ_STAMP, STANDBY_STAMP, Source, Stamp, WRITE_STAMP, poll_stamp_sql};
 
@@ -158,10 +159,6 @@ pub(super) const GUARD: Sql = Sql {
 pub(super) fn guard_args(core: &Core, epoch: i64) -> Option<Vec<Value>> {
     let (Source { started, table }, _) = core.witness.registration()?;
     Some(vec![epoch.into(), table.into(), started.into(), core.history.to_string().into()])
-}
-
-fn missing_row() -> Abort {
-    Abort::Failed("the sw_shard row is missing".to_owned())
 }
 
 /// Waits until the session's server, which gave a result from `source`, is admitted for a running shard. The session

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::history;
+use crate::sql::postgres::transaction::Abort;
 use crate::sql::schema::ShardMeta;
 
 /// Metadata key: the [`Lineage`] that the shard's history was last confirmed on.
@@ -149,4 +150,8 @@ pub(crate) fn registrations(meta: &ShardMeta) -> impl Iterator<Item = Registrati
 
 fn number(text: &str, index: usize) -> Option<i64> {
     text.split(' ').nth(index)?.parse().ok()
+}
+
+pub(super) fn missing_row() -> Abort {
+    Abort::Failed("the sw_shard row is missing".to_owned())
 }

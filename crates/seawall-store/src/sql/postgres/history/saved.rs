@@ -12,9 +12,8 @@ use std::thread;
 use std::time::Duration;
 
 use seawall_net::file::{self, Durability};
-use serde::{Deserialize, Serialize};
 
-use super::verdict::Seen;
+use super::verdict::{Saved, Seen};
 use super::witness::Witness;
 use crate::sql::postgres::monitor::Monitor;
 
@@ -23,13 +22,6 @@ pub(in crate::sql::postgres) const DIRECTORY: &str = "witness";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// New commits alone are saved at every tenth check, because each file costs two syncs.
 const CHECKS_PER_MARK: u64 = 10;
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct Saved {
-    /// The name under which the process was registered.
-    pub(super) process: i64,
-    pub(super) seen: Seen,
-}
 
 /// `None` if the file is missing or damaged, which at worst starts a new history.
 pub(super) fn load(dir: &Path, schema: &str) -> Option<Saved> {

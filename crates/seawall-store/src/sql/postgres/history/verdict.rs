@@ -3,7 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::record::{Lineage, Mark, Record};
-use super::saved::Saved;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Saved {
+    /// The name under which the process was registered.
+    pub(super) process: i64,
+    pub(super) seen: Seen,
+}
 
 /// What a process has seen of a shard, on the server that it used last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

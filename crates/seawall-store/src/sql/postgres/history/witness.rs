@@ -8,8 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::identity::started_sql;
 use super::record::{Lineage, Mark};
-use super::saved::Saved;
-use super::verdict::Seen;
+use super::verdict::{Saved, Seen};
 use crate::history;
 use crate::types::{Position, Sql};
 use crate::value::Row;

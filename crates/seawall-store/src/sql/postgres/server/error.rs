@@ -1,5 +1,6 @@
 //! Why a connection string or a server cannot be used, with the fix.
 
+use std::error::Error;
 use std::io;
 
 use seawall_net::host::chain;
@@ -8,6 +9,7 @@ use tokio_postgres::error::SqlState;
 use tokio_rustls::rustls;
 
 use super::Server;
+use crate::sql::postgres::failure::{self, is_server_lost};
 
 const NO_RESPONSE: &str = "no response; is it running, and are the host and port in store.url correct?";
 pub(super) const WRONG_PASSWORD: &str =
@@ -62,7 +64,7 @@ pub struct ServerError {
     pub advice: &'static str,
     /// The underlying server or I/O error.
     #[source]
-    pub source: Box<dyn std::error::Error + Send + Sync>,
+    pub source: Box<dyn Error + Send + Sync>,
     pub(in crate::sql::postgres) kind: ServerErrorKind,
 }
 
@@ -101,7 +103,7 @@ impl Server {
             (Some(&SqlState::TOO_MANY_CONNECTIONS), _) => {
                 refused("it has no connection left; raise its max_connections")
             }
-            (Some(_), _) => refused(super::super::advice(&source).unwrap_or("see the server's error")),
+            (Some(_), _) => refused(failure::advice(&source).unwrap_or("see the server's error")),
             // The driver reports this when it needs a writable server and finds a read-only one.
             (None, Some(io::ErrorKind::PermissionDenied))
                 if io.is_some_and(|io| io.raw_os_error().is_none()) =>
@@ -141,7 +143,7 @@ impl Server {
     pub(super) fn refused(
         &self,
         advice: &'static str,
-        source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+        source: impl Into<Box<dyn Error + Send + Sync>>,
     ) -> ServerError {
         self.error(ServerErrorKind::Refused, advice, source.into())
     }
@@ -150,14 +152,14 @@ impl Server {
         &self,
         kind: ServerErrorKind,
         advice: &'static str,
-        source: Box<dyn std::error::Error + Send + Sync>,
+        source: Box<dyn Error + Send + Sync>,
     ) -> ServerError {
         ServerError { server: self.name.clone(), advice, source, kind }
     }
 }
 
 fn io_error(error: &tokio_postgres::Error) -> Option<&io::Error> {
-    std::error::Error::source(error)?.downcast_ref()
+    error.source()?.downcast_ref()
 }
 
 /// The TLS failure behind an error. In TLS 1.3 a rejected client certificate shows only after the handshake.
@@ -183,4 +185,36 @@ fn driver_advice(message: &str) -> &'static str {
         .iter()
         .find(|(text, _)| message.contains(text))
         .map_or("its response is not valid", |(_, advice)| advice)
+}
+
+impl ServerError {
+    /// Whether waiting may help: the server is down, starting, out of connections, or not yet promoted.
+    /// False if it rejected the user, the database or the TLS settings.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        /// PgBouncer reports everything as a protocol violation, so only the text tells.
+        const POOLER_WITHOUT_SERVER: [&str; 6] = [
+            "cannot connect to server",
+            "server login has been failing",
+            "server conn crashed",
+            "no more connections allowed",
+            "_timeout",
+            "shutting down",
+        ];
+        if self.kind != ServerErrorKind::Refused {
+            return true;
+        }
+        let Some(error) = self.source.downcast_ref::<tokio_postgres::Error>() else { return false };
+        match error.as_db_error() {
+            Some(error) if *error.code() == SqlState::PROTOCOL_VIOLATION => {
+                POOLER_WITHOUT_SERVER.iter().any(|text| error.message().contains(text))
+            }
+            Some(db_error) => is_server_lost(error) || *db_error.code() == SqlState::TOO_MANY_CONNECTIONS,
+            // The driver reports this when it needs a writable server and finds a read-only one.
+            None => {
+                let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+                cause.is_some_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied)
+            }
+        }
+    }
 }

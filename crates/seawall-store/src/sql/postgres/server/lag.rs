@@ -21,7 +21,6 @@ use tokio_postgres::config::TargetSessionAttrs;
 
 use self::exemptions::Exemptions;
 use super::{Connection, Server};
-use crate::files::AppliedHold;
 use crate::metrics::Metrics;
 
 /// The longest pause between two queries to a host. A tight bound gets ten queries in its time.
@@ -36,6 +35,16 @@ const POSITION: &str = "SELECT standby,
               ELSE pg_current_wal_flush_lsn() END - '0/0')::int8,
         (date_part('epoch', CASE WHEN standby THEN pg_last_xact_replay_timestamp() ELSE now() END) * 1e6)::int8
     FROM pg_is_in_recovery() AS standby";
+
+/// How far this process's writes can be ahead of other regions.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AppliedHold {
+    /// The primary's.
+    pub timeline: u64,
+    /// The regions for which the hold has applied ever since they were last within the bound, with that bound.
+    pub bounds: BTreeMap<String, Duration>,
+}
 
 /// How far the standbys of some regions may be behind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
