@@ -49,7 +49,12 @@ pub fn unique_temporary(path: &Path) -> io::Result<PathBuf> {
 #[derive(Debug)]
 pub struct Replacement {
     file: File,
-    temporary: PathBuf,
+    temporary: Temporary,
+}
+
+#[derive(Debug)]
+struct Temporary {
+    path: PathBuf,
     is_renamed: bool,
 }
 
@@ -80,7 +85,7 @@ impl Replacement {
             }
             created => created?,
         };
-        Ok(Replacement { file, temporary, is_renamed: false })
+        Ok(Replacement { file, temporary: Temporary { path: temporary, is_renamed: false } })
     }
 
     /// The temporary file, open for writing.
@@ -98,8 +103,10 @@ impl Replacement {
             self.file.sync_all()?;
         }
 
-        fs::rename(&self.temporary, path)?;
-        self.is_renamed = true;
+        // Some network file systems cannot rename an open file.
+        drop(self.file);
+        fs::rename(&self.temporary.path, path)?;
+        self.temporary.is_renamed = true;
 
         if durability == Durability::Durable {
             let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -109,10 +116,10 @@ impl Replacement {
     }
 }
 
-impl Drop for Replacement {
+impl Drop for Temporary {
     fn drop(&mut self) {
         if !self.is_renamed {
-            drop(fs::remove_file(&self.temporary));
+            drop(fs::remove_file(&self.path));
         }
     }
 }
