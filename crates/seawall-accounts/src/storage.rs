@@ -183,7 +183,9 @@ impl Store {
 
     /// Commits a batch. False if a statement's row count was not as expected.
     pub(crate) async fn write(&self, hk: i64, ops: Vec<Op>) -> Result<bool, Problem> {
-        match self.shards.of(hk).commit(Batch::new(hk, ops), self.clock.now() + WRITE_TIMEOUT).await {
+        let shard = self.shards.of(hk);
+        let deadline = self.clock.now() + shard.time_limit(WRITE_TIMEOUT);
+        match shard.commit(Batch::new(hk, ops), deadline).await {
             Ok(_) => Ok(true),
             Err(StorageError::Conflict { .. }) => Ok(false),
             Err(error @ StorageError::Fenced) => Err(internal(error)),

@@ -174,7 +174,9 @@ impl Table {
 
     /// Commits statements on the shard of `hk`. Returns false if one conflicts.
     pub async fn write(&self, hk: i64, ops: Vec<Op>) -> Result<bool, Error> {
-        match self.shards.of(hk).commit(Batch::new(hk, ops), self.clock.now() + TIMEOUT).await {
+        let shard = self.shards.of(hk);
+        let deadline = self.clock.now() + shard.time_limit(TIMEOUT);
+        match shard.commit(Batch::new(hk, ops), deadline).await {
             Ok(_) => Ok(true),
             Err(StorageError::Conflict { .. }) => Ok(false),
             Err(error) => Err(error.into()),

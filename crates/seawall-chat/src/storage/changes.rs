@@ -2,7 +2,6 @@
 
 use seawall_store::{ChangesError, Position, ReadError, WriteOutcome};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use super::{ChangeStreamError, Committed, READ_TIMEOUT, Storage, StorageError, WRITE_TIMEOUT};
 use crate::event::Event;
@@ -107,8 +106,9 @@ impl Storage {
     ///
     /// Safe to retry after an error.
     pub async fn save_cursor(&self, shard: u32, follower: &str, at: Position) -> Result<(), StorageError> {
-        let save = self.shards.get(shard).cursor_save(follower, at);
-        let written = timeout(WRITE_TIMEOUT, save).await.unwrap_or(WriteOutcome::Unknown);
+        let shard = self.shards.get(shard);
+        let save = shard.cursor_save(follower, at);
+        let written = shard.timeout(WRITE_TIMEOUT, save).await.unwrap_or(WriteOutcome::Unknown);
         Committed::from_written(written).map(|_| ())
     }
 
@@ -123,8 +123,9 @@ impl Storage {
         from: Position,
         max: usize,
     ) -> Result<Vec<(Position, Option<Change>)>, ChangeStreamError> {
-        let read = self.shards.get(shard).changes(from, max);
-        let events = timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)??;
+        let shard = self.shards.get(shard);
+        let read = shard.changes(from, max);
+        let events = shard.timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)??;
         let parsed = events.iter().map(|(at, event)| Ok((*at, parse_event(event)?)));
         parsed.collect::<Result<_, StorageError>>().map_err(ChangeStreamError::Read)
     }

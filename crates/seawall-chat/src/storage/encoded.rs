@@ -1,7 +1,6 @@
 //! Follows a change stream, reading from the database only the payloads that the follower needs, and decoding none.
 
-use seawall_store::{Position, SelectiveReader};
-use tokio::time::timeout;
+use seawall_store::{Position, SelectiveReader, Shard};
 
 use super::{Change, ChangeStreamError, READ_TIMEOUT, Storage, StorageError, Summary, parse_event};
 
@@ -33,7 +32,10 @@ impl EncodedChange {
 }
 
 /// One follower's reader of a shard.
-pub struct ChangeReader(SelectiveReader);
+pub struct ChangeReader {
+    shard: Shard,
+    reader: SelectiveReader,
+}
 
 impl ChangeReader {
     /// The next changes after `from` in commit order, and the position to continue from.
@@ -46,8 +48,8 @@ impl ChangeReader {
         is_needed: &(dyn Fn(Summary<'_>) -> bool + Sync),
     ) -> Result<(Vec<EncodedChange>, Position), ChangeStreamError> {
         let needs = |topic: &str, key: &[u8]| is_needed(Summary { topic, key });
-        let page =
-            timeout(READ_TIMEOUT, self.0.read(from, &needs)).await.map_err(|_| StorageError::Busy)??;
+        let read = self.reader.read(from, &needs);
+        let page = self.shard.timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)??;
         Ok((page.changes.into_iter().map(EncodedChange).collect(), page.through))
     }
 }
@@ -55,7 +57,8 @@ impl ChangeReader {
 impl Storage {
     #[must_use]
     pub fn change_reader(&self, shard: u32) -> ChangeReader {
-        ChangeReader(SelectiveReader::new(self.shards.get(shard)))
+        let shard = self.shards.get(shard);
+        ChangeReader { shard: shard.clone(), reader: SelectiveReader::new(shard) }
     }
 
     /// Reads the payloads of some of a shard's changes, in commit order: at least that of the first.
@@ -68,7 +71,8 @@ impl Storage {
         changes: Vec<&mut EncodedChange>,
     ) -> Result<(), ChangeStreamError> {
         let mut changes = Vec::from_iter(changes.into_iter().map(|change| &mut change.0));
-        let read = self.shards.get(shard).read_bodies(&mut changes);
-        Ok(timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)??)
+        let shard = self.shards.get(shard);
+        let read = shard.read_bodies(&mut changes);
+        Ok(shard.timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)??)
     }
 }

@@ -96,7 +96,7 @@ impl Guards {
         let writes = async {
             loop {
                 self.writes.until_half_open().await;
-                let deadline = self.writes.clock.now() + READ_TIMEOUT;
+                let deadline = self.writes.clock.now() + shard.time_limit(READ_TIMEOUT);
                 let write = shard.write_unannounced(Batch::new(shard.hk_min(), Vec::new()), deadline);
                 drop(self.write(write, READ_TIMEOUT).await);
             }

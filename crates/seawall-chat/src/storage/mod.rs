@@ -242,24 +242,26 @@ impl Storage {
     }
 
     /// The deadline for a write that this module issues itself.
-    fn write_deadline(&self) -> Deadline {
-        Deadline::after(self.clock.now(), WRITE_TIMEOUT)
+    fn write_deadline(&self, hk: i64) -> Deadline {
+        Deadline::after(self.clock.now(), self.shards.of(hk).time_limit(WRITE_TIMEOUT))
     }
 
     /// Writes an idempotent batch, retrying once to resolve an unknown outcome. The lag bound does not hold it.
     async fn write_resolved(&self, batch: Batch) -> Result<Committed, StorageError> {
-        match Committed::from_written(self.write_despite_lag(batch.clone(), self.write_deadline()).await) {
+        let hk = batch.hk;
+        match Committed::from_written(self.write_despite_lag(batch.clone(), self.write_deadline(hk)).await) {
             Err(StorageError::OutcomeUnknown) => {}
             result => return result,
         }
 
-        let retried = self.write_despite_lag(batch, self.write_deadline()).await;
+        let retried = self.write_despite_lag(batch, self.write_deadline(hk)).await;
         Committed::from_written(retried).map_err(StorageError::after_unknown_outcome)
     }
 
     /// One attempt at an idempotent batch. It takes no change stream position, and so wakes no follower.
     async fn write_unannounced(&self, batch: Batch) -> Result<Committed, StorageError> {
-        let write = self.shards.of(batch.hk).write_repeatable(batch, self.write_deadline().at);
+        let deadline = self.write_deadline(batch.hk);
+        let write = self.shards.of(batch.hk).write_repeatable(batch, deadline.at);
         Committed::from_written(write.await)
     }
 

@@ -290,13 +290,14 @@ impl Storage {
     /// Commits without waking the shard's followers.
     pub(crate) async fn push_commit(&self, shard: u32, ops: Vec<Op>) -> Result<(), StorageError> {
         let shard = self.shards.get(shard);
-        let write = shard.write_unannounced(Batch::new(shard.hk_min(), ops), self.write_deadline().at);
+        let hk = shard.hk_min();
+        let write = shard.write_unannounced(Batch::new(hk, ops), self.write_deadline(hk).at);
         Committed::from_written(write.await).map(drop)
     }
 
     /// Commits, and wakes the outbox.
     pub(crate) async fn push_enqueue(&self, hk: i64, ops: Vec<Op>) -> Result<(), StorageError> {
-        Committed::from_written(self.write(Batch::new(hk, ops), self.write_deadline()).await).map(drop)
+        Committed::from_written(self.write(Batch::new(hk, ops), self.write_deadline(hk)).await).map(drop)
     }
 
     /// The `max` rows of a shard that are due first.

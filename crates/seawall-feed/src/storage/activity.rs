@@ -43,14 +43,14 @@ impl Storage {
         let add = vec![hk.into(), user.to_sql().into(), day.into(), (1_i64 << (hour % 24)).into()];
         let trim = vec![hk.into(), user.to_sql().into(), (day - i64::from(ACTIVITY_DAYS)).into()];
         let ops = vec![Op::any(&ADD, add), Op::any(&TRIM, trim)];
-        self.write(Batch::new(hk, ops), self.background_deadline()).await.map(drop)
+        self.write(Batch::new(hk, ops), self.background_deadline(hk)).await.map(drop)
     }
 
     /// Drops a user's activity before `day`.
     pub(crate) async fn trim_activity(&self, user: Id, day: u32) -> Result<(), StorageError> {
         let hk = hk_user(user);
         let trim = Op::any(&TRIM, vec![hk.into(), user.to_sql().into(), i64::from(day).into()]);
-        self.write(Batch::new(hk, vec![trim]), self.background_deadline()).await.map(drop)
+        self.write(Batch::new(hk, vec![trim]), self.background_deadline(hk)).await.map(drop)
     }
 
     /// Returns the next page. Each user's days are adjacent and ascending.

@@ -143,7 +143,7 @@ impl Storage {
     }
 
     pub(super) async fn write_background(&self, hk: i64, ops: Vec<Op>) -> Result<(), StorageError> {
-        self.write(Batch::new(hk, ops), self.background_deadline()).await.map(drop)
+        self.write(Batch::new(hk, ops), self.background_deadline(hk)).await.map(drop)
     }
 }
 

@@ -74,7 +74,7 @@ impl Storage {
         let mut ops: Vec<_> = released.iter().map(add).collect();
         ops.extend(released.iter().chain(&discarded).map(delete));
         ops.extend(released.iter().find_map(|held| trim_op(to, held)));
-        let rows = self.write(Batch::new(hk, ops), self.background_deadline()).await?;
+        let rows = self.write(Batch::new(hk, ops), self.background_deadline(hk)).await?;
         Ok(released
             .into_iter()
             .zip(rows)

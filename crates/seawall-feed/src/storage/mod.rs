@@ -97,8 +97,8 @@ impl Storage {
         self.shards.get(shard).changed()
     }
 
-    fn background_deadline(&self) -> Deadline {
-        Deadline::after(self.clock.now(), WRITE_TIMEOUT)
+    fn background_deadline(&self, hk: i64) -> Deadline {
+        Deadline::after(self.clock.now(), self.shards.of(hk).time_limit(WRITE_TIMEOUT))
     }
 
     /// Commits a batch atomically. An unknown outcome is resolved by one retry, which is safe because every
@@ -107,7 +107,8 @@ impl Storage {
         let shard = self.shards.of(batch.hk);
         let committed = match shard.commit(batch.clone(), deadline.at).await {
             Err(StorageError::OutcomeUnknown) => {
-                let retried = shard.commit(batch, self.background_deadline().at).await;
+                let deadline = self.background_deadline(batch.hk);
+                let retried = shard.commit(batch, deadline.at).await;
                 retried.map_err(StorageError::after_unknown_outcome)?
             }
             result => result?,

@@ -128,7 +128,8 @@ impl Storage {
         notification: &StoredNotification,
     ) -> Result<bool, StorageError> {
         let ops = [add_op(to, notification)].into_iter().chain(trim_op(to, notification)).collect();
-        let rows = self.write(Batch::new(hk_user(to), ops), self.background_deadline()).await?;
+        let hk = hk_user(to);
+        let rows = self.write(Batch::new(hk, ops), self.background_deadline(hk)).await?;
         Ok(rows.first().is_some_and(|added| !added.is_empty()))
     }
 

@@ -91,7 +91,7 @@ impl Storage {
     pub(crate) async fn mark_indexed(&self, user: Id, handle: &str) -> Result<(), StorageError> {
         let hk = hk(handle.as_bytes());
         let mark = Op::any(&MARK_INDEXED, vec![hk.into(), handle.into(), user.to_sql().into()]);
-        self.write(Batch::new(hk, vec![mark]), self.background_deadline()).await.map(drop)
+        self.write(Batch::new(hk, vec![mark]), self.background_deadline(hk)).await.map(drop)
     }
 
     /// Up to `max` users, a different uniform sample for each viewer: neighbours in the order of the hashes.

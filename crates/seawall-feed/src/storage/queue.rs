@@ -226,7 +226,7 @@ impl Storage {
             }
         };
         let ops = outcomes.iter().map(op).collect();
-        self.write(Batch::new(hk, ops), self.background_deadline()).await.map(|_| ())
+        self.write(Batch::new(hk, ops), self.background_deadline(hk)).await.map(|_| ())
     }
 
     /// The jobs in all of a shard's queues.

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use seawall_cluster::ownership::Range;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Batch, Committed, Epoch, Op, Position, Sql, Value, WriteOutcome};
-use tokio::time::timeout;
 
 use super::error::CallError;
 use super::rows::int;
@@ -95,8 +94,9 @@ impl Storage {
     /// # Errors
     /// See [`StorageError`]. It is safe to retry.
     pub async fn save_cursor(&self, shard: u32, name: &str, at: Position) -> Result<(), StorageError> {
-        let saving = self.set.get(shard).cursor_save(name, at);
-        let written = timeout(WRITE_TIMEOUT, saving).await.unwrap_or(WriteOutcome::Unknown);
+        let shard = self.set.get(shard);
+        let saving = shard.cursor_save(name, at);
+        let written = shard.timeout(WRITE_TIMEOUT, saving).await.unwrap_or(WriteOutcome::Unknown);
         Committed::from_written(written)?;
         Ok(())
     }

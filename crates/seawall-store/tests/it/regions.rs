@@ -163,6 +163,32 @@ async fn awaited_write_is_read_by_the_regions_other_processes() {
 }
 
 #[tokio::test]
+async fn call_gets_more_time_only_while_a_remote_primary_responds() {
+    needs!(POSTGRES);
+    let mut primary = primary().await;
+    let [east, west] =
+        ["east", "west"].map(|own| Process::start(own, &[("east", &primary)], LagBound::default()));
+    let _followed = [&east, &west].map(|process| process.shard.changed());
+    let limit = Duration::from_millis(1);
+    // Two waits, so that it is unfinished at the limit however late the thread wakes.
+    let slow_call = || async move {
+        tokio::time::sleep(20 * limit).await;
+        tokio::time::sleep(20 * limit).await;
+    };
+
+    eventually("a remote call outlasts the limit", async || {
+        west.shard.timeout(limit, slow_call()).await.is_ok()
+    })
+    .await;
+    assert!(west.shard.timeout(limit, std::future::pending::<()>()).await.is_err());
+    assert!(east.shard.timeout(limit, slow_call()).await.is_err());
+
+    primary.freeze(true).unwrap();
+    eventually("the allowance ends", async || west.shard.timeout(limit, slow_call()).await.is_err()).await;
+    primary.freeze(false).unwrap();
+}
+
+#[tokio::test]
 async fn remote_write_in_one_round_trip_is_atomic_and_fenced() {
     needs!(POSTGRES);
     let primary = primary().await;

@@ -76,12 +76,6 @@ impl Databases {
         database.clone()
     }
 
-    /// Whether a login to a responding primary in another region may be delaying a call.
-    pub(crate) fn is_delayed_by_login(&self) -> bool {
-        let by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
-        by_name.values().any(|database| database.pool.is_delayed_by_login())
-    }
-
     /// For how much longer any database holds calls for a switchover.
     pub(crate) fn hold_left(&self) -> std::time::Duration {
         let by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);

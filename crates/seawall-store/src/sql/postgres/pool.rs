@@ -65,10 +65,6 @@ struct State {
     logins: usize,
     /// Raised when a login gets no response. The checkouts that waited behind it fail with it.
     unanswered_logins: u64,
-    /// When a login last succeeded.
-    logged_in_at: Option<Mono>,
-    /// The latest response on any connection that was returned.
-    responded_at: Option<Mono>,
     /// Dropping it ends the thread that watches the standbys.
     watcher: Option<oneshot::Sender<()>>,
 }
@@ -94,8 +90,6 @@ impl Pool {
             generation: 0,
             logins: 0,
             unanswered_logins: 0,
-            logged_in_at: None,
-            responded_at: None,
             watcher: None,
         };
         Pool {
@@ -120,18 +114,6 @@ impl Pool {
     /// For how much longer calls are held for a switchover.
     pub(super) fn hold_left(&self) -> Duration {
         self.server.primary().map_or(Duration::ZERO, |primary| primary.hold_left(self.clock.now()))
-    }
-
-    /// Whether a login to another region has just succeeded, or is in progress while other connections get responses.
-    pub(super) fn is_delayed_by_login(&self) -> bool {
-        if !self.server.is_remote() {
-            return false;
-        }
-        let now = self.clock.now();
-        let is_recent = |at: Mono| now.since(at) <= RECENT_RESPONSE;
-        let state = self.lock();
-        state.logged_in_at.is_some_and(is_recent)
-            || (state.logins > 0 && state.responded_at.is_some_and(is_recent))
     }
 
     /// Waits for a connection. Connecting may take longer than the deadline, if a host is silent.
@@ -182,9 +164,6 @@ impl Pool {
         let is_unanswered = error.is_some_and(|error| error.kind == ServerErrorKind::NoResponse);
         let mut state = self.lock();
         state.logins -= 1;
-        if error.is_none() {
-            state.logged_in_at = Some(self.clock.now());
-        }
         state.unanswered_logins += u64::from(is_unanswered && self.hold_left().is_zero());
         self.turn.notify_all();
     }
@@ -274,14 +253,18 @@ impl Pool {
         });
     }
 
-    /// Closes the connections that have been idle for too long. A few to another region are kept for good.
+    /// Closes the connections that have been idle for too long. A login to another region is slow, so a few of those
+    /// are kept for good, and the surplus outlasts the pauses between bursts.
     pub(super) fn close_idle(&self) {
         let now = self.clock.now();
         let mut state = self.lock();
         let surplus = state.idle.len().saturating_sub(limits::IDLE_CONNECTIONS_KEPT);
+        let is_remote = self.server.is_remote();
         let is_expired = |(at, (_, used_at)): &(usize, &(Session, Mono))| {
-            let timeout = if *at < surplus { limits::SURPLUS_IDLE_MAX } else { limits::CONNECTION_IDLE_MAX };
-            now.since(*used_at) >= timeout && (*at < surplus || !self.server.is_remote())
+            let is_surplus = *at < surplus;
+            let timeout =
+                if is_surplus && !is_remote { limits::SURPLUS_IDLE_MAX } else { limits::CONNECTION_IDLE_MAX };
+            now.since(*used_at) >= timeout && (is_surplus || !is_remote)
         };
         let count = state.idle.iter().enumerate().take_while(is_expired).count();
         let _closed: Vec<_> = state.idle.drain(..count).collect();
@@ -338,7 +321,6 @@ impl Drop for Lease {
         let mut state = self.pool.lock();
         let is_current = state.generation == self.generation;
         if let Some(session) = session.take_if(|_| is_current) {
-            state.responded_at = state.responded_at.max(Some(session.driver.link.responded_at));
             state.idle.push((session, self.pool.clock.now()));
             if state.logins >= LOGINS_MAX {
                 self.pool.turn.notify_one();
@@ -407,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn remote_login_explains_a_delay_only_while_the_server_responds() {
+    fn surplus_connections_to_another_region_outlast_a_pause() {
         needs!(POSTGRES);
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let cluster = runtime.block_on(Cluster::start_new(&[])).unwrap();
@@ -417,19 +399,15 @@ mod tests {
         let stopped = TestClock::with_speed(0);
         let clock: Arc<dyn Clock> = stopped.clone();
         let pool = Arc::new(Pool::new(&server, 32, None, &clock, &Metrics::new()));
+        let burst = [(); limits::IDLE_CONNECTIONS_KEPT + 1]
+            .map(|()| pool.checkout(("test", Access::Read), clock.now()).ok().unwrap());
+        burst.into_iter().for_each(Lease::release);
 
-        let mut lease = pool.checkout(("test", Access::Read), clock.now()).ok().unwrap();
-        assert!(pool.is_delayed_by_login());
-
-        stopped.advance(limits::POLL_TIME_MAX);
-        lease.execute("SELECT").unwrap();
-        lease.release();
-        assert!(!pool.is_delayed_by_login(), "no login is in progress");
-
-        pool.lock().logins += 1;
-        assert!(pool.is_delayed_by_login());
-        stopped.advance(limits::POLL_TIME_MAX);
-        assert!(!pool.is_delayed_by_login(), "the server is silent");
+        for (pause, surplus) in [(limits::SURPLUS_IDLE_MAX, 1), (limits::CONNECTION_IDLE_MAX, 0)] {
+            stopped.advance(pause);
+            pool.close_idle();
+            assert_eq!(pool.lock().idle.len(), limits::IDLE_CONNECTIONS_KEPT + surplus);
+        }
     }
 
     #[test]
