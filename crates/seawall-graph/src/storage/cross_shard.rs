@@ -267,7 +267,7 @@ impl Storage {
             let draft = edge_ops.draft(guards.clone(), is_local);
             batch(fence, shard, id.hk(), Some(key), draft.ops, draft.events)
         };
-        let committed = self.commit(shard, self.internal_deadline(), false, build).await.0;
+        let committed = self.commit(shard, self.internal_deadline(shard), false, build).await.0;
         let committed = committed.map_err(|error| shard_error(unknown_outcome(error)))?;
         let lists = edge_ops.draft(guards.clone(), is_local).lists;
         Ok((shard.index(), lists, committed))

@@ -30,7 +30,7 @@ impl Storage {
         let bytes: Vec<u8> = self.set.iter().flat_map(|shard| shard.history().to_le_bytes()).collect();
         let put = Op::one(&VERIFIED_PUT, vec![first.hk_min().into(), Value::Blob(bytes)]);
         let build = || batch(fence, first, first.hk_min(), None, vec![put.clone()], Vec::new());
-        self.commit(first, self.internal_deadline(), false, build).await.0?;
+        self.commit(first, self.internal_deadline(first), false, build).await.0?;
         Ok(())
     }
 
@@ -65,7 +65,7 @@ impl Storage {
         let draft = EdgeOps { puts, deletes, time, data }.draft(Vec::new(), |_| true);
         let shard = self.shard_for(wrong.id1);
         let build = || batch(fence, shard, wrong.id1.hk(), None, draft.ops.clone(), draft.events.clone());
-        let committed = self.commit(shard, self.internal_deadline(), false, build).await.0;
+        let committed = self.commit(shard, self.internal_deadline(shard), false, build).await.0;
         let committed = committed.map_err(ShardError::on(shard.index()))?;
         plan::changes(&draft.lists, shard.index(), &committed).map_err(ShardError::on(shard.index()))
     }

@@ -282,8 +282,8 @@ impl Storage {
     }
 
     /// A deadline for internal writes, and for steps that must finish once a write has started.
-    fn internal_deadline(&self) -> Deadline {
-        Deadline::after(self.clock.now(), WRITE_TIMEOUT)
+    fn internal_deadline(&self, shard: &Shard) -> Deadline {
+        Deadline::after(self.clock.now(), shard.time_limit(WRITE_TIMEOUT))
     }
 
     async fn read(
