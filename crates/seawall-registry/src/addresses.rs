@@ -8,9 +8,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::lookup::Owner;
 use crate::machine::{Effects, Machine, Topic};
 use crate::state::State;
+
+/// What an address belongs to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Owner {
+    Node(String),
+    Service(String),
+}
 
 /// A service's id, or `None` for the node itself, and the node's name. Nodes sort first.
 type Holder = Arc<(Option<String>, String)>;

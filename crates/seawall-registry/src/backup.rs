@@ -19,12 +19,12 @@ use seawall_net::host::chain;
 use seawall_policy::Wall;
 
 use crate::config::BackupConfig;
+use crate::error::{RaftError, RegistryError, Result};
+use crate::ids::uuid;
 use crate::machine::reserved::TOKENS;
 use crate::machine::{Command, Reply};
 use crate::recovery;
-use crate::service::{Registry, RegistryError, Result};
-use crate::storage::RaftError;
-use crate::uuid;
+use crate::service::Registry;
 
 /// How often the scheduler checks whether a backup is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

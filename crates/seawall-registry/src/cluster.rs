@@ -21,11 +21,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::caller::Caller;
+use crate::error::{RaftError, RegistryError, Result};
 use crate::machine::{Command, Reply, Status};
 use crate::restored;
 use crate::servers::{self, ServerInfo};
-use crate::service::{Registry, RegistryError, Result};
-use crate::storage::RaftError;
+use crate::service::Registry;
 
 /// The longest duration Consul's client can parse (63 bits of nanoseconds); larger values overflow.
 const CONTACT_MS_MAX: u64 = i64::MAX as u64 / 1_000_000;

@@ -7,8 +7,8 @@
 use seawall_net::tasks::Tasks;
 use seawall_store::{Files, Freshness, Migration, Mismatch, OpenError, ReadError, Shard, Sql, Value, hk};
 
+use crate::machine::format::decode;
 use crate::machine::{Command, Machine};
-use crate::storage::decode;
 
 /// Name of the shard set.
 const SET: &str = "registry";

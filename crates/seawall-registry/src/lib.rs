@@ -19,6 +19,7 @@ mod addresses;
 pub mod agent;
 pub mod api;
 mod backup;
+mod boolean;
 pub mod caller;
 pub mod changes;
 pub mod checks;
@@ -27,10 +28,12 @@ mod compat;
 pub mod config;
 pub mod decode;
 pub mod dns;
+mod error;
 mod eureka;
 pub mod federation;
 pub mod filter;
 pub mod gossip;
+mod ids;
 pub mod leases;
 pub mod lookup;
 pub mod machine;
@@ -53,11 +56,10 @@ pub mod watch;
 use seawall_cluster::Deps;
 use seawall_net::host::Starting;
 use seawall_net::listeners::BindError;
-use seawall_policy::Rng;
 
+use crate::error::RegistryError;
 pub use config::Config;
 pub use seawall_consensus::Secret;
-use service::RegistryError;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -91,12 +93,4 @@ pub fn start(mut config: Config, mut deps: Deps<Config>) -> Starting<StartError>
         deps.config = tokio::sync::watch::channel(config.clone().into()).1;
     }
     gossip::start(config, deps)
-}
-
-/// A random (version 4) UUID.
-fn uuid(rng: &mut Rng) -> String {
-    let bits = (u128::from(rng.next_u64()) << 64) | u128::from(rng.next_u64());
-    let versioned = (bits & !(0xf << 76) & !(0b11 << 62)) | (4 << 76) | (0b10 << 62);
-    let hex = format!("{versioned:032x}");
-    format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
 }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use async_trait::async_trait;
 
+pub use crate::addresses::Owner;
 use crate::machine::catalog::InstanceView;
 use crate::machine::{Node, Shared, Status, Topic};
 use crate::service::Registry;
@@ -55,13 +56,6 @@ pub trait Lookup: Send + Sync {
     fn other_datacenters(&self) -> Vec<String> {
         Vec::new()
     }
-}
-
-/// What an address belongs to.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Owner {
-    Node(String),
-    Service(String),
 }
 
 impl InstanceView {

@@ -15,9 +15,10 @@ use seawall_log::disk::Directory;
 use serde::Serialize;
 
 use crate::config::Config;
+use crate::machine::format::decode;
 use crate::machine::{Command, Machine, Reply};
 use crate::servers::server_records;
-use crate::storage::{RAFT_DIR, decode, snapshot_writer};
+use crate::storage::{RAFT_DIR, snapshot_writer};
 use crate::{agent, gossip, restored};
 
 /// The subdirectories of the data directory in which a server, a gossip node and an agent keep their state.

@@ -3,23 +3,23 @@
 //! They are keys below the shared tokens, and so are guarded like a revocation: changing one needs `all:admin`, no
 //! recursive delete reaches them, and restoring a snapshot keeps them. Release 0.2.0 stores them but ignores them.
 
+use crate::error::{RegistryError, Result};
 use crate::machine::Machine;
-use crate::service::{RegistryError, Result};
+use crate::machine::reserved::REMOVED;
 
-pub(crate) const DIRECTORY: &str = "seawall/tokens/removed/";
 /// The namespace of the Patroni clusters that `seawall cluster init` configures.
 const PATRONI: &str = "patroni/";
 
 /// The key that keeps the server with this `registry.cluster.address` from joining.
 #[must_use]
 pub fn server_key(peer_address: &str) -> String {
-    format!("{DIRECTORY}{peer_address}")
+    format!("{REMOVED}{peer_address}")
 }
 
 /// The key that keeps `member` out of a Patroni cluster.
 #[must_use]
 pub fn patroni_key(scope: &str, member: &str) -> String {
-    format!("{DIRECTORY}{PATRONI}{scope}/{member}")
+    format!("{REMOVED}{PATRONI}{scope}/{member}")
 }
 
 /// Refuses a removed Patroni its member key and the leader key. Revoking its token is not enough, because the database

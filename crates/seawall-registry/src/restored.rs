@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use seawall_consensus::restored::RestoreWait;
 
+use crate::machine::model::OWN_SERVICE;
 use crate::machine::probe::Probe;
 use crate::machine::{CheckSpec, Command, Machine, NodeSpec, Registration, Service, ServiceSpec, Shared};
 use crate::servers::ID;
-use crate::service::{OWN_SERVICE, Registry};
+use crate::service::Registry;
 
 /// As in every [`seawall_cluster::Registration`].
 const DEREGISTER_AFTER_MS: u64 = 60_000;

@@ -18,9 +18,11 @@ use seawall_policy::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::ForwardedRequest;
+use crate::error::{RegistryError, Result};
+use crate::ids::uuid;
+use crate::machine::model::{OWN_CHECK, OWN_SERVICE};
 use crate::machine::{CheckSpec, Command, Machine, NodeSpec, Registration, ServiceSpec, Status, Weights};
-use crate::service::{OWN_CHECK, OWN_SERVICE, Registry, RegistryError, Result};
-use crate::uuid;
+use crate::service::Registry;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Missed intervals before a server is marked failed. Counted rather than timed, so a paused leader marks no

@@ -9,10 +9,11 @@ use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use seawall_policy::inflight::Full;
 use seawall_policy::{Clock, Mono, Rng, Wall};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::caller::Caller;
+use crate::error::Result;
+use crate::machine::model::{OWN_CHECK, OWN_SERVICE};
 use crate::machine::reserved::{TOKENS, below};
 use crate::machine::transaction::{Operation, WriteOp};
 use crate::machine::{Command, Machine, Registration, Reply, ServiceSpec, Status, Topic};
@@ -21,7 +22,7 @@ use crate::preservation::{self, Mode};
 use crate::result::{ReadQuery, ReadResult, collect};
 use crate::servers::{Liveness, ServerInfo};
 use crate::state::State;
-use crate::storage::{RaftError, RaftLog};
+use crate::storage::RaftLog;
 
 mod adoption;
 mod agent;
@@ -31,12 +32,9 @@ mod reserved;
 mod scope;
 mod timers;
 
+pub use crate::error::RegistryError;
 pub(crate) use reserved::ReservedPut;
 
-/// The name and id of the registry's own service.
-pub const OWN_SERVICE: &str = "consul";
-/// The check on the registry's own nodes; sessions refer to it by name.
-pub const OWN_CHECK: &str = "serfHealth";
 /// Jitter adds at most 1/16 to a wait, as in Consul.
 const JITTER_DIVISOR: u32 = 16;
 /// Checks allowed per allowed instance; most instances have one.
@@ -51,43 +49,6 @@ pub struct CapacityLimits {
     pub instances_max: usize,
     /// Maximum bytes of keys and values, including per-key overhead.
     pub kv_bytes_max: u64,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RegistryError {
-    NoService(String),
-    NoCheck(String),
-    NotTtl(String),
-    /// A check refers to a service that is not registered.
-    #[serde(rename = "Orphan")]
-    OrphanCheck(String),
-    /// The target is the registry's own node, service or check.
-    #[serde(rename = "Own")]
-    Reserved,
-    /// A node check arrived through a balancer, so it would describe an arbitrary machine.
-    BalancedNodeCheck,
-    /// A live instance at another address has this service or check id.
-    IdInUse(String),
-    NoSession(String),
-    /// The request is invalid; the message follows Consul's.
-    Invalid(String),
-    /// A capacity limit is reached.
-    Full(String),
-    /// No Raft member has this id, name or address.
-    NoMember(String),
-    /// The uploaded data is not a restorable backup.
-    #[serde(rename = "NoSnapshot")]
-    InvalidSnapshot(String),
-    #[serde(rename = "Refused")]
-    Raft(RaftError),
-}
-
-pub(crate) type Result<T, E = RegistryError> = std::result::Result<T, E>;
-
-impl From<RaftError> for RegistryError {
-    fn from(error: RaftError) -> RegistryError {
-        RegistryError::Raft(error)
-    }
 }
 
 /// What a [`Registry`] is to its process.

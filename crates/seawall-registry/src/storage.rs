@@ -11,27 +11,24 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use seawall_consensus::message::Rejection;
 use seawall_consensus::node::{IncomingCall, Pending};
 use seawall_consensus::recovery::is_empty;
 use seawall_consensus::{Node, NodeConfig, ReplicaError, RequestError, Secret, SnapshotWriter, StateMachine};
 use seawall_net::host::Host;
 use seawall_net::trace::{Kind, Span};
 use seawall_store::Files;
-use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
 use crate::compat::{self, LegacyError};
+pub use crate::error::RaftError;
+pub use crate::machine::format::encode;
+use crate::machine::format::{FORMAT, decode};
 use crate::machine::{Command, Machine, Reply};
 use crate::metrics::Metrics;
 use crate::state::State;
 
 /// The Raft log's subdirectory in the data directory.
 pub(crate) const RAFT_DIR: &str = "registry";
-/// Format version of commands and snapshots. Newer builds read older formats, never the reverse.
-const FORMAT: u8 = 2;
-/// The legacy format: the same structures as JSON.
-const FORMAT_JSON: u8 = 1;
 
 /// How many acknowledged writes the failpoints `ack-before-commit` and `ack-before-log` withhold from the log.
 const WITHHELD_MAX: usize = 8;
@@ -43,36 +40,6 @@ pub enum OpenError {
     Log(#[from] ReplicaError),
     #[error(transparent)]
     Legacy(#[from] LegacyError),
-}
-
-/// Why a Raft request failed or has an unknown outcome.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-pub enum RaftError {
-    #[error("too many pending writes; try again")]
-    Busy,
-    /// There is no leader, because no quorum is reachable. Nothing was written.
-    #[error("No cluster leader")]
-    NoLeader,
-    #[error("the write exceeds the maximum log entry size")]
-    TooLarge,
-    /// The leader was lost during the write, which may or may not have been applied.
-    #[error("leader lost during the write; it may or may not have been applied")]
-    #[serde(rename = "Unsettled")]
-    OutcomeUnknown,
-    /// The only voter cannot write its log.
-    #[error("the registry's disk is full or failing; nothing was written")]
-    ReadOnly,
-}
-
-impl From<RequestError> for RaftError {
-    fn from(error: RequestError) -> RaftError {
-        match error {
-            RequestError::Rejected(Rejection::Busy) => RaftError::Busy,
-            RequestError::Rejected(Rejection::TooLarge) => RaftError::TooLarge,
-            RequestError::Rejected(_) => RaftError::NoLeader,
-            RequestError::OutcomeUnknown => RaftError::OutcomeUnknown,
-        }
-    }
 }
 
 /// A handle to the Raft log. Cheap to clone.
@@ -236,29 +203,10 @@ pub(crate) fn snapshot_writer(machine: Machine) -> SnapshotWriter {
     })
 }
 
-#[must_use]
-pub fn encode(command: &Command) -> Bytes {
-    let mut bytes = vec![FORMAT];
-    // Writing to memory cannot fail, and all our types have a known length.
-    rmp_serde::encode::write_named(&mut bytes, command).expect("commands are always serializable");
-    bytes.into()
-}
-
-/// Decodes a command or a snapshot.
-pub(crate) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    match bytes.split_first() {
-        Some((&FORMAT, packed)) => rmp_serde::from_slice(packed).map_err(|error| error.to_string()),
-        Some((&FORMAT_JSON, json)) => serde_json::from_slice(json).map_err(|error| error.to_string()),
-        Some((&found, _)) if found > FORMAT => Err(format!(
-            "found format version {found}; this build reads up to {FORMAT}: start the newer build"
-        )),
-        _ => Err("unknown format version".into()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::format::FORMAT_JSON;
 
     #[test]
     fn decode_rejects_newer_format_and_garbage() {

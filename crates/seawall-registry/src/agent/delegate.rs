@@ -15,13 +15,13 @@ use super::callers::READ_AGE_MAX;
 use super::heartbeat::Standing;
 use super::request::{EVENTS, is_local, presented_token, target};
 use super::upstream::{REQUEST_TIMEOUT, Secret};
-use super::{Agent, Handle, members, membership};
+use super::{Agent, Handle, members};
+use crate::api::call::Call;
 use crate::api::error::ApiError;
-use crate::api::parse::Call;
 use crate::api::query::Query;
 use crate::api::response::error_response;
 use crate::api::route::SNAPSHOT;
-use crate::api::{Delegate, check_not_narrowed};
+use crate::api::{Delegate, check_not_narrowed, route};
 use crate::gossip::NO_AGENTS;
 
 /// As on the servers.
@@ -48,7 +48,7 @@ impl Delegate for Handle {
                 agent.write(head, body, grant, &token, presented_token(head, &query, grant)).await
             }
             EVENTS if head.method == Method::GET => agent.list_events(head, &query, &token).await,
-            membership::PATH => Err(ApiError::internal("This process is an agent, not a registry server")),
+            route::AGENTS => Err(ApiError::internal("This process is an agent, not a registry server")),
             _ if head.method == Method::GET && path != SNAPSHOT => agent.get(head, &query, &token).await,
             _ => agent.pass_on(head, body, &token).await,
         }

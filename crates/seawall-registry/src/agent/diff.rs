@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use crate::api::bodies::OUTPUT_MAX;
+use crate::api::limits::OUTPUT_MAX;
 use crate::api::transaction::OPERATIONS_MAX;
+use crate::machine::model::OWN_CHECK;
 use crate::machine::{Check, Machine, Service};
-use crate::service::OWN_CHECK;
 
 /// Half of the servers' limit on a request body.
 const BATCH_BYTES_MAX: usize = 256 << 10;

@@ -7,8 +7,9 @@ use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
 
+use super::Agent;
 use super::upstream::success;
-use super::{Agent, membership};
+use crate::api::route;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Leaves time to try several silent servers within the node's TTL.
@@ -66,11 +67,7 @@ impl Agent {
             "NodeMeta": node.meta,
         });
         let token = self.upstream.token();
-        match self
-            .upstream
-            .send(&token, Method::PUT, membership::PATH, body.to_string().into(), TIMEOUT)
-            .await
-        {
+        match self.upstream.send(&token, Method::PUT, route::AGENTS, body.to_string().into(), TIMEOUT).await {
             Err(_) => Standing::Unknown,
             Ok(response) if response.body.starts_with(b"leader lost") => Standing::Unknown,
             Ok(response) if response.status == StatusCode::NOT_FOUND => {

@@ -15,12 +15,12 @@ use super::outage::mark_stale;
 use super::request::target;
 use super::upstream::{REQUEST_TIMEOUT, Secret};
 use super::{Agent, membership};
+use crate::api::call::Call;
 use crate::api::cluster::member_json;
 use crate::api::error::ApiError;
-use crate::api::parse::Call;
 use crate::api::query::Query;
 use crate::api::response::json_of;
-use crate::api::route::{Endpoint, route};
+use crate::api::route::{AGENTS, Endpoint, route};
 use crate::api::{encode, retain_members};
 
 /// Time for open requests to finish after `leave`.
@@ -100,7 +100,7 @@ impl Agent {
         if servers.status != StatusCode::OK || query.get("wan").is_some() {
             return Ok(servers);
         }
-        let agents = self.upstream.get(token, membership::PATH).await?;
+        let agents = self.upstream.get(token, AGENTS).await?;
         if agents.status != StatusCode::OK {
             return Ok(agents);
         }
@@ -157,7 +157,7 @@ impl Agent {
 
     /// Removes a failed agent's node. Any other name is a server's, and the servers decide.
     async fn force_leave(&self, node: &str, path: &str, token: &Secret) -> Result<InlineResponse, ApiError> {
-        let agents = self.upstream.get(token, membership::PATH).await?;
+        let agents = self.upstream.get(token, AGENTS).await?;
         if agents.status != StatusCode::OK {
             return Ok(agents);
         }

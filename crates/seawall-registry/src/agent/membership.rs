@@ -12,16 +12,16 @@ use serde_json::{Value, json};
 
 use crate::api::bodies;
 use crate::api::error::ApiError;
-use crate::api::parse::ParseOptions;
+use crate::api::options::ParseOptions;
 use crate::caller::Caller;
 use crate::cluster::ForwardedRequest;
+use crate::error::{RegistryError, Result};
 use crate::leases::HeartbeatOutcome;
+use crate::machine::model::OWN_CHECK;
 use crate::machine::{Check, CheckSpec, Command, Machine, Node, NodeSpec, Registration, Status, Topic};
 use crate::servers::server_records;
-use crate::service::{OWN_CHECK, Registry, RegistryError, Result};
+use crate::service::Registry;
 
-/// `PUT` is an agent's heartbeat, and `GET` lists the agents.
-pub(crate) const PATH: &str = "/v1/internal/agents";
 /// Five heartbeats, and time for an agent to restart.
 const TTL_MS: u64 = 10_000;
 /// A failed agent's node is removed after this long, as in Consul.

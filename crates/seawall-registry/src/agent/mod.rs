@@ -45,7 +45,7 @@ use self::heartbeat::Standing;
 use self::metrics::Metrics;
 use self::upstream::Upstream;
 use crate::api::Api;
-use crate::api::parse::ParseOptions;
+use crate::api::options::ParseOptions;
 use crate::machine::{Command, NodeSpec, Registration};
 use crate::servers::node_id;
 use crate::service::Registry;

@@ -32,7 +32,7 @@ const QUORUM_PROBE: &str = "/v1/health/service/seawall-probe?consistent";
 const LIVENESS_PROBE: &str = "/v1/status/leader";
 /// What a server does without a leader, besides stale reads.
 const LEADERLESS_PATHS: [&str; 5] =
-    ["/v1/status/", "/v1/agent/", "/v1/operator/raft/", "/v1/catalog/datacenters", super::membership::PATH];
+    ["/v1/status/", "/v1/agent/", "/v1/operator/raft/", "/v1/catalog/datacenters", crate::api::route::AGENTS];
 
 /// Marks a response from or about another datacenter, whose lack of a leader says nothing about these servers.
 const REMOTE: &str = "x-seawall-remote";

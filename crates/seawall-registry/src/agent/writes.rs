@@ -17,9 +17,8 @@ use super::callers::HEARTBEAT_AGE_MAX;
 use super::diff::{self, Id};
 use super::heartbeat::Standing;
 use super::upstream::{Secret, is_refusal};
+use crate::api::call::{Call, ToolCall};
 use crate::api::error::ApiError;
-use crate::api::parse::Call;
-use crate::api::tools::ToolCall;
 use crate::api::transaction::OPERATIONS_MAX;
 use crate::machine::{CheckSpec, Command, Machine};
 

@@ -9,13 +9,10 @@ use seawall_net::exchange::InlineResponse;
 
 use super::access::Limited;
 use super::error::ApiError;
-use super::parse::Call;
 use super::response::{TEXT, json, with_content_type};
-use super::tools::ToolCall;
 use super::{Api, encode};
 use crate::caller::Caller;
 use crate::machine::Topic;
-use crate::service::Registry;
 
 const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
 const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
@@ -105,15 +102,6 @@ impl Api {
             }
         };
         Ok(health_response(status, status_text, as_text, encode::json(&body, pretty)))
-    }
-}
-
-/// The nodes that `call` could change, if it is one of the agent API.
-pub(super) fn nodes_of(call: &Call, registry: &Registry) -> Vec<String> {
-    match call {
-        Call::RegisterCheck(check) if check.service_id.is_empty() => registry.machine_nodes(),
-        Call::Tool(ToolCall::SetNodeMaintenance { .. }) => registry.machine_nodes(),
-        _ => registry.agent_nodes(),
     }
 }
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::bodies::{limit_len, truncate_output};
 use super::error::ApiError;
 use super::fields::{Fields, Result};
+use super::limits::{limit_len, truncate_output};
 use super::probe_bodies::probe;
 use crate::machine::{CheckSpec, Shared, Status};
 

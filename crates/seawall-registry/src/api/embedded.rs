@@ -7,8 +7,9 @@ use seawall_net::exchange::InlineResponse;
 
 use super::Api;
 use super::access::Access;
+use super::call::Call;
 use super::fields::Result;
-use super::parse::{Call, Request, parse};
+use super::parse::{Request, parse};
 use crate::caller::Caller;
 use crate::state::State;
 

@@ -5,8 +5,7 @@
 
 use http::StatusCode;
 
-use crate::service::RegistryError;
-use crate::storage::RaftError;
+use crate::error::{RaftError, RegistryError};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {

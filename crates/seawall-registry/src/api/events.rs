@@ -3,58 +3,35 @@
 //! Consul gossips an event, and each agent keeps it if the filters match. Here all events are in the state machine,
 //! and the filters are applied to the node that lists them.
 
-use std::time::Duration;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quick_cache::sync::Cache;
 use seawall_net::admission::Admitted;
 use seawall_net::exchange::InlineResponse;
 use serde_json::{Value, json};
 
 use super::Api;
 use super::access::Limited;
+use super::call::EventQuery;
 use super::error::ApiError;
 use super::fields::Result;
 use super::query::Query;
 use super::response::json_of;
 use crate::filter::pattern;
 use crate::machine::events::Event;
+use crate::machine::model::OWN_SERVICE;
 use crate::machine::{Command, INDEX_EMPTY, Service, Shared, Topic};
-use crate::service::OWN_SERVICE;
 
 /// Maximum bytes of name, payload and filters together (Consul's limit).
 const EVENT_BYTES_MAX: usize = 512;
-/// Remembered deliveries: every kept event for 256 nodes, or fewer filtered events for more nodes.
-const DELIVERIES_MAX: usize = 65_536;
 /// `consul exec` fires this event to run a command on every agent.
 const REMOTE_EXEC: &str = "_rexec";
-
-/// Whether a filtered event is for a node, by the hash of both. A watch takes the last event that it saw as its
-/// position, and handles all events again if that one is gone. So the decision must outlast the node's services.
-pub(super) struct Deliveries(Cache<u64, bool>);
-
-impl Default for Deliveries {
-    fn default() -> Deliveries {
-        Deliveries(Cache::new(DELIVERIES_MAX))
-    }
-}
-
-#[derive(Debug, PartialEq)]
-pub struct EventQuery {
-    name: Option<String>,
-    /// The recipient, if it is not this server.
-    agent: Option<String>,
-    watch: Option<(u64, Duration)>,
-    consistency: &'static str,
-}
 
 pub(super) fn parse_list(query: &Query) -> Result<EventQuery> {
     Ok(EventQuery {
         name: query.non_empty("name").map(str::to_owned),
         agent: query.non_empty("agent").map(str::to_owned),
         watch: query.blocking()?,
-        consistency: super::parse::consistency(query)?,
+        consistency: super::query::consistency(query)?,
     })
 }
 
@@ -83,7 +60,7 @@ impl Api {
     pub(super) async fn fire_event(&self, mut event: Event) -> Result<Value> {
         let registry = &self.registry;
         registry.require_feature("Events").await?;
-        event.id = crate::uuid(&mut registry.rng.lock());
+        event.id = crate::ids::uuid(&mut registry.rng.lock());
         let response = event_json(&event);
         registry.propose(Command::FireEvent(Box::new(event))).await?;
         Ok(response)

@@ -4,8 +4,9 @@ use seawall_net::admission::Admitted;
 use seawall_net::exchange::InlineResponse;
 
 use super::access::{Access, Limited, retain_members};
+use super::call::Call;
 use super::error::ApiError;
-use super::parse::{Call, Request};
+use super::parse::Request;
 use super::response::{json, json_of, with_content_type};
 use super::{Api, cluster, encode, session, stats, transaction};
 use crate::filter::Record;

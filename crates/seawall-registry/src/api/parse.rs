@@ -1,161 +1,29 @@
 //! Parses a request's method, path, query and body into a [`Call`], without reading any state.
 
-use std::time::Duration;
-
 use http::StatusCode;
-use seawall_consensus::SNAPSHOT_BYTES_MAX;
 use seawall_net::resolve::{is_host_and_port, with_port};
 
 use super::access::check_readable;
-use super::bodies;
+use super::call::ToolCall;
+pub use super::call::{Call, Read};
 use super::error::ApiError;
 use super::fields::Result;
-use super::query::{Query, parse_bool};
-use super::route::{Endpoint, SNAPSHOT, route};
-use super::tools::{self, ToolCall};
+use super::limits::{check_key_len, too_large};
+use super::options::BODY_MAX;
+pub use super::options::ParseOptions;
+use super::query::{Query, consistency};
+use super::route::{Endpoint, route};
+use super::tools;
+use super::{bodies, limits};
 use super::{session, transaction};
+use crate::boolean::parse_bool;
 use crate::caller::Caller;
-use crate::filter::{Filter, Kind};
-use crate::machine::transaction::Operation;
-use crate::machine::{CheckSpec, Command, Registration, ServiceSpec, SessionSpec, Status};
+use crate::filter::Kind;
+use crate::machine::{Command, Status};
 use crate::result::{InstanceFilter, ReadQuery};
-
-/// Maximum key length in bytes. Bounded because a write looks up watchers under every prefix of the key.
-pub const KEY_MAX: usize = 2048;
-/// Maximum size of a body other than a KV value or a snapshot.
-pub const BODY_MAX: usize = 512 * 1024;
 
 /// The default Raft peer port.
 const PEER_PORT: u16 = 8300;
-
-#[derive(Debug, Clone)]
-pub struct ParseOptions {
-    /// The local datacenter, the only one served.
-    pub datacenter: String,
-    /// Maximum size of a KV value, in bytes.
-    pub kv_value_max: usize,
-}
-
-impl ParseOptions {
-    /// Rejects any other datacenter; an empty name means the local one.
-    ///
-    /// # Errors
-    /// 500, as in Consul; 400 for a malformed name.
-    pub fn check_datacenter(&self, name: &str) -> Result<()> {
-        if name.is_empty() || name == self.datacenter {
-            return Ok(());
-        }
-        bodies::check_identifier("datacenter", name)?;
-        Err(ApiError::internal("No path to datacenter"))
-    }
-
-    #[must_use]
-    pub fn body_max(&self, path: &str) -> usize {
-        if path == SNAPSHOT { SNAPSHOT_BYTES_MAX as usize } else { self.kv_value_max.max(BODY_MAX) }
-    }
-}
-
-#[derive(Debug, PartialEq)]
-pub enum Call {
-    RegisterService {
-        service: ServiceSpec,
-        checks: Vec<CheckSpec>,
-        replace: bool,
-    },
-    DeregisterService(String),
-    SetMaintenance {
-        id: String,
-        enable: bool,
-        reason: String,
-    },
-    RegisterCheck(CheckSpec),
-    DeregisterCheck(String),
-    UpdateCheck {
-        id: String,
-        status: Status,
-        output: String,
-    },
-    AgentServices(Option<Filter>),
-    AgentService {
-        id: String,
-        hash: Option<String>,
-        wait: Duration,
-    },
-    AgentChecks(Option<Filter>),
-    AgentSelf,
-    AgentMembers,
-    AgentHealthByName {
-        name: String,
-        as_text: bool,
-    },
-    AgentHealthById {
-        id: String,
-        as_text: bool,
-    },
-    Tool(ToolCall),
-    Datacenters,
-    Leader,
-    Peers,
-    Read(Read),
-    CatalogRegister(Registration),
-    CatalogDeregister(Command),
-    Put {
-        key: String,
-        value: Vec<u8>,
-        flags: u64,
-        cas: Option<u64>,
-    },
-    Delete {
-        key: String,
-        cas: Option<u64>,
-    },
-    DeleteTree(String),
-    Acquire {
-        key: String,
-        value: Vec<u8>,
-        flags: u64,
-        session: String,
-    },
-    Release {
-        key: String,
-        value: Vec<u8>,
-        flags: u64,
-        session: String,
-    },
-    Query(super::prepared::QueryCall),
-    CreateSession(SessionSpec),
-    DestroySession(String),
-    RenewSession(String),
-    RaftConfiguration,
-    /// By id, name or address; `None` means this node.
-    RemoveMember(Option<String>),
-    TransferLeadership(Option<String>),
-    SelfPreservation {
-        release: bool,
-    },
-    /// `host:port`.
-    Join(String),
-    Agents,
-    Caller,
-    AgentHeartbeat(crate::machine::NodeSpec),
-    Snapshot {
-        consistency: &'static str,
-    },
-    Restore(Vec<u8>),
-    Transact {
-        operations: Vec<Operation>,
-        consistency: &'static str,
-    },
-}
-
-#[derive(Debug, PartialEq)]
-pub struct Read {
-    pub query: ReadQuery,
-    /// The client's index and the longest wait, if this is a blocking query.
-    pub watch: Option<(u64, Duration)>,
-    pub consistency: &'static str,
-    pub raw: bool,
-}
 
 #[derive(Debug, PartialEq)]
 pub struct Request {
@@ -202,12 +70,6 @@ pub fn parse(
     Ok(Request { call, pretty: query.flag("pretty"), caller: Caller::default() })
 }
 
-#[must_use]
-pub fn too_large(max: usize) -> ApiError {
-    let message = format!("Request body too large, max size: {max} bytes");
-    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message)
-}
-
 fn parse_write(
     endpoint: Endpoint,
     rest: String,
@@ -215,7 +77,7 @@ fn parse_write(
     body: &[u8],
     options: &ParseOptions,
 ) -> Result<Call> {
-    let note = || bodies::truncate_output(query.non_empty("note").unwrap_or_default().to_owned());
+    let note = || limits::truncate_output(query.non_empty("note").unwrap_or_default().to_owned());
     let update = |id, status| Call::UpdateCheck { id, status, output: note() };
     Ok(match endpoint {
         Endpoint::AgentRegister => {
@@ -268,7 +130,7 @@ fn parse_write(
 pub(super) fn maintenance(query: &Query) -> Result<(bool, String)> {
     let enable = query.get("enable").ok_or_else(|| ApiError::bad_request("Missing value for enable"))?;
     let invalid = || ApiError::bad_request(format!("Invalid value for enable: {enable:?}"));
-    let reason = bodies::truncate_output(query.non_empty("reason").unwrap_or_default().to_owned());
+    let reason = limits::truncate_output(query.non_empty("reason").unwrap_or_default().to_owned());
     Ok((parse_bool(enable).ok_or_else(invalid)?, reason))
 }
 
@@ -345,14 +207,6 @@ fn peer_address(address: String) -> Result<String> {
     Ok(address)
 }
 
-pub(super) fn check_key_len(key: &str) -> Result<()> {
-    if key.len() > KEY_MAX {
-        let message = format!("The key is {} bytes long; the maximum is {KEY_MAX}", key.len());
-        return Err(ApiError::bad_request(message));
-    }
-    Ok(())
-}
-
 pub(super) fn required(field: &str, name: String) -> Result<String> {
     if name.is_empty() { Err(ApiError::bad_request(format!("Missing {field}"))) } else { Ok(name) }
 }
@@ -409,7 +263,7 @@ fn parse_kv(
             }
             let flags =
                 query.number("flags", "Invalid flags: expected an unsigned 64-bit integer")?.unwrap_or(0);
-            bodies::check_identifier("session", query.get("acquire").unwrap_or_default())?;
+            limits::check_identifier("session", query.get("acquire").unwrap_or_default())?;
             // An empty session is an error too, not a plain write.
             let session = |name| query.get(name).map(|id| required("session", id.to_owned())).transpose();
             Ok(match (session("acquire")?, session("release")?) {
@@ -428,24 +282,4 @@ fn parse_kv(
 pub(super) fn read_call(read: ReadQuery, query: &Query, raw: bool) -> Result<Call> {
     let consistency = consistency(query)?;
     Ok(Call::Read(Read { query: read, watch: query.blocking()?, consistency, raw }))
-}
-
-pub(super) fn consistency(query: &Query) -> Result<&'static str> {
-    let (stale, consistent) = (query.flag("stale"), query.flag("consistent"));
-    if stale && consistent {
-        return Err(ApiError::bad_request("Cannot specify ?stale with ?consistent, conflicting semantics."));
-    }
-    if consistent && query.flag("cached") {
-        return Err(ApiError::bad_request("Cannot specify ?cached with ?consistent, conflicting semantics."));
-    }
-    let max_stale = query.non_empty("max_stale");
-    if let Some(text) = max_stale.filter(|text| seawall_policy::duration::parse(text).is_err()) {
-        return Err(ApiError::bad_request(format!("Invalid max_stale value {text:?}")));
-    }
-    // A read through the leader satisfies any `max_stale`.
-    Ok(match (stale && max_stale.is_none(), consistent) {
-        (true, _) => "stale",
-        (_, true) => "consistent",
-        _ => "leader",
-    })
 }

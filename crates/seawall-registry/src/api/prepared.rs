@@ -1,7 +1,5 @@
 //! `/v1/query`: prepared queries.
 
-use std::time::Duration;
-
 use http::StatusCode;
 use seawall_net::admission::Admitted;
 use seawall_net::exchange::InlineResponse;
@@ -10,12 +8,12 @@ use serde_json::{Value, json};
 
 use super::Api;
 use super::access::Limited;
-use super::bodies::check_identifier;
+use super::call::{QueryCall, QueryRead};
 use super::encode::{HealthServiceJson, health_service};
 use super::error::ApiError;
 use super::fields::{Fields, Result};
-use super::parse::{consistency, too_large};
-use super::query::Query;
+use super::limits::{check_identifier, too_large};
+use super::query::{Query, consistency};
 use super::response::json_of;
 use crate::lookup::Execution;
 use crate::machine::Topic;
@@ -28,30 +26,6 @@ use crate::queries::{NAME_BYTES_MAX, template};
 const BODY_BYTES_MAX: usize = 16 << 10;
 /// Datacenters that a query may list. They are tried one after another.
 const DATACENTERS_MAX: usize = 64;
-
-#[derive(Debug, PartialEq)]
-pub enum QueryCall {
-    Change(Box<QueryCommand>),
-    Read { read: QueryRead, consistency: &'static str },
-}
-
-#[derive(Debug, PartialEq)]
-pub enum QueryRead {
-    /// The query with this id, or all.
-    Stored {
-        id: Option<String>,
-        watch: Option<(u64, Duration)>,
-    },
-    Explain(String),
-    /// A `limit` of 0 means none.
-    Execute {
-        name: String,
-        limit: usize,
-        near: String,
-        /// The node that `_agent` means, if it is not this server's.
-        agent: Option<String>,
-    },
-}
 
 /// `rest` is the path after `/v1/query/`, and `None` for `/v1/query`.
 pub(super) fn parse(method: &str, rest: Option<String>, query: &Query, body: &[u8]) -> Result<QueryCall> {

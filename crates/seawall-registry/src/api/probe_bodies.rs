@@ -10,9 +10,9 @@ use percent_encoding::percent_decode_str;
 use rustls::pki_types::ServerName;
 use seawall_net::resolve::is_host_and_port;
 
-use super::bodies::{OUTPUT_MAX, limit_len};
 use super::check_bodies::{invalid, millis};
 use super::fields::{Fields, Result};
+use super::limits::{OUTPUT_MAX, limit_len};
 use crate::checks::url;
 use crate::machine::probe::{Http, Probe, Target, Thresholds, Tls};
 

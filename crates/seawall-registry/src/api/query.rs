@@ -5,6 +5,7 @@ use std::time::Duration;
 use percent_encoding::percent_decode_str;
 
 use super::error::ApiError;
+pub use crate::boolean::parse_bool;
 
 /// Maximum parameters per request.
 const PARAMETERS_MAX: usize = 64;
@@ -123,16 +124,6 @@ impl Query {
     }
 }
 
-/// Parses a boolean like Go's `ParseBool`.
-#[must_use]
-pub fn parse_bool(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
-        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
-        _ => None,
-    }
-}
-
 /// Percent-decodes `text`. With `plus_is_space`, as in a query string, `+` becomes a space.
 ///
 /// # Errors
@@ -151,6 +142,26 @@ pub fn decode(text: &str, plus_is_space: bool) -> Result<String, ApiError> {
         Ok(decoded) => Ok(decoded.into_owned()),
         Err(_) => Err(ApiError::bad_request("The URL does not decode to UTF-8 text")),
     }
+}
+
+pub(super) fn consistency(query: &Query) -> Result<&'static str, ApiError> {
+    let (stale, consistent) = (query.flag("stale"), query.flag("consistent"));
+    if stale && consistent {
+        return Err(ApiError::bad_request("Cannot specify ?stale with ?consistent, conflicting semantics."));
+    }
+    if consistent && query.flag("cached") {
+        return Err(ApiError::bad_request("Cannot specify ?cached with ?consistent, conflicting semantics."));
+    }
+    let max_stale = query.non_empty("max_stale");
+    if let Some(text) = max_stale.filter(|text| seawall_policy::duration::parse(text).is_err()) {
+        return Err(ApiError::bad_request(format!("Invalid max_stale value {text:?}")));
+    }
+    // A read through the leader satisfies any `max_stale`.
+    Ok(match (stale && max_stale.is_none(), consistent) {
+        (true, _) => "stale",
+        (_, true) => "consistent",
+        _ => "leader",
+    })
 }
 
 #[cfg(test)]

@@ -7,13 +7,13 @@ use seawall_net::admission::Admitted;
 use seawall_net::exchange::InlineResponse;
 
 use super::access::{Access, Limited};
+use super::call::Read;
 use super::error::ApiError;
-use super::parse::Read;
 use super::response::{CONSISTENCY, INDEX, KNOWN_LEADER, LAST_CONTACT, json, raw_value};
 use super::{Api, encode};
+use crate::error::RegistryError;
 use crate::machine::Topic;
 use crate::result::ReadQuery;
-use crate::service::RegistryError;
 
 impl Api {
     pub(super) async fn blocking_read(

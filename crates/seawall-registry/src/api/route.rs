@@ -2,10 +2,31 @@
 
 use super::error::ApiError;
 use super::query::decode;
-use super::tools::ToolEndpoint;
 use crate::filter::Kind;
 use http::StatusCode;
 use seawall_net::access::Level;
+
+/// `PUT` is an agent's heartbeat, and `GET` lists the agents.
+pub(crate) const AGENTS: &str = "/v1/internal/agents";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ToolEndpoint {
+    Maintenance,
+    Version,
+    Metrics,
+    Reload,
+    EventFire,
+    EventList,
+    AutopilotHealth,
+    AutopilotState,
+    AutopilotConfiguration,
+    NodeServices,
+    /// The instances of a service that are in the mesh.
+    Connect(Kind),
+    ConfigEntries,
+    Coordinates,
+    NodeCoordinates,
+}
 
 /// An API endpoint. For prefix routes, [`route`] also returns the rest of the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,7 +171,7 @@ const TABLE: &[(&str, &str, Endpoint)] = &[
     ("/v1/agent/leave", "PUT", Leave),
     ("/v1/agent/force-leave/", "PUT", ForceLeave),
     ("/v1/agent/join/", "PUT", Join),
-    (crate::agent::membership::PATH, "GET,PUT", Agents),
+    (AGENTS, "GET,PUT", Agents),
     (CALLER, "GET,PUT", Caller),
     (SNAPSHOT, "GET,PUT", Snapshot),
 ];

@@ -5,12 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::bodies::{CHECKS_MAX, limit_len};
 use super::encode::json;
 use super::error::ApiError;
 use super::fields::{Fields, Result};
+use super::limits::{CHECKS_MAX, limit_len};
+use crate::machine::model::OWN_CHECK;
 use crate::machine::{Behavior, Session, SessionSpec, Shared};
-use crate::service::OWN_CHECK;
 
 /// Minimum session TTL (Consul's default).
 pub const TTL_MIN: Duration = Duration::from_secs(10);

@@ -9,56 +9,19 @@ use seawall_net::exchange::InlineResponse;
 use serde_json::json;
 
 use super::access::Limited;
+use super::call::{Call, ToolCall};
 use super::error::ApiError;
-use super::events::{self, EventQuery};
+use super::events;
 use super::fields::Result;
-use super::parse::{Call, maintenance, read_call, required};
+use super::parse::{maintenance, read_call, required};
 use super::query::Query;
 use super::response::{json_of, with_content_type};
+use super::route::ToolEndpoint;
 use super::{Api, autopilot, cluster, encode, stats};
 use crate::filter::{Filter, Kind};
-use crate::machine::events::Event;
 use crate::result::{ReadQuery, Refinement};
 
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ToolEndpoint {
-    Maintenance,
-    Version,
-    Metrics,
-    Reload,
-    EventFire,
-    EventList,
-    AutopilotHealth,
-    AutopilotState,
-    AutopilotConfiguration,
-    NodeServices,
-    /// The instances of a service that are in the mesh.
-    Connect(Kind),
-    ConfigEntries,
-    Coordinates,
-    NodeCoordinates,
-}
-
-#[derive(Debug, PartialEq)]
-pub enum ToolCall {
-    SetNodeMaintenance { enable: bool, reason: String },
-    Version,
-    Metrics { as_prometheus: bool },
-    WanMembers,
-    FireEvent(Event),
-    ListEvents(EventQuery),
-    AutopilotHealth,
-    AutopilotState,
-    AutopilotConfiguration,
-}
-
-impl ToolCall {
-    pub(super) fn is_read(&self) -> bool {
-        !matches!(self, ToolCall::SetNodeMaintenance { .. } | ToolCall::FireEvent(_))
-    }
-}
 
 pub(super) fn parse(endpoint: ToolEndpoint, rest: String, query: &Query, body: Vec<u8>) -> Result<Call> {
     let not_found = |message: String| Err(ApiError::new(StatusCode::NOT_FOUND, message));

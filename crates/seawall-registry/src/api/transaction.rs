@@ -5,12 +5,13 @@ use http::StatusCode;
 use serde::Serialize;
 
 use super::access::check_readable;
-use super::bodies::{catalog_service, limit_len, node};
+use super::bodies::{catalog_service, node};
 use super::check_bodies::catalog_check;
 use super::encode::{self, CheckJson, EntryJson, NodeJson, ServiceJson, json};
 use super::error::ApiError;
 use super::fields::{Fields, Result};
-use super::parse::{ParseOptions, check_key_len};
+use super::limits::{check_key_len, limit_len};
+use super::options::ParseOptions;
 use crate::machine::transaction::{Operation, Outcome, ReadOp, Record, TransactionResult, WriteOp};
 
 /// Maximum operations per transaction (Consul's limit).

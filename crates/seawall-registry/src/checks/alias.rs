@@ -7,12 +7,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Key;
+use super::outcome::Key;
 use crate::changes::Changes;
+use crate::machine::model::OWN_CHECK;
 use crate::machine::probe::{ProbeResult, Target};
 use crate::machine::{Check, Command, Machine, Shared, Status};
 use crate::servers::{SHARED_NAME, ServerRecord, server_records};
-use crate::service::{OWN_CHECK, Registry};
+use crate::service::Registry;
 
 /// Aliases followed for one check.
 const FOLLOWED_MAX: usize = 256;

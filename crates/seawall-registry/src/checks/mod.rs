@@ -6,6 +6,7 @@
 //! so the leader evaluates them all (`alias`).
 
 mod alias;
+mod config;
 mod connect;
 mod http;
 mod outcome;
@@ -19,44 +20,26 @@ mod tls;
 mod tracker;
 pub(crate) mod url;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::host::Host;
-use serde::{Deserialize, Serialize};
 
 use crate::Config;
+use crate::error::Result;
 use crate::machine::probe::{Probe, Target};
 use crate::machine::{CheckSpec, Shared};
-use crate::service::{Registry, Result};
+use crate::service::Registry;
 use placement::Placement;
+use relay::receiver;
 use run::Checker;
 
+pub use config::ChecksConfig;
 pub use reachability::Reachability;
 pub(crate) use relay::Relay;
 
 /// How often a starting server looks whether it has caught up.
 const START_INTERVAL: Duration = Duration::from_millis(100);
-
-/// A check's node and id.
-type Key = (String, String);
-
-/// The `[registry.checks]` section.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ChecksConfig {
-    /// Checks that this node runs at once. A silent target occupies one for its whole timeout.
-    pub in_flight_max: usize,
-    /// PEM file with the CAs to trust for checks over TLS; empty means the system's.
-    pub ca_file: PathBuf,
-}
-
-impl Default for ChecksConfig {
-    fn default() -> ChecksConfig {
-        ChecksConfig { in_flight_max: 2048, ca_file: PathBuf::new() }
-    }
-}
 
 pub(crate) fn start(registry: &Arc<Registry>, config: &Config, host: &Host) {
     let checker = Arc::new(Checker::new(registry.clone(), &config.checks, &host.metrics));
@@ -71,7 +54,7 @@ pub(crate) fn start(registry: &Arc<Registry>, config: &Config, host: &Host) {
         tokio::select! {
             () = scheduler::run(&checker) => {}
             () = alias::run(&checker.registry) => {}
-            () = relay::receive(&checker) => {}
+            () = receiver::receive(&checker) => {}
             _ = tasks.stopping() => {}
         }
     });

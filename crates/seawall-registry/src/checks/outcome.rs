@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::Status;
 
+/// A check's node and id.
+pub(super) type Key = (String, String);
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     /// `None` if the checker itself failed, which says nothing about the target.

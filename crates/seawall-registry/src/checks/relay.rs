@@ -3,6 +3,8 @@
 //! Servers can only call the leader, so it keeps a mailbox for each, which the server reads with a long poll. A message
 //! may be lost, for example in a leader change; the sender then times out.
 
+pub(super) mod receiver;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,17 +15,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
 
-use super::Key;
-use super::outcome::Outcome;
-use super::placement::Placement;
-use super::reachability::connect_all;
-use super::run::Checker;
+use super::outcome::{Key, Outcome};
 use crate::service::Registry;
 
 /// How long the leader holds a poll; well below the timeout of a call.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause after a failed poll, and while there is no other server.
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Time for a task and its result to pass through the leader.
 const TRANSIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Messages in one mailbox. The oldest makes room.
@@ -163,41 +159,4 @@ impl Registry {
         }
         serde_json::to_vec(&messages).ok().map(Bytes::from)
     }
-}
-
-/// Reads this server's mailbox, forever.
-pub(super) async fn receive(checker: &Arc<Checker>) {
-    let registry = &checker.registry;
-    if !registry.is_server {
-        return std::future::pending().await;
-    }
-    let poll = Request::RelayPoll { server: registry.me.id.clone() };
-    loop {
-        let has_peers = Placement::of(registry).live_count() > 1;
-        let Some(messages) = (if has_peers { registry.call_relay(&poll).await } else { None }) else {
-            tokio::time::sleep(RETRY_INTERVAL).await;
-            continue;
-        };
-        for message in messages {
-            match message {
-                Message::Task { from, id, task } => {
-                    checker.spawn(Box::pin(perform(checker.clone(), from, id, task)))
-                }
-                Message::Result { id, outcomes } => {
-                    drop(registry.relay.waiting.lock().remove(&id).map(|sender| sender.send(outcomes)));
-                }
-            }
-        }
-    }
-}
-
-async fn perform(checker: Arc<Checker>, to: String, id: u64, task: Task) {
-    let outcomes = match (checker.confirmations.try_acquire(), task) {
-        (Ok(_permit), Task::Probe { key, index }) => {
-            checker.probe_for_peer(&key, index).await.into_iter().collect()
-        }
-        (Ok(_permit), Task::Connect(targets)) => connect_all(&checker.registry, &targets).await,
-        (Err(_), _) => Vec::new(),
-    };
-    checker.registry.call_relay(&Request::RelaySend { to, message: Message::Result { id, outcomes } }).await;
 }

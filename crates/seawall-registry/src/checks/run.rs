@@ -7,15 +7,16 @@ use rustix::process::{Resource, getrlimit};
 use seawall_net::telemetry::{Counter, Gauge, Scope};
 use tokio::sync::Semaphore;
 
-use super::outcome::Outcome;
+use super::config::ChecksConfig;
+use super::outcome::{Key, Outcome};
 use super::placement::Placement;
 use super::prober::Prober;
 use super::relay::{AskError, Task};
 use super::tracker::Tracker;
-use super::{ChecksConfig, Key};
+use crate::machine::model::OWN_CHECK;
 use crate::machine::probe::{Probe, ProbeResult};
 use crate::machine::{Check, Command, Reply, Shared, Status};
-use crate::service::{OWN_CHECK, Registry};
+use crate::service::Registry;
 
 /// Other servers asked in one run, until one gives a result.
 const PEERS_ASKED_MAX: usize = 2;

@@ -7,14 +7,14 @@ use std::time::Duration;
 use seawall_policy::Mono;
 use tokio::sync::mpsc;
 
-use super::Key;
+use super::outcome::Key;
 use super::placement::Placement;
 use super::run::Checker;
 use super::tracker::Tracker;
 use crate::changes::Changes;
+use crate::machine::model::OWN_CHECK;
 use crate::machine::probe::Probe;
 use crate::machine::{Check, Shared};
-use crate::service::OWN_CHECK;
 
 /// A new check first runs within this time.
 const FIRST_RUN_MAX: Duration = Duration::from_secs(1);

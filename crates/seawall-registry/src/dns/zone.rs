@@ -12,8 +12,9 @@ use super::config::{DnsConfig, TTL_MAX};
 use super::name::{self, Subject};
 use super::records::{self, Record};
 use crate::Config;
-use crate::lookup::{Lookup, LookupError, Owner, retain_usable};
-use crate::service::OWN_SERVICE;
+use crate::addresses::Owner;
+use crate::lookup::{Lookup, LookupError, retain_usable};
+use crate::machine::model::OWN_SERVICE;
 
 const NAME_SERVERS_MAX: usize = 3;
 /// Cached records: an A and an SRV record for each of 100,000 instances, in about 40 MB.

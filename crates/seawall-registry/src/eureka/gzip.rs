@@ -42,7 +42,7 @@ pub(super) fn decode<'a>(encoding: &str, body: &'a [u8]) -> Result<Cow<'a, [u8]>
     let mut out = Vec::new();
     match GzDecoder::new(body).take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut out) {
         Ok(0..=BODY_BYTES_MAX) => Ok(out.into()),
-        Ok(_) => Err(crate::api::parse::too_large(BODY_BYTES_MAX)),
+        Ok(_) => Err(crate::api::limits::too_large(BODY_BYTES_MAX)),
         Err(error) => Err(ApiError::bad_request(format!("Invalid gzip body: {error}"))),
     }
 }

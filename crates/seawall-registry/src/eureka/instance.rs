@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use crate::api::bodies::limit_len;
 use crate::api::error::ApiError;
+use crate::api::limits::limit_len;
 use crate::machine::catalog::InstanceView;
 use crate::machine::{CheckSpec, ServiceSpec, Status, Weights};
 

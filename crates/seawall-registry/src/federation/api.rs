@@ -20,11 +20,10 @@ use crate::api::fields::Fields;
 use crate::api::query::{Query, decode};
 use crate::api::response::{KNOWN_LEADER, json, json_of};
 use crate::api::route::route;
-use crate::api::{Delegate, bodies, encode};
+use crate::api::{Delegate, encode, limits};
+use crate::error::{RaftError, RegistryError};
 use crate::lookup::Lookup;
 use crate::result::ReadResult;
-use crate::service::RegistryError;
-use crate::storage::RaftError;
 
 const NAMES_PATH: &str = "/v1/catalog/datacenters";
 const STATUS_PATH: &str = "/v1/federation/datacenters";
@@ -71,7 +70,7 @@ impl Delegate for Federation {
             }
             let link = self.link(other).filter(|link| link.name == other);
             let Some(link) = link else {
-                bodies::check_identifier("datacenter", other)?;
+                limits::check_identifier("datacenter", other)?;
                 return Err(ApiError::internal("No path to datacenter"));
             };
             return self.forward(&link, head, &query, body, grant).await;

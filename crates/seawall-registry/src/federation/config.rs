@@ -57,7 +57,7 @@ impl FederationConfig {
 
     pub(super) fn falls_back_in_dns(&self, service: &str) -> bool {
         // The zone's name servers are the instances of the registry's own service.
-        !service.eq_ignore_ascii_case(crate::service::OWN_SERVICE)
+        !service.eq_ignore_ascii_case(crate::machine::model::OWN_SERVICE)
             && self.dns_fallback.iter().any(|name| name == "*" || name.eq_ignore_ascii_case(service))
     }
 

@@ -17,8 +17,9 @@ use tokio::sync::Mutex;
 
 use super::Federation;
 use super::link::{Link, body};
+use crate::addresses::Owner;
 use crate::decode;
-use crate::lookup::{Execution, Lookup, LookupError, Owner};
+use crate::lookup::{Execution, Lookup, LookupError};
 use crate::machine::catalog::InstanceView;
 use crate::machine::{Node, Shared, Status};
 use crate::result::worst_status;

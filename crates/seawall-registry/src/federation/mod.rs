@@ -25,7 +25,7 @@ use seawall_net::host::Host;
 use tokio::sync::watch;
 
 use crate::api::Api;
-use crate::api::parse::ParseOptions;
+use crate::api::options::ParseOptions;
 use crate::lookup::Lookup;
 use crate::machine::Status;
 use crate::service::Registry;

@@ -4,7 +4,7 @@ use regex::Regex;
 
 use super::fields::{Kind, Record, Value, lookup};
 use super::pattern;
-use crate::api::query::parse_bool;
+use crate::boolean::parse_bool;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Operator {

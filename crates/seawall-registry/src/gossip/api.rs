@@ -15,14 +15,14 @@ use serde_json::{Value, json};
 use super::exchange::Exchange;
 use super::node::Node;
 use super::writes::Write;
-use crate::agent::membership;
+use crate::addresses::Owner;
+use crate::api::call::{Call, Read};
 use crate::api::cluster::member_json;
 use crate::api::error::ApiError;
-use crate::api::parse::{Call, Read};
 use crate::api::response::json_of;
-use crate::api::{Api, Delegate, encode, retain_members};
+use crate::api::{Api, Delegate, encode, retain_members, route};
 use crate::eureka::{self, api::Eureka};
-use crate::lookup::{Execution, Lookup, LookupError, Owner};
+use crate::lookup::{Execution, Lookup, LookupError};
 use crate::machine::catalog::InstanceView;
 use crate::machine::{self, Shared};
 
@@ -81,7 +81,7 @@ impl Delegate for GossipApi {
         }
         eureka::is_path(path)
             || refused_path(path).is_some()
-            || (method != Method::GET && (path.starts_with("/v1/agent/") || path == membership::PATH))
+            || (method != Method::GET && (path.starts_with("/v1/agent/") || path == route::AGENTS))
             || ["/v1/agent/members", "/v1/agent/self", "/v1/status/", "/v1/operator/"]
                 .iter()
                 .any(|it| path.starts_with(it))
@@ -99,7 +99,7 @@ impl Delegate for GossipApi {
         if let Some(subject) = refused_path(path) {
             return Err(refused(subject));
         }
-        if path == membership::PATH {
+        if path == route::AGENTS {
             return Err(ApiError::bad_request(NO_AGENTS));
         }
         let mut request = self.inner.parse(head, body)?;

@@ -18,9 +18,9 @@ use super::claim::Key;
 use super::failure::{self, FAILED_OUTPUT};
 use super::mirror::Report;
 use super::view::View;
+use crate::machine::model::OWN_CHECK;
 use crate::machine::{CheckSpec, Status};
 use crate::preservation::{self, Id, Missing, STALE_OUTPUT};
-use crate::service::OWN_CHECK;
 
 /// The key of a node's [`Info`] in its namespace.
 pub(super) const INFO_KEY: &str = "info";

@@ -16,9 +16,10 @@ use super::claim::{BODY_BYTES_MAX, Body, Claim, Key, Slot, State, Version, encod
 use super::view::View;
 use crate::api::error::ApiError;
 use crate::changes::{ChangeFeed, Changes};
+use crate::error::RegistryError;
 use crate::eureka;
 use crate::machine::{CheckSpec, Command, NodeSpec, Registration, ServiceSpec};
-use crate::service::{Registry, RegistryError};
+use crate::service::Registry;
 
 type Result<T = ()> = std::result::Result<T, ApiError>;
 

@@ -19,7 +19,7 @@ use super::exchange::{Exchange, PEERS_KEY, READS_PER_INTERVAL, WAITING, resolve}
 use super::members::Members;
 use super::node::Node;
 use crate::api::Api;
-use crate::api::parse::ParseOptions;
+use crate::api::options::ParseOptions;
 use crate::eureka::api::Eureka;
 use crate::machine::{Command, Machine};
 use crate::service::Registry;

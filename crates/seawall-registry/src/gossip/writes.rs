@@ -9,13 +9,14 @@ use super::claim::{Body, Key, Slot, encoded_len};
 use super::node::{Cause, Node, check_len};
 use super::scope;
 use crate::api::Api;
+use crate::api::call::Call;
 use crate::api::error::ApiError;
-use crate::api::parse::{Call, Request};
+use crate::api::parse::Request;
 use crate::api::response::json_of;
 use crate::caller::{self, Caller, Candidate, Match, SHARED_META};
+use crate::error::RegistryError;
 use crate::eureka;
 use crate::machine::{CheckSpec, Command, Registration, ServiceSpec};
-use crate::service::RegistryError;
 
 type Result<T = InlineResponse> = std::result::Result<T, ApiError>;
 

@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::Machine;
 use super::command::{CheckSpec, NodeSpec, Registration, Reply, ServiceSpec};
+use super::effects::{Effects, Topic};
 use super::map::{Map, Set};
-use super::model::{Check, Node, Service, Shared, Status};
-use super::{Effects, Machine, Topic};
+use super::model::{Check, Node, OWN_CHECK, Service, Shared, Status};
+use super::probe::ProbeResult;
 
 /// A node with its services and checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -513,4 +515,18 @@ fn untag(counts: &mut BTreeMap<String, u32>, tags: &[String]) -> bool {
         }
     }
     changed
+}
+
+impl Machine {
+    pub(super) fn record_result(&mut self, index: u64, result: &ProbeResult, effects: &mut Effects) -> Reply {
+        let ProbeResult { node, id, status, output, modified, checker } = result;
+        let is_at =
+            |node: &str, id: &str, index: u64| self.check(node, id).is_some_and(|c| c.modified == index);
+        if !is_at(node, id, *modified)
+            || checker.as_ref().is_some_and(|(node, at)| !is_at(node, OWN_CHECK, *at))
+        {
+            return Reply::Conflict;
+        }
+        self.update_check(index, (node, id), *status, output, effects)
+    }
 }

@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::effects::{Effects, Topic};
 use super::model::plain_bytes;
-use super::{Effects, INDEX_EMPTY, Machine, Reply, Shared, Topic};
+use super::{INDEX_EMPTY, Machine, Reply, Shared};
 
 /// How many events are kept, as in Consul.
 const EVENTS_MAX: usize = 256;

@@ -16,10 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::command::Reply;
+use super::effects::{Effects, Topic};
 use super::map::{Map, Set};
 use super::model::{Behavior, Entry, Shared};
 use super::tombstones::Tombstones;
-use super::{Effects, Machine, Topic, reserved};
+use super::{Machine, reserved};
 
 /// A key, its new value and its flags.
 pub(super) type KeyWrite<'a> = (&'a str, &'a [u8], u64);

@@ -18,13 +18,13 @@
 //! second. Leases (TTL deadlines) are kept in memory outside the machine, and only a check's change becomes a
 //! command.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
 
 pub mod catalog;
 pub mod command;
+mod effects;
 pub mod events;
+pub(crate) mod format;
 mod kv;
 mod map;
 pub mod model;
@@ -36,8 +36,11 @@ pub mod session;
 pub mod tombstones;
 pub mod transaction;
 
-pub use command::{CheckSpec, Command, NodeSpec, Registration, Reply, ServiceSpec, SessionSpec};
-pub use model::{Address, Behavior, Check, Entry, Node, Service, Session, Shared, Status, Weights};
+pub use command::{CheckSpec, Command, NodeSpec, Registration, Reply, ServiceSpec};
+pub use effects::{Effects, Topic};
+pub use model::{
+    Address, Behavior, Check, Entry, Node, Service, Session, SessionSpec, Shared, Status, Weights,
+};
 
 use catalog::{NodeEntry, ServiceEntry};
 use kv::Kv;
@@ -87,66 +90,6 @@ pub struct Machine {
     checks_index: u64,
     instances: usize,
     checks_count: usize,
-}
-
-/// Something a client can query and watch. Node and service names match ignoring ASCII case.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Topic {
-    Nodes,
-    Node(String),
-    /// Service names with their tags.
-    Services,
-    /// Every node and instance.
-    Instances,
-    /// The instances of one service, their nodes and checks.
-    Service(String),
-    Checks,
-    Events,
-    Key(String),
-    Prefix(String),
-    /// Every prepared query.
-    Queries,
-    Sessions,
-    SessionsOn(String),
-    Session(String),
-}
-
-/// A command's side effects outside the machine: watchers to wake and leases to update.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Effects {
-    /// Never a [`Topic::Prefix`]: a changed key implies all its prefixes.
-    pub changed: BTreeSet<Topic>,
-    /// Checks registered, updated or removed, by node and id.
-    pub checks: BTreeSet<(String, String)>,
-    /// Services registered, updated or removed, by node and id.
-    pub services: BTreeSet<(String, String)>,
-    /// Sessions created or destroyed.
-    pub sessions: BTreeSet<String>,
-    /// Keys whose locks were lost with their session, and their lock delay in nanoseconds.
-    pub lock_delays: BTreeMap<String, u64>,
-    /// The whole state was replaced by a restore.
-    pub restored: bool,
-}
-
-impl Effects {
-    fn touch(&mut self, topic: Topic) {
-        self.changed.insert(topic);
-    }
-
-    #[must_use]
-    pub fn affect_leases(&self) -> bool {
-        !(self.checks.is_empty() && self.sessions.is_empty() && self.lock_delays.is_empty())
-    }
-
-    /// Adds the effects of a later command.
-    pub fn merge(&mut self, later: Effects) {
-        self.changed.extend(later.changed);
-        self.checks.extend(later.checks);
-        self.services.extend(later.services);
-        self.sessions.extend(later.sessions);
-        self.lock_delays.extend(later.lock_delays);
-        self.restored |= later.restored;
-    }
 }
 
 impl Default for Machine {

@@ -8,8 +8,7 @@ use std::time::Duration;
 use seawall_net::access::{Level, Resource, Scope};
 use serde::{Deserialize, Serialize};
 
-use super::{Effects, Machine, Reply, Status};
-use crate::service::OWN_CHECK;
+use super::Status;
 
 /// Consul's minimum interval and default timeout.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -152,24 +151,13 @@ pub struct ProbeResult {
     pub checker: Option<(String, u64)>,
 }
 
-impl Machine {
-    pub(super) fn record_result(&mut self, index: u64, result: &ProbeResult, effects: &mut Effects) -> Reply {
-        let ProbeResult { node, id, status, output, modified, checker } = result;
-        let is_at =
-            |node: &str, id: &str, index: u64| self.check(node, id).is_some_and(|c| c.modified == index);
-        if !is_at(node, id, *modified)
-            || checker.as_ref().is_some_and(|(node, at)| !is_at(node, OWN_CHECK, *at))
-        {
-            return Reply::Conflict;
-        }
-        self.update_check(index, (node, id), *status, output, effects)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::machine::Command;
+    use crate::machine::Machine;
+    use crate::machine::Reply;
+    use crate::machine::model::OWN_CHECK;
     use crate::machine::tests::{check, node, register};
 
     #[test]

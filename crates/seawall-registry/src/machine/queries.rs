@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::effects::{Effects, Topic};
 use super::map::{Map, Set};
-use super::{Effects, INDEX_EMPTY, Machine, Reply, Shared, Topic};
+use super::{INDEX_EMPTY, Machine, Reply, Shared};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]

@@ -5,8 +5,9 @@
 
 use serde::Deserialize;
 
+use super::effects::Effects;
 use super::kv::Kv;
-use super::{Command, Effects, Machine};
+use super::{Command, Machine};
 
 /// One token per key. Every process that accepts shared tokens watches it.
 pub const TOKENS: &str = seawall_cluster::tokens::PREFIX;
@@ -14,6 +15,9 @@ pub const TOKENS: &str = seawall_cluster::tokens::PREFIX;
 pub const ACL: &str = "seawall/tokens/acl/";
 const ACL_REVISION: &str = "seawall/tokens/acl/revision";
 const DIRECTORIES: [&str; 3] = [TOKENS, seawall_cluster::shards::PREFIX, "seawall/operator/"];
+
+/// The directory of the tombstones of removed hosts.
+pub(crate) const REMOVED: &str = "seawall/tokens/removed/";
 
 /// Whether `key` is one of Seawall's own records.
 #[must_use]
@@ -115,7 +119,7 @@ impl Machine {
     pub(crate) fn revocations_in(&self, later: &Machine) -> Vec<Command> {
         let mut commands = Vec::new();
         for (key, entry) in later.kv.under(TOKENS) {
-            let is_new_tombstone = key.starts_with(crate::removed::DIRECTORY) && self.kv.get(key).is_none();
+            let is_new_tombstone = key.starts_with(REMOVED) && self.kv.get(key).is_none();
             if is_new_tombstone || (is_revoked(&later.kv, key) && !is_revoked(&self.kv, key)) {
                 commands.push(Command::Put {
                     key: key.clone(),

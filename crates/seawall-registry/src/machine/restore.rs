@@ -13,9 +13,10 @@
 use seawall_consensus::recovery::RECOVERY_INDEX_GAP;
 use serde::{Deserialize, Serialize};
 
+use super::effects::Effects;
+use super::format::decode;
 use super::model::plain_bytes;
-use super::{Effects, Machine, Reply, Shared};
-use crate::storage::decode;
+use super::{Machine, Reply, Shared};
 
 /// A restore that receives no chunk for this many commands is abandoned.
 const IDLE_COMMANDS_MAX: u64 = 1_000_000;

@@ -14,12 +14,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::command::{Reply, SessionSpec};
+use super::command::Reply;
+use super::effects::{Effects, Topic};
 use super::kv::KeyWrite;
 use super::map::{Map, Set};
-use super::model::{Session, Shared, Status};
+use super::model::{Session, SessionSpec, Shared, Status};
 use super::tombstones::Tombstones;
-use super::{Effects, INDEX_EMPTY, Machine, Topic};
+use super::{INDEX_EMPTY, Machine};
 
 /// All sessions, indexed by id and by node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,7 @@
 //! Tests of the state machine's invariants: determinism, indexes and atomicity.
 
+use std::collections::BTreeMap;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 

@@ -8,8 +8,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::command::{CheckSpec, NodeSpec, Reply, ServiceSpec};
+use super::effects::Effects;
 use super::model::{Check, Entry, Node, Service, Shared, plain_bytes};
-use super::{Effects, Machine, reserved};
+use super::{Machine, reserved};
 
 /// Maximum bytes of keys and values that a transaction returns. Without it, a 5 KB body could request all
 /// keys 128 times. Read large trees with `?recurse` instead.

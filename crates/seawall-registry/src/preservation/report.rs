@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 use super::{Decision, Kind};
 use crate::cluster::ForwardedRequest;
+use crate::error::{RaftError, Result};
 use crate::machine::Reply;
-use crate::service::{Registry, Result};
-use crate::storage::RaftError;
+use crate::service::Registry;
 
 /// Groups listed in one response.
 const GROUPS_LISTED_MAX: usize = 1000;

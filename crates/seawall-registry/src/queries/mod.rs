@@ -8,12 +8,13 @@ use std::time::Duration;
 use seawall_policy::Rng;
 use tokio::time::timeout;
 
+use crate::error::RegistryError;
+use crate::ids::uuid;
 use crate::lookup::{Execution, Lookup, LookupError, retain_usable};
 use crate::machine::catalog::InstanceView;
 use crate::machine::queries::{Failover, PreparedQuery, QueryCommand, ServiceQuery};
 use crate::machine::{Command, Reply, Shared};
-use crate::service::{Registry, RegistryError};
-use crate::uuid;
+use crate::service::Registry;
 
 const QUERIES_MAX: usize = 10_000;
 /// The longest DNS name. It also bounds what a template can grow to.

@@ -3,7 +3,7 @@ use std::net::IpAddr;
 use async_trait::async_trait;
 
 use super::*;
-use crate::lookup::Owner;
+use crate::addresses::Owner;
 use crate::machine::tests::{check, node, register, web};
 use crate::machine::{CheckSpec, Machine, Node, Status};
 use crate::preservation::STALE_OUTPUT;

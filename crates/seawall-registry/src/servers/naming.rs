@@ -3,8 +3,8 @@
 //! The catalog remembers a default name, so it survives a new host name or address, and is part of every backup.
 
 use super::{DEFAULT_NAME, ServerInfo, ServerRecord, deregister, server_records};
+use crate::machine::model::{OWN_CHECK, OWN_SERVICE};
 use crate::machine::{CheckSpec, Command, Machine, Registration, Status};
-use crate::service::{OWN_CHECK, OWN_SERVICE};
 
 /// `server` as the catalog should record it. `is_present` says whether a Raft id belongs to this cluster.
 pub(super) fn resolve(

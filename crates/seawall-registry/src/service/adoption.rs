@@ -2,8 +2,9 @@
 //!
 //! A single server has no shared node, so the services of other machines are on its own, and would fail with it.
 
-use super::{Registry, Result};
+use super::Registry;
 use crate::caller::{Caller, means_own_machine};
+use crate::error::Result;
 use crate::machine::Command;
 use crate::restored::is_own_instance;
 use crate::servers::server_records;

@@ -4,19 +4,20 @@
 
 use std::collections::BTreeMap;
 
+use super::Registry;
 use super::scope::Scope;
-use super::{OWN_CHECK, OWN_SERVICE, Registry, RegistryError, Result};
 use crate::caller::Caller;
 use crate::cluster::ForwardedRequest;
+use crate::error::{RaftError, RegistryError, Result};
 use crate::leases::HeartbeatOutcome;
 use crate::machine::catalog::InstanceView;
+use crate::machine::model::{OWN_CHECK, OWN_SERVICE};
 use crate::machine::transaction::{Operation, Record, WriteOp};
 use crate::machine::{
     Check, CheckSpec, Command, Machine, Registration, Reply, Service, ServiceSpec, SessionSpec, Shared,
     Status,
 };
 use crate::servers;
-use crate::storage::RaftError;
 
 /// Consul's default maintenance reason.
 const MAINTENANCE_REASON: &str =

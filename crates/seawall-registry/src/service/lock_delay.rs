@@ -7,11 +7,12 @@
 
 use tokio::sync::Mutex;
 
-use super::{Registry, RegistryError, Result};
+use super::Registry;
 use crate::cluster::ForwardedRequest;
+use crate::error::{RaftError, RegistryError, Result};
 use crate::machine::transaction::{Failure, Operation, WriteOp};
 use crate::machine::{Command, Reply};
-use crate::storage::{Proposal, RaftError, RaftLog};
+use crate::storage::{Proposal, RaftLog};
 
 /// Number of mutexes; keys on different stripes are acquired in parallel.
 pub(super) const STRIPES: usize = 256;

@@ -2,13 +2,16 @@
 
 use crate::caller::Caller;
 use crate::cluster::ForwardedRequest;
+use crate::error::{RegistryError, Result};
+use crate::ids::uuid;
+use crate::machine::model::{OWN_CHECK, OWN_SERVICE};
 
 use super::lock_delay::acquisitions;
-use super::{CatalogGrowth, OWN_CHECK, OWN_SERVICE, Registry, RegistryError, Result, capacity_error};
+use super::{CatalogGrowth, Registry, capacity_error};
 use crate::machine::transaction::{Operation, ReadOp, Record, TransactionResult, WriteOp};
 use crate::machine::{Command, Reply, Session, SessionSpec, Shared};
+use crate::removed;
 use crate::servers::RESERVED_KEYS_LEVEL;
-use crate::{removed, uuid};
 
 impl Registry {
     /// Creates a session and returns its id.

@@ -3,7 +3,8 @@
 //! An export from release 0.2.0 contains these records, and `consul kv import` writes each back with a plain `PUT`. It
 //! stops at an error, so such a write gets `false` instead, like a compare-and-set that changed nothing.
 
-use super::{Registry, Result};
+use super::Registry;
+use crate::error::Result;
 use crate::machine::Machine;
 use crate::machine::reserved::{self, ACL, TOKENS, TokenRecord};
 use crate::machine::transaction::{Operation, WriteOp};

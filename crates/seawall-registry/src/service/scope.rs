@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{OWN_CHECK, OWN_SERVICE};
 use crate::caller::{self, Caller, Candidate, Match, SHARED_META, id_names_address, means_own_machine};
+use crate::machine::model::{OWN_CHECK, OWN_SERVICE};
 use crate::machine::probe::{host_of, is_loopback_host};
 use crate::machine::transaction::{Operation, Record, WriteOp};
 use crate::machine::{Command, Machine, Service, ServiceSpec};

@@ -14,7 +14,7 @@ use seawall_net::listeners::Bound;
 use seawall_store::Files;
 use tokio::sync::{oneshot, watch};
 
-use crate::api::parse::ParseOptions;
+use crate::api::options::ParseOptions;
 use crate::api::{Api, Delegate};
 use crate::machine::Machine;
 use crate::metrics::Metrics;

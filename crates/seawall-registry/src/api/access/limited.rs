@@ -3,12 +3,11 @@
 use seawall_net::access::{Level, Resource, Scope, Token};
 
 use super::catalog::Catalog;
+use super::denial::{SESSION_LIST, SYSTEM, denied};
 use super::sessions::SessionChange;
-use super::{SESSION_LIST, SYSTEM, denied, is_read};
+use crate::api::call::{Call, ToolCall, is_read};
 use crate::api::error::ApiError;
 use crate::api::fields::Result;
-use crate::api::parse::Call;
-use crate::api::tools::ToolCall;
 use crate::machine::probe::{Probe, Target};
 use crate::machine::reserved::{self, TOKENS};
 use crate::machine::transaction::{Operation, ReadOp, Record, WriteOp};

@@ -4,50 +4,25 @@
 //! names something outside the token's prefixes is refused, because an empty result would claim that it is absent.
 
 mod catalog;
+pub(super) mod denial;
 mod limited;
 mod reserved;
 mod sessions;
 mod visible;
 
-use std::fmt::Display;
 use std::sync::Arc;
 
-use http::StatusCode;
 use seawall_net::access::{Denial, Grant, Level, Resource, Scope, Token, TokenError};
 
+use super::call::{Call, ToolCall, is_read};
 use super::error::ApiError;
 use super::fields::Result;
-use super::parse::Call;
 use crate::machine::transaction::{Operation, WriteOp};
 use crate::result::ReadQuery;
 use crate::service::Registry;
+pub(super) use denial::check_readable;
+use denial::{SYSTEM, denied, invalid_token, refused_token};
 pub(super) use limited::Limited;
-pub(super) use reserved::check_readable;
-
-pub(super) const SYSTEM: &str = "registry";
-
-/// A token that may read all names of these kinds may list the sessions.
-pub(super) const SESSION_LIST: [&str; 3] = ["key", "service", "node"];
-
-/// Consul's clients recognise a refusal by status 403 and by these two beginnings.
-const DENIED: &str = "Permission denied";
-const NOT_FOUND: &str = "ACL not found";
-
-pub(super) fn denied(cause: impl Display) -> ApiError {
-    ApiError::new(StatusCode::FORBIDDEN, format!("{DENIED}: {cause}"))
-}
-
-pub(super) fn refused_token(error: TokenError) -> ApiError {
-    match error {
-        // The token may be good, and clients give up on "ACL not found".
-        TokenError::Suspended(_) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
-        error => invalid_token(error),
-    }
-}
-
-fn invalid_token(cause: impl Display) -> ApiError {
-    ApiError::new(StatusCode::FORBIDDEN, format!("{NOT_FOUND}: {cause}"))
-}
 
 /// The server's refusal in Consul's form. `None` keeps the 401 for a missing or unknown token, which clients of a
 /// registry with anonymous reads know.
@@ -97,7 +72,7 @@ impl<'a> Access<'a> {
         if depends_on_state(call) {
             self.registry.catch_up().await?;
         }
-        let agent_nodes = super::agent::nodes_of(call, self.registry);
+        let agent_nodes = nodes_of(call, self.registry);
         limited.check(call, &self.registry.state.machine(), &agent_nodes)
     }
 
@@ -145,30 +120,6 @@ pub(crate) fn retain_members(members: &mut Vec<serde_json::Value>, token: Option
     }
 }
 
-fn is_read(call: &Call) -> bool {
-    match call {
-        Call::Transact { operations, .. } => operations.iter().all(|op| matches!(op, Operation::Read(_))),
-        Call::Query(call) => matches!(call, super::prepared::QueryCall::Read { .. }),
-        Call::Tool(call) => call.is_read(),
-        Call::SelfPreservation { release } => !release,
-        Call::Read(_)
-        | Call::AgentServices(_)
-        | Call::AgentService { .. }
-        | Call::AgentChecks(_)
-        | Call::AgentSelf
-        | Call::AgentMembers
-        | Call::Agents
-        | Call::Caller
-        | Call::AgentHealthByName { .. }
-        | Call::AgentHealthById { .. }
-        | Call::Datacenters
-        | Call::Leader
-        | Call::Peers
-        | Call::RaftConfiguration => true,
-        _ => false,
-    }
-}
-
 /// Whether the check looks up who owns an id, so that a lagging node could decide wrongly.
 fn depends_on_state(call: &Call) -> bool {
     match call {
@@ -178,5 +129,14 @@ fn depends_on_state(call: &Call) -> bool {
             matches!(operation, Operation::Write(WriteOp::Set { .. } | WriteOp::Remove { .. }))
         }),
         call => !is_read(call),
+    }
+}
+
+/// The nodes that `call` could change, if it is one of the agent API.
+fn nodes_of(call: &Call, registry: &Registry) -> Vec<String> {
+    match call {
+        Call::RegisterCheck(check) if check.service_id.is_empty() => registry.machine_nodes(),
+        Call::Tool(ToolCall::SetNodeMaintenance { .. }) => registry.machine_nodes(),
+        _ => registry.agent_nodes(),
     }
 }

@@ -4,10 +4,11 @@ use http::Method;
 use http::request::Parts;
 use seawall_net::access::{Level, Resource, Scope};
 
-use super::{Access, SYSTEM, denied};
+use super::Access;
+use super::denial::{SYSTEM, denied};
+use crate::api::call::Call;
 use crate::api::error::ApiError;
 use crate::api::fields::Result;
-use crate::api::parse::Call;
 use crate::api::route::SNAPSHOT;
 use crate::machine::reserved::{self, ACL, TOKENS, TokenRecord};
 use crate::machine::transaction::{Operation, WriteOp};
@@ -17,14 +18,6 @@ use crate::service::ReservedPut;
 const BOOTSTRAP: &str = "seawall/tokens/acl/bootstrap";
 /// A scope that covers this prefix is meant for the user's keys, because it does not name `seawall`.
 const USER_PREFIX: &str = "seawal";
-
-/// Refuses to read the ACL records as keys, for every caller.
-pub(in crate::api) fn check_readable(key: &str) -> Result<()> {
-    if key.starts_with(ACL) {
-        return Err(denied("policies and their tokens are not keys; use /v1/acl"));
-    }
-    Ok(())
-}
 
 impl Access<'_> {
     /// A snapshot holds the policies, which anonymous reads do not cover.

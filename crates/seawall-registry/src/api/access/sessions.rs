@@ -2,10 +2,11 @@
 
 use seawall_net::access::{Level, Resource};
 
-use super::{Access, Limited, denied};
+use super::denial::denied;
+use super::{Access, Limited};
 use crate::api::acl;
+use crate::api::call::Call;
 use crate::api::fields::Result;
-use crate::api::parse::Call;
 use crate::machine::Machine;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -2,8 +2,9 @@
 
 use seawall_net::access::{Level, Resource};
 
+use super::Limited;
+use super::denial::SYSTEM;
 use super::limited::key_resource;
-use super::{Limited, SYSTEM};
 use crate::machine::transaction::Outcome;
 use crate::machine::{Check, Topic, reserved};
 use crate::result::{ReadQuery, ReadResult};

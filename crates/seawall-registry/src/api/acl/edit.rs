@@ -7,9 +7,8 @@ use seawall_policy::Wall;
 
 use super::rules::{Right, Rules};
 use super::store::{BOOTSTRAP, Identity, MANAGEMENT_ID, Policy, Store, TokenInfo};
-use super::{
-    HIDDEN, STORED_BYTES_MAX, check_uuid, denied, find_token, full, new_uuid, not_found, unsupported,
-};
+use super::{HIDDEN, STORED_BYTES_MAX, check_uuid, find_token, full, new_uuid, not_found, unsupported};
+use crate::api::access::denial::denied;
 use crate::api::error::ApiError;
 use crate::api::fields::{Fields, Result};
 

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::store::{self, Identity, MANAGEMENT_ID, Policy, Store, TokenInfo};
-use super::{HIDDEN, SYSTEM, format_uuid};
+use super::{HIDDEN, format_uuid};
+use crate::api::access::denial::SYSTEM;
 
 pub(super) fn policy(store: &Store, policy: &Policy) -> Value {
     let Policy { id, name, description, rules, datacenters } = policy;

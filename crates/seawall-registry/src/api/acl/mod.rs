@@ -22,11 +22,10 @@ use seawall_net::exchange::InlineResponse;
 use serde_json::Value;
 
 use super::Api;
-use super::access::{SYSTEM, denied, refused_token};
+use super::access::denial::{SYSTEM, denied, refused_token};
 use super::error::ApiError;
 use super::fields::Result;
-use super::parse::consistency;
-use super::query::Query;
+use super::query::{Query, consistency};
 use super::response::json_of;
 use super::route::route;
 use crate::machine::{Machine, Topic};

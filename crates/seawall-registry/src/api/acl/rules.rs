@@ -9,7 +9,7 @@ use std::fmt;
 use seawall_net::access::Scope;
 
 use super::hcl::{self, Assignment};
-use crate::api::access::SESSION_LIST;
+use crate::api::access::denial::SESSION_LIST;
 
 /// Rules that take a name, also as `KIND_prefix`.
 const NAMED: [&str; 7] = ["agent", "event", "key", "node", "query", "service", "session"];

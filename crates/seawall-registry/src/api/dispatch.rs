@@ -1,0 +1,204 @@
+//! Takes a request through access control and parsing to its handler.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Extension, State};
+use http::header::ALLOW;
+use http::{HeaderMap, Method, Response, StatusCode};
+use seawall_net::access::{Denial, Grant, Level, Requirement};
+use seawall_net::admission::Admitted;
+use seawall_net::body::{BodyError, read_limited};
+use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
+use seawall_policy::Mono;
+
+use super::access::{Access, denial};
+use super::call::{Call, Read};
+use super::error::ApiError;
+use super::limits::too_large;
+use super::parse::{Request, parse};
+use super::response::error_response;
+use super::{Api, Delegate, LOCAL_TOKENS, access, acl, response, route};
+
+/// Timeout for receiving a request body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for receiving a backup: enough for the largest at 2 MB/s.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
+
+impl Exchange for Api {
+    type Held = Infallible;
+
+    fn system(&self) -> &'static str {
+        denial::SYSTEM
+    }
+
+    fn requirement(&self, method: &Method, path: &str) -> Requirement {
+        match path {
+            LOCAL_TOKENS => Requirement::Operator(Level::Admin),
+            _ => Requirement::Part(route::level(method.as_str(), route::without_extra_slashes(path))),
+        }
+    }
+
+    fn route_template(&self, path: &str) -> Option<String> {
+        route::template(path)
+    }
+
+    fn denied(&self, path: &str, _: &HeaderMap, denial: Denial) -> Response<Body> {
+        match access::consul_error(&denial).filter(|_| route::without_extra_slashes(path).starts_with("/v1/"))
+        {
+            Some(error) => error_response(&error).into(),
+            None => crate::eureka::with_challenge(path, denial.problem.into_response()),
+        }
+    }
+
+    fn is_mostly_inline(&self) -> bool {
+        true
+    }
+
+    fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Infallible> {
+        let query = head.query.unwrap_or_default();
+        // A cheap check before parsing, so requests bound for the router are not parsed twice.
+        let may_wait =
+            query.contains("index=") || !(query.contains("stale") || self.registry.is_sole_voter());
+        if head.method != Method::GET || may_wait || self.delegate(head.method, head.path, query).is_some() {
+            return Next::General;
+        }
+        match parse("GET", head.path, query, Vec::new(), &self.options) {
+            Ok(Request {
+                call: Call::Read(Read { query: read, watch: None, consistency, raw }),
+                pretty,
+                ..
+            }) if (consistency == "stale" && self.registry.can_serve_stale())
+                || self.registry.is_sole_voter() =>
+            {
+                *out = self.read(&read, consistency, raw, pretty, None);
+                Next::Replied
+            }
+            _ => Next::General,
+        }
+    }
+
+    fn on_upstream(&self, held: &mut Infallible, _: Upstream<'_>, _: Mono) -> Step {
+        match *held {}
+    }
+
+    fn on_end(&self, held: Infallible, _: Finish, _: Mono) {
+        match held {}
+    }
+}
+
+async fn handle(
+    State(api): State<Arc<Api>>,
+    Extension(grant): Extension<Grant>,
+    request: axum::extract::Request,
+) -> Response<Body> {
+    let access = Access::new(&grant, &api.registry);
+    let is_get = request.method() == Method::GET;
+    let permit = request.extensions().get::<Admitted>().cloned();
+    // Boxed, and finished before a blocking query waits. Its large future, and the connection's read buffer that the
+    // request refers to, would nearly double the memory of a watcher.
+    let result = match Box::pin(dispatch(&api, &access, request)).await {
+        // A blocking query can outlast its token. A write that has happened is reported as it is.
+        Ok(Dispatched::Done(response)) if is_get => access.refresh().map(|()| response),
+        Ok(Dispatched::Done(response)) => Ok(response),
+        Ok(Dispatched::Read { read, pretty }) => {
+            api.blocking_read(read, pretty, &access, permit.as_ref()).await
+        }
+        Err(error) => Err(error),
+    };
+    result.unwrap_or_else(|error| error_response(&error)).into()
+}
+
+enum Dispatched {
+    Done(InlineResponse),
+    /// An authorised read that has not been executed.
+    Read {
+        read: Read,
+        pretty: bool,
+    },
+}
+
+async fn dispatch(
+    api: &Api,
+    access: &Access<'_>,
+    request: axum::extract::Request,
+) -> Result<Dispatched, ApiError> {
+    let (parts, body) = request.into_parts();
+    let method = parts.method.as_str();
+    let (path, query) = (parts.uri.path(), parts.uri.query().unwrap_or_default());
+    if parts.method == Method::OPTIONS {
+        // No endpoint accepts OPTIONS, so routing always fails, and a 405 lists the allowed methods.
+        let mut response =
+            route::route(method, path).err().map(|error| error_response(&error)).unwrap_or_default();
+        if let Some(allow) = response.headers.remove(ALLOW) {
+            response = InlineResponse::default();
+            response.headers.insert(ALLOW, allow);
+        }
+        return Ok(Dispatched::Done(response));
+    }
+    access::check_admin(access.grant, method, path)?;
+    access.check_snapshot(&parts).await?;
+    let (_permit, timeout) = match path == route::SNAPSHOT {
+        true => {
+            let message =
+                "Another snapshot or restore is in progress on this node; try again when it is done";
+            let busy = |_| ApiError::new(StatusCode::TOO_MANY_REQUESTS, message);
+            (Some(api.backups.try_acquire_owned().map_err(busy)?), BACKUP_TIMEOUT)
+        }
+        false => (None, BODY_TIMEOUT),
+    };
+    let body = read_body(body, &parts.headers, api.options.body_max(path), timeout).await;
+    // A routing error takes precedence over a body error.
+    let body = body.map_err(|error| route::route(method, path).err().unwrap_or(error))?;
+    if route::without_extra_slashes(path) != path {
+        return Ok(Dispatched::Done(response::redirect(&parts)));
+    }
+    let mut response = match api.delegate(&parts.method, path, query) {
+        Some(delegate) => delegate.handle(&parts, body, access.grant).await?,
+        None if path.starts_with(acl::PATH) => {
+            Box::pin(api.acl(&parts, &body, access.grant.tokens())).await?
+        }
+        None => match api.parse(&parts, body)? {
+            Request { call: Call::Read(read), pretty, .. } => {
+                access.check_read(&read.query)?;
+                return Ok(Dispatched::Read { read, pretty });
+            }
+            request => api.execute(request, access, parts.extensions.get::<Admitted>()).await?,
+        },
+    };
+    if let Some(delegate) = api.delegate.as_ref().filter(|_| path.starts_with("/v1/agent/")) {
+        delegate.finish(&parts, &mut response).await;
+    }
+    Ok(Dispatched::Done(response))
+}
+
+impl Api {
+    /// The router for requests that [`Exchange::on_head`] does not handle.
+    pub fn router(self: Arc<Api>) -> Router {
+        // A single fallback: Consul's prefix routes (everything after `/v1/kv/` is the key) are not path
+        // patterns.
+        Router::new().fallback(handle).with_state(self)
+    }
+
+    fn delegate(&self, method: &Method, path: &str, query: &str) -> Option<&dyn Delegate> {
+        self.delegate.as_deref().filter(|delegate| delegate.takes(method, path, query))
+    }
+}
+
+/// Reads the whole body, up to `max` bytes and within `timeout`.
+async fn read_body(
+    body: Body,
+    headers: &HeaderMap,
+    max: usize,
+    timeout: Duration,
+) -> Result<Vec<u8>, ApiError> {
+    match tokio::time::timeout(timeout, read_limited(headers, body, max)).await {
+        Ok(Ok(bytes)) => Ok(bytes.into()),
+        Ok(Err(BodyError::TooLarge)) => Err(too_large(max)),
+        Ok(Err(BodyError::Broken)) => Err(ApiError::bad_request("The request body is incomplete")),
+        Err(_) => Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "The request body did not arrive in time")),
+    }
+}
