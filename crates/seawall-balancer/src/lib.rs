@@ -23,6 +23,7 @@ mod backend_metrics;
 pub mod config;
 pub mod error_page;
 pub mod exchange;
+mod file_check;
 pub mod files;
 #[cfg(test)]
 mod fixture;
@@ -51,7 +52,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use seawall_cluster::{Deps, Discovery};
-use seawall_net::clock::SystemClock;
 use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
@@ -60,11 +60,12 @@ use seawall_proxy::Engine;
 use tokio::sync::{Notify, watch};
 
 pub use config::Config;
+pub use file_check::check_files;
 
 use crate::access_log::AccessLog;
 use crate::config::{DEFAULT_LISTENER, ListenerProtocol};
 use crate::exchange::{Balancer, Router};
-use crate::files::{Files, TlsState};
+use crate::files::Files;
 use crate::frontends::Frontends;
 use crate::health::HealthChecker;
 use crate::live::Controller;
@@ -89,15 +90,6 @@ pub fn start_with_file_problems(
     file_problems: watch::Receiver<Vec<String>>,
 ) -> Starting {
     Box::pin(start_system(Arc::new(config), deps, file_problems))
-}
-
-/// Loads the files that `config` names, and returns what is wrong with them.
-#[must_use]
-pub fn check_files(config: &Config) -> Vec<String> {
-    let tls = TlsState::new(Arc::new(SystemClock::new()));
-    let mut problems = Files::load(config, &tls, &Files::default()).err().unwrap_or_default();
-    problems.extend(anycast::check_files(config));
-    problems
 }
 
 async fn start_system(
@@ -147,7 +139,7 @@ async fn start_system(
     let kernel_l4 = kernel_l4::start(balancer.clone(), controller.directory(), &host);
     let (anycast, withdrawn) =
         anycast::start(&config, balancer.clone(), kernel_l4.clone(), controller.directory(), &host).await?;
-    let edge = anycast::api::router(anycast.clone()).merge(kernel_l4::api::router(kernel_l4));
+    let edge = anycast::routes::router(anycast.clone()).merge(kernel_l4::api::router(kernel_l4));
     let edge = edge.merge(geodns::api::router(updater.geodns.clone()));
     let service = Arc::new(Service::new(balancer, host.clock.clone()));
     let api = stack::admin(service, controller.operations(), edge, host.clock.clone());

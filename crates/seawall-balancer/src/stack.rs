@@ -7,9 +7,9 @@ use axum::Router;
 use seawall_net::layer::deadline::DeadlineLayer;
 use seawall_policy::Clock;
 
-use crate::live::Operations;
+use crate::api;
+use crate::live::{Operations, routes};
 use crate::service::Service;
-use crate::{api, live};
 
 /// The admin router. The HTTP engine applies limits, health endpoints, authentication and admission control
 /// before it. `edge` has the routes of the optional parts, such as anycast.
@@ -20,7 +20,7 @@ pub(crate) fn admin(
     clock: Arc<dyn Clock>,
 ) -> Router {
     api::router(service)
-        .merge(live::api::router(operations))
+        .merge(routes::router(operations))
         .merge(edge)
         // Honour the caller's deadline: a listing of 1,000 backends is useless once the caller has given up.
         .layer(DeadlineLayer::new(clock))

@@ -17,6 +17,7 @@ mod bird_config;
 mod control;
 mod health;
 mod lease;
+pub(crate) mod routes;
 
 use std::sync::Arc;
 

@@ -1,20 +1,10 @@
 //! `[balancer.acme]`.
 
 use std::fmt;
-use std::net::IpAddr;
 use std::path::PathBuf;
 
-use http::Uri;
 use instant_acme::LetsEncrypt;
 use serde::{Deserialize, Serialize};
-
-use super::check::Report;
-use super::{Config, ListenerProtocol};
-
-const DOMAINS_MAX: usize = 1_000;
-/// A domain and `.pem` make a file name, which has at most 255 bytes.
-const DOMAIN_LEN_MAX: usize = 251;
-const LABEL_LEN_MAX: usize = 63;
 
 /// Certificates that the balancer obtains and renews by ACME (RFC 8555).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,116 +53,6 @@ impl Default for Acme {
             ca_file: None,
             accept_terms: false,
             challenge: None,
-        }
-    }
-}
-
-impl Config {
-    /// The challenges to try, in order. HTTP-01 is first if a listener is on its port, because it also works
-    /// behind a proxy that terminates TLS.
-    pub(crate) fn acme_challenges(&self) -> Vec<Challenge> {
-        let listeners = self.listeners();
-        let of = |protocol| listeners.iter().map(|(_, l)| l).filter(move |l| l.protocol == protocol);
-        let only = self.acme.as_ref().and_then(|acme| acme.challenge);
-        let mut all =
-            [(Challenge::TlsAlpn01, ListenerProtocol::Https), (Challenge::Http01, ListenerProtocol::Http)];
-        if of(ListenerProtocol::Http).any(|listener| listener.listen.port() == 80) {
-            all.reverse();
-        }
-        let answerable = all.into_iter().filter(|(_, protocol)| of(*protocol).next().is_some());
-        answerable.map(|(challenge, _)| challenge).filter(|c| only.is_none_or(|only| only == *c)).collect()
-    }
-
-    pub(super) fn check_acme(&self, report: &mut Report<'_>) {
-        let Some(Acme { domains, email, directory, accept_terms, .. }) = &self.acme else { return };
-        let mut report = report.within("acme");
-        report.require(*accept_terms, "accept_terms: read the CA's terms of service, then set it to true");
-        if !(1..=DOMAINS_MAX).contains(&domains.len()) {
-            return report
-                .error(format!("domains: list 1 to {DOMAINS_MAX} names; there are {}", domains.len()));
-        }
-        for (i, domain) in domains.iter().enumerate() {
-            let repeated = || domains[..i].contains(domain).then_some("is listed twice; remove one");
-            if let Some(problem) = domain_problem(domain).or_else(repeated) {
-                report.error(format!("domains[{i}]: {domain:?} {problem}"));
-            }
-        }
-        let is_address = |(user, host): (&str, &str)| !user.is_empty() && !host.is_empty();
-        report.require(
-            email.is_empty()
-                || (email.split_once('@').is_some_and(is_address) && !email.contains([' ', ','])),
-            format_args!("email: use one address, such as \"ops@example.org\"; got {email:?}"),
-        );
-        report.require(
-            directory.parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https")),
-            format_args!("directory: use the https:// URL of the CA's directory; got {directory:?}"),
-        );
-        report.require(
-            !self.acme_challenges().is_empty(),
-            "challenge: no listener can answer it; http-01 needs an \"http\" listener, tls-alpn-01 an \"https\" one",
-        );
-    }
-}
-
-fn domain_problem(domain: &str) -> Option<&'static str> {
-    let is_label = |label: &str| {
-        (1..=LABEL_LEN_MAX).contains(&label.len())
-            && label.trim_matches('-') == label
-            && label.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
-    };
-    if domain.contains('*') {
-        Some(
-            "is a wildcard, which needs the DNS-01 challenge; list each name, or obtain the certificate with \
-             a client such as certbot or lego and add it as [[balancer.certificate]]",
-        )
-    } else if domain.parse::<IpAddr>().is_ok() {
-        Some("is an IP address; use a DNS name")
-    } else if domain.len() > DOMAIN_LEN_MAX || !domain.split('.').all(is_label) {
-        Some("is not a DNS name; write it in lower-case ASCII (punycode), without a port or a final dot")
-    } else {
-        None
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Challenge::{Http01, TlsAlpn01};
-    use super::*;
-
-    const HTTPS: &str = "listener = [{ name = 's', listen = '127.0.0.1:443', protocol = 'https' }]";
-
-    #[test]
-    fn invalid_settings_are_refused_with_advice() {
-        for (keys, expected) in [
-            ("domains = []", "acme.domains: list 1 to"),
-            ("domains = ['*.a.test']", "needs the DNS-01 challenge"),
-            ("domains = ['127.0.0.1']", "is an IP address"),
-            ("domains = ['../a']", "is not a DNS name"),
-            ("domains = ['A.test']", "lower-case"),
-            ("domains = ['a.test', 'a.test']", "domains[1]: \"a.test\" is listed twice"),
-            ("domains = ['a.test'], email = 'ops'", "acme.email"),
-            ("domains = ['a.test'], directory = 'http://ca.test/dir'", "acme.directory"),
-            ("domains = ['a.test'], challenge = 'tls-alpn-01'", "acme.challenge"),
-        ] {
-            let config: Config =
-                toml::from_str(&format!("acme = {{ accept_terms = true, {keys} }}")).unwrap();
-            let errors = config.check();
-            assert!(errors.len() == 1 && errors[0].contains(expected), "{keys}: {errors:?}");
-        }
-        let config: Config = toml::from_str("acme.domains = ['a.test']").unwrap();
-        assert!(config.check()[0].starts_with("balancer.acme.accept_terms"));
-    }
-
-    #[test]
-    fn challenges_follow_the_listeners() {
-        for (keys, expected) in [
-            (String::new(), &[Http01][..]),
-            (HTTPS.to_owned(), &[TlsAlpn01, Http01]),
-            (format!("{HTTPS}\nlisten = '127.0.0.1:80'"), &[Http01, TlsAlpn01]),
-            (format!("{HTTPS}\nacme.challenge = 'http-01'"), &[Http01]),
-        ] {
-            let text = format!("{keys}\nacme.domains = ['a.test']\nacme.accept_terms = true");
-            assert_eq!(crate::fixture::config(&text).acme_challenges(), expected, "{keys}");
         }
     }
 }

@@ -1,63 +1,27 @@
 //! Validation of the section as a whole. Every error starts with its key and ends with a fix.
 
-use std::fmt::Display;
+mod acme;
+mod anycast;
+mod kernel_l4;
+mod listener;
+mod pool;
+mod route;
+
 use std::time::Duration;
 
 use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::retry;
 
-use super::{Config, Timeout};
+use super::Config;
+use super::report::Report;
+use super::units::Timeout;
 
 /// Attempts per request, over all kinds of failure.
 const ATTEMPTS_MAX: u32 = 8;
 const WORKERS_MAX: usize = 256;
 const POOLS_MAX: usize = 10_000;
-/// The length of a DNS label, since the registry also serves services' names by DNS.
-const NAME_LEN_MAX: usize = 63;
-
-/// Collects the errors below one key.
-pub(super) struct Report<'a> {
-    prefix: String,
-    errors: &'a mut Vec<String>,
-}
 
 impl Report<'_> {
-    pub(super) fn within(&mut self, key: &str) -> Report<'_> {
-        Report { prefix: format!("{}.{key}", self.prefix), errors: self.errors }
-    }
-
-    /// Adds `KEY: advice`.
-    pub(super) fn error(&mut self, message: impl Display) {
-        self.errors.push(format!("{}.{message}", self.prefix));
-    }
-
-    pub(super) fn require(&mut self, is_valid: bool, message: impl Display) {
-        if !is_valid {
-            self.error(message);
-        }
-    }
-
-    /// Adds the problems of the policy at `key`.
-    pub(super) fn policy(&mut self, key: &str, problems: impl IntoIterator<Item = String>) {
-        problems.into_iter().for_each(|problem| self.error(format!("{key}.{problem}")));
-    }
-
-    pub(super) fn positive(&mut self, key: &str, timeout: Option<Timeout>) {
-        self.require(
-            timeout.is_none_or(|timeout| !timeout.0.is_zero()),
-            format_args!("{key}: use a positive duration, such as \"1s\"; with 0 it would pass at once"),
-        );
-    }
-
-    pub(super) fn check_name(&mut self, key: &str, name: &str) {
-        let is_valid = (1..=NAME_LEN_MAX).contains(&name.len())
-            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        self.require(
-            is_valid,
-            format_args!("{key}: invalid name {name:?}; use at most 63 letters, digits, '-', '_' or '.'"),
-        );
-    }
-
     /// Checks the retry policies that a section sets, and their sum with those it inherits from `config`.
     pub(super) fn retries(&mut self, own: [Option<&retry::Policy>; 3], config: &Config) {
         let inherited = [&config.retry, &config.retry_connect, &config.retry_timeout];
@@ -84,7 +48,7 @@ impl Config {
     pub fn check(&self) -> Vec<String> {
         let deadline = if self.main.deadline.is_zero() { Duration::MAX } else { self.main.deadline };
         let mut errors = ListenerConfig { deadline, ..self.main.clone() }.check("balancer");
-        let report = &mut Report { prefix: "balancer".to_owned(), errors: &mut errors };
+        let report = &mut Report::new("balancer", &mut errors);
         report.require(
             self.workers <= WORKERS_MAX,
             format_args!("workers: use 1 to {WORKERS_MAX}, or 0 for one per core; got {}", self.workers),

@@ -1,8 +1,8 @@
 //! Validation of `[balancer.geodns]`.
 
-use super::check::Report;
 use super::listener::overlap;
 use super::pool::{Location, Pool};
+use super::report::Report;
 use super::{Config, WEIGHT_MAX};
 use crate::geodns::config::{GeoDns, Region};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use super::check::Report;
 use super::host::{HostPattern, is_host_name};
+use super::report::Report;
 use super::{
     Config, HashKey, Listener, ListenerProtocol, Location, Pool, PoolProtocol, ProbeKind, Transport,
 };

@@ -8,12 +8,10 @@ use std::time::Duration;
 use seawall_net::listeners::Purpose;
 use serde::{Deserialize, Serialize};
 
-use super::check::Report;
-use super::{Config, Timeout};
+use super::units::Timeout;
 
 /// The name of the listener at `balancer.listen`.
 pub const DEFAULT_LISTENER: &str = "default";
-const LISTENERS_MAX: usize = 256;
 /// As in Envoy. Database clients keep idle connections for up to half an hour; keep-alive probes find dead peers.
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// As in Envoy: above the timeouts of DNS resolvers and the 25 to 30 s between common keep-alive datagrams.
@@ -133,88 +131,4 @@ impl Listener {
 pub(crate) fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     let any = a.ip().is_unspecified() || b.ip().is_unspecified();
     a.port() == b.port() && a.port() != 0 && a.is_ipv4() == b.is_ipv4() && (any || a.ip() == b.ip())
-}
-
-impl Config {
-    /// All listeners, each with the key of its address: the default one, then the others.
-    #[must_use]
-    pub fn listeners(&self) -> Vec<(String, Listener)> {
-        let configured = self.listener.iter().enumerate();
-        let mut all: Vec<_> =
-            configured.map(|(i, l)| (format!("balancer.listener[{i}].listen"), l.clone())).collect();
-        match all.iter().position(|(_, listener)| listener.name == DEFAULT_LISTENER) {
-            Some(at) => all[..=at].rotate_right(1),
-            None => all
-                .insert(0, ("balancer.listen".to_owned(), Listener::new(DEFAULT_LISTENER, self.main.listen))),
-        }
-        all
-    }
-
-    pub(super) fn check_listeners(&self, report: &mut Report<'_>) {
-        if self.listener.len() > LISTENERS_MAX {
-            return report
-                .error(format!("listener: use at most {LISTENERS_MAX}; there are {}", self.listener.len()));
-        }
-        let all = self.listeners();
-        if let Some((key, _)) =
-            all.iter().find(|(_, listener)| !listener.is_udp() && overlap(listener.listen, self.admin.listen))
-        {
-            report.error(format!(
-                "admin.listen: use a different address from {key}; the admin API needs its own port"
-            ));
-        }
-        // TLS needs no `exposure.insecure`, so nothing else would stop a copied listener from publishing them.
-        let is_exposed = |l: &Listener| l.protocol == ListenerProtocol::Https && !l.listen.ip().is_loopback();
-        report.require(
-            self.route != Config::default().route || !self.listener.iter().any(is_exposed),
-            "route: an \"https\" listener would expose the default routes to Seawall's own systems; list the routes to serve",
-        );
-        let has_https = self.listener.iter().any(|listener| listener.protocol == ListenerProtocol::Https);
-        for (i, listener) in self.listener.iter().enumerate() {
-            let mut report = report.within(&format!("listener[{i}]"));
-            let Listener { name, listen, protocol, .. } = listener;
-            report.check_name("name", name);
-            report.require(
-                self.listener[..i].iter().all(|earlier| earlier.name != *name),
-                format_args!("name: an earlier listener is also named {name:?}; choose another name"),
-            );
-            let mut earlier = all.iter().take_while(|(_, other)| other.name != *name);
-            if let Some((key, other)) = earlier
-                .find(|(_, other)| other.is_udp() == listener.is_udp() && overlap(other.listen, *listen))
-            {
-                let advice = if key == "balancer.listen" {
-                    ", or name this listener \"default\" to replace it"
-                } else {
-                    ""
-                };
-                report.error(format!(
-                    "listen: {listen} overlaps {key} ({}); use another port{advice}",
-                    other.listen
-                ));
-            }
-            let is_https = *protocol == ListenerProtocol::Https;
-            report.require(
-                !is_https || self.has_certificates(),
-                "protocol: \"https\" needs a certificate; add a [[balancer.certificate]] section or [balancer.acme]",
-            );
-            report.require(
-                !listener.redirect_to_https || (*protocol == ListenerProtocol::Http && has_https),
-                "redirect_to_https: set it on an \"http\" listener, and add an \"https\" listener to redirect to",
-            );
-            report.require(
-                is_https || listener.client_ca_file.is_none(),
-                "client_ca_file: client certificates need protocol = \"https\"",
-            );
-            report.require(
-                listener.client_auth.is_none() || listener.client_ca_file.is_some(),
-                "client_auth: also set client_ca_file, the authorities to verify clients against",
-            );
-            listener.check_l4(self, &mut report);
-        }
-        self.check_route_listeners(report);
-    }
-
-    fn has_certificates(&self) -> bool {
-        !self.certificate.is_empty() || self.acme.is_some()
-    }
 }

@@ -4,6 +4,7 @@
 
 mod acme;
 mod anycast;
+mod breaker_policy;
 mod check;
 mod geodns;
 mod host;
@@ -12,11 +13,13 @@ mod l4;
 mod listener;
 mod pool;
 mod probe;
+mod report;
 mod route;
 mod spike;
 mod template;
 #[cfg(test)]
 mod tests;
+mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -26,13 +29,12 @@ use std::time::Duration;
 use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::retry::Class;
 use seawall_policy::{breaker, duration, retry};
-use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
 
 pub use self::acme::{Acme, Challenge};
 pub(crate) use self::anycast::parse_community;
 pub use self::anycast::{Anycast, Neighbor, WhenUnhealthy};
+use self::breaker_policy::{default_breaker, deserialize_breaker};
 pub use self::host::HostPattern;
 pub use self::kernel_l4::{Forwarding, KernelL4, Transport};
 pub(crate) use self::listener::overlap;
@@ -44,6 +46,7 @@ pub use self::probe::{Probe, ProbeKind, ProbeOverrides};
 pub use self::route::{HeaderChanges, Redirect, Route, Split};
 pub use self::spike::Spike;
 pub use self::template::{Template, Variable};
+pub use self::units::{Size, Timeout};
 pub use seawall_net::access::Network;
 
 /// The default of [`Config::connect_timeout`].
@@ -137,22 +140,6 @@ pub struct Config {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pool: BTreeMap<String, Pool>,
     pub route: Vec<Route>,
-}
-
-/// Bytes, written as `"10MiB"`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Size(#[serde(with = "seawall_policy::size")] pub u64);
-
-/// A duration that overrides an inherited one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Timeout(#[serde(with = "duration")] pub Duration);
-
-impl Timeout {
-    /// The override if there is one, otherwise `inherited`.
-    #[must_use]
-    pub fn or(own: Option<Timeout>, inherited: Duration) -> Duration {
-        own.map_or(inherited, |timeout| timeout.0)
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -257,32 +244,37 @@ impl Config {
         let name = |location| if let Location::Name(name, _) = location { Some(name) } else { None };
         lists.flatten().filter_map(Backend::location).filter_map(name).collect()
     }
+
+    /// The challenges to try, in order. HTTP-01 is first if a listener is on its port, because it also works
+    /// behind a proxy that terminates TLS.
+    pub(crate) fn acme_challenges(&self) -> Vec<Challenge> {
+        let listeners = self.listeners();
+        let of = |protocol| listeners.iter().map(|(_, l)| l).filter(move |l| l.protocol == protocol);
+        let only = self.acme.as_ref().and_then(|acme| acme.challenge);
+        let mut all =
+            [(Challenge::TlsAlpn01, ListenerProtocol::Https), (Challenge::Http01, ListenerProtocol::Http)];
+        if of(ListenerProtocol::Http).any(|listener| listener.listen.port() == 80) {
+            all.reverse();
+        }
+        let answerable = all.into_iter().filter(|(_, protocol)| of(*protocol).next().is_some());
+        answerable.map(|(challenge, _)| challenge).filter(|c| only.is_none_or(|only| only == *c)).collect()
+    }
+
+    /// All listeners, each with the key of its address: the default one, then the others.
+    #[must_use]
+    pub fn listeners(&self) -> Vec<(String, Listener)> {
+        let configured = self.listener.iter().enumerate();
+        let mut all: Vec<_> =
+            configured.map(|(i, l)| (format!("balancer.listener[{i}].listen"), l.clone())).collect();
+        match all.iter().position(|(_, listener)| listener.name == DEFAULT_LISTENER) {
+            Some(at) => all[..=at].rotate_right(1),
+            None => all
+                .insert(0, ("balancer.listen".to_owned(), Listener::new(DEFAULT_LISTENER, self.main.listen))),
+        }
+        all
+    }
 }
 
 fn listener<'de, D: Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
     Config::default().main.overlay(input)
-}
-
-/// It ignores statuses. A 5xx usually concerns one path, and any client that requests that path could take the backend out.
-fn default_breaker() -> breaker::Policy {
-    breaker::Policy { count: vec![Class::Timeout, Class::Unreachable], ..breaker::Policy::failure_ratio() }
-}
-
-/// Merges the configured keys over the balancer's default breaker, which differs from the policy's own
-/// default.
-fn deserialize_breaker<'de, D: Deserializer<'de>>(deserializer: D) -> Result<breaker::Policy, D::Error> {
-    let mut merged = serde_json::to_value(default_breaker()).map_err(D::Error::custom)?;
-    merge_json(&mut merged, Value::deserialize(deserializer)?);
-    serde_json::from_value(merged).map_err(D::Error::custom)
-}
-
-fn merge_json(base: &mut Value, overrides: Value) {
-    match (base, overrides) {
-        (Value::Object(base), Value::Object(overrides)) => {
-            for (key, value) in overrides {
-                merge_json(base.entry(key).or_insert(Value::Null), value);
-            }
-        }
-        (base, overrides) => *base = overrides,
-    }
 }

@@ -1,24 +1,18 @@
 //! `[balancer.pool.NAME]`: backends, and how to choose, reach and protect them.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustls::pki_types::ServerName;
-use seawall_policy::placement::ring::Bound;
 use seawall_policy::retry::hedge;
 use seawall_policy::{adaptive, breaker, duration, retry};
 use seawall_proxy::{fields, proxy_protocol};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::check::Report;
+use super::ProbeOverrides;
 use super::host::is_host_name;
-use super::listener::overlap;
-use super::{Config, ProbeKind, ProbeOverrides, Timeout};
+use super::units::Timeout;
 
-/// Maximum backends in a static list. Larger pools belong in the registry.
-const BACKENDS_MAX: usize = 1_000;
 pub const WEIGHT_MAX: u32 = 1_000;
 /// Longest path of a Unix socket: `sun_path` less its terminator.
 const UNIX_PATH_MAX: usize = 107;
@@ -67,7 +61,7 @@ pub struct Pool {
 }
 
 fn some_breaker<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<breaker::Policy>, D::Error> {
-    super::deserialize_breaker(deserializer).map(Some)
+    super::breaker_policy::deserialize_breaker(deserializer).map(Some)
 }
 
 impl Default for Pool {
@@ -276,116 +270,4 @@ impl Backend {
         let is_name = is_host_name(name) && name.rsplit('.').next()?.parse::<u32>().is_err();
         Some(Location::Name(host, port.parse().ok().filter(|port| *port != 0 && is_name)?))
     }
-}
-
-impl Pool {
-    pub(super) fn check(&self, config: &Config, listening: &[SocketAddr], report: &mut Report<'_>) {
-        check_source(self.service.as_deref(), &self.backends, listening, report);
-        report.require(
-            self.hash_on.is_none() || self.algorithm.is_hashed(),
-            "hash_on: also set algorithm = \"hash\" or \"maglev\"",
-        );
-        report.require(
-            self.hash_bound == 0.0 || Bound::new(self.hash_bound).is_ok(),
-            format_args!("hash_bound: use 1 to 10, or 0 for no bound; got {}", self.hash_bound),
-        );
-        if let Some(name) = self.sticky_cookie.as_ref().filter(|name| !fields::is_token(name.as_bytes())) {
-            report.error(format!(
-                "sticky_cookie: invalid cookie name {name:?}; use letters, digits, '-' and '_'"
-            ));
-        }
-        if let Some(threshold) = self.panic_threshold.filter(|threshold| !(0.0..=1.0).contains(threshold)) {
-            report.error(format!("panic_threshold: use 0 (never) to 1, such as 0.5; got {threshold}"));
-        }
-        report.positive("connect_timeout", self.connect_timeout);
-        if let Some(tls) = &self.tls {
-            if let Some(name) = tls.server_name.as_deref().filter(|name| ServerName::try_from(*name).is_err())
-            {
-                report
-                    .error(format!("tls.server_name: invalid name {name:?}; use a host name without a port"));
-            }
-            report.require(
-                tls.key_file.is_none() || tls.cert_file.is_some(),
-                "tls.key_file: also set cert_file",
-            );
-            report.require(
-                !tls.insecure_skip_verify || tls.ca_file.is_none(),
-                "tls.insecure_skip_verify: it would ignore ca_file; remove one of them",
-            );
-        }
-        if self.probe != ProbeOverrides::default() {
-            let probe = config.probe.for_pool(&self.probe, None);
-            probe.check(report);
-            report.require(
-                probe.kind != ProbeKind::Grpc || self.protocol == PoolProtocol::Http2,
-                "probe.kind: \"grpc\" needs protocol = \"http2\" in this pool",
-            );
-        }
-        let own = [&self.retry, &self.retry_connect, &self.retry_timeout].map(Option::as_ref);
-        if own.iter().any(Option::is_some) {
-            report.retries(own, config);
-        }
-        report.policy("retry_budget", self.retry_budget.iter().flat_map(retry::BudgetPolicy::check));
-        report.policy("breaker", self.breaker.iter().flat_map(breaker::Policy::check));
-        report.policy("hedge", self.hedge.iter().flat_map(hedge::Policy::check));
-        report.policy("adaptive", self.adaptive.iter().flat_map(adaptive::Policy::check));
-    }
-}
-
-/// Checks the `service` and `backends` keys of a pool or a route.
-pub(super) fn check_source(
-    service: Option<&str>,
-    backends: &[Backend],
-    listening: &[SocketAddr],
-    report: &mut Report<'_>,
-) {
-    match (service, backends) {
-        (Some(_), [_, ..]) => report.error("service: set either service or backends, not both"),
-        (None, []) => report.error("service: set either service (service = \"links\") or backends"),
-        (Some(service), []) => report.check_name("service", service),
-        (None, _) if backends.len() > BACKENDS_MAX => {
-            report.error("backends: use at most 1000; register larger pools in the registry and set service");
-        }
-        (None, _) => {
-            let mut seen = BTreeSet::new();
-            for backend in backends {
-                if seen.insert(&backend.address) {
-                    check_backend(backend, listening, report);
-                } else {
-                    report.error(format!(
-                        "backends: {} is listed twice; remove the duplicate",
-                        backend.address
-                    ));
-                }
-            }
-        }
-    }
-}
-
-fn check_backend(backend: &Backend, listening: &[SocketAddr], report: &mut Report<'_>) {
-    let Backend { address, weight, .. } = backend;
-    let addr = match backend.location() {
-        None => {
-            let advice = match address.split_once("://") {
-                Some(("https", _)) => "omit the scheme, and set tls in a pool",
-                Some(_) => "omit the scheme and the path",
-                None => "use \"HOST:PORT\" with a specific address and a non-zero port, or \"unix:PATH\"",
-            };
-            return report.error(format!("backends: invalid address {address:?}; {advice}"));
-        }
-        Some(Location::Ip(addr)) => Some(addr),
-        Some(Location::Name("localhost", port)) => Some(SocketAddr::from(([127, 0, 0, 1], port))),
-        Some(_) => None,
-    };
-    // Behind a wildcard listener, only loopback is known to be this machine.
-    let is_own =
-        |addr: SocketAddr, own: SocketAddr| addr == own || (addr.ip().is_loopback() && overlap(addr, own));
-    report.require(
-        !addr.is_some_and(|addr| listening.iter().any(|own| is_own(addr, *own))),
-        format_args!("backends: {address} is this balancer's own port, so requests would loop; use the application's port"),
-    );
-    report.require(
-        *weight <= WEIGHT_MAX,
-        format_args!("backends: {address} has weight {weight}; use 0 to {WEIGHT_MAX}"),
-    );
 }

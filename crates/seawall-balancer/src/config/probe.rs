@@ -7,8 +7,8 @@ use seawall_net::systems;
 use seawall_policy::{duration, probe};
 use serde::{Deserialize, Serialize};
 
-use super::Timeout;
-use super::check::Report;
+use super::report::Report;
+use super::units::Timeout;
 
 /// The readiness endpoint of Seawall's own services, and the path of an `http` probe that sets none.
 const READY_PATH: &str = "/-/ready";

@@ -3,7 +3,7 @@
 use seawall_policy::rate::{self, Per, Rate};
 use serde::{Deserialize, Serialize};
 
-use super::check::Report;
+use super::report::Report;
 
 /// Clients that are limited individually during a spike, in 1 MiB.
 const CLIENTS_MAX: u32 = 65_536;

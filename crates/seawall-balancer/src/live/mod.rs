@@ -18,6 +18,7 @@ mod kv;
 mod operations;
 mod overrides;
 mod regions;
+pub(crate) mod routes;
 mod status;
 mod versions;
 

@@ -79,7 +79,7 @@ impl Operations {
         let (file, insecure) = (self.view.borrow().file.clone(), self.host.listeners.exposure().insecure);
         let checking = self.host.tasks.blocking(move || {
             let config = document::overlay(&file, &text)?;
-            let mut problems = crate::check_files(&config);
+            let mut problems = crate::file_check::check_files(&config);
             for (key, listener) in config.listeners() {
                 problems
                     .extend(check_exposure(insecure, true, &key, listener.listen, listener.purpose()).err());
