@@ -10,6 +10,7 @@ use crate::attachments::AttachmentEdit;
 use crate::bots::{BotRequest, CommandsEdit};
 use crate::id::Id;
 use crate::model::Overwrite;
+pub use crate::patch::Patch;
 use crate::permissions::Permissions;
 use crate::storage::{ReactionKey, Subject};
 use crate::thread::ThreadRequest;
@@ -40,23 +41,6 @@ pub struct CommandResponse {
     /// Whether an earlier attempt with the same key had already executed the command.
     #[serde(rename = "again")]
     pub replayed: bool,
-}
-
-/// An update to a nullable field.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Patch<T> {
-    #[default]
-    Keep,
-    /// Set it to null.
-    Clear,
-    Set(T),
-}
-
-impl<T> Patch<T> {
-    fn is_keep(&self) -> bool {
-        matches!(self, Patch::Keep)
-    }
 }
 
 /// A state change. The API has validated the form of the fields (lengths, ranges); the owner process checks
@@ -413,5 +397,30 @@ pub struct MessageFields {
 impl MessageFields {
     pub(crate) fn has_more_than_text(&self) -> bool {
         [&self.attachments, &self.embeds, &self.components].iter().any(|list| !list.is_empty())
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct MessageChanges {
+    pub attachments: Option<AttachmentEdit>,
+    pub content: Option<String>,
+    pub embeds: Option<Vec<Value>>,
+    pub components: Option<Vec<Value>>,
+    pub flags: Option<u64>,
+    /// Which mentions of the new text count.
+    pub allowed_mentions: Option<Value>,
+}
+
+/// The edit that fills a message that is loading.
+impl From<MessageFields> for MessageChanges {
+    fn from(fields: MessageFields) -> MessageChanges {
+        MessageChanges {
+            attachments: Some(AttachmentEdit { kept: None, added: fields.attachments }),
+            content: Some(fields.content),
+            embeds: Some(fields.embeds),
+            components: Some(fields.components),
+            flags: Some(fields.flags),
+            allowed_mentions: fields.allowed_mentions,
+        }
     }
 }

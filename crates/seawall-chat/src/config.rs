@@ -11,7 +11,6 @@ use seawall_store::cache::Redis;
 use serde::{Deserialize, Serialize};
 
 use crate::api::Rates;
-use crate::gateway::HandshakeRates;
 
 /// Maximum number of shards; every process keeps one file open per shard.
 const SHARDS_MAX: u32 = 1024;
@@ -19,6 +18,11 @@ const SHARDS_MAX: u32 = 1024;
 const BODY_BYTES_MAX: usize = 64 << 20;
 /// Maximum `session_ttl`; journal retention grows with it.
 const SESSION_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+
+const RATE_MAX: u32 = 1_000_000;
+
+/// This system's name in the registry and the configuration.
+pub const NAME: &str = "chat";
 
 /// The `[chat]` section. Defaults match Discord's documentation where it gives a number, because client
 /// libraries rely on it.
@@ -167,7 +171,7 @@ impl Config {
             "use 1s or more; shorter ones make a busy machine look dead",
         );
         errors.extend(self.push.check());
-        errors.extend(self.files.check(crate::NAME));
+        errors.extend(self.files.check(NAME));
         errors.extend(self.rates.check().into_iter().map(|advice| format!("chat.rates.{advice}")));
         errors.extend(
             self.store_breaker.check().into_iter().map(|advice| format!("chat.store_breaker.{advice}")),
@@ -210,6 +214,32 @@ fn is_gateway_url(url: &str) -> bool {
                 && !rest.ends_with('/')
                 && rest.bytes().all(|b| b.is_ascii_graphic() && b != b'?')
         })
+}
+
+/// The `[chat.handshakes]` section. The rates are per process, and 0 disables pacing.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct HandshakeRates {
+    pub resumes_per_second: u32,
+    pub identifies_per_second: u32,
+}
+
+impl Default for HandshakeRates {
+    fn default() -> HandshakeRates {
+        HandshakeRates { resumes_per_second: 1000, identifies_per_second: 500 }
+    }
+}
+
+impl HandshakeRates {
+    pub(crate) fn check(&self) -> Vec<String> {
+        [("resumes", self.resumes_per_second), ("identifies", self.identifies_per_second)]
+            .iter()
+            .filter(|(_, rate)| *rate > RATE_MAX)
+            .map(|(kind, _)| {
+                format!("chat.handshakes.{kind}_per_second: use 1 to {RATE_MAX}, or 0 for no pacing")
+            })
+            .collect()
+    }
 }
 
 #[cfg(test)]

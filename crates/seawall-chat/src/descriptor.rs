@@ -10,7 +10,8 @@ use seawall_net::listener_config::ListenerConfig;
 use seawall_net::listeners::Purpose;
 use seawall_store::uploads::FileStore;
 
-use crate::{Config, NAME, storage};
+use crate::config::NAME;
+use crate::{Config, storage};
 
 const DEFINITION: Definition = Definition {
     sets: &[(storage::SET, storage::SCHEMA)],

@@ -10,10 +10,10 @@ use std::ops::RangeInclusive;
 use seawall_policy::Wall;
 use serde_json::{Map, Value};
 
-use crate::command::Patch;
 use crate::error::ApiError;
-use crate::id::Id;
+use crate::id::{Id, parse_id};
 use crate::model::parse_timestamp;
+use crate::patch::Patch;
 use crate::permissions::Permissions;
 
 /// Maximum characters of a client's value that an error message echoes.
@@ -382,15 +382,6 @@ fn is_blank(value: &Value) -> bool {
 
 pub(crate) fn invalid_timestamp_message(value: &str) -> String {
     format!("Could not parse \"{value}\". Should be ISO8601.")
-}
-
-/// Parses an id from a string or a number.
-pub(crate) fn parse_id(value: &Value) -> Option<Id> {
-    match value {
-        Value::String(text) => text.parse().ok(),
-        Value::Number(number) => number.as_u64().filter(|n| i64::try_from(*n).is_ok()).map(Id),
-        _ => None,
-    }
 }
 
 pub(crate) fn invalid_id_message(value: &str) -> String {

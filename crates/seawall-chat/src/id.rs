@@ -14,6 +14,7 @@ use std::str::FromStr;
 use seawall_policy::Wall;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
 
 /// Discord's epoch, 2015-01-01T00:00:00Z, in Unix milliseconds.
 pub const EPOCH_MS: u64 = 1_420_070_400_000;
@@ -155,6 +156,15 @@ impl<'de> Deserialize<'de> for Id {
             }
         }
         d.deserialize_any(IdVisitor)
+    }
+}
+
+/// Parses an id from a string or a number.
+pub(crate) fn parse_id(value: &Value) -> Option<Id> {
+    match value {
+        Value::String(text) => text.parse().ok(),
+        Value::Number(number) => number.as_u64().filter(|n| i64::try_from(*n).is_ok()).map(Id),
+        _ => None,
     }
 }
 

@@ -34,6 +34,7 @@ pub mod metrics;
 pub mod model;
 pub mod owner;
 pub mod page;
+mod patch;
 pub mod permissions;
 pub mod push;
 mod rich;
@@ -61,10 +62,7 @@ use crate::gateway::ShedContext;
 use crate::service::Service;
 use crate::stack::UpgradeHandler;
 
-pub use config::Config;
-
-/// This system's name in the registry and the configuration.
-pub const NAME: &str = "chat";
+pub use config::{Config, NAME};
 
 /// Starts the system and returns once its socket accepts connections.
 ///

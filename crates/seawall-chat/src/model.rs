@@ -8,8 +8,7 @@ use seawall_policy::Wall;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use crate::bots::Origin;
-use crate::id::Id;
+use crate::id::{Id, parse_id};
 use crate::permissions::Permissions;
 
 /// Serializes `value` and adds the fields of `extra`.
@@ -449,6 +448,52 @@ pub struct Invite {
     /// Whether the invite grants only temporary membership.
     #[serde(default)]
     pub temporary: bool,
+}
+
+/// The fields of a message that a webhook or an interaction's token has sent.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The webhook; for an interaction, the application.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub webhook_id: Option<Id>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub application_id: Option<Id>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub interaction_metadata: Option<Value>,
+    /// The picture that a webhook named. The server never fetches it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub avatar_url: Option<Value>,
+}
+
+impl Origin {
+    /// The user whose interaction the message responds to.
+    pub(crate) fn user(&self) -> Option<Id> {
+        parse_id(&self.interaction_metadata.as_ref()?["user"]["id"])
+    }
+
+    /// Replaces that user's profile.
+    pub(crate) fn set_user(&mut self, user: &Value) {
+        let mut next = self.interaction_metadata.as_mut();
+        while let Some(metadata) = next {
+            metadata["user"] = user.clone();
+            next = metadata.get_mut("triggering_interaction_metadata");
+        }
+    }
+}
+
+/// A user without an avatar or flags.
+#[must_use]
+pub fn new_user(id: Id, username: String, global_name: Option<String>, bot: bool) -> User {
+    User {
+        id,
+        username,
+        discriminator: "0".to_owned(),
+        global_name,
+        avatar: None,
+        bot,
+        public_flags: 0,
+        flags: 0,
+    }
 }
 
 #[cfg(test)]

@@ -50,7 +50,8 @@ impl Service {
             Box::new(move || ownership.view().members().iter().filter_map(|member| member.addr(0)).collect());
         let client = owner.clone();
         let is_leader = Box::new(move || client.is_owner());
-        let setup = Setup { system: crate::NAME, files: &files, shards: &storage.shards, members, is_leader };
+        let setup =
+            Setup { system: crate::config::NAME, files: &files, shards: &storage.shards, members, is_leader };
         let media = Media::new(&config.files, setup, host)?;
         let mut positions: Vec<Position> = Vec::new();
         for shard in 0..storage.shards() {

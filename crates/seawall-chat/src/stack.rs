@@ -25,7 +25,7 @@ use seawall_policy::priority::Priority;
 
 use crate::api::{self, admin};
 use crate::config::Config;
-use crate::gateway::{ConnectParams, Hub};
+use crate::gateway::{ConnectParams, Hub, session_admin};
 use crate::owner::remote;
 use crate::page;
 use crate::search;
@@ -102,7 +102,7 @@ impl Exchange for UpgradeHandler {
     }
 
     fn system(&self) -> &'static str {
-        crate::NAME
+        crate::config::NAME
     }
 
     fn requirement(&self, _: &Method, path: &str) -> Requirement {
@@ -146,7 +146,7 @@ impl Exchange for UpgradeHandler {
 }
 
 pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr, host: &Host) -> Router {
-    let (sessions, requests) = admin::SessionsHandle::new();
+    let (sessions, requests) = session_admin::SessionsHandle::new();
     host.tasks.critical("chat-operator", serve_admin_requests(service.hub.clone(), requests));
     let parts = api::ApiParts {
         storage: service.storage.clone(),
@@ -176,13 +176,13 @@ pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr
 /// Serves the operator's requests to list and kick sessions.
 async fn serve_admin_requests(
     hub: Arc<Hub>,
-    mut requests: tokio::sync::mpsc::Receiver<admin::SessionRequest>,
+    mut requests: tokio::sync::mpsc::Receiver<session_admin::SessionRequest>,
 ) {
     while let Some(request) = requests.recv().await {
         match request {
             // The caller may have disconnected.
-            admin::SessionRequest::List(reply) => drop(reply.send(hub.sessions())),
-            admin::SessionRequest::Kick { session, mode, reply } => {
+            session_admin::SessionRequest::List(reply) => drop(reply.send(hub.sessions())),
+            session_admin::SessionRequest::Kick { session, mode, reply } => {
                 let kicked = hub.kick(&session, mode).await;
                 reply.send(kicked).unwrap_or_default();
             }

@@ -25,7 +25,7 @@ use crate::service::Service;
 use crate::storage::Storage;
 
 static SYSTEM: System = System {
-    name: crate::NAME,
+    name: crate::config::NAME,
     title: "Seawall chat",
     home: "/app",
     cookie: "seawall_chat",

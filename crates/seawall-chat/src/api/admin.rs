@@ -37,86 +37,21 @@ use http::{HeaderMap, StatusCode};
 use seawall_net::access::Denial;
 use seawall_net::degradation::LadderReport;
 use seawall_policy::deadline::Deadline;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::sync::{mpsc, oneshot};
 
-use super::context::{Reply, UnreadBody};
-use super::{Api, BoxFuture, HandlerResult, body, errors, guilds, revoked_invites, users};
-use crate::command::{Command, CommandResponse, Patch};
+use super::context::{BoxFuture, HandlerResult, Reply, UnreadBody};
+use super::{Api, body, errors, guilds, revoked_invites, users};
+use crate::command::{Command, CommandResponse};
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
+pub use crate::gateway::session_admin::{KickMode, SessionInfo, SessionRequest, SessionsHandle};
 use crate::id::Id;
+use crate::patch::Patch;
 
 pub(super) const PREFIX: &str = "/api/admin";
 
 /// Default `limit` of the session list.
 const SESSIONS_DEFAULT: usize = 1000;
-
-/// Capacity of the request channel to the gateway.
-const SESSION_REQUESTS_MAX: usize = 16;
-
-/// A gateway session, as listed by the admin API.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SessionInfo {
-    pub id: String,
-    pub user: Id,
-    /// Whether a client is currently connected.
-    pub connected: bool,
-    pub seq: u64,
-    /// Number of guilds it receives events from.
-    pub guilds: usize,
-    pub intents: u64,
-    /// The gateway process that holds the session.
-    pub gateway: String,
-}
-
-/// How to end a session or its connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum KickMode {
-    /// Abort the connection without a close frame, like a network failure. The session survives.
-    Tcp,
-    /// Send Reconnect (op 7, close 4000). The session survives.
-    Reconnect,
-    /// Send Invalid Session (op 9, not resumable). The session ends.
-    Invalid,
-}
-
-#[derive(Debug)]
-pub enum SessionRequest {
-    List(oneshot::Sender<Vec<SessionInfo>>),
-    Kick {
-        session: String,
-        /// How to end it.
-        mode: KickMode,
-        /// Receives whether the session existed.
-        reply: oneshot::Sender<bool>,
-    },
-}
-
-/// Sends [`SessionRequest`]s to the gateway. A channel lets the API and the gateway be constructed
-/// independently.
-#[derive(Debug, Clone)]
-pub struct SessionsHandle(mpsc::Sender<SessionRequest>);
-
-impl SessionsHandle {
-    #[must_use]
-    pub fn new() -> (SessionsHandle, mpsc::Receiver<SessionRequest>) {
-        let (sender, receiver) = mpsc::channel(SESSION_REQUESTS_MAX);
-        (SessionsHandle(sender), receiver)
-    }
-
-    async fn request<T>(
-        &self,
-        build_request: impl FnOnce(oneshot::Sender<T>) -> SessionRequest,
-    ) -> Result<T, ApiError> {
-        let (reply, receiver) = oneshot::channel();
-        // The channel closes when the gateway shuts down.
-        self.0.send(build_request(reply)).await.map_err(|_| ApiError::Overloaded)?;
-        receiver.await.map_err(|_| ApiError::Overloaded)
-    }
-}
 
 /// Builds the admin routes, for mounting at [`PREFIX`].
 pub(super) fn router() -> Router<Arc<Api>> {

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use http::HeaderMap;
+use http::request::Parts;
+use http::{HeaderMap, Method};
 use quick_cache::sync::Cache;
 use seawall_net::auth::credentials;
 use seawall_policy::Mono;
@@ -92,6 +93,14 @@ fn extract_token(headers: &HeaderMap) -> Option<&str> {
     let is_well_formed = (1..=TOKEN_LEN_MAX).contains(&token.len())
         && token.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_'));
     is_well_formed.then_some(token)
+}
+
+/// Whether a request is for the page of history that can be served without the store.
+pub(super) fn is_newest_page(head: &Parts) -> bool {
+    let mut parameters = head.uri.query().unwrap_or_default().split('&');
+    head.method == Method::GET
+        && head.uri.path().ends_with("/messages")
+        && parameters.all(|parameter| parameter.is_empty() || parameter.starts_with("limit="))
 }
 
 #[cfg(test)]

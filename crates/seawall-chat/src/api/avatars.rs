@@ -12,10 +12,10 @@ use seawall_media::{Error, Key, Media, Purpose};
 use super::context::RequestContext;
 use super::files::api_error;
 use super::{Api, body};
-use crate::command::Patch;
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
 use crate::id::Id;
+use crate::patch::Patch;
 use crate::storage::files;
 
 const BASE64: &str = ";base64,";

@@ -2,14 +2,16 @@
 
 use serde_json::{Value, json};
 
-use super::context::{ChannelAccess, Reply, RequestContext};
+use super::context::{ChannelAccess, HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, threads};
-use crate::command::{ChannelFields, ChannelMove, Command, CommandResponse, Patch};
+use super::threads;
+use crate::command::{ChannelFields, ChannelMove, Command, CommandResponse};
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
 use crate::id::Id;
 use crate::model::{Channel, Overwrite};
+use crate::patch::Patch;
 
 /// Length of a channel name, in characters.
 pub(super) const NAME: std::ops::RangeInclusive<usize> = 1..=100;

@@ -38,6 +38,10 @@ const QUERY_MAX: usize = 1024;
 /// Maximum characters in an audit log reason.
 const REASON_MAX: usize = 512;
 
+pub(super) type HandlerResult = Result<Reply, ApiError>;
+
+pub(super) type BoxFuture<T> = std::pin::Pin<Box<dyn Future<Output = T> + Send>>;
+
 /// A successful response.
 #[derive(Debug)]
 pub(super) enum Reply {

@@ -8,14 +8,15 @@ use http::Method;
 use seawall_media::{Error, Expected, Key, Media, Purpose, clean_name, is_multipart};
 use serde_json::{Value, json};
 
-use super::context::{ChannelAccess, Reply, RequestContext};
+use super::context::{ChannelAccess, HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{Api, HandlerResult, RouteTable, body, errors};
+use super::{Api, body, errors};
 use crate::attachments::{self, ATTACHMENTS_MAX, AttachmentEdit, IS_SPOILER};
-use crate::command::Patch;
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
 use crate::id::Id;
+use crate::patch::Patch;
 use crate::permissions::Permissions;
 use crate::storage::{self, ChannelLocation};
 

@@ -1,8 +1,8 @@
 //! Guild and ban endpoints.
 
-use super::context::{Reply, RequestContext};
+use super::context::{HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable};
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};

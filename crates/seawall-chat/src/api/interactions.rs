@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
-use super::context::{Reply, RequestContext};
+use super::context::{HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, commands, messages, token_messages};
+use super::{commands, messages, token_messages};
 use crate::bots::definition::{self, CHAT_INPUT, OPTIONS_MAX};
 use crate::bots::options::OptionsParser;
 use crate::bots::{BotRequest, Callback, Input, Interaction, modal};

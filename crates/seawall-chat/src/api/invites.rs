@@ -3,9 +3,10 @@
 use seawall_policy::Wall;
 use serde_json::{Value, json};
 
-use super::context::{GuildAccess, Reply, RequestContext};
+use super::channels;
+use super::context::{GuildAccess, HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, channels};
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::id::Id;

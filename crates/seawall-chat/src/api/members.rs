@@ -2,13 +2,14 @@
 
 use seawall_policy::Wall;
 
-use super::context::{Reply, RequestContext};
+use super::context::{HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable};
-use crate::command::{Command, Patch};
+use crate::command::Command;
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
 use crate::model::{Member, iso};
+use crate::patch::Patch;
 use crate::state::GuildState;
 
 /// Maximum members per page.

@@ -1,22 +1,21 @@
 //! Message endpoints: history, create, edit, delete and pins.
 
-use http::Method;
-use http::request::Parts;
 use seawall_policy::Wall;
 use serde::ser::Error;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-use super::context::{Reply, RequestContext};
+use super::context::{HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, files, mentions, threads};
-use crate::command::{Command, MessageFields, Patch};
+use super::{files, mentions, threads};
+use crate::command::{Command, MessageChanges, MessageFields};
 use crate::degradation::HISTORY_MAX;
 use crate::error::{ApiError, BulkDeleteError};
-use crate::form::{Form, TextKind, UNSUPPORTED, echo, invalid_id_message, parse_id};
-use crate::id::Id;
+use crate::form::{Form, TextKind, UNSUPPORTED, echo, invalid_id_message};
+use crate::id::{Id, parse_id};
 use crate::model::{Message, iso};
-use crate::owner::decide::messages::MessageChanges;
+use crate::patch::Patch;
 use crate::rich;
 use crate::storage::{self, Page};
 
@@ -85,14 +84,6 @@ async fn list(ctx: RequestContext) -> HandlerResult {
         threads::attach(access, &mut messages);
     }
     Ok(Reply::json(&messages.iter().map(MessageView).collect::<Vec<_>>())?.stale_if(is_stale))
-}
-
-/// Whether a request is for the page of history that can be served without the store.
-pub(super) fn is_newest_page(head: &Parts) -> bool {
-    let mut parameters = head.uri.query().unwrap_or_default().split('&');
-    head.method == Method::GET
-        && head.uri.path().ends_with("/messages")
-        && parameters.all(|parameter| parameter.is_empty() || parameter.starts_with("limit="))
 }
 
 async fn get(ctx: RequestContext) -> HandlerResult {

@@ -8,9 +8,10 @@ use http::header::{CACHE_CONTROL, HeaderMap, HeaderValue};
 use seawall_net::access::ClientAddr;
 use serde_json::{Value, json};
 
-use super::context::{Reply, RequestContext};
+use super::context::{HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{Api, HandlerResult, RouteTable, errors};
+use super::{Api, errors};
 
 /// Application flags that allow the privileged intents: presences, members and message content.
 const PRIVILEGED: u64 = 1 << 12 | 1 << 14 | 1 << 18;

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::context::{Reply, RequestContext};
+use super::Api;
+use super::context::{HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{Api, HandlerResult, RouteTable};
 use crate::error::ApiError;
 use crate::model::iso;
 use crate::push::{Push, parse_subscription};

@@ -1,8 +1,9 @@
 //! Reaction endpoints.
 
-use super::context::{Reply, RequestContext};
+use super::context::{HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
+use super::messages;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, messages};
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::model::Emoji;

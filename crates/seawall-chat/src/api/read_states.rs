@@ -5,9 +5,9 @@
 
 use serde_json::json;
 
-use super::context::{Reply, RequestContext};
+use super::context::{HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable};
 use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::{Channel, parse_timestamp};

@@ -4,12 +4,14 @@ use std::ops::RangeInclusive;
 
 use serde_json::json;
 
-use super::context::{Reply, RequestContext};
+use super::Api;
+use super::context::{HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{Api, HandlerResult, RouteTable};
-use crate::command::{Command, Patch};
+use crate::command::Command;
 use crate::error::ApiError;
 use crate::form::Form;
+use crate::patch::Patch;
 use crate::storage::Subject;
 
 /// From a day to 100 years.

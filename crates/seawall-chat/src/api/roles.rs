@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
-use super::context::{GuildAccess, Reply, RequestContext};
+use super::channels;
+use super::context::{GuildAccess, HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, channels};
 use crate::command::{Command, RoleFields};
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};

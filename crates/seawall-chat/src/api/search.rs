@@ -5,9 +5,9 @@
 
 use serde_json::json;
 
-use super::context::{GuildAccess, Reply, RequestContext};
+use super::context::{GuildAccess, HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable};
 use crate::error::ApiError;
 use crate::form::{check_range, invalid_id_message, truncate};
 use crate::id::Id;

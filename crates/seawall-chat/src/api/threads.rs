@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::channels::{NAME, SLOW_MODE_MAX};
-use super::context::{ChannelAccess, Reply, RequestContext};
+use super::context::{ChannelAccess, HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable};
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::form::{Form, TextKind, UNSUPPORTED};

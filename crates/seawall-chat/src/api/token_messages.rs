@@ -1,8 +1,8 @@
 //! The messages of a webhook or an interaction's token: send, read, edit and delete.
 
-use super::context::{Reply, RequestContext};
+use super::context::{HandlerResult, Reply, RequestContext};
 use super::url_token::Holder;
-use super::{HandlerResult, messages, webhooks};
+use super::{messages, webhooks};
 use crate::bots::{BotRequest, Sender};
 use crate::command::MessageFields;
 use crate::error::ApiError;

@@ -13,14 +13,15 @@ use seawall_net::access::ClientAddr;
 use seawall_policy::placement::hash;
 
 use super::auth::Caller;
-use super::context::RequestContext;
+use super::context::{BoxFuture, HandlerResult, RequestContext};
+use super::dispatch::{Rejection, RouteTable};
 use super::rate::{Bucket, RateLimitStatus};
-use super::{Api, BoxFuture, HandlerResult, Rejection, RouteTable, interactions, token_messages, webhooks};
+use super::{Api, interactions, token_messages, webhooks};
 use crate::bots::{BotRequest, Interaction, Webhook};
 use crate::command::{Command, CommandResponse};
 use crate::error::ApiError;
 use crate::id::Id;
-use crate::owner::decide::users;
+use crate::model;
 use crate::storage::token_hash;
 
 /// What a valid token stands for.
@@ -103,7 +104,7 @@ impl Endpoint {
         };
         let user = match &holder {
             Holder::Interaction(interaction) => {
-                users::create(interaction.application, String::new(), None, true)
+                model::new_user(interaction.application, String::new(), None, true)
             }
             Holder::Webhook(webhook) => webhook.author(None),
         };

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::context::{Reply, RequestContext};
+use super::context::{HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, avatars, channels};
+use super::{avatars, channels};
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};

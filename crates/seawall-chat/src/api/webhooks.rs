@@ -3,9 +3,10 @@
 use serde_json::{Value, json};
 
 use super::channels::parse_response;
-use super::context::{ChannelAccess, GuildAccess, Reply, RequestContext};
+use super::context::{ChannelAccess, GuildAccess, HandlerResult, Reply, RequestContext};
+use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{Api, HandlerResult, RouteTable, meta};
+use super::{Api, meta};
 use crate::bots::{BotRequest, Webhook};
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};

@@ -5,7 +5,8 @@
 use serde_json::{Map, Value, json};
 
 use super::items;
-use crate::form::{Form, TextKind, UNSUPPORTED, echo, parse_id, parse_int};
+use crate::form::{Form, TextKind, UNSUPPORTED, echo, parse_int};
+use crate::id::parse_id;
 use crate::model::Channel;
 use crate::permissions::Permissions;
 use crate::rich::{channel_types, object};

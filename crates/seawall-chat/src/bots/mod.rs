@@ -24,10 +24,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::request::{BotRequest, Callback, CommandsEdit, Input, Reference, Sender};
-use crate::form::parse_id;
-use crate::id::Id;
+use crate::id::{Id, parse_id};
+use crate::model;
+pub use crate::model::Origin;
 use crate::model::{Message, User};
-use crate::owner::decide::users;
 
 /// How long an interaction's token is valid (Discord's value).
 pub(crate) const TOKEN_TTL: Duration = Duration::from_secs(15 * 60);
@@ -38,37 +38,6 @@ pub(crate) const EPHEMERAL_TTL: Duration = Duration::from_secs(3600);
 /// When something expires that was created with `id`.
 pub(crate) fn expiry(id: Id, ttl: Duration) -> Wall {
     Wall(id.time().0.saturating_add(i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX)))
-}
-
-/// The fields of a message that a webhook or an interaction's token has sent.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Origin {
-    /// The webhook; for an interaction, the application.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub webhook_id: Option<Id>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub application_id: Option<Id>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub interaction_metadata: Option<Value>,
-    /// The picture that a webhook named. The server never fetches it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub avatar_url: Option<Value>,
-}
-
-impl Origin {
-    /// The user whose interaction the message responds to.
-    pub(crate) fn user(&self) -> Option<Id> {
-        parse_id(&self.interaction_metadata.as_ref()?["user"]["id"])
-    }
-
-    /// Replaces that user's profile.
-    pub(crate) fn set_user(&mut self, user: &Value) {
-        let mut next = self.interaction_metadata.as_mut();
-        while let Some(metadata) = next {
-            metadata["user"] = user.clone();
-            next = metadata.get_mut("triggering_interaction_metadata");
-        }
-    }
 }
 
 /// A stored interaction.
@@ -145,7 +114,7 @@ impl Webhook {
 
     /// The author of its messages, under its own name or another.
     pub(crate) fn author(&self, username: Option<String>) -> User {
-        let user = users::create(self.id, username.unwrap_or_else(|| self.name.clone()), None, true);
+        let user = model::new_user(self.id, username.unwrap_or_else(|| self.name.clone()), None, true);
         User { discriminator: "0000".to_owned(), ..user }
     }
 

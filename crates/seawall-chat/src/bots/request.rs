@@ -3,9 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::command::MessageFields;
+use crate::command::{MessageChanges, MessageFields};
 use crate::id::Id;
-use crate::owner::decide::messages::MessageChanges;
 
 /// A change to a bot's commands in one scope. The definitions are validated and have no ids yet.
 #[derive(Debug, Clone, Serialize, Deserialize)]

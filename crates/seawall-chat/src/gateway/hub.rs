@@ -30,10 +30,10 @@ use super::replica::Replica;
 use super::reporter::PresenceReporter;
 use super::resume::ResumeHandler;
 use super::sequencer::Sequencer;
+use super::session_admin::{KickMode, SessionInfo};
 use super::sessions::Sessions;
 use super::shedder::{EventShedder, ShedContext};
 use super::view_loader::ViewLoader;
-use crate::api::admin::{KickMode, SessionInfo};
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::owner::Client;
@@ -101,7 +101,7 @@ impl Hub {
         let env = Arc::new(Env {
             config,
             gateway: format!("{:08x}", u32::from_be_bytes(seawall_net::random::bytes()?)),
-            journal_root: data_dir.join(crate::NAME),
+            journal_root: data_dir.join(crate::config::NAME),
             boot_id: journal::boot_id().map_err(|e| Fault::because("cannot read the boot id", e))?,
             clock: host.clock.clone(),
             tasks: host.tasks.clone(),

@@ -66,6 +66,7 @@ mod resume;
 pub mod ring;
 mod sequencer;
 mod session;
+pub(crate) mod session_admin;
 mod sessions;
 mod shedder;
 #[cfg(test)]
@@ -77,9 +78,9 @@ mod view_loader;
 mod visibility;
 mod wire;
 
+pub use crate::config::HandshakeRates;
 pub(crate) use connected::Connected;
 pub use handler::ConnectParams;
 pub use hub::{Hub, HubParts};
-pub use pacer::HandshakeRates;
 pub use replica::{Replica, SharedGuild};
 pub use shedder::ShedContext;

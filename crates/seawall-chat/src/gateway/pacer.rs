@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use seawall_net::telemetry::Gauge;
 use seawall_policy::Mono;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
@@ -28,33 +27,6 @@ const BURST: u32 = 32;
 const BUSY_FACTOR: u32 = 2;
 /// How long an IDENTIFY waits. A RESUME has no limit, because its refusal would cause a more expensive IDENTIFY.
 const IDENTIFY_WAIT_MAX: Duration = Duration::from_secs(30);
-const RATE_MAX: u32 = 1_000_000;
-
-/// The `[chat.handshakes]` section. The rates are per process, and 0 disables pacing.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct HandshakeRates {
-    pub resumes_per_second: u32,
-    pub identifies_per_second: u32,
-}
-
-impl Default for HandshakeRates {
-    fn default() -> HandshakeRates {
-        HandshakeRates { resumes_per_second: 1000, identifies_per_second: 500 }
-    }
-}
-
-impl HandshakeRates {
-    pub(crate) fn check(&self) -> Vec<String> {
-        [("resumes", self.resumes_per_second), ("identifies", self.identifies_per_second)]
-            .iter()
-            .filter(|(_, rate)| *rate > RATE_MAX)
-            .map(|(kind, _)| {
-                format!("chat.handshakes.{kind}_per_second: use 1 to {RATE_MAX}, or 0 for no pacing")
-            })
-            .collect()
-    }
-}
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Handshake {

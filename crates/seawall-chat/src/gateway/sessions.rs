@@ -15,7 +15,7 @@ use super::payload::{CloseReason, INVALID_SESSION};
 use super::replay::{ResumeError, append_failed};
 use super::reporter::PresenceReporter;
 use super::session::Session;
-use crate::api::admin::{KickMode, SessionInfo};
+use super::session_admin::{KickMode, SessionInfo};
 use crate::event::EventKind;
 use crate::metrics::ResumeOutcome;
 use crate::storage::{SessionMove, StorageError, TokenReset};

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use seawall_cluster::ownership::{RANGES, Range, Term, View};
 use tokio::sync::{broadcast, watch};
 
-use super::feed::{FeedSender, SubscriberGone};
+use super::feed_item::{FeedSender, SubscriberGone};
 use super::interest::Filter;
 use super::limits::{CHANGES_MAX, EPHEMERALS_MAX, PRESENCE_INTERVAL};
 use super::presences::Presences;

@@ -16,7 +16,7 @@ use seawall_cluster::ownership::{Member, Range, View};
 use seawall_net::client::Payload;
 use tokio::time::{sleep, timeout};
 
-use super::feed::FeedSender;
+use super::feed_item::FeedSender;
 use super::limits::{FEED_IDLE_TIMEOUT, FEED_LINE_BYTES_MAX, RECONNECT_DELAY};
 use super::remote::{FEED_PATH, INTEREST_PATH};
 use super::{Client, FeedItem, Interest};

@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Scans if necessary, once this process owns the first range. Histories change only with a restart, so once is
 /// enough.
 pub(crate) async fn repair_lookups(client: Client, data_dir: PathBuf) {
-    let (tasks, marker) = (&client.0.tasks, data_dir.join(crate::NAME).join(MARKER));
+    let (tasks, marker) = (&client.0.tasks, data_dir.join(crate::config::NAME).join(MARKER));
     let (mut scan, mut restored) = (LookupScan::default(), 0);
     let history = client.0.storage.shards.topology().history();
     let text = format!("{history:016x}\n");

@@ -23,6 +23,7 @@ pub mod decide;
 mod direct_access;
 mod ephemeral;
 mod feed;
+mod feed_item;
 mod former_members;
 mod freshness;
 mod guild_actor;
@@ -58,8 +59,9 @@ use tokio::sync::{Notify, watch};
 
 pub(crate) use self::cleanup::deletion_json;
 use self::ephemeral::Publisher;
+pub use self::feed::Subscription;
 pub(crate) use self::feed::any as any_changed;
-pub use self::feed::{FeedItem, Subscription};
+pub use self::feed_item::FeedItem;
 use self::freshness::Silence;
 pub(crate) use self::freshness::mark_stale;
 pub use self::interest::Interest;
@@ -125,7 +127,8 @@ pub(crate) async fn join(
     is_follower_only: bool,
 ) -> Result<Client, Fault> {
     let ownership = Ownership::new(host)?;
-    let settings = Settings::new(crate::NAME, &storage.shards, OWNERSHIP, reachable(own_address).to_string());
+    let settings =
+        Settings::new(crate::config::NAME, &storage.shards, OWNERSHIP, reachable(own_address).to_string());
     let terms = Arc::new_cyclic(|terms| {
         Terms::new(Client(Arc::new(Shared {
             silences: (0..storage.shards()).map(|_| Silence::new(host.clock.clone())).collect(),

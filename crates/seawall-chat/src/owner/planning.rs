@@ -3,14 +3,14 @@
 use seawall_policy::Wall;
 
 use super::decide::guilds::GuildChanges;
-use super::decide::messages::{ChannelRef, MessageChanges};
+use super::decide::messages::ChannelRef;
 use super::decide::{
     Caller, LookupRow, Plan, PlanResult, RowChange, categories, channels, guilds, invites, members, messages,
     reactions, roles, users,
 };
 use super::guild_actor::{ActorState, GuildActor};
 use super::limits::WRITE_TIMEOUT;
-use crate::command::{Command, CommandRequest};
+use crate::command::{Command, CommandRequest, MessageChanges};
 use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::{Ban, Channel, Message};

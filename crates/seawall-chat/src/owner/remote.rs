@@ -26,10 +26,11 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::actors::{ActorKey, AttemptError, AttemptResult};
+use super::feed_item::FeedItem;
 use super::interest::Filter;
 use super::limits::{FEED_HEARTBEAT_INTERVAL, REQUEST_BYTES_MAX};
 use super::term::time_remaining;
-use super::{Client, FeedItem, Subscription, ephemeral, routing};
+use super::{Client, Subscription, ephemeral, routing};
 use crate::command::{CommandRequest, CommandResponse};
 use crate::error::ApiError;
 

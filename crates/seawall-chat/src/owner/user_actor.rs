@@ -15,10 +15,12 @@ use super::decide::{self, Context, Plan, commands, guilds, users};
 use super::term::{OwnershipTerm, empty_response};
 use super::{cleanup, direct_access, writes};
 use crate::bots::CommandsEdit;
-use crate::command::{Command, CommandRequest, CommandResponse, Patch};
+use crate::command::{Command, CommandRequest, CommandResponse};
 use crate::error::ApiError;
 use crate::id::Id;
+use crate::model;
 use crate::model::User;
+use crate::patch::Patch;
 use crate::storage::{
     self, ChannelLocation, Subject, TokenReset, accounts, credentials, fold_case, hk_channel, hk_direct,
     hk_name, hk_user, idempotency_key, ops,
@@ -100,7 +102,7 @@ impl Handler<'_> {
     ) -> AttemptResult {
         let id = self.claim_name(key, &username, self.term.next_id()).await?;
         self.check_name_held(&username, id).await?;
-        let user = users::create(id, username, global_name, bot);
+        let user = model::new_user(id, username, global_name, bot);
         let hk = hk_user(id);
         let token = storage::make_token(id, &self.term.random::<33>()?);
         let now = self.term.clock.wall();

@@ -8,9 +8,8 @@ use seawall_store::{Freshness, Position, ReadError, ReadResponse, Row, Rows, Sha
 
 use super::rows::{id, json, list, opt_id, opt_text};
 use super::{ChannelLocation, READ_TIMEOUT, Storage, StorageError};
-use crate::bots::Origin;
 use crate::id::Id;
-use crate::model::{CountDetails, Emoji, Message, MessageReference, Reaction, User, iso};
+use crate::model::{CountDetails, Emoji, Message, MessageReference, Origin, Reaction, User, iso};
 use crate::rich;
 
 /// Maximum messages per page, regardless of the requested limit.

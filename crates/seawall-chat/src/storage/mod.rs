@@ -24,6 +24,7 @@ mod leftovers;
 mod local;
 mod lookups;
 mod messages;
+mod open;
 pub mod ops;
 mod placement;
 pub(crate) mod push;
@@ -46,12 +47,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quick_cache::sync::Cache;
-use seawall_net::host::{Fault, Host};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Wall};
 use seawall_store::{
-    Batch, Epoch, Files, Freshness, Position, ReadError, ReadResponse, RejectReason, Rows, Shard, ShardSet,
-    Sql, Topology, Value, WriteOutcome,
+    Batch, Epoch, Freshness, Position, ReadError, ReadResponse, RejectReason, Rows, Shard, ShardSet, Sql,
+    Topology, Value, WriteOutcome,
 };
 use tokio::sync::watch;
 
@@ -88,7 +88,6 @@ pub use users::{make_token, token_hash, token_user};
 use self::cache::{HotPages, Lookups, Shared};
 use self::guard::Guards;
 use crate::attachments::Signer;
-use crate::config::Config;
 use crate::id::Id;
 
 /// Timeout of one read. A point read takes microseconds, a page of history a millisecond.
@@ -119,37 +118,6 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Opens the shard files, creating missing ones. The result has no breakers and no Redis.
-    pub async fn open(files: Files, shards: u32, host: &Host) -> Result<Arc<Storage>, Fault> {
-        Storage::open_set(files, shards, host).await.map(Arc::new)
-    }
-
-    /// Like [`Storage::open`], with the configured breakers and Redis.
-    pub async fn start(files: Files, config: &Config, host: &Host) -> Result<Arc<Storage>, Fault> {
-        let mut storage = Storage::open_set(files, config.shards, host).await?;
-        storage.lookups = Lookups::new(&host.metrics);
-        if !config.redis.url.is_empty() {
-            storage.shared = Some(Shared::open(&config.redis, &storage, host).await?);
-        }
-        storage.guards =
-            storage.shards.iter().map(|shard| Guards::start(&config.store_breaker, shard, host)).collect();
-        let storage = Arc::new(storage);
-        let (swept, tasks) = (storage.clone(), host.tasks.clone());
-        host.tasks.critical("chat-hot-messages", async move {
-            while tasks.sleep(HOT_TTL).await {
-                swept.expire_pages();
-            }
-        });
-        Ok(storage)
-    }
-
-    async fn open_set(files: Files, shards: u32, host: &Host) -> Result<Storage, Fault> {
-        let open = host.tasks.blocking(move || files.open(SET, shards, SCHEMA));
-        let set = open.await.map_err(|e| Fault::because("cannot open the chat database", e))?;
-        let set = set.map_err(|e| Fault::because("cannot open the chat database", e))?;
-        Ok(Storage::new(set, host.clock.clone()))
-    }
-
     #[must_use]
     pub fn new(shards: ShardSet, clock: Arc<dyn Clock>) -> Storage {
         Storage {

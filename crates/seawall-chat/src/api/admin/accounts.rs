@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{AdminRequest, parse_id};
-use crate::api::context::Reply;
-use crate::api::{HandlerResult, revoked_invites};
+use crate::api::context::{HandlerResult, Reply};
+use crate::api::revoked_invites;
 use crate::bots::Webhook;
 use crate::error::ApiError;
 use crate::id::Id;

@@ -4,8 +4,7 @@ use seawall_store::outbox::{AdminError, Backlog, Message};
 use serde_json::{Value, json};
 
 use super::AdminRequest;
-use crate::api::HandlerResult;
-use crate::api::context::Reply;
+use crate::api::context::{HandlerResult, Reply};
 use crate::error::ApiError;
 use crate::form::TextKind;
 

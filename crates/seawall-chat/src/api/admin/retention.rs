@@ -1,8 +1,8 @@
 //! Operator endpoints for retention policies and account deletion.
 
 use super::{AdminRequest, parse_id};
-use crate::api::context::Reply;
-use crate::api::{HandlerResult, retention};
+use crate::api::context::{HandlerResult, Reply};
+use crate::api::retention;
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::id::Id;

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 
 use super::channels::plan_updates;
 use super::{Context, PlanResult, guild_permissions, require_in_channel, require_in_guild};
-use crate::command::{ChannelMove, Patch};
+use crate::command::ChannelMove;
 use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::{Channel, Overwrite};
+use crate::patch::Patch;
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 

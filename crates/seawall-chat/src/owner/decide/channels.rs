@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 
-use super::guilds::patch;
 use super::{
     Context, LookupRow, Plan, PlanResult, RowChange, categories, event, require_in_channel, require_in_guild,
     too_many,
@@ -13,6 +12,7 @@ use crate::event::{Audience, Event, EventKind};
 use crate::form::UNSUPPORTED;
 use crate::id::Id;
 use crate::model::{Channel, Invite, Overwrite};
+use crate::patch::patch;
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 

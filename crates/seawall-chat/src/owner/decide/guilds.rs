@@ -3,12 +3,12 @@
 use serde_json::json;
 
 use super::{Context, LookupRow, Plan, PlanResult, RowChange, event, guild_permissions, require_in_guild};
-use crate::command::Patch;
 use crate::error::ApiError;
 use crate::event::{Audience, EventKind};
 use crate::id::Id;
 use crate::model::{Channel, Guild, Member, Role, User, iso};
 use crate::owner::decide::members::member_json;
+use crate::patch::{Patch, patch};
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 
@@ -99,14 +99,6 @@ pub fn update(state: &GuildState, cx: &mut Context<'_>, changes: GuildChanges) -
     let payload = next.guild_json();
     let dispatch = event(EventKind::GuildUpdate, Audience::Guild(next.guild.id), cx.requester, &payload);
     Ok(Plan::new(vec![RowChange::Guild(next.guild)], vec![dispatch], &payload))
-}
-
-pub(super) fn patch<T>(field: &mut Option<T>, patch: Patch<T>) {
-    match patch {
-        Patch::Keep => {}
-        Patch::Clear => *field = None,
-        Patch::Set(value) => *field = Some(value),
-    }
 }
 
 /// Deletes a guild.

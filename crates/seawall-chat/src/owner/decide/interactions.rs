@@ -8,8 +8,7 @@ use crate::bots::definition::{self, CHANNEL, CHAT_INPUT, MESSAGE_COMMAND, USER, 
 use crate::bots::{Input, Interaction, Reference, find_component, items, modal};
 use crate::error::ApiError;
 use crate::event::{Audience, EventKind};
-use crate::form::parse_id;
-use crate::id::Id;
+use crate::id::{Id, parse_id};
 use crate::model::Message;
 use crate::permissions::Permissions;
 use crate::storage::{BotRow, token_hash};

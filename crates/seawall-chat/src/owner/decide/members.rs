@@ -2,18 +2,17 @@
 
 use serde_json::{Value, json};
 
-use super::guilds::patch;
 use super::messages::{ChannelRef, bulk_delete_event};
 use super::roles::check_below;
 use super::{
     Context, LookupRow, Plan, PlanResult, RowChange, event, extended, guild_permissions, ranks_above,
     require_in_guild, timeouts, too_many,
 };
-use crate::command::Patch;
 use crate::error::ApiError;
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::model::{Ban, Member, User, iso};
+use crate::patch::{Patch, patch};
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 

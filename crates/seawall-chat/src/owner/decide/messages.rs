@@ -1,6 +1,5 @@
 //! Messages in guild channels and DMs: create, edit, delete, pin, and the typing indicator.
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use seawall_policy::Wall;
@@ -10,13 +9,12 @@ use super::mentions::{AllowedMentions, parse_mentions};
 use super::{
     Caller, Context, Plan, PlanResult, RowChange, channel_permissions, event, extended, raw, timeouts,
 };
-use crate::attachments::{self, AttachmentEdit};
-use crate::bots::Origin;
-use crate::command::MessageFields;
+use crate::attachments;
+use crate::command::{MessageChanges, MessageFields};
 use crate::error::{ApiError, BulkDeleteError};
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
-use crate::model::{Channel, Message, MessageReference, User, iso};
+use crate::model::{Channel, Message, MessageReference, Origin, User, iso};
 use crate::owner::limits::BULK_DELETE_AGE_MAX;
 use crate::permissions::Permissions;
 use crate::rich;
@@ -316,31 +314,6 @@ fn message_event(channel_ref: ChannelRef<'_>, t: EventKind, message: &Message) -
     let mut dispatch = event(t, channel_ref.audience(), Some(message.author.id), &d);
     dispatch.mentions = message.mentions.iter().map(|u| u.id).collect();
     dispatch
-}
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct MessageChanges {
-    pub attachments: Option<AttachmentEdit>,
-    pub content: Option<String>,
-    pub embeds: Option<Vec<Value>>,
-    pub components: Option<Vec<Value>>,
-    pub flags: Option<u64>,
-    /// Which mentions of the new text count.
-    pub allowed_mentions: Option<Value>,
-}
-
-/// The edit that fills a message that is loading.
-impl From<MessageFields> for MessageChanges {
-    fn from(fields: MessageFields) -> MessageChanges {
-        MessageChanges {
-            attachments: Some(AttachmentEdit { kept: None, added: fields.attachments }),
-            content: Some(fields.content),
-            embeds: Some(fields.embeds),
-            components: Some(fields.components),
-            flags: Some(fields.flags),
-            allowed_mentions: fields.allowed_mentions,
-        }
-    }
 }
 
 /// Edits the caller's own message, or only the flags of another user's.

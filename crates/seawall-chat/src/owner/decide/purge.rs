@@ -7,9 +7,10 @@ use serde_json::json;
 
 use super::guilds::{self, GuildChanges};
 use super::messages::{ChannelRef, bulk_delete_event, plan_edit};
-use super::{Context, LookupRow, Plan, PlanResult, RowChange, channels, event, reactions, users};
+use super::{Context, LookupRow, Plan, PlanResult, RowChange, channels, event, reactions};
 use crate::event::{Audience, EventKind};
 use crate::id::Id;
+use crate::model;
 use crate::model::{Channel, Message, User, iso};
 use crate::state::GuildState;
 use crate::storage::ReactionKey;
@@ -28,7 +29,7 @@ pub struct UserRows {
 
 /// Stands in for a deleted user in events, which would otherwise store its profile again.
 fn placeholder(id: Id) -> User {
-    users::create(id, "Deleted User".to_owned(), None, false)
+    model::new_user(id, "Deleted User".to_owned(), None, false)
 }
 
 /// Deletes messages. `pins` are the channel's pins, latest first.

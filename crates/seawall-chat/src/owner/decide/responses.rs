@@ -3,13 +3,13 @@
 use serde_json::{Value, json};
 
 use super::interactions::bot_permissions;
-use super::messages::{self, Author, ChannelRef, MessageChanges, ReplyTarget};
+use super::messages::{self, Author, ChannelRef, ReplyTarget};
 use super::{Caller, Context, Plan, PlanResult, RowChange, event, extended, raw, threads};
-use crate::bots::{Callback, Interaction, Origin, Webhook, find_component};
-use crate::command::MessageFields;
+use crate::bots::{Callback, Interaction, Webhook, find_component};
+use crate::command::{MessageChanges, MessageFields};
 use crate::error::ApiError;
 use crate::event::{Audience, EventKind};
-use crate::model::Message;
+use crate::model::{Message, Origin};
 use crate::permissions::Permissions;
 use crate::storage::BotRow;
 

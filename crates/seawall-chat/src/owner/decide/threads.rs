@@ -7,11 +7,12 @@ use serde_json::{Value, json};
 
 use super::messages::{ChannelRef, is_slowed, plan_edit};
 use super::{Context, LookupRow, Plan, PlanResult, RowChange, event, raw, too_many};
-use crate::command::{ChannelFields, Patch};
+use crate::command::ChannelFields;
 use crate::error::ApiError;
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::model::{Channel, Message, iso, parse_timestamp};
+use crate::patch::Patch;
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 use crate::storage::ThreadRow;

@@ -3,10 +3,10 @@
 //! A timeout is stored apart from the member, so leaving the guild and joining again does not end it.
 
 use super::{Context, ranks_above, require_in_guild};
-use crate::command::Patch;
 use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::Member;
+use crate::patch::Patch;
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 

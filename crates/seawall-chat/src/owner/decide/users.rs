@@ -1,14 +1,13 @@
 //! Users and their DM channels.
 
-use crate::command::Patch;
 use crate::error::ApiError;
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::model::{Channel, User};
+use crate::patch::{Patch, patch};
 use crate::state::current_user_json;
 
 use super::event;
-use super::guilds::patch;
 
 /// Only the operator may create users and issue tokens.
 ///
@@ -16,20 +15,6 @@ use super::guilds::patch;
 /// The requester is a user.
 pub fn require_operator(requester: Option<Id>) -> Result<(), ApiError> {
     if requester.is_none() { Ok(()) } else { Err(ApiError::MissingPermissions) }
-}
-
-#[must_use]
-pub fn create(id: Id, username: String, global_name: Option<String>, bot: bool) -> User {
-    User {
-        id,
-        username,
-        discriminator: "0".to_owned(),
-        global_name,
-        avatar: None,
-        bot,
-        public_flags: 0,
-        flags: 0,
-    }
 }
 
 #[must_use]

@@ -125,7 +125,7 @@ impl Shared {
             from.push(storage.position(shard).await.map_err(unavailable)?);
         }
         let installation = u128::from_be_bytes(short_hash(&[b"redis, format 1", secret.as_bytes()])) as u64;
-        let name = format!("{}-{installation:016x}", crate::NAME);
+        let name = format!("{}-{installation:016x}", crate::config::NAME);
         let tier =
             RedisTier::open(config, &name, &storage.shards, &from, Invalidation { key_of, needs_body }, host);
         let tier = tier.map_err(|error| Fault::because("cannot use the settings in [chat.redis]", error))?;
