@@ -155,7 +155,7 @@ impl Cache {
         let locked: [_; PREFETCH_MAX] = std::array::from_fn(|n| {
             let hashed = HashedKey::from(Key::Object(*ids.get(n)?));
             // Never block while holding other segments' locks.
-            Some((self.segment(&hashed).try_read().ok()?, hashed))
+            Some((self.segment(&hashed).try_read()?, hashed))
         });
         let mut found = [None; PREFETCH_MAX];
         for (found, (segment, hashed)) in found.iter_mut().zip(locked.iter().flatten()) {
