@@ -2,7 +2,8 @@
 
 use seawall_policy::breaker;
 use seawall_policy::retry::Class;
-use serde::Deserializer;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 /// It ignores statuses. A 5xx usually concerns one path, and any client that requests that path could take the backend out.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Extension, State};
+use axum::response::IntoResponse;
 use http::header::ALLOW;
 use http::{HeaderMap, Method, Response, StatusCode};
 use seawall_net::access::{Denial, Grant, Level, Requirement};
