@@ -19,7 +19,7 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 /// Maximum `session_ttl`; journal retention grows with it.
 const SESSION_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 
-const RATE_MAX: u32 = 1_000_000;
+const HANDSHAKE_RATE_MAX: u32 = 1_000_000;
 
 /// This system's name in the registry and the configuration.
 pub const NAME: &str = "chat";
@@ -234,9 +234,11 @@ impl HandshakeRates {
     pub(crate) fn check(&self) -> Vec<String> {
         [("resumes", self.resumes_per_second), ("identifies", self.identifies_per_second)]
             .iter()
-            .filter(|(_, rate)| *rate > RATE_MAX)
+            .filter(|(_, rate)| *rate > HANDSHAKE_RATE_MAX)
             .map(|(kind, _)| {
-                format!("chat.handshakes.{kind}_per_second: use 1 to {RATE_MAX}, or 0 for no pacing")
+                format!(
+                    "chat.handshakes.{kind}_per_second: use 1 to {HANDSHAKE_RATE_MAX}, or 0 for no pacing"
+                )
             })
             .collect()
     }

@@ -5,10 +5,10 @@ use std::path::Path;
 use rusqlite::{Connection, ErrorCode};
 
 use crate::error::OpenError;
-use crate::files::retry_while_locked;
 use crate::layout::address;
 use crate::sql::schema::{self, FileKind, Migration, PrepareError};
 use crate::sql::sqlite;
+use crate::sql::sqlite::locked::retry_while_locked;
 
 /// What a restored shard's file says about itself.
 #[derive(Debug)]

@@ -31,7 +31,6 @@ use crate::shard_map::ShardMapStore;
 use crate::shard_map::servers::Servers;
 use crate::sql::postgres::{Databases, LagBound, Server};
 use crate::sql::schema::Migration;
-pub(crate) use crate::sql::sqlite::locked::retry_while_locked;
 use crate::uploads::UploadBackup;
 pub use history::adopt;
 use open::OpenSet;

@@ -12,12 +12,12 @@ use seawall_policy::Clock;
 use super::address::SWITCH;
 use super::{Entry, LAYOUT, Layout, PREVIOUS, ShardId};
 use crate::error::OpenError;
-use crate::files::retry_while_locked;
 use crate::sql::location::ShardLocation;
 use crate::sql::schema::{
     self, FORMAT, FORMAT_UNSPLIT, FileKind, KEPT, Migration, PENDING, PrepareError, RETIRED, ShardMeta,
     TABLES,
 };
+use crate::sql::sqlite::locked::retry_while_locked;
 use crate::sql::{dialect, postgres, sqlite};
 
 /// Tells the monitors of all processes to poll now.

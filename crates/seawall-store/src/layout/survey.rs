@@ -11,12 +11,12 @@ use seawall_policy::Clock;
 use super::control::{Control, set_meta_sql};
 use super::{Entry, LAYOUT, Layout, ShardId, address};
 use crate::error::OpenError;
-use crate::files::retry_while_locked;
 use crate::limits;
 use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{self, RemotePools, SchemaLocation, Server};
 use crate::sql::schema::{self, FileKind, PENDING, RETIRED, ShardMeta};
 use crate::sql::sqlite;
+use crate::sql::sqlite::locked::retry_while_locked;
 
 /// Where a set's shards are.
 #[derive(Clone, Copy)]
