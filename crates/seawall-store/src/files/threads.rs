@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 
 use tokio::sync::watch;
 
-use super::{Inner, retry_while_locked};
+use super::Inner;
 use crate::changes::Watcher;
 use crate::error::OpenError;
 use crate::limits;
@@ -20,6 +20,7 @@ use crate::sql::location::ShardLocation;
 use crate::sql::postgres::history::Witness;
 use crate::sql::postgres::{self, SchemaLocation};
 use crate::sql::sqlite;
+use crate::sql::sqlite::locked::retry_while_locked;
 use crate::tail::Tail;
 use crate::types::Position;
 use crate::writer::{self, Writer};
