@@ -131,7 +131,7 @@ impl Degradation {
         }
     }
 
-    /// Whether the shard's cache entries may be served without reading the store.
+    /// False once the shard's change stream is known to be lost.
     #[must_use]
     pub fn trusts_cache(&self, shard: u32) -> bool {
         self.0.stream_connected[shard as usize].load(Ordering::Acquire) && !self.is_retired()

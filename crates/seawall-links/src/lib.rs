@@ -200,6 +200,7 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
         storage,
         cache,
         degradation,
+        standby_lag_max: config.redirect_only.then_some(config.standby_lag_max),
         metrics,
         clock: host.clock.clone(),
         ids,

@@ -102,6 +102,8 @@ pub struct Service {
     pub analytics: Analytics,
     pub notifications: Notifications,
     pub degradation: Degradation,
+    /// Present in redirect-only mode.
+    pub standby_lag_max: Option<Duration>,
     pub metrics: Metrics,
     pub clock: Arc<dyn Clock>,
     pub ids: IdSource,

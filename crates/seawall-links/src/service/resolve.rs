@@ -1,5 +1,7 @@
 //! Looks up a code for a redirect, through the cache tiers.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use seawall_policy::Mono;
 use seawall_policy::cache::Age;
@@ -26,16 +28,28 @@ impl Service {
     /// trusted.
     #[must_use]
     pub fn resolve_cached(&self, name: &str, now: Mono) -> Option<Resolution> {
-        let (value, age) = self.cache.get(name, now)?;
         let shards = self.storage.shards();
         let shard = shards.index_of(shards.hk(name.as_bytes()));
-        if !self.degradation.trusts_cache(shard) || self.degradation.is_behind(shard) {
+        if !self.trusts_cache(shard, now) || self.degradation.is_behind(shard) {
             return None;
         }
+        let (value, age) = self.cache.get(name, now)?;
         if age == Age::Ageing {
             self.refresh(shard, name);
         }
         Some(value.into())
+    }
+
+    #[inline]
+    fn trusts_cache(&self, shard: u32, now: Mono) -> bool {
+        self.degradation.trusts_cache(shard) && self.cache.is_current(shard, now)
+    }
+
+    /// Asks the shard too, because after a freeze a request may run before the periodic check.
+    fn is_behind(&self, shard: u32) -> bool {
+        let exceeds =
+            |lag_max: Duration| self.storage.shards().get(shard).staleness().is_none_or(|lag| lag > lag_max);
+        self.degradation.is_behind(shard) || self.standby_lag_max.is_some_and(exceeds)
     }
 
     #[cold]
@@ -55,8 +69,8 @@ impl Service {
             return Ok(Resolved { resolution: Resolution::NotFound, tier: None, is_stale: false });
         };
         let shard = self.shard_of(&name);
-        let cache_trusted = self.degradation.trusts_cache(shard);
-        let is_behind = self.degradation.is_behind(shard);
+        let cache_trusted = self.trusts_cache(shard, self.clock.now());
+        let is_behind = self.is_behind(shard);
         // The cache still agrees with the standby, which need not take every redirect while its primary is away.
         if is_behind
             && cache_trusted

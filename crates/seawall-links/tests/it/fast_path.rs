@@ -6,14 +6,18 @@ use std::time::Duration;
 use http::{HeaderMap, Method};
 use seawall_links::degradation::Capability;
 use seawall_links::redirect::Redirects;
+use seawall_links::resolution::Resolution;
 use seawall_links::service::{Service, ShortenRequest};
 use seawall_net::exchange::{Exchange, Head, InlineResponse, Next};
+use seawall_net::host::Host;
 use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::retry::Attempt;
+use seawall_testkit::clock::TestClock;
+use seawall_testkit::wait::eventually;
 use tempfile::{TempDir, tempdir};
 
-use crate::support::{config, open_service};
+use crate::support::{config, files, host, open_service};
 
 const URL: &str = "https://example.org/";
 
@@ -95,10 +99,9 @@ async fn cache_hits_are_served_and_rest_goes_to_router() {
 async fn cache_entry_expires_after_five_minutes() {
     let data = tempdir().unwrap();
     let service = service(&data).await;
-    let redirects = Redirects::new(service.clone(), Duration::ZERO, None);
     let now = service.clock.now();
-    assert!(decide(&redirects, &Method::GET, "/abc", now + Duration::from_secs(290)).is_some());
-    assert!(decide(&redirects, &Method::GET, "/abc", now + Duration::from_secs(301)).is_none());
+    assert!(service.cache.get("abc", now + Duration::from_secs(290)).is_some());
+    assert!(service.cache.get("abc", now + Duration::from_secs(301)).is_none());
 }
 
 #[tokio::test]
@@ -111,4 +114,29 @@ async fn cache_is_bypassed_without_change_stream() {
     assert!(decide(&redirects, &Method::GET, "/abc", now).is_none());
     service.degradation.mark_restored(Capability::ChangeStream, 0);
     assert!(decide(&redirects, &Method::GET, "/abc", now).is_some());
+}
+
+#[tokio::test]
+async fn link_deleted_during_a_freeze_is_not_served_from_the_cache() {
+    let data = tempdir().unwrap();
+    let other = service(&data).await;
+    let clock = TestClock::new();
+    let host = Host { clock: clock.clone(), ..host() };
+    let frozen = seawall_links::open(&config(), &host, files(data.path(), &host.clock, 2)).await.unwrap();
+    let cached = || frozen.resolve_cached("abc", frozen.clock.now());
+    frozen.resolve("abc").await.unwrap();
+    eventually("the link is cached", async || cached().is_some()).await;
+
+    // Joining the thread blocks this test's runtime, and with it the cache's follower.
+    let delete = std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let id = other.domains.id("abc", None).unwrap();
+        runtime.block_on(other.delete(&id, &Default::default(), deadline(&other))).unwrap();
+    });
+    delete.join().unwrap();
+    clock.advance_monotonic(Duration::from_secs(36));
+
+    assert_eq!(cached(), None);
+    assert_eq!(frozen.resolve("abc").await.unwrap().resolution, Resolution::Deleted);
+    eventually("the cache is trusted again", async || cached() == Some(Resolution::Deleted)).await;
 }

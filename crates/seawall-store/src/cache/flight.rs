@@ -6,7 +6,9 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use seawall_policy::Mono;
 use tokio::sync::watch;
 
 use crate::types::Position;
@@ -16,8 +18,12 @@ pub(super) struct Flights<T>(Arc<Mutex<Table<T>>>);
 
 type Table<T> = HashMap<Arc<str>, InFlight<T>>;
 
-/// An in-flight load, and the invalidation floor when it started. Its result is at least that fresh.
-type InFlight<T> = (watch::Receiver<Option<T>>, Position);
+struct InFlight<T> {
+    receiver: watch::Receiver<Option<T>>,
+    /// The invalidation floor when the load started. Its result is at least that fresh.
+    floor: Position,
+    started: Mono,
+}
 
 /// The caller's role after joining.
 pub(super) enum JoinResult<T> {
@@ -43,20 +49,28 @@ impl<T> Flights<T> {
     }
 
     /// `floor` is the newest invalidation that the caller knows of.
-    pub(super) fn join(&self, key: &Arc<str>, floor: Position) -> JoinResult<T> {
+    pub(super) fn join(&self, key: &Arc<str>, floor: Position, now: Mono) -> JoinResult<T> {
         let mut table = lock(&self.0);
-        if let Some((receiver, _)) = table.get(key) {
+        if let Some(InFlight { receiver, .. }) = table.get(key) {
             return JoinResult::Waiting(Waiter(receiver.clone()));
         }
         let (sender, receiver) = watch::channel(None);
-        table.insert(key.clone(), (receiver, floor));
+        table.insert(key.clone(), InFlight { receiver, floor, started: now });
         JoinResult::First(Flight { table: self.0.clone(), key: key.clone(), sender })
     }
 
     /// The key changed at `at`: new callers no longer join a load that started before that change.
     pub(super) fn detach(&self, key: &str, at: Position) {
         let mut table = lock(&self.0);
-        if table.get(key).is_some_and(|(_, floor)| *floor < at) {
+        if table.get(key).is_some_and(|load| load.floor < at) {
+            table.remove(key);
+        }
+    }
+
+    /// New callers no longer join a load of `key` that started more than `age_max` ago.
+    pub(super) fn detach_if_older(&self, key: &str, age_max: Duration, now: Mono) {
+        let mut table = lock(&self.0);
+        if table.get(key).is_some_and(|load| now.since(load.started) > age_max) {
             table.remove(key);
         }
     }
@@ -82,7 +96,7 @@ impl<T> Drop for Flight<T> {
     fn drop(&mut self) {
         let mut table = lock(&self.table);
         // After an invalidation, the entry may belong to a newer load.
-        let is_ours = |(receiver, _): &InFlight<T>| receiver.same_channel(&self.sender.subscribe());
+        let is_ours = |load: &InFlight<T>| load.receiver.same_channel(&self.sender.subscribe());
         if table.get(&self.key).is_some_and(is_ours) {
             table.remove(&self.key);
         }
@@ -105,14 +119,14 @@ mod tests {
     use super::*;
 
     fn first(flights: &Flights<u32>, key: &str) -> Flight<u32> {
-        match flights.join(&key.into(), Position(5)) {
+        match flights.join(&key.into(), Position(5), Mono(0)) {
             JoinResult::First(flight) => flight,
             JoinResult::Waiting(_) => panic!("a load of {key} is already in flight"),
         }
     }
 
     fn waiting(flights: &Flights<u32>, key: &str) -> Waiter<u32> {
-        match flights.join(&key.into(), Position(5)) {
+        match flights.join(&key.into(), Position(5), Mono(0)) {
             JoinResult::First(_) => panic!("no load of {key} is in flight"),
             JoinResult::Waiting(waiting) => waiting,
         }
@@ -154,6 +168,17 @@ mod tests {
         new.complete(2);
         assert_eq!((before.wait().await, after.wait().await), (Some(1), Some(2)));
         assert_eq!(also_after.wait().await, Some(2));
+    }
+
+    #[test]
+    fn load_from_before_a_pause_is_not_joined() {
+        let flights = Flights::new();
+        let age_max = Duration::from_secs(1);
+        let _old = first(&flights, "abc");
+        flights.detach_if_older("abc", age_max, Mono(0) + age_max);
+        drop(waiting(&flights, "abc"));
+        flights.detach_if_older("abc", age_max, Mono(1) + age_max);
+        drop(first(&flights, "abc"));
     }
 
     #[tokio::test]

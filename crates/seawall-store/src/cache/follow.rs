@@ -5,9 +5,11 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use seawall_net::tasks::Tasks;
+use seawall_policy::Mono;
 
 use super::Cache;
 use super::shared::SharedCache;
@@ -24,6 +26,23 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Pause after a failed poll.
 const FAILED_PAUSE: Duration = Duration::from_millis(200);
+
+/// Until when a shard's entries count as current. Each request compares it with the clock: a process that was frozen
+/// has seen no poll fail, and serves requests before its next poll ends.
+#[derive(Default)]
+pub(super) struct Confirmation(AtomicU64);
+
+impl Confirmation {
+    /// Records that a poll that began at `started` has applied all events.
+    pub(super) fn renew(&self, started: Mono) {
+        self.0.store((started + POLL_INTERVAL + SILENCE_MAX).0, Ordering::Release);
+    }
+
+    #[inline]
+    pub(super) fn is_valid(&self, now: Mono) -> bool {
+        now.0 < self.0.load(Ordering::Acquire)
+    }
+}
 
 /// The tier that a follower invalidates.
 pub(super) enum Subscriber {
@@ -60,8 +79,9 @@ impl<E: Send + Sync + 'static> Follower<E> {
                 }
                 std::future::pending::<Infallible>().await
             };
+            let newest = *changed.borrow();
             let result = tokio::select! {
-                result = self.poll() => result,
+                result = self.poll(newest) => result,
                 never = report_silence => match never {},
             };
             if let Subscriber::Local(on_poll) = &self.subscriber {
@@ -80,8 +100,9 @@ impl<E: Send + Sync + 'static> Follower<E> {
         }
     }
 
-    /// Applies new events. Returns whether there may be more.
-    async fn poll(&mut self) -> Result<bool, PollError> {
+    /// Applies new events. Returns whether there may be more. `newest` was committed before the call.
+    async fn poll(&mut self, newest: Position) -> Result<bool, PollError> {
+        let started = self.cache.clock.now();
         // This position was committed before the poll. Not every commit has events, so even an empty poll
         // must advance the tier's floor to it, or this process would not trust the tier.
         let local_floor = self.cache.local.floor(self.shard.index());
@@ -89,6 +110,11 @@ impl<E: Send + Sync + 'static> Follower<E> {
             Ok(events) => {
                 let to = events.last().map_or(local_floor.max(self.from), |(at, _)| *at);
                 self.from = self.apply(to, &events).await?;
+                // A busy stream is never empty, and large events can end a read early.
+                let is_caught_up = events.is_empty() || (events.len() < EVENTS_MAX && to >= newest);
+                if is_caught_up && matches!(self.subscriber, Subscriber::Local(_)) {
+                    self.cache.confirmations[self.shard.index() as usize].renew(started);
+                }
                 Ok(!events.is_empty() || self.from < to)
             }
             Err(ChangesError::TooOld { oldest }) => {

@@ -43,7 +43,7 @@ use crate::files::ShardSet;
 use crate::shard::Shard;
 use crate::types::Position;
 use flight::{Flight, Flights, JoinResult};
-use follow::{Follower, Subscriber};
+use follow::{Confirmation, Follower, Subscriber};
 use local::LocalCache;
 use metrics::Metrics;
 use shared::SharedCache;
@@ -53,6 +53,8 @@ pub use tier::{Invalidation, RedisTier};
 
 /// Number of hot keys tracked. Any key with more than 1/64 of the requests is among them.
 pub const HOTTEST_MAX: usize = 64;
+/// Without invalidations, only its age tells that a load may have missed a change.
+const JOIN_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The tier that served a request. Each request counts for exactly one tier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -124,6 +126,8 @@ pub struct Cache<E> {
     local: LocalCache,
     shared: Option<Arc<SharedCache>>,
     flights: Flights<Result<Lookup, E>>,
+    /// One for each shard.
+    confirmations: Box<[Confirmation]>,
     hottest: Mutex<Hottest<Arc<str>>>,
     absent_ttl: Duration,
     clock: Arc<dyn Clock>,
@@ -149,6 +153,7 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
             local: LocalCache::new(entries_max, shards.len(), ttl, absent_ttl, host.seed, evictions),
             shared,
             flights: Flights::new(),
+            confirmations: shards.iter().map(|_| Confirmation::default()).collect(),
             hottest: Mutex::new(Hottest::new(HOTTEST_MAX)),
             absent_ttl,
             clock: host.clock.clone(),
@@ -167,12 +172,21 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
     ) {
         // Earlier invalidations will never arrive.
         self.invalidate_all(shard.index(), from);
+        self.confirmations[shard.index() as usize].renew(self.clock.now());
         let mut subscribers = vec![Subscriber::Local(Arc::new(on_poll))];
         subscribers.extend(self.shared.clone().map(Subscriber::Shared));
         for subscriber in subscribers {
             let follower = Follower { cache: self.clone(), shard: shard.clone(), from, subscriber };
             self.tasks.critical("cache-follow", follower.run(self.tasks.clone()));
         }
+    }
+
+    /// Whether a poll that began in the last 3 s reached the end of the shard's change stream. Check it before
+    /// [`Cache::get`], whose result may otherwise have missed any number of changes.
+    #[inline]
+    #[must_use]
+    pub fn is_current(&self, shard: u32, now: Mono) -> bool {
+        self.confirmations[shard as usize].is_valid(now)
     }
 
     /// Looks up `key` in the in-process cache. An entry close to expiry is still valid; see [`Cache::renew`].
@@ -188,8 +202,9 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
         A: FnOnce() -> F,
         F: Future<Output = Result<(Option<Bytes>, Position), E>> + Send + 'static,
     {
-        if self.local.claim_refresh(shard, key, self.clock.now())
-            && let JoinResult::First(flight) = self.flights.join(key, self.local.floor(shard))
+        let now = self.clock.now();
+        if self.local.claim_refresh(shard, key, now)
+            && let JoinResult::First(flight) = self.flights.join(key, self.local.floor(shard), now)
         {
             self.metrics.renewed.inc();
             self.spawn_load(flight, shard, key, true, load());
@@ -212,7 +227,11 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
     where
         F: Future<Output = Result<(Option<Bytes>, Position), E>> + Send + 'static,
     {
-        let waiter = match self.flights.join(key, self.local.floor(shard)) {
+        let now = self.clock.now();
+        if !is_following {
+            self.flights.detach_if_older(key, JOIN_AGE_MAX, now);
+        }
+        let waiter = match self.flights.join(key, self.local.floor(shard), now) {
             JoinResult::First(flight) => {
                 let waiter = flight.waiter();
                 self.spawn_load(flight, shard, key, is_following, load);

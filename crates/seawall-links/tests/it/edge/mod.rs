@@ -132,7 +132,7 @@ impl Node {
     async fn outlast_bound_until_stale(&self, code: &str) {
         eventually("the redirect is stale", async || {
             self.clock.advance_monotonic(self.config.standby_lag_max);
-            self.visit(code).await == STALE_OLD
+            self.visit(code).await == STALE_OLD && self.process.metric("seawall_links_shards_behind") > 0
         })
         .await;
     }
