@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rusqlite::Connection;
+use seawall_policy::Mono;
 
 use crate::history;
 use crate::layout::address;
@@ -34,6 +35,12 @@ const EVENTS_OF_KEYS: Sql = Sql {
 };
 
 impl Shard {
+    /// A time before which [`Shard::changed`] has reported every commit: when the last successful poll began.
+    #[must_use]
+    pub fn changed_as_of(&self) -> Mono {
+        Mono(self.running.core.newest_as_of.load(Ordering::Acquire))
+    }
+
     /// All events after `from` whose key is in `keys`, including every one that any process has acknowledged by now. It
     /// takes one read on the primary, and tells whether something that was read at `from` is still current.
     ///
@@ -129,9 +136,12 @@ impl Watcher {
                 std::thread::park_timeout(limits::HEARTBEAT_EVERY);
                 continue;
             }
+            let started = self.core.clock.now();
             if let Err(error) = self.poll() {
                 // Debug level only: the next poll is in 20 ms, and reads report a failing engine.
                 tracing::debug!(shard = self.core.name, error, "cannot poll for changes");
+            } else if self.remote.is_none() && !self.core.is_outdated() {
+                self.core.newest_as_of.fetch_max(started.0, Ordering::Release);
             }
             std::thread::park_timeout(limits::WATCH_EVERY);
         }

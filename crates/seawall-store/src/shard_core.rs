@@ -47,6 +47,8 @@ pub(crate) struct Core {
     pub(crate) headers: RecentHeaders,
     /// The newest position this process knows to be committed.
     pub(crate) newest: watch::Sender<Position>,
+    /// See [`crate::Shard::changed_as_of`].
+    pub(crate) newest_as_of: AtomicU64,
     /// The shard's epoch when this process last opened the set. Housekeeping writes use it.
     pub(crate) epoch: AtomicU64,
     /// The fencing epoch last logged, and whether a write failure was logged, so that each state change is

@@ -8,6 +8,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use seawall_cluster::ownership::{RANGES, Range};
@@ -22,6 +23,8 @@ use crate::storage::{ChangeStreamError, Summary, hk_user};
 
 /// Stands for this process among the numbers of members.
 const LOCAL: u32 = u32::MAX;
+/// How often an idle stream is confirmed, which takes no query. Responses are marked stale after 3 s without that.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Whether a subscriber needs the payload of a change.
 type IsNeeded = Box<dyn Fn(Summary<'_>) -> bool + Send + Sync>;
@@ -73,6 +76,7 @@ impl Client {
         let (storage, silence) = (&self.0.storage, &self.0.silences[shard as usize]);
         let (mut changed, mut reader) = (storage.changed(shard), storage.change_reader(shard));
         loop {
+            let as_of = storage.shards.get(shard).changed_as_of();
             let newest = *changed.borrow_and_update();
             silence.begin();
             let (changes, through) = match reader.read(from, is_needed).await {
@@ -104,13 +108,35 @@ impl Client {
                 from = through;
             }
             if from >= newest {
-                tokio::select! {
-                    biased;
-                    result = changed.changed() => result.map_err(|_| SubscriberGone)?,
-                    () = self.0.polls_due[shard as usize].notified() => drop(storage.position(shard).await),
-                }
+                silence.confirm(as_of);
+                self.wait_for_commit(shard, &mut changed).await?;
             }
         }
+    }
+
+    /// Waits at the end of a shard's stream, and keeps confirming that it is the end.
+    async fn wait_for_commit(
+        &self,
+        shard: u32,
+        changed: &mut watch::Receiver<Position>,
+    ) -> Result<(), SubscriberGone> {
+        let storage = &self.0.storage;
+        loop {
+            // In this order: a poll reports its position before its time.
+            let as_of = storage.shards.get(shard).changed_as_of();
+            if !changed.has_changed().map_err(|_| SubscriberGone)? {
+                self.0.silences[shard as usize].confirm(as_of);
+            }
+
+            tokio::select! {
+                biased;
+                result = changed.changed() => return result.map_err(|_| SubscriberGone),
+                () = self.0.polls_due[shard as usize].notified() => break,
+                () = tokio::time::sleep(CONFIRM_INTERVAL) => {}
+            }
+        }
+        drop(storage.position(shard).await);
+        Ok(())
     }
 }
 

@@ -20,15 +20,18 @@ use super::Client;
 const SILENCE_MAX: Duration = TTL.saturating_mul(2);
 const NOT_SILENT: u64 = u64::MAX;
 
-/// Since when this process has been trying to read a shard's change stream.
+/// Since when this process has been trying to read a shard's change stream, and when it was last up to date.
 pub(super) struct Silence {
     clock: Arc<dyn Clock>,
     since: AtomicU64,
+    /// A process that was frozen, or that hears of no commits, tries no read. Only this time shows that it is behind.
+    confirmed_at: AtomicU64,
 }
 
 impl Silence {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Silence {
-        Silence { clock, since: AtomicU64::new(NOT_SILENT) }
+        let confirmed_at = AtomicU64::new(clock.now().0);
+        Silence { clock, since: AtomicU64::new(NOT_SILENT), confirmed_at }
     }
 
     /// Has no effect if the silence has already begun.
@@ -38,6 +41,15 @@ impl Silence {
 
     pub(super) fn end(&self) {
         self.since.store(NOT_SILENT, Ordering::Relaxed);
+    }
+
+    /// Records that all events committed before `as_of` have been read.
+    pub(super) fn confirm(&self, as_of: Mono) {
+        self.confirmed_at.fetch_max(as_of.0, Ordering::Release);
+    }
+
+    fn is_unconfirmed(&self) -> bool {
+        self.clock.coarse().since(Mono(self.confirmed_at.load(Ordering::Acquire))) > TTL
     }
 
     fn exceeds(&self, limit: Duration) -> bool {
@@ -54,7 +66,7 @@ impl Client {
     }
 
     fn may_be_stale(&self) -> bool {
-        self.0.ownership.problem().is_some() || self.0.silences.iter().any(|silence| silence.exceeds(TTL))
+        self.0.ownership.problem().is_some() || self.0.silences.iter().any(Silence::is_unconfirmed)
     }
 }
 
@@ -66,4 +78,27 @@ pub(crate) async fn mark_stale(State(client): State<Client>, request: Request, n
         response.headers_mut().insert(STALE, HeaderValue::from_static("true"));
     }
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_testkit::clock::ManualClock;
+
+    use super::*;
+
+    #[test]
+    fn only_a_poll_that_began_after_a_freeze_confirms_the_stream() {
+        let clock = ManualClock::new();
+        let silence = Silence::new(clock.clone());
+        let before = clock.now();
+        assert!(!silence.is_unconfirmed());
+
+        clock.advance(Duration::from_secs(36));
+        silence.end();
+        silence.confirm(before);
+        assert!(silence.is_unconfirmed());
+
+        silence.confirm(clock.now());
+        assert!(!silence.is_unconfirmed());
+    }
 }

@@ -65,6 +65,7 @@ impl Inner {
             lag: database.as_ref().and_then(|(database, _)| database.lag()),
             databases: self.databases.clone(),
             tail: Tail::default(),
+            newest_as_of: AtomicU64::new(0),
             headers: Default::default(),
             newest: watch::Sender::new(replica.as_ref().map_or(Position(0), |replica| replica.position)),
             epoch: AtomicU64::new(0),

@@ -422,6 +422,7 @@ fn record<'a>(
             standbys.samples.record(started, newest);
         }
         shard.core.advance_to(newest);
+        shard.core.newest_as_of.fetch_max(started.0, Ordering::Release);
     }
     has_new_events
 }
