@@ -28,7 +28,8 @@ const BEFORE: Sql = Sql {
     name: "messages before",
     text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND id < $3 ORDER BY id DESC LIMIT $4",
 };
-const SINCE: Sql = Sql {
+/// A static, because `scan` compares its address.
+static SINCE: Sql = Sql {
     name: "messages since",
     text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND id >= $3 ORDER BY id LIMIT $4",
 };
