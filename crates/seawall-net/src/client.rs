@@ -84,6 +84,9 @@ pub struct ClientError {
     pub outcome: Outcome,
     /// False if the server cannot have received any of the request.
     pub reached: bool,
+    /// The last attempt sent nothing, so another server may be tried. If `reached` is also true, an earlier attempt
+    /// was sent, and the request is idempotent.
+    pub may_fail_over: bool,
     message: &'static str,
     #[source]
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
@@ -91,7 +94,7 @@ pub struct ClientError {
 
 impl ClientError {
     fn new(outcome: Outcome, reached: bool, message: &'static str) -> ClientError {
-        ClientError { outcome, reached, message, source: None }
+        ClientError { outcome, reached, may_fail_over: !reached, message, source: None }
     }
 
     fn timed_out() -> ClientError {
@@ -236,8 +239,11 @@ impl Client {
             }
             _ => return Err(failure.error),
         };
-        let fresh = self.connect(addr, connect_timeout).await?;
-        self.exchange(addr, fresh, request).await.map_err(|failure| failure.error)
+
+        let was_sent = failure.error.reached;
+        let after_first = |error: ClientError| ClientError { reached: was_sent || error.reached, ..error };
+        let fresh = self.connect(addr, connect_timeout).await.map_err(after_first)?;
+        self.exchange(addr, fresh, request).await.map_err(|failure| after_first(failure.error))
     }
 
     async fn exchange(
@@ -259,6 +265,7 @@ impl Client {
                 let error = ClientError {
                     outcome,
                     reached: request.is_none(),
+                    may_fail_over: request.is_some(),
                     message: "the connection failed before a response arrived",
                     source: Some(source.into()),
                 };

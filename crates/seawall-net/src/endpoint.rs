@@ -126,7 +126,7 @@ impl Endpoint {
                 Err(error) => {
                     failure =
                         SendError { outcome: error.outcome, reason: format!("{address}: {}", chain(&error)) };
-                    if error.reached {
+                    if !error.may_fail_over {
                         return Err(failure);
                     }
                 }

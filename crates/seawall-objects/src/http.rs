@@ -109,7 +109,7 @@ impl HttpService for Transport {
         for address in addresses.take(ADDRESSES_MAX) {
             match client.send(address, head.clone(), &mut payload, CONNECT_TIMEOUT, time_max).await {
                 Ok(response) => return Ok(with_timeouts(response)),
-                Err(error) if error.reached => return Err(classify(error, &head.headers)),
+                Err(error) if !error.may_fail_over => return Err(classify(error, &head.headers)),
                 Err(error) => last = classify(error, &head.headers),
             }
         }
@@ -120,7 +120,7 @@ impl HttpService for Transport {
 /// The kind decides whether `object_store` retries.
 fn classify(error: ClientError, headers: &HeaderMap) -> HttpError {
     let kind = match error.outcome {
-        _ if !error.reached => HttpErrorKind::Connect,
+        _ if error.may_fail_over => HttpErrorKind::Connect,
         // It would not repeat a conditional write. That is safe here, because `put_if` recognises its own contents.
         _ if headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH) => HttpErrorKind::Request,
         Outcome::Timeout => HttpErrorKind::Timeout,

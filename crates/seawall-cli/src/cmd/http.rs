@@ -89,10 +89,10 @@ impl HttpClient {
 }
 
 fn attempt_error(server: &Server, error: &ClientError) -> AttemptError {
-    match (error.source().and_then(|source| source.downcast_ref()), error.outcome, error.reached) {
-        (Some(cause), _, false) => server.connect_error(cause),
-        (_, Outcome::Timeout, false) => server.connect_error(&io::ErrorKind::TimedOut.into()),
-        (_, Outcome::Timeout, true) => {
+    match (error.source().and_then(|source| source.downcast_ref()), error.outcome, error.may_fail_over) {
+        (Some(cause), _, true) => server.connect_error(cause),
+        (_, Outcome::Timeout, true) => server.connect_error(&io::ErrorKind::TimedOut.into()),
+        (_, Outcome::Timeout, false) => {
             AttemptError::Sent(server.failure(&error.to_string(), "check `seawall status`"))
         }
         _ => AttemptError::Sent(server.exchange_error(error)),

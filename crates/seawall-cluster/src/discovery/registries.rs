@@ -134,8 +134,8 @@ pub(crate) struct Cursor {
 
 pub(crate) struct Failure {
     pub(crate) reason: String,
-    /// False if the registry cannot have acted on the request.
-    reached: bool,
+    /// Whether even a write may go to the next registry.
+    may_fail_over: bool,
     /// The registry is down or has no quorum. Otherwise the request, the token or a certificate is at fault.
     is_outage: bool,
     /// The registry does not accept the token for this request.
@@ -144,11 +144,11 @@ pub(crate) struct Failure {
 
 impl Failure {
     fn outage(reason: String) -> Failure {
-        Failure { reason, reached: true, is_outage: true, is_denied: false }
+        Failure { reason, may_fail_over: false, is_outage: true, is_denied: false }
     }
 
     pub(super) fn refused(reason: String) -> Failure {
-        Failure { reason, reached: true, is_outage: false, is_denied: false }
+        Failure { reason, may_fail_over: false, is_outage: false, is_denied: false }
     }
 }
 
@@ -253,7 +253,7 @@ impl Registries {
     }
 
     /// Passes on another client's request, and returns the response whatever its status. The request goes to the next
-    /// registry if it has not reached the previous one; a `GET` also if that one fails or falls silent meanwhile.
+    /// registry if the previous one cannot be reached; a `GET` also if that one fails or falls silent meanwhile.
     ///
     /// # Errors
     /// No registry responded. A write may or may not have been applied.
@@ -277,7 +277,7 @@ impl Registries {
             }
             let may_retry = match &result {
                 Ok(response) => is_read && is_leaderless(response),
-                Err(failure) => is_read || !failure.reached,
+                Err(failure) => is_read || failure.may_fail_over,
             };
             if !may_retry || self.has_tried_all(&cursor) {
                 // A registry without a leader says more about an outage than one that is down.
@@ -360,7 +360,7 @@ impl Registries {
             && self.list.node.tokens.suspension() == Some(Suspension::NotSynced)
     }
 
-    /// Sends a request at most once: it goes to another registry only if it has not reached the previous one.
+    /// Sends a request to the first registry that can be reached. It may arrive twice if a pooled connection breaks.
     /// Returns a response with status 200 or 404.
     ///
     /// # Errors
@@ -375,7 +375,7 @@ impl Registries {
                     Err(failure) => failure,
                 };
             self.advance(&mut cursor);
-            if failure.reached || self.has_tried_all(&cursor) {
+            if !failure.may_fail_over || self.has_tried_all(&cursor) {
                 return Err(failure.reason);
             }
         }
@@ -530,7 +530,8 @@ impl Registries {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Response<Bytes>, Failure> {
-        let unsent = |reason: String| Failure { reason, reached: false, is_outage: false, is_denied: false };
+        let unsent =
+            |reason: String| Failure { reason, may_fail_over: true, is_outage: false, is_denied: false };
         let registry = self.list.registries.get(position);
         let registry = registry.ok_or_else(|| unsent("no registry is configured".to_owned()))?;
         let address = &registry.address;
@@ -564,7 +565,7 @@ impl Registries {
                 let result = client.call(addrs[turn % addrs.len()], request, timeout, BODY_MAX).await;
                 result.map_err(|error| Failure {
                     reason: format!("registry {address}: {}", chain(&error)),
-                    reached: error.reached,
+                    may_fail_over: error.may_fail_over,
                     is_outage: !is_tls_error(&error),
                     is_denied: false,
                 })

@@ -144,7 +144,7 @@ impl Reputation {
                     return parsed.map_err(|_| "the response does not follow the protocol".to_owned().into());
                 }
                 Ok(response) => return Err(response.status().into()),
-                Err(error) if error.reached => return Err(chain(&error).into()),
+                Err(error) if !error.may_fail_over => return Err(chain(&error).into()),
                 Err(error) => unreachable = chain(&error),
             }
         }

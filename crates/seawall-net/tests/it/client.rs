@@ -107,6 +107,36 @@ async fn refused_connection_is_reported_as_not_reached() {
 }
 
 #[tokio::test]
+async fn sent_request_counts_as_reached_when_its_retry_cannot_connect() {
+    for (write, is_repeatable) in [
+        (Request::put("/"), true),
+        (Request::post("/").header("idempotency-key", "k"), true),
+        (Request::post("/"), false),
+    ] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let crash_on_second_request = async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            drop(listener);
+            assert!(read_head(&mut stream).await);
+            stream.write_all(OK).await.unwrap();
+            assert!(read_head(&mut stream).await);
+        };
+
+        let client = client();
+        let write = write.header("host", "test").body(Bytes::new()).unwrap();
+        let calls = async {
+            client.call(addr, request(), HANG, 100).await.unwrap();
+            client.call(addr, write, HANG, 100).await.unwrap_err()
+        };
+
+        let (error, ()) = tokio::join!(calls, crash_on_second_request);
+        assert!(error.reached, "{error}");
+        assert_eq!(error.may_fail_over, is_repeatable, "{error}");
+    }
+}
+
+#[tokio::test]
 async fn silent_backend_times_out() {
     let (addr, _) = backend(|mut s| async move {
         read_head(&mut s).await;

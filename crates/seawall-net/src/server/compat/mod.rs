@@ -85,10 +85,10 @@ impl<E: Exchange> Port<E> {
                 if body.progress.is_broken() {
                     return Err(incomplete_body());
                 }
-                if e.outcome == Outcome::Timeout && e.reached && body.progress.waits_for_client() {
+                if e.outcome == Outcome::Timeout && !e.may_fail_over && body.progress.waits_for_client() {
                     return Err(body_timed_out());
                 }
-                let allowed = if e.reached { target.respond } else { target.connect };
+                let allowed = if e.may_fail_over { target.connect } else { target.respond };
                 if e.outcome == Outcome::Timeout && remaining < allowed {
                     return Err(deadline_exceeded());
                 }
