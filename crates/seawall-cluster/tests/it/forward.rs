@@ -50,7 +50,10 @@ fn serve_echo(name: &'static str, process: &Process, bound: Bound) -> SocketAddr
         let header = |name| headers.get(name).map_or("-", |value| value.to_str().unwrap());
         format!("{name}|{}|{}|{}", header("authorization"), header("x-forwarded-for"), body.len())
     };
-    let router = Router::new().fallback(any(echo)).layer(DefaultBodyLimit::disable());
+    let router = Router::new()
+        .route("/shed", post(async || Problem::overloaded("")))
+        .fallback(any(echo))
+        .layer(DefaultBodyLimit::disable());
     let forwarder =
         Forwarder::new(process.ownership.clone(), Box::new(|_| Some(Range::FIRST)), &process.host);
     serve(forwarder.with_generated_keys(|path| path == "/keyed").wrap(router), bound, &process.host)
@@ -97,7 +100,7 @@ async fn requests_to_a_silent_owner_go_to_its_successor_if_they_may_be_repeated(
     let other = serve_echo("b", &b, bind());
     let take_over = async {
         let mut received = Vec::new();
-        while received.len() < 4 {
+        while received.len() < 5 {
             let ((connection, _), mut start) = (silent.accept().await.unwrap(), [0; 6]);
             connection.peek(&mut start).await.unwrap();
             // Probes are not counted.
@@ -107,15 +110,17 @@ async fn requests_to_a_silent_owner_go_to_its_successor_if_they_may_be_repeated(
         store.settle(&[&b]).await;
         received
     };
-    let (read, keyed, generated, unkeyed, _open) = tokio::join!(
+    let (read, keyed, generated, unkeyed, shed, _open) = tokio::join!(
         request(other, "GET", "/", "", b""),
         request(other, "POST", "/", "Idempotency-Key: k\r\n", b"abc"),
         request(other, "POST", "/keyed", "", b"abcd"),
         request(other, "POST", "/", "", b"abc"),
+        request(other, "POST", "/shed", "Idempotency-Key: k\r\n", b"abc"),
         take_over,
     );
     assert_eq!((read.text(), keyed.text(), generated.text()), ("b|-|-|0", "b|-|-|3", "b|-|-|4"));
     assert_eq!((unkeyed.status, &*unkeyed.error_code()), (503, "unknown_outcome"));
+    assert_eq!((shed.status, &*shed.error_code()), (503, "unknown_outcome"));
 }
 
 #[tokio::test]

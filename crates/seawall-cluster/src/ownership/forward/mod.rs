@@ -17,7 +17,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use http::request::Parts;
-use http::{HeaderName, HeaderValue};
+use http::{HeaderName, HeaderValue, StatusCode};
 use seawall_net::client::Payload;
 use seawall_net::host::{Host, chain};
 use seawall_net::problem::Problem;
@@ -87,17 +87,18 @@ impl Forwarder {
         let (head, body) = request.into_parts();
         let mut payload = message::buffer(body).await?;
         let is_idempotent = head.method.is_idempotent() || head.headers.contains_key(idempotency::KEY);
+        let is_write = !head.method.is_safe();
         let (mut held, mut is_outcome_unknown) = (None, false);
-        loop {
+
+        let response = loop {
             match self.ownership.route(range) {
                 Some(Route::Local(permit)) => {
-                    return Ok(
-                        serve(permit, Request::from_parts(head, message::take(&mut payload)), next).await
-                    );
+                    let request = Request::from_parts(head, message::take(&mut payload));
+                    break serve(permit, request, next).await;
                 }
                 Some(Route::Remote(owner)) => {
                     match self.forward(range, &owner, &head, &mut payload, deadline).await {
-                        Ok(response) => return Ok(response),
+                        Ok(response) => break response,
                         Err(error) => is_outcome_unknown |= error == CallError::OutcomeUnknown,
                     }
                 }
@@ -110,14 +111,16 @@ impl Forwarder {
                 || self.ownership.is_unavailable(range)
                 || !self.ownership.before_retry(deadline.at).await
             {
-                break;
+                break standby("no owner could be reached in time").into_response();
             }
-        }
-        if is_outcome_unknown && !head.method.is_safe() {
+        };
+
+        // A later refusal must not hide that an earlier attempt may have been applied.
+        if is_outcome_unknown && is_write && response.status() == StatusCode::SERVICE_UNAVAILABLE {
             let message = "the owner did not respond; retry the request with the same Idempotency-Key";
             return Err(Problem::outcome_unknown(message).with_code("unknown_outcome"));
         }
-        Err(standby("no owner could be reached in time"))
+        Ok(response)
     }
 
     async fn forward(
