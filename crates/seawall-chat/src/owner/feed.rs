@@ -16,6 +16,7 @@ use seawall_store::Position;
 use tokio::sync::{mpsc, watch};
 
 use super::feed_item::{FeedItem, FeedSender, SubscriberGone};
+use super::freshness::Backlog;
 use super::interest::Filter;
 use super::limits::{FEED_CAPACITY, RETRY_DELAY};
 use super::{Client, Interest, ephemeral, links};
@@ -75,6 +76,7 @@ impl Client {
     ) -> Result<(), SubscriberGone> {
         let (storage, silence) = (&self.0.storage, &self.0.silences[shard as usize]);
         let (mut changed, mut reader) = (storage.changed(shard), storage.change_reader(shard));
+        let mut backlog = Backlog::default();
         loop {
             let as_of = storage.shards.get(shard).changed_as_of();
             let newest = *changed.borrow_and_update();
@@ -107,8 +109,10 @@ impl Client {
                 sender.send(FeedItem::Progress { shard, at: through }).await?;
                 from = through;
             }
-            if from >= newest {
+            if let Some(as_of) = backlog.record_read(from, newest, as_of) {
                 silence.confirm(as_of);
+            }
+            if from >= newest {
                 self.wait_for_commit(shard, &mut changed).await?;
             }
         }

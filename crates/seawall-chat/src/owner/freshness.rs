@@ -13,6 +13,7 @@ use seawall_cluster::STALE;
 use seawall_cluster::lease::TTL;
 use seawall_net::ops::Condition;
 use seawall_policy::{Clock, Mono};
+use seawall_store::Position;
 
 use super::Client;
 
@@ -57,6 +58,24 @@ impl Silence {
     }
 }
 
+/// An earlier end of the stream that a follower has yet to reach, and its time. A follower of a shard that is written
+/// without pause may stay just short of the current end.
+#[derive(Default)]
+pub(super) struct Backlog(Option<(Position, Mono)>);
+
+impl Backlog {
+    /// Records a read up to `through` of a stream that ended at `newest` at `as_of`. Returns a time to confirm.
+    pub(super) fn record_read(&mut self, through: Position, newest: Position, as_of: Mono) -> Option<Mono> {
+        if through >= newest {
+            self.0 = None;
+            return Some(as_of);
+        }
+        let reached = self.0.take_if(|(end, _)| through >= *end);
+        self.0 = self.0.or(Some((newest, as_of)));
+        reached.map(|(_, as_of)| as_of)
+    }
+}
+
 impl Client {
     /// Why this process is not ready, if it is not.
     pub(crate) fn condition(&self) -> Option<Condition> {
@@ -85,6 +104,21 @@ mod tests {
     use seawall_testkit::clock::ManualClock;
 
     use super::*;
+
+    #[test]
+    fn follower_that_trails_a_busy_stream_confirms_the_ends_that_it_has_passed() {
+        let mut backlog = Backlog::default();
+        for (through, newest, as_of, confirmed) in [
+            (5, 10, 1, None),
+            (9, 20, 2, None),
+            (25, 30, 3, Some(1)),
+            (35, 40, 4, Some(3)),
+            (50, 50, 5, Some(5)),
+        ] {
+            let actual = backlog.record_read(Position(through), Position(newest), Mono(as_of));
+            assert_eq!(actual, confirmed.map(Mono), "read through {through}");
+        }
+    }
 
     #[test]
     fn only_a_poll_that_began_after_a_freeze_confirms_the_stream() {
