@@ -1,4 +1,6 @@
 //! The state that a shard's handles and threads share.
+//!
+//! Log targets are explicit because users' filters and JSON logs name them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -89,20 +91,29 @@ impl Core {
     /// Records a write failure, and logs the first of a series.
     pub(crate) fn record_write_failure(&self, error: &dyn std::fmt::Display) {
         if !self.is_failing.swap(true, Ordering::AcqRel) {
-            tracing::error!(shard = self.name, %error, "writes are failing and being rejected; each write retries the engine");
+            tracing::error!(
+                target: "seawall_store::shard",
+                shard = self.name,
+                %error,
+                "writes are failing and being rejected; each write retries the engine"
+            );
         }
     }
 
     pub(crate) fn record_write_success(&self) {
         if self.is_failing.swap(false, Ordering::AcqRel) {
-            tracing::info!(shard = self.name, "writes recovered");
+            tracing::info!(target: "seawall_store::shard", shard = self.name, "writes recovered");
         }
     }
 
     /// Records that the shard is no longer active where it was opened, which makes its set outdated.
     pub(crate) fn record_retired(&self) {
         if !self.is_outdated() {
-            tracing::info!(shard = self.name, "shard was replaced; its set must be opened again");
+            tracing::info!(
+                target: "seawall_store::layout",
+                shard = self.name,
+                "shard was replaced; its set must be opened again"
+            );
             self.outdated.raise(Outdated::Resharded);
         }
     }
@@ -124,7 +135,13 @@ impl Core {
     pub(crate) fn check_history(&self, stored: u64) -> bool {
         if stored != self.history && !self.is_outdated() {
             let (shard, from) = (&self.name, self.history);
-            tracing::warn!(shard, from, to = stored, "shard has a new history; commits may have been lost");
+            tracing::warn!(
+                target: "seawall_store::history",
+                shard,
+                from,
+                to = stored,
+                "shard has a new history; commits may have been lost"
+            );
             self.metrics.history_changes.inc();
             self.outdated.raise(Outdated::Diverged);
         }

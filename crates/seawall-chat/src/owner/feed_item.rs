@@ -1,4 +1,6 @@
 //! What the feed delivers to a subscriber.
+//!
+//! Log targets are explicit because users' filters and JSON logs name them.
 
 use seawall_store::Position;
 use serde::{Deserialize, Serialize};
@@ -102,8 +104,15 @@ impl FeedItem {
     pub fn decode(self) -> FeedItem {
         let FeedItem::Encoded { shard, change } = self else { return self };
         let at = change.position();
-        let log =
-            |error: &_| tracing::error!(shard, at = at.0, %error, "cannot decode a change; skipping it");
+        let log = |error: &_| {
+            tracing::error!(
+                target: "seawall_chat::owner::feed",
+                shard,
+                at = at.0,
+                %error,
+                "cannot decode a change; skipping it"
+            );
+        };
         match change.decode().inspect_err(log) {
             Ok(Some(Change::Event(event))) => FeedItem::Durable { shard, at, event },
             Ok(Some(Change::SessionMoved(session_move))) => {

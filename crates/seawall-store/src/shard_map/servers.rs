@@ -1,4 +1,6 @@
 //! Opens a set on several PostgreSQL databases, as its shard map says.
+//!
+//! Log targets are explicit because users' filters and JSON logs name them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -170,7 +172,11 @@ impl Servers {
                 });
             }
         }
-        tracing::warn!(set, "the database has lost the last cutover and the commits after it");
+        tracing::warn!(
+            target: "seawall_store::shard_map",
+            set,
+            "the database has lost the last cutover and the commits after it"
+        );
         // Unique, and the same for every process that gets here.
         let history = later.entries.iter().map(|entry| entry.switch).fold(1, i64::max).to_string();
         for entry in layout.entries.iter().filter(|entry| later.get(entry.id).is_none()) {
@@ -231,7 +237,12 @@ impl Servers {
             }),
             Ok(_) => Ok(()),
             Err(reason) => {
-                tracing::warn!(set, reason, "cannot store the shard map; the next start will retry");
+                tracing::warn!(
+                    target: "seawall_store::shard_map",
+                    set,
+                    reason,
+                    "cannot store the shard map; the next start will retry"
+                );
                 Ok(())
             }
         }
