@@ -100,6 +100,8 @@ pub(crate) struct Origin {
     /// The same for any key in `[operator]`. A configuration without one may be older than the operator, and must not
     /// fail because of it.
     pub(crate) sets_operator: bool,
+    /// The systems that set `files.url`, including those that this build leaves out.
+    pub(crate) with_files_url: Vec<System>,
     /// Whether `seawall backup open` has built it. See [`seawall_net::node::Node::is_isolated`].
     pub(crate) is_isolated: bool,
 }
@@ -237,7 +239,8 @@ impl Config {
         let sets_registry = table.get("discovery").is_some_and(|section| section.get("registry").is_some());
         let file = source.map(|source| source.path.clone());
         let sets_operator = table.contains_key("operator");
-        config.origin = Origin { file, sets_registry, sets_operator, is_isolated: false };
+        let with_files_url = sharded::with_files_url(&table);
+        config.origin = Origin { file, sets_registry, sets_operator, with_files_url, is_isolated: false };
         Ok(config)
     }
 

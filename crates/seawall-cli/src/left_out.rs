@@ -14,6 +14,7 @@ use seawall_net::listener_config::ListenerConfig;
 use seawall_store::installation::Record;
 use serde::{Deserialize, Serialize};
 
+use crate::config::Config;
 use crate::exit::Failure;
 use crate::up::System;
 
@@ -44,6 +45,11 @@ pub(crate) fn require_users_of(data: &Path) -> Result<(), NotBuilt> {
     let mut systems = System::ALL.to_vec();
     systems.retain(|system| !system.is_built() && has_set(data, system.name()));
     require(&systems)
+}
+
+/// Requires the systems whose uploads any host can reach: a shared store has them, and PostgreSQL lists them.
+pub(crate) fn require_uploaders(config: &Config) -> Result<(), NotBuilt> {
+    if config.store.url.is_empty() { Ok(()) } else { require(&config.origin.with_files_url) }
 }
 
 /// A directory of version 0.2 has no record, and a set in PostgreSQL has no files.

@@ -34,6 +34,7 @@ pub(crate) enum Verb {
 pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
     let Verb::Restore { forget_missing, data, source, json } = verb;
     let config = source.load()?;
+    crate::left_out::require_uploaders(&config)?;
     check_data_directory(&data).map_err(Failure::Failed)?;
     seawall_backup::check_user(&data).map_err(|error| Failure::Failed(chain(&error)))?;
     crate::private::new_files();

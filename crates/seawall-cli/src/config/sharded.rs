@@ -5,8 +5,10 @@ use std::sync::LazyLock;
 use seawall_backup::finish::Set;
 use seawall_backup::revocations::Credentials;
 use seawall_cluster::descriptor::{OwnDatabase, ShardedSystem};
+use toml::Table;
 
 use super::{Config, definitions};
+use crate::up::System;
 
 /// Binds each row of `SHARDED`, in its order, to a field of [`Config`]. `$alias` becomes the field's type: `$config`,
 /// or `LeftOut` without the Cargo feature.
@@ -60,6 +62,11 @@ pub(crate) static CREDENTIALS: LazyLock<Vec<Credentials>> = LazyLock::new(|| {
 
 pub(crate) fn set_names() -> Vec<&'static str> {
     SETS.iter().map(|(name, _)| *name).collect()
+}
+
+pub(super) fn with_files_url(config: &Table) -> Vec<System> {
+    let url = |system: System| config.get(system.name())?.get("files")?.get("url")?.as_str();
+    System::ALL.into_iter().filter(|system| url(*system).is_some_and(|url| !url.is_empty())).collect()
 }
 
 impl Config {

@@ -23,6 +23,7 @@ use crate::cmd::terminal::{escape, print};
 use crate::config::Config;
 use crate::config::sharded::SETS;
 use crate::exit::Failure;
+use crate::left_out::require_uploaders;
 use crate::up::backup::finish::{Purpose, finish, upload_problems};
 use crate::up::backup::layout;
 use crate::up::{System, uploads};
@@ -96,11 +97,16 @@ pub(super) fn back_up(
     coverage.in_postgres = survey.in_postgres;
     let mut problems: Vec<_> = survey.damaged.iter().map(|(set, cause)| format!("{set}: {cause}")).collect();
     problems.extend(layout::describe_left_out(data));
+    problems.extend(unknown_uploads(config));
     problems.extend(upload_problems(uploads.back_up(&repository)));
     if !problems.is_empty() {
         return Err(Failure::Failed(escape(&format!("the backup is incomplete: {}", problems.join("; ")))));
     }
     Ok(())
+}
+
+fn unknown_uploads(config: &Config) -> Option<String> {
+    require_uploaders(config).err().map(|error| format!("uploaded files: {error}"))
 }
 
 pub(super) fn list(config: &Config, json: bool) -> Result<(), Failure> {
@@ -167,6 +173,7 @@ pub(super) fn verify(
     if let Some(restored) = &result.restored {
         coverage.in_postgres.clone_from(&restored.finished.in_postgres);
     }
+    result.problems.extend(unknown_uploads(config));
     if !config.store.url.is_empty() {
         // Only the database knows which files are in use.
         let uploads = uploads::of(config, &scratch).map_err(Failure::Failed)?;

@@ -30,6 +30,9 @@ pub(crate) struct Request {
 }
 
 pub(super) fn run(config: &Config, request: &Request, data: &Path, json: bool) -> Result<ExitCode, Failure> {
+    crate::left_out::require(&request.only)?;
+    crate::left_out::require_users_of(data)?;
+
     let is_in_place = !request.only.is_empty() && crate::up::check_data_directory(data).is_ok();
     let restored =
         if is_in_place { replace::run(config, request, data)? } else { into_empty(config, request, data)? };

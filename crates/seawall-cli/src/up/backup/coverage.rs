@@ -47,6 +47,8 @@ fn problems(data: &Path, config: &Config) -> Vec<String> {
     let mut problems = moved_away(in_postgres.map(|(name, _)| name.as_str()), config);
     problems.extend(layout::describe_left_out(data));
     problems.extend(missing_shards(data));
+    // Another build may start a system on this directory while this process archives it.
+    problems.extend(crate::left_out::require_users_of(data).err().map(|error| error.to_string()));
     problems
 }
 
