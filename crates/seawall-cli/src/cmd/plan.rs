@@ -31,7 +31,7 @@ pub(crate) struct PlanArgs {
     #[arg(long, value_name = "COUNT", group = "load", value_parser = positive, requires = "system")]
     connections: Option<f64>,
     /// The system that serves this load, whose published capacity applies
-    #[arg(long, requires = "load", value_parser = ["balancer", "links", "chat", "graph", "feed"])]
+    #[arg(long, requires = "load", value_parser = plan::published_systems())]
     system: Option<String>,
     /// Requests per second that fully use one instance, instead of a published capacity
     #[arg(long, value_name = "RATE", requires = "requests", value_parser = positive)]

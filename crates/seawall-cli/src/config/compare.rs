@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use seawall_balancer::live::NEEDS_RESTART;
 use seawall_deploy::edit::map_url_files;
 use seawall_net::auth::redact;
+use seawall_net::systems;
 use seawall_policy::placement::hash;
 use toml::{Table, Value};
 
@@ -37,9 +38,6 @@ const PER_HOST: &[&str] = &[
     "balancer.workers",
     "balancer.zone",
     "links.redirect_only",
-    "chat.follower_only",
-    "graph.follower_only",
-    "feed.follower_only",
     "feed.role",
 ];
 
@@ -79,7 +77,7 @@ impl Settings {
         let applied = reloaded.0.iter().filter(|(key, _)| is_reloaded(key));
 
         let mut digests = BTreeMap::new();
-        for (key, value) in kept.chain(applied).filter(|(key, _)| !is_in(key, PER_HOST)) {
+        for (key, value) in kept.chain(applied).filter(|(key, _)| !is_per_host(key)) {
             let path = Vec::from_iter(key.split('.'));
             let text = comparable(value, &path);
             if default.0.get(key).is_none_or(|default| comparable(default, &path) != text) {
@@ -88,6 +86,10 @@ impl Settings {
         }
         digests
     }
+}
+
+fn is_per_host(key: &str) -> bool {
+    is_in(key, PER_HOST) || key.strip_suffix(".follower_only").and_then(systems::find).is_some()
 }
 
 fn is_reloaded(key: &str) -> bool {

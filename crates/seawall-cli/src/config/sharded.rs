@@ -1,5 +1,6 @@
 //! Reaches the sections of the sharded systems without naming their types.
 
+use std::path::Path;
 use std::sync::LazyLock;
 
 use seawall_backup::finish::Set;
@@ -60,6 +61,13 @@ pub(crate) static CREDENTIALS: LazyLock<Vec<Credentials>> = LazyLock::new(|| {
     systems.map(|system| (system.sets[0].0, system.credentials)).collect()
 });
 
+/// The `files.url` key of each system that accepts uploads.
+pub(crate) static FILES_URL_KEYS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let config = Config::default();
+    let stores = config.sharded().into_iter().filter_map(|system| system.file_store(Path::new("")));
+    stores.map(|store| format!("{}.files.url", store.system)).collect()
+});
+
 pub(crate) fn set_names() -> Vec<&'static str> {
     SETS.iter().map(|(name, _)| *name).collect()
 }
@@ -81,6 +89,14 @@ mod tests {
     use seawall_net::systems::SHARDED;
 
     use super::*;
+
+    #[test]
+    fn file_stores_are_found() {
+        assert_eq!(*FILES_URL_KEYS, ["chat.files.url", "feed.files.url"]);
+
+        let config: Table = "chat.files.url = ''\nfeed.files.url = '/srv'".parse().unwrap();
+        assert!(with_files_url(&config).into_iter().map(System::name).eq(["feed"]));
+    }
 
     #[test]
     fn sections_agree_with_the_table() {

@@ -5,6 +5,8 @@ use seawall_net::systems::{self, SHARDED};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::rules::name_systems;
+
 /// The systems, and one dashboard across them.
 pub const BOARDS: [&str; SHARDED.len() + 4] =
     systems::names(&["registry", "balancer"], &["operator", "resilience"]);
@@ -30,7 +32,7 @@ pub fn panels(board: &str, window: &str) -> Vec<Panel> {
     panels.retain(|panel| panel.boards.iter().any(|listed| includes(listed, board)));
     for (_, expr) in panels.iter_mut().flat_map(|panel| &mut panel.queries) {
         let own = "and on (job, instance) seawall_SYSTEM_ready";
-        *expr = expr.replace("OWN", own).replace("SYSTEM", board).replace("WINDOW", window);
+        *expr = name_systems(expr).replace("OWN", own).replace("SYSTEM", board).replace("WINDOW", window);
     }
     panels
 }

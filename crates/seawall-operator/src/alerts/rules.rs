@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use seawall_net::systems::SHARDED;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -75,10 +76,17 @@ impl Severity {
     }
 }
 
+/// Replaces `WITH_LEVELS` with a regular expression for the systems that have degradation levels.
+pub(super) fn name_systems(text: &str) -> String {
+    let names = SHARDED.iter().filter(|system| system.has_levels).map(|system| system.name);
+    text.replace("WITH_LEVELS", &Vec::from_iter(names).join("|"))
+}
+
 impl Rules {
     pub fn shipped() -> &'static Rules {
         static SHIPPED: LazyLock<Rules> = LazyLock::new(|| {
-            toml::from_str(include_str!("rules.toml")).expect("a test parses the shipped rules")
+            toml::from_str(&name_systems(include_str!("rules.toml")))
+                .expect("a test parses the shipped rules")
         });
         &SHIPPED
     }

@@ -69,9 +69,8 @@ impl Builder<'_> {
         let (name, instance) = (&service.name, &service.instance);
         let published = published::service(service.system.as_ref().unwrap_or(name));
         if let (Some(system), None) = (&service.system, published) {
-            return Err(format!(
-                "{name}: unknown system {system:?}; use balancer, links, chat, graph or feed"
-            ));
+            let [others @ .., last] = published::published_systems();
+            return Err(format!("{name}: unknown system {system:?}; use {} or {last}", others.join(", ")));
         }
         let cpu = instance
             .given(instance.cpu_micros)

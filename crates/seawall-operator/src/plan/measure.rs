@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use seawall_net::systems::SHARDED;
 use seawall_policy::Wall;
 
 use super::published::{Published, SERVICES};
@@ -10,12 +11,17 @@ use super::workload::{Database, Instance, Registry, Service, Workload};
 use crate::collect::Cluster;
 use crate::tsdb::{Sample, Tsdb};
 
-/// What counts as a request.
-const REQUESTS: &str = r#"{__name__=~"seawall_(links|chat|graph|feed)_http_requests_total|seawall_graph_resp_commands_total|seawall_balancer_requests_total"}"#;
 /// A range in minutes, and the age in hours up to which the thinned series have two samples in it.
 const RANGES: [(u64, u64); 4] = [(1, 1), (5, 6), (20, 24), (120, 192)];
 /// Requests per second and instance below which background work dominates the CPU time.
 const MEASURABLE_RATE: f64 = 50.0;
+
+/// Matches the counters of what counts as a request.
+fn request_matcher() -> String {
+    let systems = Vec::from_iter(SHARDED.iter().map(|system| system.name)).join("|");
+    let others = "seawall_graph_resp_commands_total|seawall_balancer_requests_total";
+    format!(r#"__name__=~"seawall_({systems})_http_requests_total|{others}""#)
+}
 
 /// Evaluates one of this module's queries. A failure is a missing value, which callers report as unknown.
 pub(super) fn query(tsdb: &Tsdb, text: &str, at: Wall) -> Vec<Sample> {
@@ -93,8 +99,8 @@ impl Series<'_> {
         let own = format!(r#"{{system="{system}"}}"#);
         // The CPU time is always there, whereas a counter with labels appears with the first request.
         let cpu = self.peak(&format!("sum(rate(process_cpu_seconds_total{own}[RANGE]))"))?;
-        let requests = self
-            .peak(&format!(r#"sum(rate({},system="{system}"}}[RANGE]))"#, REQUESTS.trim_end_matches('}')));
+        let requests =
+            self.peak(&format!(r#"sum(rate({{{},system="{system}"}}[RANGE]))"#, request_matcher()));
         let requests = requests.unwrap_or(Peak { value: 0.0, ..cpu });
         let now = |text: String| query(self.tsdb, &text, self.now).first().map(|sample| sample.value);
         let cpu_micros = self.cpu_micros(system, &requests);
@@ -128,7 +134,8 @@ impl Series<'_> {
     /// among them by their requests and published costs.
     fn cpu_micros(&self, system: &str, peak: &Peak) -> Option<f64> {
         let at_peak = |text: &str| query(self.tsdb, &text.replace("RANGE", &peak.range), peak.at);
-        let requests = at_peak(&format!("sum by (instance, host, system) (rate({REQUESTS}[RANGE]))"));
+        let requests =
+            at_peak(&format!("sum by (instance, host, system) (rate({{{}}}[RANGE]))", request_matcher()));
         let (cpu, memory) =
             (at_peak("rate(process_cpu_seconds_total[RANGE])"), at_peak("process_resident_memory_bytes"));
         let value_of = |samples: &[Sample], of: &Sample| {

@@ -20,6 +20,7 @@ pub use self::api::Live;
 pub(crate) use self::api::routes;
 pub use self::horizons::{Horizon, Plan, plan};
 pub use self::pool::Sizing;
+pub use self::published::published_systems;
 pub use self::redundancy::{Finding, Status, redundancy};
 pub use self::units::{number, percent};
 pub use self::workload::{Service, Workload};

@@ -32,6 +32,12 @@ pub(super) const REPLICA_READS: (f64, &str) =
 pub(super) const CACHE_REQUESTS: (f64, &str) =
     (1e6 / costs::CACHE_REQUEST, "Redis GET per CPU-second, docs/internals/benchmarks.md");
 
+/// The systems that have a published capacity.
+#[must_use]
+pub fn published_systems() -> [&'static str; SERVICES.len()] {
+    SERVICES.map(|published| published.system)
+}
+
 pub(super) fn service(system: &str) -> Option<&'static Published> {
     SERVICES.iter().find(|published| published.system == system)
 }

@@ -13,6 +13,7 @@ use seawall_operator::regions::topology::Topology;
 use super::Validity;
 use super::apply::settings;
 use crate::config::Config;
+use crate::config::sharded::FILES_URL_KEYS;
 use crate::exit::Failure;
 
 #[derive(Args)]
@@ -72,7 +73,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     }
     if let Some(url) = &args.files_url {
         let url = shared_url("--files-url", url)?;
-        databases.keys.extend([("chat.files.url", url.clone()), ("feed.files.url", url)]);
+        databases.keys.extend(FILES_URL_KEYS.iter().map(|key| (key.as_str(), url.clone())));
     }
     if let Some(url) = &args.redis {
         databases.add_redis(url, args.redis_ca_file.as_deref()).map_err(invalid("--redis"))?;

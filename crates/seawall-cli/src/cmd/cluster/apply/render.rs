@@ -15,6 +15,7 @@ use super::role::{
 use super::settings::{self, Settings};
 use super::source;
 use crate::cmd::cluster::{gate, members};
+use crate::config::sharded::FILES_URL_KEYS;
 use crate::config::{self, Config};
 use crate::exit::Failure;
 
@@ -25,7 +26,6 @@ const BACKUP_UNIT: &str = include_str!("seawall-backup.service");
 /// PostgreSQL's own settings follow from these.
 const ARCHIVE_KEYS: [&str; 3] =
     ["backup.postgres.archive_timeout", "backup.postgres.stanza", "backup.postgres.work_dir"];
-const SHARED_DIR_KEYS: [&str; 3] = ["backup.url", "chat.files.url", "feed.files.url"];
 
 pub(super) fn hosts(dir: &Path, manifest: &Manifest) -> Result<Vec<Host>, Failure> {
     let topology = manifest.topology(dir)?;
@@ -182,7 +182,8 @@ impl<'a> Draft<'a> {
             let text = format!("# Written by `seawall cluster apply`, with {}.\n\n{table}", settings::FILE);
             self.role.files.insert(name.to_owned(), text.into());
         }
-        for url in SHARED_DIR_KEYS.iter().filter_map(|key| settings::get(&table, key)?.as_str()) {
+        let keys = std::iter::once("backup.url").chain(FILES_URL_KEYS.iter().map(String::as_str));
+        for url in keys.filter_map(|key| settings::get(&table, key)?.as_str()) {
             let dir = url.strip_prefix("file://").unwrap_or(url).to_owned();
             if dir.starts_with('/') && !self.role.shared_dirs.contains(&dir) {
                 self.role.shared_dirs.push(dir);
