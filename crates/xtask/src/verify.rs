@@ -1,6 +1,7 @@
 //! `cargo xtask verify`: slow checks that take minutes, depend on timing, or need the release build.
 
 mod deploy;
+mod features;
 
 use std::fs;
 use std::path::Path;
@@ -40,6 +41,7 @@ const CHECKS: &[Check] = &[
     check!("simulator", simulator),
     check!("fuzz", || fuzz::run(&["--replay".to_owned()])),
     check!("linters", lint::negative_control),
+    check!("features", features::verify),
     check!("consul", consul),
     check!("deploy", deploy::verify),
     check!("scenarios", scenarios),
