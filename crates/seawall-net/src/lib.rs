@@ -47,4 +47,5 @@ pub mod telemetry;
 pub mod tls;
 pub mod trace;
 pub mod transport;
+pub mod varint;
 pub mod ws;

@@ -8,9 +8,11 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
+use seawall_net::varint;
+
 use super::entry::{EntryBody, to_users};
 use super::frame::Slot;
-use super::wire::{DecodeError, Decoder, put_varint};
+use super::wire::{DecodeError, Decoder};
 
 /// A dispatch that a client has not received.
 #[derive(Clone)]
@@ -60,11 +62,11 @@ impl Backlog {
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.seq);
-        put_varint(out, self.runs.len() as u64);
+        varint::put(out, self.seq);
+        varint::put(out, self.runs.len() as u64);
         for run in &self.runs {
-            put_varint(out, run.lsn);
-            put_varint(out, u64::from(run.count) << 1 | u64::from(run.with_content));
+            varint::put(out, run.lsn);
+            varint::put(out, u64::from(run.count) << 1 | u64::from(run.with_content));
         }
     }
 

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use seawall_net::varint;
 use seawall_store::Position;
 
 use super::cursor::{ClientShard, SessionCursor};
@@ -131,19 +132,19 @@ const fn code(t: EventKind) -> u8 {
 impl Entry {
     /// Appends the encoded entry to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.lsn);
+        varint::put(out, self.lsn);
         match &self.body {
             EntryBody::Dispatch { origin, to, t, author, mentions, d } => {
                 out.push(DISPATCH);
                 put_option(out, origin.as_ref(), |out, (shard, at)| {
-                    put_varint(out, u64::from(*shard));
-                    put_varint(out, at.0);
+                    varint::put(out, u64::from(*shard));
+                    varint::put(out, at.0);
                 });
                 put_recipients(out, to);
                 out.push(code(*t));
                 put_option(out, author.as_ref(), |out, id| put_id(out, *id));
                 put_ids(out, mentions);
-                put_varint(out, d.len() as u64);
+                varint::put(out, d.len() as u64);
                 out.extend_from_slice(d);
             }
             EntryBody::View { user, guild, hidden } => {
@@ -195,23 +196,15 @@ impl Entry {
     }
 }
 
-pub(super) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
 /// Appends one position per shard.
 pub(super) fn put_positions(out: &mut Vec<u8>, positions: &[Position]) {
-    put_varint(out, positions.len() as u64);
-    positions.iter().for_each(|p| put_varint(out, p.0));
+    varint::put(out, positions.len() as u64);
+    positions.iter().for_each(|p| varint::put(out, p.0));
 }
 
 /// Appends a length-prefixed string.
 pub(super) fn put_text(out: &mut Vec<u8>, text: &str) {
-    put_varint(out, text.len() as u64);
+    varint::put(out, text.len() as u64);
     out.extend_from_slice(text.as_bytes());
 }
 
@@ -220,7 +213,7 @@ fn put_id(out: &mut Vec<u8>, id: Id) {
 }
 
 fn put_ids(out: &mut Vec<u8>, ids: &[Id]) {
-    put_varint(out, ids.len() as u64);
+    varint::put(out, ids.len() as u64);
     ids.iter().for_each(|id| put_id(out, *id));
 }
 
@@ -256,14 +249,14 @@ fn put_recipients(out: &mut Vec<u8>, to: &Recipients) {
 fn put_checkpoint(out: &mut Vec<u8>, Checkpoint { token_hash, generation, cursor }: &Checkpoint) {
     let SessionCursor { session, user, intents, client_shard, seq, lsn, view, skip } = cursor;
     out.extend_from_slice(token_hash);
-    put_varint(out, *generation);
+    varint::put(out, *generation);
     out.extend_from_slice(&session.0);
     put_id(out, *user);
-    put_varint(out, *intents);
-    client_shard.to_array().iter().for_each(|n| put_varint(out, u64::from(*n)));
-    put_varint(out, *seq);
-    put_varint(out, *lsn);
-    put_varint(out, view.guilds().len() as u64);
+    varint::put(out, *intents);
+    client_shard.to_array().iter().for_each(|n| varint::put(out, u64::from(*n)));
+    varint::put(out, *seq);
+    varint::put(out, *lsn);
+    varint::put(out, view.guilds().len() as u64);
     for (guild, hidden) in view.guilds() {
         put_id(out, guild);
         put_ids(out, hidden);
@@ -302,20 +295,9 @@ impl<'a> Decoder<'a> {
     }
 
     pub(super) fn varint(&mut self) -> Result<u64, DecodeError> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            let bits = u64::from(byte & 0x7f);
-            // The tenth byte has room for one bit.
-            if shift == 63 && bits > 1 {
-                return Err(DecodeError);
-            }
-            number |= bits << shift;
-            if byte & 0x80 == 0 {
-                return Ok(number);
-            }
-        }
-        Err(DecodeError)
+        let (number, rest) = self.bytes.get(self.offset..).and_then(varint::split).ok_or(DecodeError)?;
+        self.offset = self.bytes.len() - rest.len();
+        Ok(number)
     }
 
     fn varint_u32(&mut self) -> Result<u32, DecodeError> {

@@ -15,12 +15,11 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use seawall_net::varint;
 use serde_json::{Map, Number, Value};
 
 use super::{AssocKind, Field, FieldType};
 use crate::call::Data;
-
-const VARINT_MAX: usize = 10;
 
 /// A decoded value, borrowed from the encoded data.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -86,7 +85,7 @@ impl<'a> Encoder<'a> {
 
         let mut bytes = Vec::new();
         match value {
-            FieldValue::Int(number) => varint(&mut bytes, zigzag(number)),
+            FieldValue::Int(number) => varint::put(&mut bytes, zigzag(number)),
             FieldValue::Real(number) if number.is_finite() => bytes.extend_from_slice(&number.to_le_bytes()),
             FieldValue::Real(_) => return Err(type_error(field)),
             FieldValue::Bool(flag) => bytes.push(u8::from(flag)),
@@ -302,7 +301,7 @@ pub fn raw_fields(data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     let mut last = 0;
     std::iter::from_fn(move || {
         let (&number, after) = rest.split_first()?;
-        let (len, after) = read_varint(after)?;
+        let (len, after) = varint::split(after)?;
         let (value, after) = after.split_at_checked(usize::try_from(len).ok()?)?;
         // This also rejects number 0.
         if number <= last {
@@ -318,7 +317,7 @@ pub fn raw_fields(data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 #[must_use]
 pub fn decode_value(field_type: FieldType, raw: &[u8]) -> Option<FieldValue<'_>> {
     match field_type {
-        FieldType::Int => match read_varint(raw)? {
+        FieldType::Int => match varint::split(raw)? {
             (number, []) => Some(FieldValue::Int(unzigzag(number))),
             _ => None,
         },
@@ -373,38 +372,8 @@ pub fn merge(old: &Data, set: &Data, unset: &[u8]) -> Data {
 
 fn put(out: &mut Vec<u8>, number: u8, value: &[u8]) {
     out.push(number);
-    varint(out, value.len() as u64);
+    varint::put(out, value.len() as u64);
     out.extend_from_slice(value);
-}
-
-/// Seven bits per byte, least significant first; the high bit means that more follow.
-fn varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-#[inline]
-fn read_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    if let [small @ ..0x80, rest @ ..] = bytes {
-        return Some((u64::from(*small), rest));
-    }
-    let mut number = 0_u64;
-    for (at, byte) in bytes.iter().take(VARINT_MAX).enumerate() {
-        let bits = u64::from(byte & 0x7F);
-        let shifted = bits << (7 * at);
-        // The tenth byte has room for one bit.
-        if shifted >> (7 * at) != bits {
-            return None;
-        }
-        number |= shifted;
-        if byte & 0x80 == 0 {
-            return Some((number, &bytes[at + 1..]));
-        }
-    }
-    None
 }
 
 /// Maps small signed numbers to small unsigned ones.
@@ -608,8 +577,8 @@ mod tests {
         fn varints_and_zigzag_round_trip(number in any::<i64>(), raw in any::<u64>()) {
             prop_assert_eq!(unzigzag(zigzag(number)), number);
             let mut bytes = Vec::new();
-            varint(&mut bytes, raw);
-            prop_assert_eq!(read_varint(&bytes), Some((raw, &[][..])));
+            varint::put(&mut bytes, raw);
+            prop_assert_eq!(varint::split(&bytes), Some((raw, &[][..])));
         }
     }
 }

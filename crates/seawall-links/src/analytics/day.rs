@@ -3,6 +3,8 @@
 //! Each hour has a counter per class of user agent, per country and per referrer, but none per combination of them.
 //! That keeps a day below 100 KB however many clicks it has, and a year of statistics at 365 rows.
 
+use seawall_net::varint;
+
 use super::agent::Agent;
 use super::click::Click;
 use super::referrer::OTHER;
@@ -131,15 +133,15 @@ impl<'a> Day<'a> {
     /// Numbers are LEB128.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(16 * self.referrers.len() + 4 * self.counters.len());
-        write_number(self.referrers.len() as u64, &mut out);
+        varint::put(&mut out, self.referrers.len() as u64);
         for host in &self.referrers {
-            write_number(host.len() as u64, &mut out);
+            varint::put(&mut out, host.len() as u64);
             out.extend_from_slice(host);
         }
         let mut previous = 0;
         for (key, count) in &self.counters {
-            write_number(u64::from(key - previous), &mut out);
-            write_number(*count, &mut out);
+            varint::put(&mut out, u64::from(key - previous));
+            varint::put(&mut out, *count);
             previous = *key;
         }
         out
@@ -148,37 +150,17 @@ impl<'a> Day<'a> {
     /// `None` if `bytes` are damaged.
     pub(super) fn decode(mut bytes: &'a [u8]) -> Option<Day<'a>> {
         let mut day = Day { referrers: Vec::new(), counters: Vec::with_capacity(bytes.len() / 2) };
-        for _ in 0..read_number(&mut bytes)? {
-            let len = read_number(&mut bytes)?;
+        for _ in 0..varint::take_wrapping(&mut bytes)? {
+            let len = varint::take_wrapping(&mut bytes)?;
             day.referrers.push(bytes.split_off(..usize::try_from(len).ok()?)?);
         }
         let mut key = 0_u32;
         while !bytes.is_empty() {
-            key = key.checked_add(read_number(&mut bytes)?.try_into().ok()?)?;
-            day.counters.push((key, read_number(&mut bytes)?));
+            key = key.checked_add(varint::take_wrapping(&mut bytes)?.try_into().ok()?)?;
+            day.counters.push((key, varint::take_wrapping(&mut bytes)?));
         }
         Some(day)
     }
-}
-
-fn write_number(mut number: u64, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-fn read_number(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *bytes.split_off_first()?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 #[cfg(test)]

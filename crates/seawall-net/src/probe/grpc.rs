@@ -9,12 +9,12 @@ use h2::RecvStream;
 use http::{Method, Response, StatusCode, header};
 
 use super::{Failure, Io, http2};
+use crate::varint;
 
 const PATH: &str = "/grpc.health.v1.Health/Check";
 /// A protobuf key is the field number, shifted left by three, and the wire type.
 const SERVICE_KEY: u8 = (1 << 3) | 2;
 const STATUS_KEY: u64 = 1 << 3;
-const VARINT_BYTES_MAX: usize = 10;
 
 pub(super) async fn check(stream: Box<dyn Io>, host: &str, service: &str, tls: bool) -> Result<(), Failure> {
     let request = http2::request(host, PATH, tls)?
@@ -60,12 +60,7 @@ fn encode_request(service: &str) -> Vec<u8> {
     let mut message = Vec::new();
     if !service.is_empty() {
         message.push(SERVICE_KEY);
-        let mut length = service.len();
-        while length >= 0x80 {
-            message.push(length as u8 | 0x80);
-            length >>= 7;
-        }
-        message.push(length as u8);
+        varint::put(&mut message, service.len() as u64);
         message.extend_from_slice(service.as_bytes());
     }
     [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat()
@@ -79,28 +74,21 @@ fn decode_status(body: &[u8]) -> Option<u64> {
     }
     let mut status = 0;
     while !rest.is_empty() {
-        let key = take_varint(&mut rest)?;
+        let key = varint::take_wrapping(&mut rest)?;
         let skipped = match key & 7 {
             0 => {
-                let value = take_varint(&mut rest)?;
+                let value = varint::take_wrapping(&mut rest)?;
                 if key == STATUS_KEY {
                     status = value;
                 }
                 0
             }
             1 => 8,
-            2 => usize::try_from(take_varint(&mut rest)?).ok()?,
+            2 => usize::try_from(varint::take_wrapping(&mut rest)?).ok()?,
             5 => 4,
             _ => return None,
         };
         rest = rest.get(skipped..)?;
     }
     Some(status)
-}
-
-fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let last = bytes.iter().take(VARINT_BYTES_MAX).position(|byte| byte & 0x80 == 0)?;
-    let (digits, rest) = bytes.split_at(last + 1);
-    *bytes = rest;
-    Some(digits.iter().rev().fold(0, |value, byte| (value << 7) | u64::from(byte & 0x7f)))
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::http::ROUTE;
 use super::span::{ERROR_TYPE, SpanData, Value};
+use crate::varint;
 
 const VARINT: u64 = 0;
 const FIXED_64: u64 = 1;
@@ -19,12 +20,8 @@ const STATUS_ERROR: u64 = 2;
 struct Message(Vec<u8>);
 
 impl Message {
-    fn varint(mut self, mut number: u64) -> Message {
-        while number >= 0x80 {
-            self.0.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        self.0.push(number as u8);
+    fn varint(mut self, number: u64) -> Message {
+        varint::put(&mut self.0, number);
         self
     }
 
@@ -117,11 +114,11 @@ pub(super) fn decode_error(response: &[u8]) -> &[u8] {
 /// A field's value if it is a varint, and its contents if it is not.
 fn find_field(mut message: &[u8], field: u64) -> Option<(u64, &[u8])> {
     loop {
-        let tag = read_varint(&mut message)?;
+        let tag = varint::take_wrapping(&mut message)?;
         let (number, len) = match tag & 7 {
-            VARINT => (read_varint(&mut message)?, 0),
+            VARINT => (varint::take_wrapping(&mut message)?, 0),
             FIXED_64 => (0, 8),
-            DELIMITED => (0, read_varint(&mut message)?),
+            DELIMITED => (0, varint::take_wrapping(&mut message)?),
             FIXED_32 => (0, 4),
             _ => return None,
         };
@@ -130,11 +127,6 @@ fn find_field(mut message: &[u8], field: u64) -> Option<(u64, &[u8])> {
             return Some((number, contents));
         }
     }
-}
-
-fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let last = bytes.iter().take(10).position(|byte| *byte < 0x80)?;
-    Some(bytes.split_off(..=last)?.iter().rfold(0, |number, byte| number << 7 | u64::from(byte & 0x7f)))
 }
 
 #[cfg(test)]

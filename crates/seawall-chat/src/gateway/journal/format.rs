@@ -13,10 +13,11 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use seawall_net::varint;
 use seawall_store::Position;
 
 use super::super::entry::Entry;
-use super::super::wire::{DecodeError, Decoder, put_positions, put_text, put_varint};
+use super::super::wire::{DecodeError, Decoder, put_positions, put_text};
 use super::JournalError;
 
 /// The format this build writes, and the newest it reads.
@@ -54,10 +55,10 @@ impl SegmentHeader {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_text(out, &self.gateway);
         put_text(out, &self.boot_id);
-        put_varint(out, self.index);
-        put_varint(out, self.after);
+        varint::put(out, self.index);
+        varint::put(out, self.after);
         put_positions(out, &self.positions);
-        self.histories.iter().for_each(|history| put_varint(out, *history));
+        self.histories.iter().for_each(|history| varint::put(out, *history));
     }
 
     pub(super) fn decode(bytes: &Bytes) -> Result<SegmentHeader, DecodeError> {
@@ -112,7 +113,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     let start = out.len();
     entry.encode(out);
     let mut len = Vec::with_capacity(5);
-    put_varint(&mut len, (out.len() - start) as u64);
+    varint::put(&mut len, (out.len() - start) as u64);
     out.splice(start..start, len);
 }
 

@@ -105,7 +105,7 @@ proptest! {
 fn impossible_length_is_rejected_without_allocating() {
     // GUILD_MEMBERS_CHUNK to 2^63 users.
     let mut bytes = vec![1, DISPATCH, 0, TO_USERS];
-    put_varint(&mut bytes, 1 << 63);
+    varint::put(&mut bytes, 1 << 63);
     assert_eq!(Entry::decode(&bytes.into()), Err(DecodeError));
 }
 

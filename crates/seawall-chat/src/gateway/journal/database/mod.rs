@@ -17,6 +17,7 @@ mod reader;
 mod writer;
 
 use bytes::Bytes;
+use seawall_net::varint;
 
 pub(in crate::gateway) use reader::{ReadError, Reader};
 pub(in crate::gateway) use writer::Writer;
@@ -24,7 +25,7 @@ pub(in crate::gateway) use writer::Writer;
 use super::format::{SegmentHeader, put_entry};
 use crate::gateway::backlog::Backlog;
 use crate::gateway::entry::Entry;
-use crate::gateway::wire::{DecodeError, Decoder, put_varint};
+use crate::gateway::wire::{DecodeError, Decoder};
 
 const HEADER: u64 = 1;
 const ENTRY: u64 = 2;
@@ -41,18 +42,18 @@ enum Item {
 fn put_header_item(out: &mut Vec<u8>, header: &SegmentHeader) {
     let mut bytes = Vec::new();
     header.encode(&mut bytes);
-    put_varint(out, HEADER);
-    put_varint(out, bytes.len() as u64);
+    varint::put(out, HEADER);
+    varint::put(out, bytes.len() as u64);
     out.extend_from_slice(&bytes);
 }
 
 fn put_entry_item(out: &mut Vec<u8>, entry: &Entry) {
-    put_varint(out, ENTRY);
+    varint::put(out, ENTRY);
     put_entry(out, entry);
 }
 
 fn put_backlog_item(out: &mut Vec<u8>, backlog: &Backlog) {
-    put_varint(out, BACKLOG);
+    varint::put(out, BACKLOG);
     backlog.encode(out);
 }
 
