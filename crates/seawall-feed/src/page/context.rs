@@ -15,10 +15,11 @@ use askama::Template;
 use axum::extract::{FromRequest, Request};
 use axum::response::{IntoResponse, Response};
 use http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, LOCATION, ORIGIN, REFERER, REFERRER_POLICY,
-    RETRY_AFTER, X_CONTENT_TYPE_OPTIONS,
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, REFERER, REFERRER_POLICY, RETRY_AFTER,
+    X_CONTENT_TYPE_OPTIONS,
 };
-use http::{HeaderMap, HeaderValue, StatusCode, Uri};
+use http::{HeaderValue, StatusCode, Uri};
+use seawall_net::page::origin::is_cross_origin;
 use seawall_net::problem::Problem;
 use seawall_policy::deadline::Deadline;
 use url::form_urlencoded;
@@ -300,17 +301,6 @@ pub(super) fn random_key() -> Result<String, FeedError> {
     seawall_net::random::hex_id().map_err(|error| FeedError::Internal(error.to_string()))
 }
 
-/// Whether the browser reports that the form came from another origin.
-fn is_cross_origin(headers: &HeaderMap) -> bool {
-    if let Some(site) = headers.get("sec-fetch-site") {
-        return site != "same-origin" && site != "none";
-    }
-    let Some(origin) = headers.get(ORIGIN) else { return false };
-    let from =
-        origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, from)| from.as_bytes());
-    from.is_none() || from != headers.get(HOST).map(HeaderValue::as_bytes)
-}
-
 /// Returns the path and query of `from`. Rejects `//x`, which browsers read as another host (open redirect).
 fn local_path(from: &str) -> Option<String> {
     let uri: Uri = from.parse().ok()?;
@@ -322,6 +312,7 @@ fn local_path(from: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use http::HeaderName;
+    use http::header::HOST;
 
     use super::*;
 

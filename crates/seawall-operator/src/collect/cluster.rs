@@ -112,12 +112,7 @@ impl Instance {
         self.host == host || self.addr.is_some_and(|addr| host.parse() == Ok(addr.ip()))
     }
 
-    /// The highest active degradation level, if it is known; 0 is normal operation.
-    pub fn degradation_level(&self) -> Option<u8> {
-        self.degradation.as_ref().map(|report| report.level)
-    }
-
-    /// Why that level is active.
+    /// The reason for the highest active degradation level.
     pub fn degradation_reason(&self) -> Option<&str> {
         let report = self.degradation.as_ref()?;
         let level = report.levels.iter().find(|level| level.active && level.level == report.level)?;

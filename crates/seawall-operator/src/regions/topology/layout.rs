@@ -187,11 +187,6 @@ impl Database {
     pub fn cluster_of(&self, region: &str) -> Option<&Cluster> {
         self.clusters.iter().find(|cluster| cluster.regions.iter().any(|own| own == region))
     }
-
-    /// The URL of a member's REST API.
-    pub fn api_url(&self, host: &str) -> String {
-        format!("https://{}", with_port(host, self.api_port))
-    }
 }
 
 impl Cluster {
