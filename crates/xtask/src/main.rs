@@ -53,7 +53,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "verify",
-        usage: "[rustdoc|loom|simulator|fuzz|linters|consul|deploy|scenarios|restores|bench|drills|chaos|install]",
+        usage: "[rustdoc|loom|simulator|fuzz|linters|features|consul|deploy|scenarios|restores|bench|drills|chaos|install]",
         description: "run the slow checks, or one of them",
         run: verify::run,
     },
