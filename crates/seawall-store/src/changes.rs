@@ -37,7 +37,7 @@ const EVENTS_OF_KEYS: Sql = Sql {
 impl Shard {
     /// A time before which [`Shard::changed`] has reported every commit: when the last successful poll began.
     #[must_use]
-    pub fn changed_as_of(&self) -> Mono {
+    pub fn last_polled_at(&self) -> Mono {
         Mono(self.running.core.newest_as_of.load(Ordering::Acquire))
     }
 

@@ -49,7 +49,7 @@ pub(crate) struct Core {
     pub(crate) headers: RecentHeaders,
     /// The newest position this process knows to be committed.
     pub(crate) newest: watch::Sender<Position>,
-    /// See [`crate::Shard::changed_as_of`].
+    /// See [`crate::Shard::last_polled_at`].
     pub(crate) newest_as_of: AtomicU64,
     /// The shard's epoch when this process last opened the set. Housekeeping writes use it.
     pub(crate) epoch: AtomicU64,

@@ -78,7 +78,7 @@ impl Client {
         let (mut changed, mut reader) = (storage.changed(shard), storage.change_reader(shard));
         let mut backlog = Backlog::default();
         loop {
-            let as_of = storage.shards.get(shard).changed_as_of();
+            let as_of = storage.shards.get(shard).last_polled_at();
             let newest = *changed.borrow_and_update();
             silence.begin();
             let (changes, through) = match reader.read(from, is_needed).await {
@@ -127,7 +127,7 @@ impl Client {
         let storage = &self.0.storage;
         loop {
             // In this order: a poll reports its position before its time.
-            let as_of = storage.shards.get(shard).changed_as_of();
+            let as_of = storage.shards.get(shard).last_polled_at();
             if !changed.has_changed().map_err(|_| SubscriberGone)? {
                 self.0.silences[shard as usize].confirm(as_of);
             }
