@@ -133,7 +133,9 @@ fn statements(target: &WriteTarget, row: &RowChange, now: Wall) -> Vec<Op> {
         RowChange::Thread(row) => row.op(target.subject_id),
         RowChange::Bot(row) => row.op(target.hk),
         RowChange::Member(guild, member) => ops::member_put(*guild, member),
-        RowChange::MemberRemoved(guild, user) => ops::member_delete(*guild, *user),
+        RowChange::MemberRemoved(guild, user) => {
+            return vec![ops::member_delete(*guild, *user), storage::ThreadRow::remove_member(*guild, *user)];
+        }
         RowChange::Timeout(guild, user, until) => ops::timeout_set(*guild, *user, until.as_deref()),
         RowChange::Ban(guild, ban) => ops::ban_put(*guild, ban),
         RowChange::BanRemoved(guild, user) => ops::ban_delete(*guild, *user),

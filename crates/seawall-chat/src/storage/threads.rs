@@ -30,6 +30,13 @@ const COUNT_MESSAGE: Sql = Sql {
     text: "UPDATE chat_threads SET message_count = message_count + 1, last_message_id = $4
            WHERE hk = $1 AND guild_id = $2 AND id = $3",
 };
+/// Gives the user's entries the id 0, which no member has: loading drops them, and so does the next `PUT`. The engines
+/// share no JSON functions, and a `PUT` for each thread could exceed a batch's limits, which would prevent a ban.
+const REMOVE_MEMBER: Sql = Sql {
+    name: "remove a user from all threads",
+    text: r#"UPDATE chat_threads SET members = replace(members, $3, '"0":')
+             WHERE hk = $1 AND guild_id = $2 AND members LIKE $4"#,
+};
 const DELETE: Sql = Sql {
     name: "delete a thread",
     text: "DELETE FROM chat_threads WHERE hk = $1 AND guild_id = $2 AND id = $3",
@@ -64,10 +71,17 @@ impl ThreadRow {
         };
         Op::one(sql, [vec![hk_guild(guild).into(), guild.into(), id.into()], rest].concat())
     }
+
+    /// Removes a user from all threads of a guild.
+    pub(crate) fn remove_member(guild: Id, user: Id) -> Op {
+        let key = format!(r#""{user}":"#);
+        let pattern = format!("%{key}%");
+        Op::any(&REMOVE_MEMBER, vec![hk_guild(guild).into(), guild.into(), key.into(), pattern.into()])
+    }
 }
 
 impl Storage {
-    /// A guild's threads. Users that have left the guild stay in the rows, and are left out here.
+    /// A guild's threads, without the entries of users that have left the guild.
     pub(super) async fn threads(&self, state: &GuildState) -> Result<BTreeMap<Id, Thread>, StorageError> {
         let parse = |row: &Row| {
             let mut thread: Thread = json(row, 0)?;

@@ -163,3 +163,32 @@ async fn a_thread_from_a_message_survives_a_kill() {
     process.send_message(&guild, &ann, "the owner is back").await;
     assert_eq!(process.call("POST", &start, &ann.token, name).await.1["code"], 160_004);
 }
+
+#[tokio::test]
+async fn rejoining_a_guild_restores_no_thread_membership_after_a_restart() {
+    let data = tempfile::tempdir().unwrap();
+    let process = Process::start(data.path()).await;
+    let (ann, ben, guild) = process.seed().await;
+    let cleo = process.create_user("cleo").await;
+    process.join(&guild, &cleo).await;
+    let start = format!("v10/channels/{}/threads", guild.channel);
+    let thread = process.call_ok("POST", &start, &ann.token, json!({ "name": "topic", "type": 11 })).await;
+    let members = format!("v10/channels/{}/thread-members", text(&thread["id"]));
+    for user in [&ben, &cleo] {
+        process.call_ok("PUT", &format!("{members}/@me"), &user.token, Value::Null).await;
+    }
+
+    let leave = format!("v10/users/@me/guilds/{}", guild.id);
+    process.call_ok("DELETE", &leave, &ben.token, Value::Null).await;
+    let kick = format!("v10/guilds/{}/members/{}", guild.id, cleo.id);
+    process.call_ok("DELETE", &kick, &ann.token, Value::Null).await;
+    for user in [&ben, &cleo] {
+        process.join(&guild, user).await;
+    }
+    process.kill();
+
+    let process = Process::start(data.path()).await;
+    let listed = process.call_ok("GET", &members, &ann.token, Value::Null).await;
+    let users = listed.as_array().unwrap().iter().map(|member| text(&member["user_id"]));
+    assert_eq!(Vec::from_iter(users), [ann.id]);
+}
