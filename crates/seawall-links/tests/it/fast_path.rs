@@ -13,17 +13,17 @@ use seawall_net::host::Host;
 use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::retry::Attempt;
-use seawall_testkit::clock::TestClock;
 use seawall_testkit::wait::eventually;
 use tempfile::{TempDir, tempdir};
 
-use crate::support::{config, files, host, open_service};
+use crate::support::{config, files, host, host_with_stopped_clock, stopped_clock};
 
 const URL: &str = "https://example.org/";
 
 /// A service with the links `abc` (cached) and `gone` (deleted).
 async fn service(data: &TempDir) -> Arc<Service> {
-    let service = open_service(&config(), data.path()).await;
+    let host = host_with_stopped_clock();
+    let service = seawall_links::open(&config(), &host, files(data.path(), &host.clock, 1)).await.unwrap();
     service.degradation.mark_started();
     for alias in ["abc", "gone"] {
         let request = ShortenRequest { url: URL, alias: Some(alias), key: None, ..Default::default() };
@@ -120,7 +120,7 @@ async fn cache_is_bypassed_without_change_stream() {
 async fn link_deleted_during_a_freeze_is_not_served_from_the_cache() {
     let data = tempdir().unwrap();
     let other = service(&data).await;
-    let clock = TestClock::new();
+    let clock = stopped_clock();
     let host = Host { clock: clock.clone(), ..host() };
     let frozen = seawall_links::open(&config(), &host, files(data.path(), &host.clock, 2)).await.unwrap();
     let cached = || frozen.resolve_cached("abc", frozen.clock.now());

@@ -7,7 +7,8 @@ use seawall_store::{Freshness, Spread, Sql};
 use tempfile::tempdir;
 
 use crate::client::{all_codes, call, create_code, get, shorten};
-use crate::support::{config, files, start, start_fresh, start_with};
+use crate::keys::start_on;
+use crate::support::{config, files, host_with_stopped_clock, start, start_fresh, start_with};
 
 const CODES: Sql = Sql { name: "all codes", text: "SELECT code FROM links" };
 
@@ -69,7 +70,8 @@ async fn unknown_link_is_404_cacheable_for_ten_seconds() {
 
 #[tokio::test]
 async fn head_has_no_body_and_counts_no_visit() {
-    let (_data, p) = start_fresh(config()).await;
+    let data = tempdir().unwrap();
+    let p = start_on(host_with_stopped_clock(), data.path()).await;
     let code = create_code(p.addr, "https://example.org/").await;
     let head = call(p.addr, "HEAD", &format!("/{code}"), "", "").await;
     assert_eq!((head.status, head.header("location")), (302, Some("https://example.org/")));
@@ -174,7 +176,7 @@ async fn only_first_redirect_reads_the_store() {
     let data = tempdir().unwrap();
     let creator = start(data.path()).await;
     let code = create_code(creator.addr, "https://example.org/").await;
-    let p = start(data.path()).await;
+    let p = start_on(host_with_stopped_clock(), data.path()).await;
     let redirects = |outcome: &str, tier: &str| {
         p.metric(&format!(r#"seawall_links_redirects_total{{outcome="{outcome}",tier="{tier}"}}"#))
     };

@@ -13,7 +13,8 @@ use seawall_testkit::wait::eventually;
 use tempfile::tempdir;
 
 use crate::client::{call, create_code, get, shorten};
-use crate::support::{config, files, host, open_service, start, start_fresh};
+use crate::keys::start_on;
+use crate::support::{config, files, host, host_with_stopped_clock, open_service, start, start_fresh};
 
 const BODY: &str = r#"{"url":"https://example.org/"}"#;
 pub(crate) const NO_LINKS: Sql = Sql { name: "lose the links", text: "DROP TABLE links" };
@@ -117,7 +118,8 @@ async fn lost_change_stream_degrades_and_reads_the_store() {
         Sql { name: "break the change stream", text: "ALTER TABLE sw_shard RENAME COLUMN trimmed TO lost" };
     const RESTORE_STREAM: Sql =
         Sql { name: "restore the change stream", text: "ALTER TABLE sw_shard RENAME COLUMN lost TO trimmed" };
-    let (data, p) = start_fresh(config()).await;
+    let data = tempdir().unwrap();
+    let p = start_on(host_with_stopped_clock(), data.path()).await;
     let code = create_code(p.addr, "https://example.org/").await;
     let shard = shard(data.path());
     inject_fault(&shard, &BREAK_STREAM).await;

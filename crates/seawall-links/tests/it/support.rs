@@ -13,6 +13,7 @@ use seawall_net::host::{End, Fault, Host, Running};
 use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::Clock;
 use seawall_store::{Files, Options};
+use seawall_testkit::clock::TestClock;
 use tempfile::{TempDir, tempdir};
 use tokio::sync::watch;
 
@@ -52,6 +53,20 @@ pub(crate) fn config() -> Config {
 
 pub(crate) fn host() -> Host {
     seawall_testkit::host("links")
+}
+
+/// Its monotonic time stands still, so the cache stays trusted however long the test stalls. Its wall time runs,
+/// because generated codes depend on it.
+pub(crate) fn stopped_clock() -> Arc<TestClock> {
+    let clock = TestClock::with_speed(0);
+    // `Mono(0)` must be in the past.
+    clock.advance_monotonic(Duration::from_secs(1));
+    clock
+}
+
+/// For tests that expect cache hits.
+pub(crate) fn host_with_stopped_clock() -> Host {
+    Host { clock: stopped_clock(), ..host() }
 }
 
 /// One process's store files. Two values on the same directory look like two processes to SQLite.
