@@ -171,6 +171,7 @@ const CASES: &[(Fault, &str, Verdict, u8)] = {
         (|f| (0..3).for_each(|host| f.feed(host).health = Health::NotReady), "instance-down", Failing, 1),
         (|f| (0..3).for_each(|host| f.feed(host).state = "standby".into()), "no-active-instance", Failing, 1),
         (|f| f.feed(0).health = Health::Degraded, "instance-degraded", Serving, 0),
+        (|f| { f.feed(0).health = Health::Degraded; f.feed(0).state = "real-time=off".into() }, "instance-degraded", Failing, 0),
         (|f| f.feed(0).version = None, "instance-unknown", Unknown, 0),
         (|f| f.feed(0).is_passing = None, "instance-not-routed", Serving, 1),
         (|f| f.cluster().instances[1].state = "pool feed has no backends".into(), "instance-not-routed", Failing, 1),

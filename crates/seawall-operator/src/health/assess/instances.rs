@@ -6,6 +6,9 @@ use super::Findings;
 use crate::collect::{Health, Instance, registers};
 use crate::health::{Level, Observation, checks};
 
+/// The degradation effect with which chat stays ready, but sends its sessions no events.
+const NO_DELIVERY: &str = "real-time=off";
+
 pub(super) fn check(seen: &Observation, found: &mut Findings) {
     for host in seen.hosts() {
         check_host(seen, host, found);
@@ -43,6 +46,7 @@ fn check_host(seen: &Observation, host: &str, found: &mut Findings) {
         let (check, level) = match health {
             _ if instance.has_failed() => (checks::INSTANCE_DOWN, level_of_loss(seen, instance)),
             _ if !instance.shows_details() => (checks::INSTANCE_UNKNOWN, Level::Unknown),
+            Health::Degraded if state.contains(NO_DELIVERY) => (checks::INSTANCE_DEGRADED, Level::Failing),
             Health::Degraded => (checks::INSTANCE_DEGRADED, Level::Warning),
             _ => continue,
         };
