@@ -107,7 +107,7 @@ impl Default for Config {
             rates: Rates::default(),
             store_breaker: breaker::Policy::consecutive_failures().fast_probe(),
             redis: Redis { ttl: Duration::from_secs(3600), ..Redis::default() },
-            degradation: degradation::Policy::chat_load(),
+            degradation: degradation::Policy::chat_fast_recovery(),
             push: crate::push::PushConfig::default(),
             files: seawall_media::Config::default(),
             body_max: 1 << 20,

@@ -21,6 +21,7 @@ pub const PRESETS: &[&str] = &[
     "discovery-fail-closed",
     "discovery-fail-fast",
     "shard-stale-reads",
+    "chat-fast-recovery",
 ];
 
 /// Dwell time for hard failures, where a false recovery must not block re-entry for long.
@@ -31,6 +32,7 @@ const HARD_FAILURE_DWELL: Duration = Duration::from_secs(10);
 pub fn preset(name: &str) -> Option<Policy> {
     Some(match alias::resolve("degradation", name) {
         "chat-load" => Policy::chat_load(),
+        "chat-fast-recovery" => Policy::chat_fast_recovery(),
         "chat-manual" => Policy::chat_manual(),
         "feed-dependencies" => Policy::feed_dependencies(),
         "feed-immediate" => Policy::feed_immediate(),
@@ -58,6 +60,17 @@ impl Policy {
             Level::chat_level_4().when("bus == lost for 15s", "bus == up for 30s"),
         ];
         Policy { rung: levels.into() }
+    }
+
+    /// `chat-fast-recovery`: `chat-load`, but the last level ends 3 s after the bus is back. That level delivers
+    /// nothing, so holding it only prolongs an outage. The 15 s before it starts prevent flapping.
+    #[must_use]
+    pub fn chat_fast_recovery() -> Policy {
+        let critical = Level::chat_level_4().when("bus == lost for 15s", "bus == up for 3s");
+        let mut policy = Policy::chat_load();
+        policy.rung.pop();
+        policy.rung.push(Level { dwell: DWELL_MIN, ..critical });
+        policy
     }
 
     /// `chat-manual`: the same levels without conditions, controlled only by an operator.

@@ -99,6 +99,7 @@ fn all_presets_are_listed_and_valid() {
         "discovery-fail-closed",
         "discovery-fail-fast",
         "shard-stale-reads",
+        "chat-fast-recovery",
     ];
     assert_eq!(PRESETS, names);
     for name in names {
@@ -129,6 +130,19 @@ fn chat_has_four_levels_with_30s_dwell() {
     ];
     assert_levels(CHAT, &levels);
     assert_levels("chat-manual", &levels);
+}
+
+#[test]
+fn chat_fast_recovery_delivers_3s_after_a_failover() {
+    const NAME: &str = "chat-fast-recovery";
+    assert_eq!(policy(NAME).rung[..3], policy(CHAT).rung[..3]);
+
+    let mut core = Core::new(policy(NAME), at(0));
+    let critical = (0..60).filter(|second| {
+        step(&mut core, *second, &[("bus", W(if *second < 20 { "lost" } else { "up" }))]);
+        is_active(&core, 4)
+    });
+    assert_eq!(Vec::from_iter(critical), Vec::from_iter(15..23));
 }
 
 #[test]
