@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use seawall_deploy::host::TOKENS;
+use seawall_net::clock::SystemClock;
+use seawall_policy::Clock;
 
 use super::effect::Action;
 use super::plan::Step;
@@ -142,6 +144,8 @@ impl Rollout<'_> {
 
     /// The login that checks the units for the last time also records that the role is healthy.
     fn wait_until_back(&self, step: &Step<'_>) -> Result<(), Failure> {
+        let clock = SystemClock::new();
+        let started = clock.now();
         let mut left = self.timeout;
         loop {
             let health = self.ask(step, "--is-back", left.min(UNIT_CHECK_INTERVAL));
@@ -154,7 +158,7 @@ impl Rollout<'_> {
             }
             self.ssh.run(&step.host.name, &script)?;
 
-            left = left.saturating_sub(UNIT_CHECK_INTERVAL);
+            left = time_left(left, self.timeout.saturating_sub(clock.now().since(started)));
             if health.is_ok() || left.is_zero() {
                 return health;
             }
@@ -180,6 +184,24 @@ impl Rollout<'_> {
     }
 }
 
+/// What remains of a wait after a pass. One that fails at once counts as a full interval, which limits the passes.
+fn time_left(before_pass: Duration, until_deadline: Duration) -> Duration {
+    before_pass.saturating_sub(UNIT_CHECK_INTERVAL).min(Duration::from_secs(until_deadline.as_secs()))
+}
+
 fn lines(record: &Record) -> String {
     record.iter().map(|(path, digest)| format!("{digest} {path}\n")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pass_counts_its_duration_and_at_least_one_interval() {
+        for (until_deadline_ms, expected) in [(59_000, 45), (20_500, 20), (0, 0)] {
+            let left = time_left(Duration::from_secs(60), Duration::from_millis(until_deadline_ms));
+            assert_eq!(left, Duration::from_secs(expected), "{until_deadline_ms} ms");
+        }
+    }
 }
