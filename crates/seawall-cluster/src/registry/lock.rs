@@ -22,7 +22,7 @@ pub struct SessionOptions {
     pub name: String,
     /// How long the session lasts without a renewal.
     pub ttl: Duration,
-    /// How long nobody can take the lock after the session has ended. `None` is the registry's default.
+    /// How long the lock stays unavailable after the session has ended. `None` is the registry's default.
     pub lock_delay: Option<Duration>,
     /// Whether the session goes without the registry's default health checks of its node.
     pub ignores_node_health: bool,
