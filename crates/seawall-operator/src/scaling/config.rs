@@ -4,11 +4,15 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_net::host::Fault;
 use seawall_policy::autoscale::{self, Policy};
 use seawall_policy::{duration, size};
 use serde::{Deserialize, Serialize};
+
+use super::queries::SYSTEMS;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -65,6 +69,24 @@ pub struct Group {
     /// Variables of the operator that `command` gets besides the usual ones.
     pub pass_env: Vec<String>,
     pub health_path: String,
+    /// The working directory of `command`.
+    pub dir: Option<PathBuf>,
+    pub env: BTreeMap<String, String>,
+    pub env_file: Option<PathBuf>,
+    /// Empty: the operator's user.
+    pub user: String,
+    /// Whether its processes have no port, and are not registered.
+    pub worker: bool,
+    /// How long a new process may take to pass its check.
+    #[serde(with = "optional_duration", skip_serializing_if = "Option::is_none")]
+    pub start_timeout: Option<Duration>,
+    /// Replaces the policy's `drain`.
+    #[serde(with = "optional_duration", skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Duration>,
+    /// Whether its processes outlive a stop of `seawall up`.
+    pub keep_running: bool,
+    /// Without `health_path`, whether the check is any response to `GET /` and not a TCP connection.
+    pub http: bool,
     pub workload: String,
     pub namespace: String,
     pub url: String,
@@ -99,11 +121,18 @@ impl Group {
         if self.service.is_empty() { name } else { &self.service }
     }
 
+    /// Whether the operator supervises and deploys the group's processes.
+    #[must_use]
+    pub fn is_application(&self, name: &str) -> bool {
+        self.driver == DriverKind::Local && !SYSTEMS.contains(&self.service(name))
+    }
+
     /// The policy with the group's bounds.
     pub(super) fn bounded_policy(&self) -> Policy {
         let mut policy =
             self.policy.clone().or_else(|| autoscale::preset(DEFAULT_POLICY)).unwrap_or_default();
         (policy.min, policy.max) = (self.min.unwrap_or(policy.min), self.max.unwrap_or(policy.max));
+        policy.drain = self.drain.unwrap_or(policy.drain);
         policy
     }
 
@@ -131,4 +160,47 @@ pub struct Launch {
     pub ports: Vec<(&'static str, IpAddr)>,
     /// Whether the operator is the only system in this process.
     pub is_alone: bool,
+    /// Without it, a deploy uses the group as it was at the operator's start.
+    pub read_group: Option<GroupReader>,
+}
+
+type ReadGroup = dyn Fn(&str) -> Result<Group, Fault> + Send + Sync;
+
+/// Reads the group of a name from the configuration's files again. It may block.
+///
+/// Its errors are stored in the registry, so they must not quote a variable's value.
+#[derive(Clone)]
+pub struct GroupReader(pub Arc<ReadGroup>);
+
+impl std::fmt::Debug for GroupReader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("GroupReader")
+    }
+}
+
+/// A reader is no setting, so it never makes two configurations differ.
+impl PartialEq for GroupReader {
+    fn eq(&self, _: &GroupReader) -> bool {
+        true
+    }
+}
+
+mod optional_duration {
+    use std::time::Duration;
+
+    use seawall_policy::duration;
+    use serde::{Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(
+        value: &Option<Duration>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        value.map(duration::format).serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Duration>, D::Error> {
+        duration::deserialize(deserializer).map(Some)
+    }
 }

@@ -9,6 +9,7 @@
 mod advice;
 mod api;
 mod approvals;
+mod apps;
 mod board;
 mod change;
 mod check;
@@ -16,6 +17,7 @@ mod config;
 mod controller;
 mod driver;
 mod members;
+mod observer;
 mod queries;
 mod record;
 mod splits;
@@ -26,8 +28,9 @@ use std::sync::Arc;
 use seawall_net::host::Fault;
 use seawall_net::problem::Problem;
 
+pub use self::apps::view::{AppInstance, AppStatus, Deploy, DeployKind, DeployState, InstanceState};
 use self::board::Board;
-pub use self::config::{Config, DriverKind, Group, Launch};
+pub use self::config::{Config, DriverKind, Group, GroupReader, Launch};
 use self::controller::Controller;
 use self::driver::Driver;
 use self::driver::supervisor::Supervisor;
