@@ -80,6 +80,10 @@ impl Controller {
         let Decision { group, from, to, reason, .. } = &decision;
         // Instances that are down are not waited for, but a scale-in has none.
         self.record.goal = (snapshot.members_with(Health::is_serving) + to).saturating_sub(*from);
+        if to > from {
+            // The extra instances of a rolling update will not stay.
+            self.record.goal = self.record.goal.min(*to);
+        }
         self.record.is_accepted = false;
         self.record.add(Decision { outcome: Outcome::InProgress, ..decision.clone() });
         self.save().await?;
@@ -126,6 +130,8 @@ impl Controller {
                 Ok(()) => serving >= goal,
                 failed => return Some(failed),
             },
+            // A worker's pods have no address at which they could be seen.
+            Driver::Kubernetes(_) if snapshot.members.is_empty() => true,
             _ if decision.to < decision.from => serving <= goal,
             _ => serving >= goal,
         };

@@ -11,7 +11,8 @@ use seawall_policy::autoscale::{Core, Observation};
 use super::config::Config;
 use super::driver::Driver;
 use super::members::{self, Member};
-use super::queries::{self, Query, SYSTEMS};
+use super::observer::Observer;
+use super::queries::{Query, SYSTEMS};
 use super::record::{self, GroupRecord, Started};
 use super::{Board, Decision, GroupStatus, Outcome, Reading};
 use crate::Context;
@@ -31,6 +32,7 @@ pub(super) struct Controller {
     pub(super) started: Vec<Started>,
     queries: Vec<Query>,
     up: Query,
+    observer: Observer,
     /// The id of the newest decision that `core` knows.
     last_seen: String,
     /// Whether the last evaluation worked too. The first may see a cluster that is still starting.
@@ -41,7 +43,7 @@ pub(super) struct Controller {
 pub(super) struct Snapshot {
     pub(super) members: Vec<Member>,
     pub(super) count: u32,
-    /// The workload's replicas, with the Kubernetes driver. Other instances of the service make `count` larger.
+    /// The workload's replicas, with the Kubernetes driver. Instances beside voters make `count` larger.
     pub(super) replicas: u32,
 }
 
@@ -55,7 +57,7 @@ impl Controller {
     pub(super) fn new(name: &str, config: &Arc<Config>, driver: Driver, context: &Context) -> Controller {
         let group = &config.group[name];
         let (service, policy) = (group.service(name), group.bounded_policy());
-        let query = |metric| Query::new(metric, queries::text(config, name, metric, context.host.workers));
+        let query = |metric| Query::of_group(config, name, metric, context.host.workers);
         Controller {
             context: context.clone(),
             config: config.clone(),
@@ -75,6 +77,7 @@ impl Controller {
             started: Vec::new(),
             queries: policy.metrics().into_iter().map(query).collect(),
             up: Query::new("up", Some("up".to_owned())),
+            observer: Observer::new(config.window),
             last_seen: String::new(),
             is_warm: false,
         }
@@ -121,7 +124,9 @@ impl Controller {
         }
         let lacks_cpu =
             self.status.metrics.iter().any(|metric| metric.name == "cpu" && metric.value.is_none());
-        if lacks_cpu && from > 0 && !self.is_system() {
+        if lacks_cpu && snapshot.members.iter().any(|member| self.observer.is_warming_up(member)) {
+            reason += "; an instance's cpu counts once it has served for a whole window";
+        } else if lacks_cpu && from > 0 && !self.is_system() {
             reason +=
                 "; scrape its process_cpu_seconds_total with [[operator.scrape]], or choose another policy";
         }
@@ -166,8 +171,9 @@ impl Controller {
             }
             Driver::Kubernetes(kubernetes) => {
                 snapshot.replicas = kubernetes.replicas().await?;
-                let serving = snapshot.members_with(Health::is_serving);
-                snapshot.count = if snapshot.replicas == 0 { 0 } else { snapshot.replicas.max(serving) };
+                kubernetes.add_pods(&mut snapshot.members).await?;
+                snapshot.count =
+                    members::workload_size(&self.status.service, snapshot.replicas, &snapshot.members);
             }
             Driver::Observe | Driver::Webhook(_) => {}
         }
@@ -187,12 +193,11 @@ impl Controller {
     }
 
     fn observe(&mut self, snapshot: &Snapshot) -> Observation {
-        let mut observation = Observation::new(snapshot.count);
-        observation.running = snapshot.members_with(|health| health.is_serving() || health == Health::Down);
-        observation.starting = snapshot.count.saturating_sub(observation.running);
-        observation.degraded = snapshot.members.iter().any(|member| member.is_degraded);
+        let now = self.context.host.clock.now();
+        let mut observation = self.observer.observe(now, snapshot.count, &snapshot.members);
         for query in &self.queries {
-            let (name, reading) = (query.metric.clone(), query.read(&self.context, &snapshot.members));
+            let name = query.metric.clone();
+            let reading = self.observer.read(query, &query.series(&self.context), &snapshot.members);
             observation.metrics.extend(reading.map(|reading| (name.clone(), reading)));
             self.status.metrics.push(Reading { name, value: reading.map(|reading| reading.mean()) });
         }

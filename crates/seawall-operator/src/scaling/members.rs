@@ -56,6 +56,18 @@ pub(super) async fn list(context: &Context, service: &str) -> Result<Vec<Member>
     Ok(members)
 }
 
+/// The size of a group that Kubernetes runs. The extra pods of a rolling update do not count.
+///
+/// A system's instances beside the registry's voters do: they share the load, and no scaled workload runs voters.
+pub(super) fn workload_size(service: &str, replicas: u32, members: &[Member]) -> u32 {
+    if replicas == 0 || !SYSTEMS.contains(&service) {
+        return replicas;
+    }
+    let serving = members.iter().filter(|member| member.is_serving());
+    let beside_voters = serving.clone().filter(|member| member.is_beside_voter).count() as u32;
+    (serving.count() as u32).clamp(replicas, replicas.saturating_add(beside_voters))
+}
+
 fn of_system(instance: &Instance) -> Option<Member> {
     let has_left = instance.health == Health::Down && instance.is_passing.is_none();
     let is_limited = instance.degradation.as_ref().is_some_and(|report| {

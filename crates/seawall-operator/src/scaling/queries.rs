@@ -1,10 +1,8 @@
 //! The metrics that a policy names, as PromQL.
 
 use seawall_net::systems::{self, SHARDED};
-use seawall_policy::autoscale::Reading;
 
 use super::config::{Config, DriverKind};
-use super::members::Member;
 use crate::Context;
 use crate::promql::Expr;
 
@@ -89,12 +87,20 @@ fn of_service(metric: &str, window: &str) -> Option<String> {
 
 pub(super) struct Query {
     pub(super) metric: String,
+    /// Whether the user wrote it.
+    pub(super) is_custom: bool,
     expr: Option<Expr>,
 }
 
 impl Query {
     pub(super) fn new(metric: &str, text: Option<String>) -> Query {
-        Query { metric: metric.to_owned(), expr: text.and_then(|text| text.parse().ok()) }
+        Query { metric: metric.to_owned(), is_custom: false, expr: text.and_then(|text| text.parse().ok()) }
+    }
+
+    /// The query for one of a group's metrics; see [`text`].
+    pub(super) fn of_group(config: &Config, name: &str, metric: &str, workers: usize) -> Query {
+        let is_custom = config.group.get(name).is_some_and(|group| group.metrics.contains_key(metric));
+        Query { is_custom, ..Query::new(metric, text(config, name, metric, workers)) }
     }
 
     /// Each series' value, and the address of the instance that it is about.
@@ -108,21 +114,6 @@ impl Query {
             (address, if is_zero_if_idle && sample.value.is_nan() { 0.0 } else { sample.value })
         });
         series.filter(|(_, value)| value.is_finite() && *value >= 0.0).collect()
-    }
-
-    /// One series without an address is the group's value. Otherwise only the series of serving members count.
-    pub(super) fn read(&self, context: &Context, members: &[Member]) -> Option<Reading> {
-        let series = self.series(context);
-        if let [(None, value)] = series[..] {
-            return Some(Reading::group(value));
-        }
-        let value_of = |member: &Member| {
-            let own = series.iter().filter(|(address, _)| address.as_ref() == Some(&member.address));
-            own.map(|(_, value)| *value).reduce(|sum, value| sum + value)
-        };
-        let values: Vec<f64> =
-            members.iter().filter(|member| member.is_serving()).filter_map(value_of).collect();
-        (!values.is_empty()).then(|| Reading::per_instance(values))
     }
 }
 

@@ -32,6 +32,8 @@ pub struct Observation {
     /// Instances that should have metrics, including those that have stopped responding. Draining instances
     /// are not counted.
     pub running: u32,
+    /// Those of the running instances that fail their health check.
+    pub unready: u32,
     /// Instances that are not ready yet. Leave their metrics out of the readings.
     pub starting: u32,
     /// Whether any instance is at a degradation level above 0. Its load then understates demand.
@@ -69,13 +71,15 @@ pub struct Reading {
     total: f64,
     /// How many instances contributed to `total`; `None` for a value of the group.
     count: Option<u32>,
+    /// How many running instances have a value that was left out.
+    pub(super) warming_up: u32,
 }
 
 impl Reading {
     /// One value for the group, such as a queue's length or a percentile over all requests.
     #[must_use]
     pub fn group(value: f64) -> Reading {
-        Reading { total: value, count: None }
+        Reading { total: value, count: None, warming_up: 0 }
     }
 
     /// One value for each running instance that has one. A negative or non-finite value counts as missing.
@@ -84,13 +88,20 @@ impl Reading {
         let valid = values.into_iter().filter(|value| is_valid(*value));
         let (total, count) =
             valid.fold((0.0, 0u32), |(total, n), value| (total + value, n.saturating_add(1)));
-        Reading { total, count: Some(count) }
+        Reading { total, count: Some(count), warming_up: 0 }
     }
 
     /// The same value for `count` instances.
     #[must_use]
     pub fn uniform(value: f64, count: u32) -> Reading {
-        Reading { total: value * f64::from(count), count: Some(count) }
+        Reading { total: value * f64::from(count), count: Some(count), warming_up: 0 }
+    }
+
+    /// Notes that the values of `count` running instances were left out because they reflect start-up. For this
+    /// metric, those instances count as starting.
+    #[must_use]
+    pub fn warming_up(self, count: u32) -> Reading {
+        Reading { warming_up: count, ..self }
     }
 
     /// The instances' mean, or the group's value.

@@ -4,7 +4,7 @@
 //! truncated to a whole percentage, and any other value to thousandths.
 
 use super::behavior::Direction;
-use super::observation::Observation;
+use super::observation::{Observation, Reading};
 use super::policy::{Policy, Target, TargetKind};
 use crate::degradation::condition::{Unit, Value};
 
@@ -24,7 +24,7 @@ impl Target {
         let instances = match self.kind {
             TargetKind::Utilization | TargetKind::Average => reading.reporting(group.running),
             TargetKind::PerInstance => group.running.saturating_add(group.starting),
-            TargetKind::Value => group.running,
+            TargetKind::Value => group.running.saturating_sub(group.unready),
         };
         if instances == 0 {
             return None;
@@ -44,7 +44,7 @@ impl Target {
             if instances == 1 { "" } else { "s" },
             self.show(self.value)
         );
-        let count = match self.assume(group, instances, value, &mut reason) {
+        let count = match self.assume(group, reading, &mut reason) {
             None => (!tolerated.contains(&ratio)).then_some(demand.ceil() as u32),
             Some((adjusted, instances)) => {
                 let count = (adjusted * f64::from(instances)).ceil() as u32;
@@ -62,21 +62,20 @@ impl Target {
 
     /// The ratio and the instance count once instances without a value are assumed to argue against the
     /// change. `None` if there are no such instances.
-    fn assume(
-        &self,
-        group: &Observation,
-        reporting: u32,
-        mean: f64,
-        reason: &mut String,
-    ) -> Option<(f64, u32)> {
+    fn assume(&self, group: &Observation, reading: Reading, reason: &mut String) -> Option<(f64, u32)> {
         let busy = match self.kind {
             TargetKind::Utilization => self.value.max(1.0),
             TargetKind::Average => self.value,
             TargetKind::PerInstance | TargetKind::Value => return None,
         };
+        let reporting = reading.reporting(group.running);
+        let mean = reading.mean();
         let (ratio, missing) = (self.ratio(mean), group.running.saturating_sub(reporting));
-        let (others, assumed) =
-            if ratio > 1.0 { (missing.saturating_add(group.starting), 0.0) } else { (missing, busy) };
+        let (others, assumed) = if ratio > 1.0 {
+            (missing.saturating_add(group.starting), 0.0)
+        } else {
+            (missing.saturating_sub(reading.warming_up), busy)
+        };
         if others == 0 || ratio == 1.0 {
             return None;
         }
