@@ -5,7 +5,8 @@
 //! order total. The only blocking call under it is one `write` to a journal file.
 //!
 //! With a journal in the database, `append` only buffers, and `committer` publishes the entries once they are
-//! committed. The log's head, and so a new session's cursor, can therefore be ahead of the ring's.
+//! committed. The log's head, and so a new session's cursor, can therefore be ahead of the ring's. A journal in files
+//! buffers only events, and only while it cannot be written.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -67,7 +68,7 @@ enum Journal {
 /// Everything that the log's lock guards.
 pub(super) struct LogState {
     journal: Journal,
-    /// The entries that are not yet committed, each with the offset at which its batch ends.
+    /// The entries that are not yet committed, each with the offset at which its batch ends, or 0 in files.
     unpublished: VecDeque<(u64, Arc<Slot>)>,
     copies: Copies,
     /// For sessions that another gateway has begun to take over, the generation that it claims.
@@ -92,6 +93,13 @@ impl LogState {
     /// The entries that follow the ring's head.
     pub(super) fn unpublished(&self) -> impl Iterator<Item = &Arc<Slot>> {
         self.unpublished.iter().map(|(_, slot)| slot)
+    }
+
+    #[cfg(test)]
+    pub(super) fn set_disk_full(&mut self, is_full: bool) {
+        if let Journal::File(writer) = &mut self.journal {
+            writer.set_disk_full(is_full);
+        }
     }
 
     pub(super) fn is_in_database(&self) -> bool {
@@ -171,6 +179,28 @@ impl Log {
     /// # Errors
     /// The journal cannot be written. Nothing has changed.
     pub(super) fn append(&self, log_state: &mut LogState, bodies: Vec<EntryBody>) -> Result<(), AppendError> {
+        self.append_with(log_state, bodies, |writer, entries| writer.append(entries))
+    }
+
+    /// Appends the sequencer's entries, also while the disk is full. The sequencer keeps the guilds current for the
+    /// API too, so reads and permission checks would otherwise wait with it.
+    ///
+    /// # Errors
+    /// The journal's buffer is full, or the batch is too large. Nothing has changed.
+    pub(super) fn append_events(
+        &self,
+        log_state: &mut LogState,
+        bodies: Vec<EntryBody>,
+    ) -> Result<(), AppendError> {
+        self.append_with(log_state, bodies, journal::Writer::append_or_buffer)
+    }
+
+    fn append_with(
+        &self,
+        log_state: &mut LogState,
+        bodies: Vec<EntryBody>,
+        append_to_file: fn(&mut journal::Writer, &[Entry]) -> Result<(), JournalError>,
+    ) -> Result<(), AppendError> {
         if bodies.is_empty() {
             return Ok(());
         }
@@ -181,7 +211,7 @@ impl Log {
         };
         let entries: Vec<Entry> = bodies.into_iter().map(assign_lsn).collect();
         let appended = match &mut log_state.journal {
-            Journal::File(writer) => writer.append(&entries),
+            Journal::File(writer) => append_to_file(writer, &entries),
             Journal::Database(writer) => writer.append(&entries),
         };
         if let Err(error) = appended {
@@ -196,7 +226,11 @@ impl Log {
             .collect();
         self.env.metrics.entries.inc_by(slots.len() as u64);
         match &log_state.journal {
+            Journal::File(writer) if writer.has_buffered() => {
+                log_state.unpublished.extend(slots.into_iter().map(|slot| (0, slot)));
+            }
             Journal::File(_) => {
+                self.publish_entries(log_state, 0);
                 self.ring.push(slots.iter().cloned());
                 self.mark_recipients(log_state, &slots);
             }
@@ -286,7 +320,11 @@ impl Log {
 
     /// Publishes the entries of the batches that are committed up to offset `end`.
     pub(super) fn publish(&self, end: u64) {
-        let mut log_state = self.lock();
+        self.publish_entries(&mut self.lock(), end);
+        self.committed.send_replace(end);
+    }
+
+    fn publish_entries(&self, log_state: &mut LogState, end: u64) {
         let count = log_state.unpublished.partition_point(|(offset, _)| *offset <= end);
         if let Some((_, first)) = log_state.unpublished.front().filter(|_| count > 0) {
             // A user that leaves a guild is unsubscribed at once, but must still get the guild's earlier entries.
@@ -300,9 +338,8 @@ impl Log {
             self.ring.push(slots.iter().cloned());
             leaving.iter().for_each(|session| _ = mark_dirty(session, lsn, true, &mut dirty));
             self.dirty.push(dirty);
-            self.mark_recipients(&mut log_state, &slots);
+            self.mark_recipients(log_state, &slots);
         }
-        self.committed.send_replace(end);
     }
 
     /// Marks each possible recipient dirty, from the first entry that may concern it. Delayed reactions enter
@@ -408,9 +445,18 @@ impl Log {
         Ok(())
     }
 
-    /// Starts a new journal segment if one is due, and writes the positions that have been waiting.
+    /// Starts a new journal segment if one is due, and writes the entries and positions that have been waiting.
     pub(super) fn roll_journal(&self, now: Mono) {
-        let LogState { journal, index, copies, fences, .. } = &mut *self.lock();
+        let log_state = &mut *self.lock();
+        if let Journal::File(writer) = &mut log_state.journal {
+            // The journal has logged the error.
+            if writer.flush().is_err() {
+                return;
+            }
+            self.publish_entries(log_state, 0);
+        }
+
+        let LogState { journal, index, copies, fences, .. } = log_state;
         let max_age = self.env.checkpoint_max_age();
         let checkpoints = || -> Vec<Checkpoint> {
             index.sessions.values().map(|session| session.recent_checkpoint(now, max_age)).collect()

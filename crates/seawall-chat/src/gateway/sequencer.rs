@@ -146,7 +146,7 @@ impl Sequencer {
 
     fn try_append(&self, bodies: Vec<EntryBody>, departures: &[(Id, Id)]) -> Result<(), AppendError> {
         let mut log_state = self.log.lock();
-        self.log.append(&mut log_state, bodies)?;
+        self.log.append_events(&mut log_state, bodies)?;
         log_state.index.unsubscribe(departures);
         Ok(())
     }

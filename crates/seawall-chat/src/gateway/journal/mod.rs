@@ -84,6 +84,10 @@ pub enum JournalError {
     },
 }
 
+/// Buffered bytes at which appends are refused: over a minute at 200 messages/s. Events then wait in the change
+/// stream.
+const BUFFER_BYTES_MAX: usize = 16 << 20;
+
 /// The directory of a gateway's journal under `root`.
 #[must_use]
 pub fn dir(root: &Path, gateway: &str) -> PathBuf {

@@ -330,6 +330,24 @@ fn failed_write_is_reported_and_leaves_no_partial_record() {
 }
 
 #[test]
+fn buffer_is_bounded_and_is_written_before_the_next_batch() {
+    let (_root, mut writer) = create(&[Position(0)]);
+    let half = "x".repeat(BUFFER_BYTES_MAX / 2);
+    let entries = [message(1, 1, &half), message(2, 1, &half), message(3, 1, "last")];
+
+    writer.set_disk_full(true);
+    writer.append_or_buffer(&entries[..1]).unwrap();
+    writer.append_or_buffer(&entries[1..2]).unwrap();
+    assert!(writer.append_or_buffer(&entries[2..]).is_err());
+    assert!(writer.roll(secs(60), []).is_err());
+
+    writer.set_disk_full(false);
+    writer.append(&entries[2..]).unwrap();
+    assert!(!writer.has_buffered());
+    assert!(read(writer.dir(), 0).unwrap() == entries);
+}
+
+#[test]
 fn truncated_metadata_in_the_middle_is_corruption() {
     let (_root, mut writer) = create(&[]);
     writer.append([&message(1, 1, "one")]).unwrap();

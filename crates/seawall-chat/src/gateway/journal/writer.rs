@@ -12,7 +12,7 @@ use seawall_store::Position;
 
 use super::super::entry::{Checkpoint, Entry, EntryBody};
 use super::format::{LOCK, SegmentHeader, put_entry, put_preamble, put_record, segment_path};
-use super::{JournalError, dir};
+use super::{BUFFER_BYTES_MAX, JournalError, dir};
 
 /// The location and limits of a journal.
 #[derive(Debug, Clone)]
@@ -59,10 +59,12 @@ pub struct Writer {
     closed: VecDeque<ClosedSegment>,
     /// The LSN of the last numbered entry.
     head: u64,
-    /// The change stream positions that the written entries cover.
+    /// The change stream positions that the written and buffered entries cover.
     positions: Box<[Position]>,
     /// A reusable buffer for the next record.
     scratch: Vec<u8>,
+    /// Records that were accepted while the file could not be written.
+    buffered: Vec<u8>,
     /// The last write failed, and the error has been logged.
     is_failing: bool,
 }
@@ -106,6 +108,7 @@ impl Writer {
             head: 0,
             positions: header.positions,
             scratch: Vec::new(),
+            buffered: Vec::new(),
             is_failing: false,
         })
     }
@@ -129,6 +132,42 @@ impl Writer {
     /// Nothing was written, so none of the entries may be dispatched. Retry later: disk space may have been
     /// freed.
     pub fn append<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) -> Result<(), JournalError> {
+        self.append_within(entries, 0)
+    }
+
+    /// Like [`Writer::append`], but keeps the batch in memory if the file cannot be written. Its entries may not be
+    /// dispatched while [`Writer::has_buffered`].
+    ///
+    /// # Errors
+    /// The batch is too large, or the buffer is full. Nothing has changed.
+    pub fn append_or_buffer(&mut self, entries: &[Entry]) -> Result<(), JournalError> {
+        self.append_within(entries, BUFFER_BYTES_MAX)
+    }
+
+    #[must_use]
+    pub fn has_buffered(&self) -> bool {
+        !self.buffered.is_empty()
+    }
+
+    /// Writes the buffered batches.
+    ///
+    /// # Errors
+    /// The file still cannot be written, and they stay buffered.
+    pub fn flush(&mut self) -> Result<(), JournalError> {
+        if !self.has_buffered() {
+            return Ok(());
+        }
+        self.scratch.clear();
+        let written = self.write();
+        self.log_transition(&written);
+        written
+    }
+
+    fn append_within<'a>(
+        &mut self,
+        entries: impl IntoIterator<Item = &'a Entry>,
+        buffer_limit: usize,
+    ) -> Result<(), JournalError> {
         self.scratch.clear();
         let (mut head, mut progress) = (self.head, None);
         put_record(&mut self.scratch, |out| {
@@ -146,7 +185,10 @@ impl Writer {
         })?;
         let written = self.write();
         self.log_transition(&written);
-        written?;
+        match written {
+            Err(_) if self.buffered.len() < buffer_limit => self.buffered.extend_from_slice(&self.scratch),
+            written => written?,
+        }
         self.head = head;
         if let Some(positions) = progress {
             self.positions.clone_from(positions);
@@ -154,7 +196,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the scratch buffer after the last complete record.
+    /// Writes the buffered records and the scratch buffer after the last complete record.
     fn write(&mut self) -> Result<(), JournalError> {
         if self.options.skip_writes {
             return Ok(());
@@ -166,10 +208,12 @@ impl Writer {
                 file.set_len(*len)?;
                 file.seek(SeekFrom::Start(*len))?;
             }
+            file.write_all(&self.buffered)?;
             file.write_all(&self.scratch)
         })();
         written.map_err(|source| JournalError::Segment { file: segment_path(&self.dir, *index), source })?;
-        *len += self.scratch.len() as u64;
+        *len += (self.buffered.len() + self.scratch.len()) as u64;
+        self.buffered = Vec::new();
         Ok(())
     }
 
@@ -203,6 +247,7 @@ impl Writer {
         now: Mono,
         checkpoints: impl IntoIterator<Item = &'a Checkpoint>,
     ) -> Result<(), JournalError> {
+        self.flush()?;
         // Use the written positions, not pending ones: a reader skips all events up to these.
         let header = self.options.header(self.active.index + 1, self.head, self.positions.clone());
         // A replay from the lowest checkpoint needs every entry after it.
@@ -297,7 +342,7 @@ fn create_segment(
 #[cfg(test)]
 impl Writer {
     /// Makes all writes fail as on a full disk, or restores them.
-    pub(super) fn set_disk_full(&mut self, is_full: bool) {
+    pub(in crate::gateway) fn set_disk_full(&mut self, is_full: bool) {
         let path =
             if is_full { PathBuf::from("/dev/full") } else { segment_path(&self.dir, self.active.index) };
         self.active.file = OpenOptions::new().write(true).open(path).expect("the file exists");

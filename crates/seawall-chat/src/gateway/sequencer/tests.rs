@@ -74,3 +74,34 @@ async fn segment_header_excludes_events_not_yet_journaled() {
     assert!(hub.sequencer.append_with_retry(bodies, &departures).await);
     assert_eq!(&*load().positions, &[Position(next)]);
 }
+
+#[tokio::test]
+async fn full_disk_delays_dispatches_but_not_reads() {
+    let fixture = Fixture::new().await;
+    let hub = fixture.hub().await;
+    let ann = fixture.create_user(5).await;
+    let (conn, _client) = connect().await;
+    identify(&hub, &conn, &ann).await;
+    let first = hub.log.lock().positions[0].0 + 1;
+    let published = hub.log.ring.head();
+
+    hub.log.lock().set_disk_full(true);
+    for at in [first, first + 1] {
+        let processed =
+            tokio::time::timeout(HANG, hub.sequencer.process_batch(vec![large_event(ann.id, at)]));
+        processed.await.expect("the sequencer waits for the disk");
+        assert!(hub.sequencer.replica.wait_applied(0, Position(at)).await);
+    }
+    hub.log.roll_journal(fixture.clock.now());
+    assert_eq!(hub.log.ring.head(), published, "an entry was published before it was written");
+    assert!(hub.log.append(&mut hub.log.lock(), vec![progress(first + 1)]).is_err());
+
+    hub.log.lock().set_disk_full(false);
+    hub.log.roll_journal(fixture.clock.now());
+    assert_eq!(hub.log.ring.head(), published + 2);
+
+    let dir = dir(&hub.env.journal_root, &hub.env.gateway);
+    let loaded = Reader::open(&dir, &hub.env.boot_id).unwrap().load(4 * BYTES).unwrap();
+    assert_eq!(loaded.batch.head(), published + 2);
+    assert_eq!(&*loaded.positions, &[Position(first + 1)]);
+}

@@ -8,15 +8,12 @@ use seawall_policy::Mono;
 use seawall_store::Position;
 
 use super::super::format::put_record;
-use super::super::{JournalError, Options};
+use super::super::{BUFFER_BYTES_MAX, JournalError, Options};
 use super::{put_backlog_item, put_entry_item, put_header_item};
 use crate::gateway::backlog::Backlog;
 use crate::gateway::entry::{Checkpoint, Entry, EntryBody, SessionId};
 use crate::storage::{JOURNAL_ROW_BYTES, JournalRow};
 
-/// Buffered bytes at which appends are refused: over a minute at 200 messages/s. Events then wait in the change
-/// stream.
-const BUFFER_BYTES_MAX: usize = 16 << 20;
 /// How often positions are written while no event has a recipient here. An adopter reads the change stream from
 /// them, which is kept for a minute.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
