@@ -126,11 +126,14 @@ impl Drop for Temporary {
 
 /// Creates the directory and its parents durably.
 pub fn create_dir_durably(directory: &Path) -> io::Result<()> {
-    if directory.is_dir() {
+    let missing = directory.ancestors().take_while(|path| !path.is_dir()).count();
+    if missing == 0 {
         return Ok(());
     }
     fs::create_dir_all(directory)?;
-    directory.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)
+
+    let parents = directory.ancestors().skip(1).take(missing);
+    parents.filter(|parent| !parent.as_os_str().is_empty()).try_for_each(sync_dir)
 }
 
 /// Makes the creations, renames and removals in the directory durable.
