@@ -89,6 +89,8 @@ pub struct Group {
     pub http: bool,
     pub workload: String,
     pub namespace: String,
+    /// The Kubernetes Service that lists the pods, as `NAME` or `NAME:PORT_NAME`.
+    pub endpoints: String,
     pub url: String,
     pub token_file: Option<PathBuf>,
     pub ca_file: Option<PathBuf>,

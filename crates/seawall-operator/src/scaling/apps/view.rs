@@ -81,8 +81,10 @@ pub struct Deploy {
     pub progress: String,
     /// Why it is reverted; otherwise empty.
     pub error: String,
-    /// The address of the operator whose log explains the error; otherwise empty.
+    /// The address of the operator on whose host it failed; otherwise empty.
     pub host: String,
+    /// The id of the instance whose log explains the error; otherwise empty.
+    pub instance: String,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
