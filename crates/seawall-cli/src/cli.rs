@@ -26,7 +26,8 @@ enum Noun {
     /// Start all systems, or only the named ones
     ///
     /// Runs until SIGTERM or SIGINT, then deregisters, drains in-flight requests and exits 0. SIGHUP reloads
-    /// the configuration and applies the balancer's routes and policies; all other keys need a restart. SIGUSR2
+    /// the configuration and applies the applications, the operator's settings, and the balancer's routes and
+    /// policies; most other keys need a restart. SIGUSR2
     /// replaces a process that runs only the balancer with the binary now at its path, without losing a request.
     #[command(
         after_help = "  seawall up\n  seawall up balancer --to localhost:3000\n  seawall up links --set links.listen=127.0.0.1:7011"

@@ -76,6 +76,20 @@ impl Default for Config {
 }
 
 impl Config {
+    /// The keys that a reload does not apply.
+    pub const NEEDS_RESTART: [&'static str; 4] = ["listen", "region", "regions_file", "series"];
+
+    /// `new`, with the present values of [`Config::NEEDS_RESTART`].
+    #[must_use]
+    pub fn reloaded(&self, new: &Config) -> Config {
+        let mut next = new.clone();
+        next.listener.listen = self.listener.listen;
+        next.region.clone_from(&self.region);
+        next.regions_file.clone_from(&self.regions_file);
+        next.series = self.series.clone();
+        next
+    }
+
     /// Returns every invalid value as `KEY: advice`.
     pub fn check(&self) -> Vec<String> {
         let mut problems = self.listener.check("operator");

@@ -101,7 +101,12 @@ impl Drills {
     }
 
     /// Starts a drill in the background.
-    pub(crate) fn start(self: &Arc<Self>, name: &str, user: &str) -> Result<(), Problem> {
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        name: &str,
+        user: &str,
+        hold: crate::ReloadHold,
+    ) -> Result<(), Problem> {
         let name = find(name)?.0;
         let started_ms = self.host.clock.wall().0;
         let mut state = self.state();
@@ -121,6 +126,7 @@ impl Drills {
             tracing::info!(drill = name, verdict, "drill finished");
             let run = Run { name: name.to_owned(), started_ms, user, outcome };
             drop(drills.host.tasks.clone().blocking(move || drills.finish(run)).await);
+            drop(hold);
         });
         Ok(())
     }

@@ -13,6 +13,7 @@ use seawall_cluster::registry::{KeyPath, KeyValue, Operation, RegistryApi, Sessi
 use seawall_net::host::Host;
 use seawall_policy::Mono;
 
+use crate::Lifecycle;
 use crate::peers::Peers;
 
 /// The prefix of all of the operator's keys in the registry.
@@ -37,7 +38,7 @@ struct Inner {
     name: String,
     /// The name and help of the gauge that is 1 while it is held.
     gauge: [&'static str; 2],
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
 }
 
 #[derive(Default)]
@@ -56,14 +57,22 @@ struct State {
 impl Lease {
     /// `name` identifies this operator to the others. Nothing is sent before [`Lease::contend`].
     pub fn new(host: &Host, peers: Peers, name: String) -> Lease {
+        Lease::resume(host, peers, name, &Lifecycle::default())
+    }
+
+    /// Continues the previous incarnation's session, so that a reload does not move the lease.
+    pub(crate) fn resume(host: &Host, peers: Peers, name: String, lifecycle: &Lifecycle) -> Lease {
+        let state = lifecycle.kept::<Mutex<State>>();
+        state.lock().is_contending = false;
+
         let gauge = ["lease_held", "1 while this operator holds the lease"];
-        Lease(Arc::new(Inner { host: host.clone(), peers, name, gauge, state: Mutex::default() }))
+        Lease(Arc::new(Inner { host: host.clone(), peers, name, gauge, state }))
     }
 
     /// The lease in the global registry, which `peers` calls. An operator can hold it beside its own region's.
     pub(crate) fn global(host: &Host, peers: Peers, name: String) -> Lease {
         let gauge = ["global_lease_held", "1 while this operator holds the lease in the global registry"];
-        Lease(Arc::new(Inner { host: host.clone(), peers, name, gauge, state: Mutex::default() }))
+        Lease(Arc::new(Inner { host: host.clone(), peers, name, gauge, state: Arc::default() }))
     }
 
     /// Tries to get and keep the lease until the system stops. A feature calls this at its start if it is configured
@@ -111,9 +120,13 @@ impl Lease {
         Some(Operation::check_session(&format!("{PREFIX}{KEY}"), lock.session()))
     }
 
-    /// Hands the lease over without its lock delay. Call it once the system is stopping.
+    /// Hands the lease over without its lock delay. Call it once nothing renews it.
     pub async fn release(&self) {
         let Some(lock) = self.state().lock.take() else { return };
+        self.state().valid_until = Mono::default();
+        let [gauge, help] = self.0.gauge;
+        self.0.host.metrics.gauge(gauge, help).set(0);
+
         drop(tokio::time::timeout(RELEASE_TIMEOUT, lock.release(&self.0.peers)).await);
     }
 
@@ -127,7 +140,8 @@ impl Lease {
     }
 
     async fn run(self) {
-        let (tasks, mut was_held) = (&self.0.host.tasks, false);
+        let tasks = &self.0.host.tasks;
+        let mut was_held = self.is_held();
         let [gauge, help] = self.0.gauge;
         let gauge = self.0.host.metrics.gauge(gauge, help);
         loop {

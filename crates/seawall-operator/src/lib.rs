@@ -15,6 +15,7 @@ mod console;
 pub mod drills;
 pub mod health;
 mod lease;
+mod lifecycle;
 mod metrics;
 pub mod peers;
 pub mod plan;
@@ -28,7 +29,6 @@ mod stack;
 pub mod tsdb;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_cluster::{Deps, Discovery, Registration};
@@ -39,6 +39,7 @@ use tokio::sync::watch;
 use crate::collect::{Collector, Layout};
 pub use crate::config::Config;
 pub use crate::lease::Lease;
+pub use crate::lifecycle::{Lifecycle, ReloadHold, ReloadPostponed, StopCause};
 pub use crate::peers::Peers;
 pub use crate::records::Records;
 pub use crate::service::Context;
@@ -55,11 +56,17 @@ const HEARTBEAT_TTL: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// The address cannot be bound.
-pub fn start(config: Config, layout: Layout, deps: Deps<Config>) -> Starting {
-    Box::pin(async move { start_system(&config, layout, deps) })
+pub fn start(config: Config, layout: Layout, lifecycle: Lifecycle, deps: Deps<Config>) -> Starting {
+    Box::pin(async move { start_system(&config, layout, lifecycle, deps) })
 }
 
-fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Result<Running, Fault> {
+fn start_system(
+    config: &Config,
+    mut layout: Layout,
+    lifecycle: Lifecycle,
+    deps: Deps<Config>,
+) -> Result<Running, Fault> {
+    lifecycle.end_reload();
     let host = deps.host;
     let bound = host.listeners.tcp(LISTEN_KEY, config.listener.listen, Purpose::Api)?;
     let addr = host.node().advertised(bound.addr);
@@ -74,15 +81,16 @@ fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Resu
 
     let peers = Peers::new(&host, discovery.registries().clone());
     let databases = layout.databases.clone();
-    let collector = Collector::start(config, layout, &host, peers.clone());
-    let lease = Lease::new(&host, peers.clone(), addr.to_string());
+    let collector = Collector::start(config, layout, &host, peers.clone(), &lifecycle);
+    let lease = Lease::resume(&host, peers.clone(), addr.to_string(), &lifecycle);
     let context = Context {
         host: host.clone(),
-        tsdb: Arc::new(Tsdb::new(config.series.clone())),
-        health: health::monitor::Monitor::new(&config.ignore_findings),
+        tsdb: lifecycle.kept_or(|| Tsdb::new(config.series.clone())),
+        health: health::monitor::Monitor::new(&config.ignore_findings, &lifecycle),
         cluster: collector.subscribe(),
         records: Records::new(peers.clone(), lease.clone()),
         lease: lease.clone(),
+        lifecycle: lifecycle.clone(),
         peers,
     };
     let interval = config.scrape_interval;
@@ -105,10 +113,19 @@ fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Resu
     let (server, server_host) = (stack::http(routes, config, state.clone(), &host), host.clone());
     host.tasks.critical("operator-serve", async move {
         let release = async {
+            // An earlier incarnation may have had a use for the lease.
+            if !lease.is_contending() {
+                lease.release().await;
+            }
+
             server_host.tasks.stopping().await;
-            tokio::join!(lease.release(), regions.release());
+            if lifecycle.stop_cause() == StopCause::Reload {
+                regions.release().await;
+            } else {
+                tokio::join!(lease.release(), regions.release(), scaling.stopped());
+            }
         };
-        let (drained, ..) = tokio::join!(server.serve(bound, &server_host), release, scaling.stopped());
+        let (drained, ..) = tokio::join!(server.serve(bound, &server_host), release);
         server_host.tasks.finish(End::Stopped(drained));
     });
     Ok(Running::new(vec![endpoint(addr, &host)], state, &host.tasks))

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use crate::collect::Cluster;
 use crate::health::monitor::Monitor;
 use crate::lease::Lease;
+use crate::lifecycle::Lifecycle;
 use crate::peers::Peers;
 use crate::records::Records;
 use crate::tsdb::Tsdb;
@@ -22,5 +23,6 @@ pub struct Context {
     pub health: Arc<Monitor>,
     pub peers: Peers,
     pub lease: Lease,
+    pub lifecycle: Lifecycle,
     pub records: Records,
 }

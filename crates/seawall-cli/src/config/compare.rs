@@ -11,8 +11,8 @@ use toml::{Table, Value};
 
 use super::{Config, paths};
 
-/// What a reload applies outside the balancer, or what matters only at a first start.
-const RELOADED: &[&str] = &["store.lag", "registry.federation", "registry.cluster.join"];
+/// What a reload applies outside the balancer and the operator, or what matters only at a first start.
+const RELOADED: &[&str] = &["app", "store.lag", "registry.federation", "registry.cluster.join"];
 /// These are compared where they are used.
 const NAMED_POLICIES: &[&str] = &["policy", "degradation", "ladder"];
 
@@ -98,7 +98,11 @@ fn is_reloaded(key: &str) -> bool {
 
 /// Whether a change of this dotted key, which may have indexes such as `[0]`, needs no restart.
 pub(crate) fn reload_suffices(key: &str) -> bool {
-    key.strip_prefix("balancer.").map_or(is_in(key, RELOADED), |key| !is_in(key, &NEEDS_RESTART))
+    match key.split_once('.') {
+        Some(("balancer", key)) => !is_in(key, &NEEDS_RESTART),
+        Some(("operator", key)) => !is_in(key, &seawall_operator::Config::NEEDS_RESTART),
+        _ => is_in(key, RELOADED),
+    }
 }
 
 fn is_in(key: &str, sections: &[&str]) -> bool {

@@ -19,6 +19,7 @@ mod limits;
 mod logging;
 mod main_pid;
 mod node;
+mod operator_reload;
 mod own_registry;
 mod reserve;
 mod shortcut;
@@ -51,6 +52,7 @@ use crate::exit::Failure;
 pub(crate) use data::{check as check_data_directory, random_seed};
 pub(crate) use logging::init as init_logging;
 use main_pid::PidFile;
+use operator_reload::OperatorReload;
 use shortcut::Shortcut;
 use supervise::{Event, Shared, SystemThread};
 pub(crate) use system::{Start, System};
@@ -84,6 +86,9 @@ pub(crate) struct Up {
     /// Takes the place of the file, the environment and `--set`, also in a reload.
     #[arg(skip)]
     fixed_config: Option<Box<Config>>,
+    /// Whether every orderly end stops the applications, as SIGINT does.
+    #[arg(skip)]
+    stops_apps: bool,
 }
 
 impl Up {
@@ -96,6 +101,7 @@ impl Up {
             json,
             failpoint: Vec::new(),
             fixed_config: Some(Box::new(config)),
+            stops_apps: false,
         }
     }
 
@@ -149,6 +155,7 @@ impl Up {
         let shared = Arc::new(Shared {
             systems: systems.clone(),
             launch: launch::of(&self, &config, &systems),
+            operator: OperatorReload::new(&config),
             storage: storage.map_err(Failure::Failed)?,
             listeners,
             own_registry: own_registry::settings(&config, &systems, &discovery),
@@ -289,6 +296,10 @@ impl Up {
                 },
                 signal = signals.next() => match signal {
                     SignalAction::Stop => break,
+                    SignalAction::Interrupt => {
+                        shared.operator.lifecycle.interrupt();
+                        break;
+                    }
                     SignalAction::Reload => {
                         node::reload(&config, shared.listeners.node());
                         self.reload(&systems, &live_config, &shared);
@@ -313,6 +324,9 @@ impl Up {
         }
         // Kills a successor that is still starting.
         drop(upgrading);
+        if self.stops_apps {
+            shared.operator.lifecycle.interrupt();
+        }
         if shared.failpoints.has("no-drain") {
             return outcome;
         }
@@ -349,12 +363,12 @@ impl Up {
     /// Reloads the configuration. An invalid one is rejected entirely, and the last valid one stays in
     /// effect.
     fn reload(&self, systems: &[System], live_config: &watch::Sender<Arc<Config>>, shared: &Shared) {
-        match self.load(systems) {
+        match self.load(systems).and_then(|config| check_operator_files(config, shared)) {
             Ok(config) => {
                 log_warnings(&config);
                 tracing::info!(
-                    "configuration reloaded; certificates, tokens, federation, store.lag, and the balancer's \
-                     routes and policies apply now, all other keys at the next start"
+                    "configuration reloaded; certificates, tokens, federation, store.lag, applications, the \
+                     operator's settings, and the balancer's routes and policies apply now, all other keys at the next start"
                 );
                 shared.storage.reload(&config.store);
                 shared.file_problems.send_replace(Vec::new());
@@ -369,6 +383,14 @@ impl Up {
             }
         }
     }
+}
+
+fn check_operator_files(config: Config, shared: &Shared) -> Result<Config, Failure> {
+    if !shared.systems.contains(&System::Operator) {
+        return Ok(config);
+    }
+    let problems = shared.operator.check_files(&config);
+    if problems.is_empty() { Ok(config) } else { Err(Failure::Config(problems)) }
 }
 
 /// Turns the failed start of an optional operator into a start without endpoints.
@@ -444,6 +466,7 @@ async fn stop_all(
 
 enum SignalAction {
     Stop,
+    Interrupt,
     Reload,
     Upgrade,
 }
@@ -475,7 +498,7 @@ impl Signals {
     async fn next(&mut self) -> SignalAction {
         tokio::select! {
             _ = self.terminate.recv() => SignalAction::Stop,
-            _ = self.interrupt.recv() => SignalAction::Stop,
+            _ = self.interrupt.recv() => SignalAction::Interrupt,
             _ = self.hangup.recv() => SignalAction::Reload,
             _ = self.user2.recv() => SignalAction::Upgrade,
         }

@@ -3,7 +3,8 @@
 //! A panic costs the affected system about a second and does not affect the others. Its sockets stay bound,
 //! so the kernel queues new connections, and its files stay open, so no lock is lost.
 //!
-//! A system also restarts when its shard set is outdated. That is no failure: see [`reopen`].
+//! A system also restarts when its shard set is outdated. That is no failure: see [`reopen`]. Nor is the
+//! restart by which the operator applies new settings: see [`OperatorReload`].
 
 mod reopen;
 mod store_wait;
@@ -26,6 +27,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::System;
 use super::data::Storage;
+use super::operator_reload::OperatorReload;
 use crate::config::Config;
 use reopen::Reopenings;
 use store_wait::SystemStore;
@@ -40,6 +42,9 @@ const REOPEN_SHUTDOWN_MAX: Duration = Duration::from_secs(60);
 /// Time to drain before a system restarts on a newly opened shard set. Requests fail at once on the old one.
 const REOPEN_GRACE: Duration = Duration::from_millis(100);
 
+/// Time for the operator's requests to finish before a reload. New connections wait in the socket's queue.
+const RELOAD_GRACE: Duration = Duration::from_secs(2);
+
 /// Retries of a first start that failed on the database. With the back-off they span over a minute.
 const START_RETRIES_MAX: u64 = 6;
 
@@ -47,6 +52,7 @@ const START_RETRIES_MAX: u64 = 6;
 pub(super) struct Shared {
     pub(super) systems: Vec<System>,
     pub(super) launch: seawall_operator::scaling::Launch,
+    pub(super) operator: OperatorReload,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) listeners: Listeners,
     pub(super) storage: Storage,
@@ -125,6 +131,8 @@ fn process_metrics(system: System, all: &[System], now: Wall) -> Registry {
 /// Why an incarnation is over.
 enum Exit {
     Ended(End),
+    /// The operator has new settings.
+    Reload,
     /// Its shards must be opened again.
     Outdated {
         reason: Outdated,
@@ -136,7 +144,7 @@ enum Exit {
 impl Exit {
     fn shutdown_limit(&self) -> Duration {
         match self {
-            Exit::Ended(_) => SHUTDOWN_MAX,
+            Exit::Ended(_) | Exit::Reload => SHUTDOWN_MAX,
             Exit::Outdated { .. } => REOPEN_SHUTDOWN_MAX,
         }
     }
@@ -186,9 +194,14 @@ impl Supervisor {
             let relaying = match exit {
                 Exit::Outdated { is_relaying: true, .. } => Some(runtime),
                 _ if self.shut_down(runtime, limit) => None,
+                // A slow name lookup or query must not turn a reload into the end of the process.
+                Exit::Reload => None,
                 _ => return Event::Stuck(self.system, limit),
             };
             let end = match exit {
+                // Also if a stop was requested meanwhile: only a running operator stops its local processes.
+                Exit::Reload => continue,
+                Exit::Ended(end) if self.revert_reload(&end) => continue,
                 Exit::Ended(end) => end,
                 Exit::Outdated { reason, .. } => {
                     reopenings.retire(relaying, incarnation.set);
@@ -231,11 +244,41 @@ impl Supervisor {
             };
             let pause = restart.ended(self.shared.clock.now());
             self.history.record_restart(why.clone());
+            if let Some(operator) = self.operator() {
+                operator.lifecycle.discard_kept();
+            }
             let system = self.system.name();
             tracing::error!(system, why, ?pause, "system failed, restarting after a pause");
             if !self.wait_before_restart(pause) {
                 return Event::Stopped(self.system);
             }
+        }
+    }
+
+    fn operator(&self) -> Option<&OperatorReload> {
+        (self.system == System::Operator).then_some(&self.shared.operator)
+    }
+
+    /// Returns true if `end` is a failed start with reloaded settings, which are now undone.
+    fn revert_reload(&self, end: &End) -> bool {
+        let problem = match end {
+            End::Stopped(_) => return false,
+            End::Failed(fault) => chain(fault),
+            End::Panicked { message, .. } => message.clone(),
+        };
+        if !self.operator().is_some_and(OperatorReload::revert) {
+            return false;
+        }
+
+        tracing::error!(problem, "the operator cannot start with its new settings, keeping the old ones");
+        self.shared.file_problems.send_replace(vec![problem]);
+        true
+    }
+
+    async fn until_reload(&self) {
+        match self.operator() {
+            Some(operator) => operator.until_due(self.live_config.clone()).await,
+            None => std::future::pending().await,
         }
     }
 
@@ -280,6 +323,7 @@ impl Supervisor {
         let mut stopped = self.stopped.clone();
         let start = async {
             tokio::select! {
+                biased;
                 started = self.start(host, &mut incarnation.set, has_started) => Some(started),
                 // A hung start (usually on disk I/O) must not block shutdown.
                 _ = stopped.wait_for(Option::is_some) => None,
@@ -298,6 +342,9 @@ impl Supervisor {
             (Ok(Some(Err(fault))), None) => Exit::Ended(End::Failed(fault)),
             (Ok(Some(Ok(running))), None) => {
                 *has_started = true;
+                if let Some(operator) = self.operator() {
+                    operator.confirm_start();
+                }
                 restart.started(self.shared.clock.now());
                 self.notify(Event::Started(self.system, running.endpoints.clone()));
                 runtime.block_on(self.wait_for_exit(&running, set))
@@ -353,6 +400,10 @@ impl Supervisor {
             grace = async { stopped.wait_for(Option::is_some).await.ok().and_then(|grace| *grace) } => {
                 let drained = self.drain(running, ended, grace.unwrap_or_default()).await;
                 Exit::Ended(End::Stopped(drained.unwrap_or(Drained { left: 0 })))
+            }
+            () = self.until_reload() => {
+                self.drain(running, ended, RELOAD_GRACE).await;
+                Exit::Reload
             }
         }
     }

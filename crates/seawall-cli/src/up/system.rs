@@ -116,6 +116,7 @@ impl System {
         let current = live_config.borrow().clone();
         match self {
             System::Operator => {
+                let current = shared.operator.config();
                 let layout = operator_layout(&current, shared);
                 let mut deps = deps(self, host, shared, live_config, |c| c.operator.clone());
                 // It opens no shards, but verifies a region's failover with a write to their database.
@@ -123,7 +124,7 @@ impl System {
                 let mut config = current.operator.clone();
                 config.scaling.launch = shared.launch.clone();
                 config.shared_key_file.clone_from(&current.registry.cluster.key_file);
-                seawall_operator::start(config, layout, deps).await
+                seawall_operator::start(config, layout, shared.operator.lifecycle.clone(), deps).await
             }
             System::Registry => {
                 let deps = deps(self, host, shared, live_config, |c| c.registry.clone());

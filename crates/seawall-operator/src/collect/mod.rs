@@ -27,6 +27,7 @@ pub use self::cluster::{Cluster, Health, Instance, Member};
 pub use self::readiness::Readiness;
 use self::table::{INSTANCES_MAX, Key, Table};
 pub use self::targets::{Layout, Listener, Target};
+use crate::Lifecycle;
 use crate::config::Config;
 use crate::peers::{Peers, TIMEOUT};
 
@@ -37,22 +38,33 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 pub struct Collector {
     host: Host,
     peers: Peers,
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
     cluster: watch::Sender<Arc<Cluster>>,
 }
 
 #[derive(Default)]
 struct State {
     table: Table,
+    /// The last one that could be read: an unreachable registry does not mean that the instances are gone.
+    catalog: Arc<Catalog>,
     members: Vec<Member>,
     error: Option<String>,
 }
 
 impl Collector {
-    pub fn start(config: &Config, layout: Layout, host: &Host, peers: Peers) -> Arc<Collector> {
-        let state = State { error: Some("the registry has not been read yet".into()), ..State::default() };
+    pub fn start(
+        config: &Config,
+        layout: Layout,
+        host: &Host,
+        peers: Peers,
+        lifecycle: &Lifecycle,
+    ) -> Arc<Collector> {
+        let unread = State { error: Some("the registry has not been read yet".into()), ..State::default() };
+        let state = lifecycle.kept_or(|| Mutex::new(unread));
+        state.lock().table.resume(&config.systems);
+
         let cluster = watch::Sender::default();
-        let collector = Arc::new(Collector { host: host.clone(), peers, state: Mutex::new(state), cluster });
+        let collector = Arc::new(Collector { host: host.clone(), peers, state, cluster });
         collector.publish();
         host.tasks.critical("operator-discover", collector.clone().discover(layout, config.forget_after));
         host.tasks.critical("operator-probe", collector.clone().probe_all(config.probe_interval));
@@ -85,15 +97,15 @@ impl Collector {
     }
 
     async fn discover(self: Arc<Self>, layout: Layout, forget_after: Duration) {
-        // The last one that could be read: an unreachable registry does not mean that the instances are gone.
-        let mut catalog = Catalog::default();
+        let mut catalog = self.state().catalog.clone();
         self.list(&layout, &catalog).await;
         loop {
-            let read = Catalog::read(&self.peers.client, &layout, self.peers.token().as_ref()).await;
+            let mut read = Catalog::read(&self.peers.client, &layout, self.peers.token().as_ref()).await;
             let (members, mut error) = (read.members.clone(), read.error.clone());
             if error.is_none() {
-                catalog = read;
-                catalog.instances.truncate(INSTANCES_MAX + 1);
+                read.instances.truncate(INSTANCES_MAX + 1);
+                catalog = Arc::new(read);
+                self.state().catalog = catalog.clone();
             }
             if !self.list(&layout, &catalog).await {
                 error.get_or_insert(format!("there are more than {INSTANCES_MAX} instances"));

@@ -80,6 +80,12 @@ impl Entry {
 }
 
 impl Table {
+    /// Continues after a reload, which has dropped the probes in flight and may watch fewer `systems`.
+    pub(super) fn resume(&mut self, systems: &[String]) {
+        self.entries.retain(|(system, ..), _| systems.contains(&(*system).to_owned()));
+        self.entries.values_mut().for_each(|entry| entry.is_probing = false);
+    }
+
     /// Returns false if there is no room for all `targets`.
     pub(super) fn list(&mut self, targets: &[Target], catalog: &Catalog, now: Mono) -> bool {
         let mut has_room = true;

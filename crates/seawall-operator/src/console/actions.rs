@@ -127,7 +127,8 @@ impl Action<'_> {
             );
             return Ok(self.confirm(&format!("Start the drill {name}?"), &effect, "Start", back));
         }
-        self.page.console.drills.start(name, self.page.user_name())?;
+        let hold = self.page.console.context.lifecycle.hold_reload("a drill");
+        self.page.console.drills.start(name, self.page.user_name(), hold)?;
         Ok(self.done(&format!("Started the drill {name}."), back))
     }
 

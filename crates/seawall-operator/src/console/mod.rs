@@ -101,7 +101,7 @@ pub(crate) fn routes(
         regions,
         drills: Drills::open(data_dir, host),
         series: series::Series::new(context, config.scrape_interval),
-        login: session_key::follow(config, host)?,
+        login: session_key::follow(config, context)?,
     };
     let router = Router::new()
         .route("/", get(async || redirect(HOME)))

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall_net::host::{Fault, Host};
+use seawall_net::host::Fault;
 use seawall_net::key_ring::KeyRing;
 use seawall_net::page::Login;
 use seawall_net::random;
@@ -12,16 +12,23 @@ use seawall_net::tasks::Tasks;
 use tokio::sync::watch;
 
 use super::SITE;
-use crate::Config;
+use crate::{Config, Context};
 
 /// As the registry requires.
 const KEY_BYTES_MIN: usize = 16;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Kept over reloads.
+struct RandomKey([u8; 32]);
+
 /// Follows the key file through rotations. Without a readable one the key is random, and a restart signs everyone out.
-pub(super) fn follow(config: &Config, host: &Host) -> Result<watch::Receiver<Arc<Login>>, Fault> {
+pub(super) fn follow(config: &Config, context: &Context) -> Result<watch::Receiver<Arc<Login>>, Fault> {
+    let fresh = RandomKey(random::bytes::<32>()?);
+    let key = context.lifecycle.kept_or(|| fresh);
+
+    let host = &context.host;
     let listen = config.listener.listen;
-    let (sender, receiver) = watch::channel(Login::new(SITE, &random::bytes::<32>()?, listen, host));
+    let (sender, receiver) = watch::channel(Login::new(SITE, &key.0, listen, host));
     let file = config.shared_key_file.clone();
     if file.as_os_str().is_empty() {
         return Ok(receiver);

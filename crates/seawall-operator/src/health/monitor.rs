@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use super::facts::Reader;
 use super::signals::Signals;
 use super::{Assessment, Level, Observation, assess, checks, database};
-use crate::Context;
 use crate::collect::{Cluster, Instance};
+use crate::{Context, Lifecycle};
 
 /// Scrape intervals between two surveys of the databases. Each costs every server a login.
 const SURVEY_INTERVALS: u32 = 3;
@@ -23,12 +23,12 @@ type Labels = [(&'static str, &'static str); 2];
 pub struct Monitor {
     ignore: Vec<String>,
     /// Without the cluster and the time, which change faster.
-    latest: Mutex<Observation>,
+    latest: Arc<Mutex<Observation>>,
 }
 
 impl Monitor {
-    pub(crate) fn new(ignore: &[String]) -> Arc<Monitor> {
-        Arc::new(Monitor { ignore: ignore.to_vec(), latest: Mutex::default() })
+    pub(crate) fn new(ignore: &[String], lifecycle: &Lifecycle) -> Arc<Monitor> {
+        Arc::new(Monitor { ignore: ignore.to_vec(), latest: lifecycle.kept() })
     }
 
     pub(crate) fn observation(&self, cluster: Arc<Cluster>, now: Wall) -> Observation {
@@ -73,6 +73,8 @@ async fn watch_hosts(context: &Context, interval: Duration) {
     let Context { host, peers, health, .. } = context;
     let gauges =
         host.metrics.gauges::<Labels>("findings", "Findings of the health checks, by code and level");
+    // The metrics outlive a reload.
+    gauges.clear();
     // A metric without any series would not be exported.
     let first = [("code", checks::HOST_UNKNOWN.code), ("level", Level::Unknown.as_str())];
     let mut counts = BTreeMap::<Labels, i64>::from([(first, 0)]);

@@ -33,8 +33,15 @@ pub(super) struct Controller {
 impl Controller {
     pub(super) async fn run(mut self, mut calls: mpsc::Receiver<Call>) {
         let (tasks, lease) = (self.shared.context.host.tasks.clone(), self.shared.sites.lease.clone());
+        let mut hold = None;
         loop {
             let error = self.round().await.err();
+            // An operation would resume after a reload, but its waits would start again.
+            if self.record.running().is_none() || !lease.is_held() {
+                hold = None;
+            } else if hold.is_none() {
+                hold = Some(self.shared.context.lifecycle.hold_reload("a region operation"));
+            }
             self.publish(error);
             if self.shared.context.host.plants.has("self-approval") {
                 self.approve_unasked().await;

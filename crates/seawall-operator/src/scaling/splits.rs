@@ -99,6 +99,7 @@ impl Splits {
             approvals::update(context, true, &|all| advance(all, id, &[Running], (Failed, &result))).await?;
         }
         if let Some(approval @ Approval { id, action, .. }) = approvals.iter().find(|a| a.state == Approved) {
+            let _hold = context.lifecycle.hold_reload("a split");
             approvals::update(context, true, &|all| advance(all, id, &[Approved], (Running, ""))).await?;
             tracing::info!(id, action, "running an approved action");
             let (state, result) =

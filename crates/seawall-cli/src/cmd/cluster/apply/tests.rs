@@ -98,6 +98,7 @@ fn a_unit_restarts_only_if_a_reload_does_not_suffice() {
     for (file, old, new, expected) in [
         (settings::FILE, "", "feed.sign_up = 'closed'\n", "restart seawall"),
         (settings::FILE, "", "[[balancer.route]]\nhost = 'shop.test'\nservice = 'shop'\n", "reload seawall"),
+        (settings::FILE, "", "operator.alerts.interval = '5s'\n", "reload seawall"),
         (settings::FILE, "", "balancer.workers = 3\n", "restart seawall"),
         (settings::FILE, "", "backup.snapshot_every = '2h'\n", "restart seawall, restart seawall-backup"),
         ("a.test/seawall.toml", "", "# A comment.\n", ""),
