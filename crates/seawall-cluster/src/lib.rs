@@ -11,6 +11,7 @@ mod compat;
 #[doc(hidden)]
 pub mod descriptor;
 pub mod discovery;
+pub mod kubernetes;
 pub mod lease;
 pub mod ownership;
 pub mod peers;

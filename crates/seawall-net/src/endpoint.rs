@@ -12,7 +12,7 @@ use rustls::pki_types::ServerName;
 use seawall_policy::{Clock, Outcome, Wall};
 use tokio::time::timeout;
 
-use crate::client::{Client, Payload};
+use crate::client::{Client, Payload, ResponseBody};
 use crate::host::{Fault, chain};
 use crate::resolve::Resolver;
 use crate::tasks::Tasks;
@@ -109,6 +109,22 @@ impl Endpoint {
         addresses: Vec<SocketAddr>,
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>, SendError> {
+        let (head, body) = self.open_to(addresses, request).await?.into_parts();
+        let body = timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
+        let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes());
+        Ok(Response::from_parts(head, body.unwrap_or_default()))
+    }
+
+    /// Like [`Endpoint::send`], but returns once the response head arrives, for a body that is long or a stream.
+    pub async fn open(&self, request: Request<Bytes>) -> Result<Response<ResponseBody>, SendError> {
+        self.open_to(self.addresses().await?, request).await
+    }
+
+    async fn open_to(
+        &self,
+        addresses: Vec<SocketAddr>,
+        request: Request<Bytes>,
+    ) -> Result<Response<ResponseBody>, SendError> {
         let (mut head, body) = request.into_parts();
         head.headers.entry(HOST).or_insert_with(|| self.authority.clone());
         head.headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("Seawall"));
@@ -117,12 +133,7 @@ impl Endpoint {
             (Payload::Kept(body), unreachable("the host has no address".to_owned()));
         for address in addresses.into_iter().take(ADDRESSES_MAX) {
             match client.send(address, head.clone(), &mut payload, CONNECT_TIMEOUT, Duration::MAX).await {
-                Ok(response) => {
-                    let (head, body) = response.into_parts();
-                    let body = timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
-                    let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes());
-                    return Ok(Response::from_parts(head, body.unwrap_or_default()));
-                }
+                Ok(response) => return Ok(response),
                 Err(error) => {
                     failure =
                         SendError { outcome: error.outcome, reason: format!("{address}: {}", chain(&error)) };
