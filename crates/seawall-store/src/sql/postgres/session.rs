@@ -110,13 +110,15 @@ impl Session {
         schema: &str,
         clock: &Arc<dyn Clock>,
     ) -> Result<Session, ServerError> {
+        let started = clock.now();
         let (client, mut driver) = Driver::connect(server, clock)?;
         let [statement, idle] = [limits::STATEMENT_TIME_MAX, limits::TRANSACTION_IDLE_MAX]
             .map(|timeout| timeout.as_millis().to_string());
         let pid = driver.link.pid;
         let args: [(&(dyn ToSql + Sync), Type); 3] =
             [(&pid, Type::INT4), (&statement, Type::TEXT), (&idle, Type::TEXT)];
-        let deadline = clock.now() + limits::CONNECT_TIME_MAX;
+        // A server that was slow to log in is slow here too.
+        let deadline = clock.now() + limits::CONNECT_TIME_MAX.max(clock.now().since(started));
         let set = driver.drive(pin!(client.query_typed(SETTINGS, &args)), deadline);
         let set = set.map_err(|TimedOut| server.no_response())?.inspect_err(|error| driver.link.note(error));
         let set = set.map_err(|error| server.classify(error))?;

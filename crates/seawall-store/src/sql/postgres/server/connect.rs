@@ -1,6 +1,7 @@
 //! Connects to one host: resolves its name, then tries each address with and without TLS as `sslmode` says.
 
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 
 use seawall_net::host::chain;
@@ -40,7 +41,7 @@ impl Server {
         }
         let mut errors = Vec::new();
         for address in self.in_time(self.resolve(host)).await? {
-            match self.in_time(self.connect_address(config.clone(), host, address)).await {
+            match self.connect_address(config.clone(), host, address).await {
                 Ok(connected) => return Ok(connected),
                 Err(error) => errors.push(error),
             }
@@ -83,10 +84,26 @@ impl Server {
         let connector = match self.connector(host, address, mode)? {
             Some(connector) => connector,
             None => {
-                let connected = self.connect_clear(&mut config).await;
+                let connected = self.in_time(self.connect_clear(&mut config)).await;
                 return connected.inspect(|_| self.warn_if_clear_by_fallback(address, mode));
             }
         };
+
+        let mut login = pin!(self.negotiate(config, &connector, address, mode));
+        let mut result = timeout(self.settings.connect_timeout, &mut login).await;
+        if result.is_err() && connector.has_started() {
+            result = timeout(self.settings.slow_login_grace, login).await;
+        }
+        result.unwrap_or_else(|_| Err(self.no_response()))
+    }
+
+    async fn negotiate(
+        &self,
+        mut config: Config,
+        connector: &Connector,
+        address: IpAddr,
+        mode: SslMode,
+    ) -> Connected {
         let first = match mode {
             SslMode::Allow => DriverMode::Disable,
             SslMode::Prefer => DriverMode::Prefer,

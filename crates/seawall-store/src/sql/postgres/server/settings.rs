@@ -13,6 +13,9 @@ use super::password::Passwords;
 use super::tls::{Roots, SslMode, TlsSettings};
 use crate::limits;
 
+/// An overloaded server whose logins are all abandoned does their work again and again, and never recovers.
+const SLOW_LOGIN_GRACE: Duration = Duration::from_secs(8);
+
 const PORT: u16 = 5432;
 /// libpq's socket directory is chosen when it is built: the first by Debian and Red Hat, the second by default.
 pub(super) const SOCKET_DIRS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
@@ -90,6 +93,8 @@ pub(super) struct Settings {
     pub(super) driver: Config,
     /// For each address of each host.
     pub(super) connect_timeout: Duration,
+    /// Further time for a login whose server has agreed to TLS, and so is slow but not gone.
+    pub(super) slow_login_grace: Duration,
     pub(super) tls: TlsSettings,
     pub(super) passwords: Passwords,
 }
@@ -112,7 +117,9 @@ impl Settings {
         let mut driver = session(&mut rest)?;
         keepalives(&mut rest, &mut driver)?;
         let tls = tls(&mut rest, &mut driver, home.as_deref())?;
-        let connect_timeout = match rest.number("connect_timeout")? {
+        let connect_seconds = rest.number("connect_timeout")?;
+        let slow_login_grace = if connect_seconds.is_some() { Duration::ZERO } else { SLOW_LOGIN_GRACE };
+        let connect_timeout = match connect_seconds {
             None => limits::CONNECT_TIME_MAX,
             Some(0) => Duration::MAX,
             // libpq's minimum.
@@ -125,7 +132,7 @@ impl Settings {
             passfile: rest.take("passfile").map(PathBuf::from).or_else(|| Some(home?.join(".pgpass"))),
         };
         rest.refuse_unsupported()?;
-        Ok(Settings { hosts, driver, connect_timeout, tls, passwords })
+        Ok(Settings { hosts, driver, connect_timeout, slow_login_grace, tls, passwords })
     }
 }
 

@@ -221,6 +221,22 @@ async fn password_files_match_psql_and_are_read_for_each_connection() {
 }
 
 #[tokio::test]
+async fn slow_login_completes_unless_the_url_limits_it() {
+    needs!(POSTGRES);
+    let f = Fixture::start().await;
+    let ca = Authority::new();
+    serve(&f.cluster, &ca.issue(&["localhost"]), ca.ca_file());
+    let url =
+        format!("host=127.0.0.1 port={} user=bench dbname=postgres options='-c post_auth_delay=4'", f.port);
+
+    let limited = parse(&format!("{url} connect_timeout=2"), &[]).unwrap();
+    assert_eq!(session(&limited).await, Err(chain(&limited.no_response())));
+
+    let found = session(&parse(&url, &[]).unwrap()).await.unwrap();
+    assert!(found.contains("tls"), "{found}");
+}
+
+#[tokio::test]
 async fn tls_modes_match_psql() {
     needs!(POSTGRES);
     let (f, ca, foreign) = (Fixture::start().await, Authority::new(), Authority::new());
