@@ -108,6 +108,11 @@ catalog! {
     IOREDIS_5: NODE = Npm(&["ioredis@5.11.1"]);
     REDIS_JS: NODE = Npm(&["ioredis@6.2.0", "redis@6.4.0", "iovalkey@0.4.0"]);
 
+    // Frameworks of users' applications.
+    EXPRESS: NODE = Npm(&["express@5.3.0"]);
+    FASTAPI: PIP = Pip(&["fastapi==0.170.7", "uvicorn==0.58.0"]);
+    GO = debian(&["go", "gofmt"], &["golang-go"]);
+
     // Linters and type checkers.
     JAVASCRIPT_LINTERS: NODE = Npm(&["eslint@9.39.1", "@eslint/js@9.39.1", "globals@17.15.1", "typescript@5.9.3"]);
     PYTHON_LINTERS: PIP = Pip(&["ruff==0.17.8", "mypy==2.5.0"]);

@@ -49,6 +49,7 @@ const CHECKS: &[Check] = &[
     check!("bench", || bench::run(&["--smoke".to_owned()])),
     check!("drills", drills),
     check!("chaos", chaos),
+    check!("applications", applications),
     check!("install", install::verify),
 ];
 
@@ -138,6 +139,19 @@ fn chaos() -> Result<(), Failure> {
     let regressions = run::checked(drill("chaos-regressions.html").arg("--schedule").args(files));
     let fresh = ["--topology", "one-machine,three-hosts,two-regions,two-sites", "--seeds", "2"];
     regressions.and(run::checked(drill("chaos.html").args(fresh)))
+}
+
+/// Deploys and breaks Express, FastAPI and Go servers under load, and judges the recovery times.
+fn applications() -> Result<(), Failure> {
+    setup::require(&[catalog::EXPRESS, catalog::FASTAPI, catalog::GO])?;
+    run::checked(
+        run::command("python3")
+            .args(["-B", "crates/seawall/tests/applications/scenarios.py"])
+            .env("SEAWALL_BINARY", run::build_release()?)
+            .env("NODE_PATH", catalog::EXPRESS.dir().join("node_modules"))
+            .env("PYTHONPATH", catalog::FASTAPI.dir())
+            .env("PATH", setup::search_path()),
+    )
 }
 
 #[cfg(test)]
