@@ -45,6 +45,7 @@ mod spike;
 mod stack;
 mod stale;
 pub mod table;
+mod traffic;
 mod updater;
 mod upgrade_pacer;
 
@@ -170,7 +171,7 @@ async fn start_engine(config: &Config, host: &Host, balancer: Arc<Balancer>) -> 
 
 /// The default listener, the admin port, and then the other listeners.
 fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr, admin_scheme: &str) -> Vec<Endpoint> {
-    let route = config.route.iter().find(|route| !route.host.starts_with('*'));
+    let route = config.pinned.routes.iter().chain(&config.route).find(|route| !route.host.starts_with('*'));
     let host = route.map(|route| route.host.as_str());
     // The shortener has no page at its root.
     let path =
@@ -178,6 +179,9 @@ fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr, admin_sc
     let endpoint = |(listener, addr): (&config::Listener, SocketAddr)| {
         let port = addr.port();
         let (what, try_it) = match (listener.protocol, host) {
+            (ListenerProtocol::Http, _) if listener.internal => {
+                ("internal", format!("curl -i http://{addr}/  # {}", listener.name))
+            }
             (ListenerProtocol::Http, None) => ("http", format!("curl -i http://{addr}/")),
             (ListenerProtocol::Http, Some(host)) => {
                 ("http", format!("curl -i -H 'Host: {host}' http://{addr}/{path}"))

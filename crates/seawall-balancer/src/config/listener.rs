@@ -28,6 +28,9 @@ pub struct Listener {
     /// Answer every request with a redirect to the first `https` listener.
     #[serde(default)]
     pub redirect_to_https: bool,
+    /// Ignore the request's host, and serve only the routes for `*` that name this listener.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub internal: bool,
     /// The authorities that client certificates are verified against.
     pub client_ca_file: Option<PathBuf>,
     /// `required` unless set.
@@ -93,6 +96,7 @@ impl Listener {
             listen,
             protocol: ListenerProtocol::Http,
             redirect_to_https: false,
+            internal: false,
             client_ca_file: None,
             client_auth: None,
             pool: None,

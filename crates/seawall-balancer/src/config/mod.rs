@@ -11,6 +11,7 @@ mod host;
 mod kernel_l4;
 mod l4;
 mod listener;
+mod pinned;
 mod pool;
 mod probe;
 mod report;
@@ -39,6 +40,7 @@ pub use self::host::HostPattern;
 pub use self::kernel_l4::{Forwarding, KernelL4, Transport};
 pub(crate) use self::listener::overlap;
 pub use self::listener::{Certificate, ClientAuth, DEFAULT_LISTENER, Listener, ListenerProtocol};
+pub use self::pinned::Pinned;
 pub use self::pool::{
     Algorithm, Backend, HashKey, Location, Pool, PoolProtocol, PoolTls, ProxyProtocol, WEIGHT_MAX,
 };
@@ -140,6 +142,8 @@ pub struct Config {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pool: BTreeMap<String, Pool>,
     pub route: Vec<Route>,
+    #[serde(skip)]
+    pub pinned: Pinned,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -220,6 +224,7 @@ impl Default for Config {
             geodns: None,
             pool: BTreeMap::new(),
             route: ["links", "feed", "chat"].map(Route::to_service).into(),
+            pinned: Pinned::default(),
         }
     }
 }
@@ -248,7 +253,8 @@ impl Config {
     /// The challenges to try, in order. HTTP-01 is first if a listener is on its port, because it also works
     /// behind a proxy that terminates TLS.
     pub(crate) fn acme_challenges(&self) -> Vec<Challenge> {
-        let listeners = self.listeners();
+        let mut listeners = self.listeners();
+        listeners.retain(|(_, listener)| !listener.internal);
         let of = |protocol| listeners.iter().map(|(_, l)| l).filter(move |l| l.protocol == protocol);
         let only = self.acme.as_ref().and_then(|acme| acme.challenge);
         let mut all =
@@ -258,6 +264,30 @@ impl Config {
         }
         let answerable = all.into_iter().filter(|(_, protocol)| of(*protocol).next().is_some());
         answerable.map(|(challenge, _)| challenge).filter(|c| only.is_none_or(|only| only == *c)).collect()
+    }
+
+    /// Whether a public HTTPS listener would serve the default routes, which lead to Seawall's own systems.
+    fn exposes_default_routes(&self) -> bool {
+        let is_exposed = |l: &Listener| l.protocol == ListenerProtocol::Https && !l.listen.ip().is_loopback();
+        let own_routes = self.route.iter().filter(|route| !self.pinned.routes.contains(route));
+        own_routes.eq(&Config::default().route) && self.listener.iter().any(is_exposed)
+    }
+
+    /// Limits the default routes to the loopback listeners if [`Config::check`] would refuse them.
+    pub fn keep_default_routes_private(&mut self) {
+        if !self.exposes_default_routes() {
+            return;
+        }
+
+        let listeners = self.listeners().into_iter().map(|(_, listener)| listener);
+        let local = listeners.filter(|l| l.protocol.is_http() && !l.internal && l.listen.ip().is_loopback());
+        let names: Vec<String> = local.map(|listener| listener.name).collect();
+        if names.is_empty() {
+            self.route.clear();
+        }
+        for route in &mut self.route {
+            route.listeners.clone_from(&names);
+        }
     }
 
     /// All listeners, each with the key of its address: the default one, then the others.

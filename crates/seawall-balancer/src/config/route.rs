@@ -144,7 +144,7 @@ impl Default for Route {
 
 impl Route {
     /// Routes `NAME.localhost`, which browsers resolve to loopback, to the service `NAME`.
-    pub(super) fn to_service(name: &str) -> Route {
+    pub(crate) fn to_service(name: &str) -> Route {
         Route { host: format!("{name}.localhost"), service: Some(name.to_owned()), ..Route::default() }
     }
 
@@ -152,6 +152,14 @@ impl Route {
     #[must_use]
     pub fn path_pattern(&self) -> &str {
         self.path.as_deref().or(self.path_prefix.as_deref()).unwrap_or_default()
+    }
+
+    /// Whether both routes match the same requests.
+    #[must_use]
+    pub fn has_same_match(&self, other: &Route) -> bool {
+        self.host.eq_ignore_ascii_case(&other.host)
+            && self.path_pattern() == other.path_pattern()
+            && self.conditions() == other.conditions()
     }
 
     /// What the route matches beyond its host and path, such as `method=POST header:x-beta=1`.

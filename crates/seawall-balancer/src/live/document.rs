@@ -104,7 +104,8 @@ fn merge(file: &Config, mut keys: Table) -> Result<Config, Vec<String>> {
     }
     refuse(problems)?;
     merged.extend(keys);
-    let config = from_table(merged).map_err(|error| vec![error])?;
+    let mut config = from_table(merged).map_err(|error| vec![error])?;
+    file.pinned.add_to(&mut config);
     // On the parsed configuration, because a document has more than one way to spell a table.
     let used = local_resources(&to_table(&config).map_err(|error| vec![error])?);
     let foreign = |(key, resource): &(String, String)| {
@@ -118,6 +119,7 @@ fn merge(file: &Config, mut keys: Table) -> Result<Config, Vec<String>> {
 pub(super) fn restore(text: &str, running: &Config) -> Result<Config, Vec<String>> {
     let mut config = from_table(section(text)?).map_err(|error| vec![error])?;
     keep_restart_keys(&mut config, running);
+    running.pinned.add_to(&mut config);
     refuse(config.check()).map(|()| config)
 }
 
@@ -228,6 +230,18 @@ mod tests {
             Ok(Config { workers: 7, ..config.clone() })
         );
         assert_eq!(restore(&render(&config).unwrap(), &file()), Ok(config));
+    }
+
+    #[test]
+    fn pinned_entries_survive_a_document_and_a_rollback() {
+        let mut file = file();
+        file.pinned.pools = file.pool.clone();
+        file.pinned.routes = file.route.clone();
+
+        let document = "[balancer]\nzone = 'a'\nroute = []\npool = {}";
+        assert_eq!(overlay(&file, document).as_ref(), Ok(&file));
+        assert_eq!(overlay(&file, EMPTY).as_ref(), Ok(&file));
+        assert_eq!(restore(document, &file).unwrap().route, file.route);
     }
 
     #[test]

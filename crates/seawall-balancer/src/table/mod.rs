@@ -25,6 +25,7 @@ pub use self::builder::TableBuilder;
 use self::index::Index;
 use self::l4::L4Route;
 use crate::admission::RouteAdmission;
+use crate::backend::Backend;
 use crate::config::{Config, HostPattern, Route};
 use crate::error_page::ErrorPages;
 use crate::pool::{Pool, PoolId};
@@ -76,6 +77,8 @@ pub struct Table {
     /// All routes, by host and then in matching order.
     pub routes: Vec<RouteEntry>,
     pub pools: Vec<Arc<Pool>>,
+    /// Backends that have left their pool recently or still have requests, each with its service.
+    pub(crate) removed: Vec<(String, Arc<Backend>)>,
     /// By the name of the listener.
     pub(crate) l4_routes: HashMap<String, L4Route>,
     pub error_pages: Arc<ErrorPages>,
@@ -84,6 +87,13 @@ pub struct Table {
 }
 
 impl Table {
+    /// Whether a route or a layer 4 listener sends traffic to the pool with this index.
+    pub(crate) fn is_routed(&self, pool: usize) -> bool {
+        let mut shares = self.routes.iter().flat_map(|route| &route.pools);
+        shares.any(|(own, weight)| *own == pool && *weight > 0)
+            || self.l4_routes.values().any(|route| route.uses(pool))
+    }
+
     /// The pool of `[balancer.pool.NAME]`.
     pub(crate) fn named_pool(&self, name: &str) -> Option<&Pool> {
         self.pools
@@ -95,8 +105,13 @@ impl Table {
     /// The index of the route for a request whose path is [resolved](path::resolve).
     #[must_use]
     pub fn find(&self, request: &Request, listener: &str) -> Option<usize> {
-        self.index.find(request.host(), &path::match_key(request.path()), |i| {
-            self.routes[i].accepts(request, listener)
+        let is_internal = self.config.listener.iter().any(|own| own.internal && own.name == listener);
+        // Only the routes for `*` match an empty host.
+        let host = if is_internal { "" } else { request.host() };
+
+        self.index.find(host, &path::match_key(request.path()), |i| {
+            let route = &self.routes[i];
+            route.accepts(request, listener) && !(is_internal && route.config.listeners.is_empty())
         })
     }
 }

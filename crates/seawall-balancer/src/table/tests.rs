@@ -278,3 +278,25 @@ fn connections_and_policy_state_survive_unless_their_settings_change() {
     assert!(Arc::ptr_eq(first.adaptive.as_ref().unwrap(), retuned.adaptive.as_ref().unwrap()));
     assert!(!Arc::ptr_eq(&first.members[0].endpoint, &http2.members[0].endpoint));
 }
+
+#[test]
+fn internal_listener_shares_no_route_with_the_others() {
+    let table = fixture::table(
+        "listener = [{ name = 'in', listen = '127.0.0.1:9', internal = true }]\n\
+         route = [{ host = 'a.test', service = 'public' }, { path_prefix = '/api', service = 'public' }, \
+                  { listeners = ['in'], service = 'private' }]",
+    );
+
+    for (head, by_default) in
+        [("GET a.test/", Some("public")), ("GET 127.0.0.1:9/api", Some("public")), ("GET 127.0.0.1:9/", None)]
+    {
+        for (listener, expected) in [("default", by_default), ("in", Some("private"))] {
+            let found = table.find(&request(head), listener);
+            assert_eq!(
+                found.and_then(|index| table.routes[index].config.service.as_deref()),
+                expected,
+                "{head}"
+            );
+        }
+    }
+}

@@ -21,9 +21,8 @@ impl Config {
             ));
         }
         // TLS needs no `exposure.insecure`, so nothing else would stop a copied listener from publishing them.
-        let is_exposed = |l: &Listener| l.protocol == ListenerProtocol::Https && !l.listen.ip().is_loopback();
         report.require(
-            self.route != Config::default().route || !self.listener.iter().any(is_exposed),
+            !self.exposes_default_routes(),
             "route: an \"https\" listener would expose the default routes to Seawall's own systems; list the routes to serve",
         );
         let has_https = self.listener.iter().any(|listener| listener.protocol == ListenerProtocol::Https);
@@ -65,6 +64,10 @@ impl Config {
             report.require(
                 listener.client_auth.is_none() || listener.client_ca_file.is_some(),
                 "client_auth: also set client_ca_file, the authorities to verify clients against",
+            );
+            report.require(
+                !listener.internal || protocol.is_http(),
+                "internal: a layer 4 listener has no routes; remove it",
             );
             listener.check_l4(self, &mut report);
         }
