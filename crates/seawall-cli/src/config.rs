@@ -5,6 +5,7 @@
 //! with [`Config::default`]. `config explain` prints those comments, so they are the reference.
 
 mod advice;
+pub(crate) mod app;
 pub(crate) mod compare;
 mod environment;
 pub(crate) mod examples;
@@ -20,7 +21,7 @@ mod source;
 mod store_regions;
 mod table;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use seawall_cluster::descriptor::{Definition, ShardedSystem};
@@ -65,6 +66,9 @@ pub(crate) struct Config {
     pub(crate) graph: Graph,
     pub(crate) feed: Feed,
     pub(crate) operator: seawall_operator::Config,
+    /// In a loaded configuration, `balancer` and `operator` have what these expand to.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) app: BTreeMap<String, app::App>,
     /// The raw `[policy.KIND.NAME]` sections.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub(crate) policy: Table,
@@ -104,6 +108,7 @@ pub(crate) struct Origin {
     pub(crate) with_files_url: Vec<System>,
     /// Whether `seawall backup open` has built it. See [`seawall_net::node::Node::is_isolated`].
     pub(crate) is_isolated: bool,
+    pub(crate) apps: app::Expansion,
 }
 
 impl PartialEq for Origin {
@@ -159,6 +164,11 @@ impl Config {
         files.into_iter().collect()
     }
 
+    /// Replaces the keys that applications expand to with those of `[app.NAME]`.
+    pub(crate) fn with_users_keys(&self, problems: &[String]) -> Vec<String> {
+        problems.iter().map(|problem| self.origin.apps.with_users_keys(problem)).collect()
+    }
+
     fn check_start(&self, systems: &[System]) -> Vec<String> {
         let (invalid, mut unusable) = (self.check(systems), preflight::check(self, systems));
         // Loading a section's files may validate it again.
@@ -179,7 +189,7 @@ impl Config {
                 if problems.is_empty() {
                     return Ok(config);
                 }
-                problems
+                config.with_users_keys(&problems)
             }
             Err(Failure::Config(problems)) => problems,
             Err(other) => return Err(other),
@@ -238,9 +248,11 @@ impl Config {
         config.degradation = degradation;
         let sets_registry = table.get("discovery").is_some_and(|section| section.get("registry").is_some());
         let file = source.map(|source| source.path.clone());
-        let sets_operator = table.contains_key("operator");
+        let sets_operator = table.contains_key("operator") || !config.app.is_empty();
         let with_files_url = sharded::with_files_url(&table);
-        config.origin = Origin { file, sets_registry, sets_operator, with_files_url, is_isolated: false };
+        let apps = app::apply(&mut config, &table);
+        config.origin =
+            Origin { file, sets_registry, sets_operator, with_files_url, is_isolated: false, apps };
         Ok(config)
     }
 
@@ -267,6 +279,9 @@ impl Config {
         problems.extend(self.store.check_regions());
         problems.extend(self.backup.check());
         problems.extend(self.discovery.check());
+        if systems.contains(&System::Operator) || systems.contains(&System::Balancer) {
+            problems.extend_from_slice(&self.origin.apps.problems);
+        }
         problems.extend(systems.iter().flat_map(|system| match system {
             System::Registry => self.registry.check(),
             System::Agent => self.check_agent(systems.contains(&System::Registry)),

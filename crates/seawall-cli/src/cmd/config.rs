@@ -89,7 +89,7 @@ fn explain_without_default(key: &str, value: Option<&Value>, json: bool) -> Resu
     Ok(ExitCode::SUCCESS)
 }
 
-/// Loads the configuration for display, with the passwords in its URLs masked.
+/// Loads the configuration for display, with the passwords in its URLs and the values of variables masked.
 fn load_redacted(source: &ConfigSource) -> Result<Config, Failure> {
     let mut config = source.load()?;
     for url in &mut config.store.url {
@@ -97,6 +97,12 @@ fn load_redacted(source: &ConfigSource) -> Result<Config, Failure> {
     }
     for url in config.sharded_mut().into_iter().flat_map(|system| system.urls_mut()) {
         *url = redact(url);
+    }
+
+    let of_apps = config.app.values_mut().map(|app| &mut app.env);
+    let of_groups = config.operator.scaling.group.values_mut().map(|group| &mut group.env);
+    for value in of_apps.chain(of_groups).flat_map(|env| env.values_mut()) {
+        *value = "***".to_owned();
     }
     Ok(config)
 }

@@ -55,6 +55,9 @@ pub(super) fn problem(name: &str, path: &[String], error: &str) -> String {
             "{name}: use \"v1\" or \"v2\", the version that the backends expect, or remove the key"
         );
     }
+    if key == "command" && error.ends_with("expected a sequence") {
+        return format!("{name}: list the program and each argument, such as [\"node\", \"shop.js\"]");
+    }
     if error == "invalid socket address syntax" {
         return format!(
             "{name}: {error}; use IP:PORT, such as \"127.0.0.1:80\", or \"0.0.0.0:80\" for all interfaces"

@@ -130,6 +130,7 @@ fn comparable(value: &Value, key: &[&str]) -> String {
             }
             format!("{items:?}")
         }
+        _ if super::app::is_environment(key) => "set".to_owned(),
         Value::String(text) if text.is_empty() => String::new(),
         Value::String(_)
             if paths::names_input_file(key) || key.iter().any(|part| part.contains("headers")) =>

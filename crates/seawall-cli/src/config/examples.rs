@@ -11,6 +11,9 @@ pub(crate) fn find(key: &str) -> Option<(&'static str, &'static str)> {
     if parts.starts_with(&["balancer", "pool"]) {
         parts.splice(..parts.len().min(3), [POOL]);
     }
+    if parts.starts_with(&["app"]) {
+        parts.splice(..parts.len().min(2), ["app.shop"]);
+    }
     let key = parts.join(".");
     let mut section = "";
     SHIPPED.lines().find_map(|line| {

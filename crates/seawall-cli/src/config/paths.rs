@@ -55,6 +55,7 @@ pub(super) fn names_input_file(key: &[&str]) -> bool {
     match key {
         // Header and parameter names are the user's, and may look like the keys below.
         ["balancer", "route", ..] => false,
+        _ if super::app::is_environment(key) => false,
         ["graph", "schema"] | [.., "error_page" | "blocklist_files"] => true,
         _ => key.last().is_some_and(|name| name.ends_with("_file")),
     }
@@ -84,7 +85,9 @@ fn resolved(text: &str, key: &[&str], dir: &Path) -> Option<String> {
             text.strip_prefix("unix:").map(|path| format!("unix:{}", join(path)))
         }
         ["balancer", "access_log", "path"] => (text != "-").then(|| join(text)),
-        ["registry", "backup", "dir"] => Some(join(text)),
+        ["registry", "backup", "dir"] | ["app", _, "dir"] | ["operator", "scaling", "group", _, "dir"] => {
+            Some(join(text))
+        }
         ["backup", "url"] | [_, "files", "url"] => (!text.contains("://")).then(|| join(text)),
         _ => names_input_file(key).then(|| join(text)),
     }

@@ -106,10 +106,12 @@ pub(super) fn resolve(table: &mut Table, policies: &file::Set, defined: &Table) 
             problems.extend(resolve_one(pool, field, &key, kind, policies, defined));
         }
     }
-    for (name, group) in find_mut(table, "operator.scaling.group").into_iter().flatten() {
-        let Some(group) = group.as_table_mut() else { continue };
-        let key = format!("operator.scaling.group.{name}.policy");
-        problems.extend(resolve_one(group, "policy", &key, "autoscale", policies, defined));
+    for section in ["operator.scaling.group", "app"] {
+        for (name, group) in find_mut(table, section).into_iter().flatten() {
+            let Some(group) = group.as_table_mut() else { continue };
+            let key = format!("{section}.{name}.policy");
+            problems.extend(resolve_one(group, "policy", &key, "autoscale", policies, defined));
+        }
     }
     problems
 }

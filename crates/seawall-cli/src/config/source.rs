@@ -29,8 +29,10 @@ impl Source {
             }
             let unknown = message.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
             let path = unknown.map_or_else(|| key.to_owned(), |field| format!("{key}.{field}"));
-            // An unknown key or a URL may hold a password.
-            let shows_value = unknown.is_none() && !key.ends_with("url");
+            // An unknown key, a URL or a variable may hold a password.
+            let is_variable =
+                key.ends_with("pass_env") || super::app::is_environment(&Vec::from_iter(key.split('.')));
+            let shows_value = unknown.is_none() && !key.ends_with("url") && !is_variable;
             if let Some(place) = self.find(&root, &path, shows_value) {
                 *problem = format!("{problem} ({place})");
             }

@@ -389,7 +389,7 @@ fn check_operator_files(config: Config, shared: &Shared) -> Result<Config, Failu
     if !shared.systems.contains(&System::Operator) {
         return Ok(config);
     }
-    let problems = shared.operator.check_files(&config);
+    let problems = config.with_users_keys(&shared.operator.check_files(&config));
     if problems.is_empty() { Ok(config) } else { Err(Failure::Config(problems)) }
 }
 

@@ -24,6 +24,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 
 pub use self::catalog::{Catalog, Registered, registers};
 pub use self::cluster::{Cluster, Health, Instance, Member};
+pub use self::external::Job as ScrapeJob;
 pub use self::readiness::Readiness;
 use self::table::{INSTANCES_MAX, Key, Table};
 pub use self::targets::{Layout, Listener, Target};

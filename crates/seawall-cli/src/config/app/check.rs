@@ -1,0 +1,60 @@
+//! Validates what only `[app.NAME]` knows. The operator and the balancer validate the keys that it expands to.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use seawall_net::access::SYSTEMS;
+use seawall_net::systems;
+
+use super::{App, url_variable};
+
+/// Leaves room in a DNS label for the prefix of its listener's name.
+const NAME_LEN_MAX: usize = 48;
+/// Seawall's other services, its scrape job, and the subcommand of `seawall apps`.
+const RESERVED: [&str; 4] = ["agent", "consul", "seawall", "stop"];
+
+/// Why an application cannot have this name, with the fix.
+pub(crate) fn name_problem(name: &str) -> Option<&'static str> {
+    let is_word = name.len() <= NAME_LEN_MAX
+        && name.starts_with(|first: char| first.is_ascii_alphabetic())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    if !is_word {
+        return Some("use a name of at most 48 letters, digits, '-' and '_' that starts with a letter");
+    }
+
+    let lower = name.to_ascii_lowercase();
+    let name = lower.as_str();
+    let is_reserved =
+        SYSTEMS.contains(&name) || RESERVED.contains(&name) || systems::of_service(name).is_some();
+    is_reserved.then_some("Seawall uses this name itself; choose another")
+}
+
+/// Returns each problem as `KEY: advice`, with the key relative to the application's section.
+pub(super) fn problems(app: &App, all: &BTreeMap<String, App>) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (key, is_set) in [
+        ("host", app.host.is_some()),
+        ("port", app.port.is_some()),
+        ("metrics", app.metrics.is_some()),
+        ("availability", app.availability.is_some()),
+    ] {
+        if app.worker && is_set {
+            problems.push(format!("{key}: a worker has no port; remove this key, or worker"));
+        }
+    }
+
+    let mut variables = BTreeSet::new();
+    for name in &app.calls {
+        match all.get(name) {
+            None => problems.push(format!("calls: there is no [app.{name}]; add it, or put its URL in env")),
+            Some(callee) if callee.worker => {
+                problems.push(format!("calls: {name} is a worker, which has no port; remove it"));
+            }
+            Some(_) => {}
+        }
+
+        if !variables.insert(url_variable(name)) {
+            problems.push(format!("calls: two entries set {}; remove or rename one", url_variable(name)));
+        }
+    }
+    problems
+}

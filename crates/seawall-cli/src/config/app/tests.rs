@@ -1,0 +1,126 @@
+//! What applications expand to, and how their problems are reported.
+
+use std::path::Path;
+
+use seawall_balancer::config::{Algorithm, ProbeKind};
+
+use crate::config::Config;
+use crate::config::compare::Settings;
+use crate::exit::Failure;
+
+const SHOP: &str = "[app.shop]\ncommand = ['sh']\n";
+const STOCK: &str = "[app.stock]\ncommand = ['sh']\n";
+
+fn load(text: &str) -> Result<Config, Failure> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    Config::load_without_environment(file.path())
+}
+
+#[test]
+fn application_expands_beside_the_default_routes_and_only_once() {
+    let keys =
+        "host = 'shop.test'\ninstances = '3..10'\ncalls = ['stock']\nmetrics = '/m'\npolicy = 'request-rate'";
+    let config = load(&format!("{STOCK}port = 9001\n{SHOP}{keys}\nenv.THREADS = 4")).unwrap();
+
+    let group = &config.operator.scaling.group["shop"];
+    assert_eq!([group.min, group.max], [Some(3), Some(10)]);
+    assert_eq!(group.env["STOCK_URL"], "http://127.0.0.1:9001");
+    assert_eq!(group.env["THREADS"], "4");
+    assert!(group.is_application("shop") && group.keep_running && config.origin.sets_operator);
+    assert_eq!(config.operator.scrape[0].service, "shop");
+
+    let routes = config.balancer.route.strip_prefix(Config::default().balancer.route.as_slice()).unwrap();
+    assert_eq!(routes.len(), 2);
+    assert_eq!(routes[0].host, "shop.test");
+    assert_eq!(routes[1].listeners, ["app-stock"]);
+
+    assert_eq!(load(&toml::to_string(&config).unwrap()).unwrap(), config);
+    assert!(config.for_copy().operator.scaling.group.is_empty());
+}
+
+#[test]
+fn internal_port_does_not_depend_on_other_applications() {
+    let alone = load(STOCK).unwrap().balancer.listener;
+    let second = load(&format!("{SHOP}{STOCK}")).unwrap().balancer.listener;
+    assert_eq!(alone[0], second[1]);
+    assert!(alone[0].internal && alone[0].listen.ip().is_loopback());
+}
+
+#[test]
+fn own_sections_refine_an_application() {
+    let own = "[balancer.probe]\npath = '/other'\n[balancer.pool.shop]\nalgorithm = 'maglev'\n\
+               [[balancer.route]]\nhost = 'shop.test'\npool = 'shop'\nbody_max = '1MiB'\n\
+               [operator.scaling.group.shop]\nkeep_running = false\nmax = 4";
+    let config = load(&format!("{SHOP}host = 'shop.test'\n{own}")).unwrap();
+
+    let pool = &config.balancer.pool["shop"];
+    assert_eq!(pool.algorithm, Algorithm::Maglev);
+    assert_eq!(pool.service.as_deref(), Some("shop"));
+    assert_eq!(pool.probe.kind, Some(ProbeKind::Tcp));
+    assert_eq!(config.balancer.route.len(), 1);
+
+    let group = &config.operator.scaling.group["shop"];
+    assert!(!group.keep_running && group.max == Some(4));
+}
+
+#[test]
+fn public_https_listener_does_not_get_the_default_routes() {
+    for (name, kept) in [("web", 3), ("default", 0)] {
+        let https = format!(
+            "[[balancer.listener]]\nname = '{name}'\nlisten = '0.0.0.0:443'\nprotocol = 'https'\n\
+             [[balancer.certificate]]\ncert_file = 'a.pem'"
+        );
+        let mut routes = load(&format!("{SHOP}host = 'shop.test'\n{https}")).unwrap().balancer.route;
+
+        assert_eq!(routes.pop().unwrap().host, "shop.test");
+        assert_eq!(routes.len(), kept);
+        assert!(routes.iter().all(|route| route.listeners == ["default"]));
+    }
+}
+
+#[test]
+fn problems_name_the_users_key_and_no_secret() {
+    for (keys, expected) in [
+        ("instances = '5..2'", "app.shop.instances: use a count"),
+        ("instances = 300", "app.shop.instances: "),
+        ("host = 'shop.test:80'", "app.shop.host: invalid host"),
+        ("host = 'links.localhost'", "app.shop.host: an earlier route"),
+        ("health = 'health'", "app.shop.health: "),
+        ("metrics = 'metrics'", "app.shop.metrics: "),
+        ("policy = 'cpu-71'", "app.shop.policy: unknown"),
+        ("availability = 0.999", "app.shop.availability: "),
+        ("port = 8080", "app.shop.port: "),
+        ("calls = ['stock']", "app.shop.calls: there is no"),
+        ("worker = true\nhost = 'a.test'", "app.shop.host: a worker"),
+        ("env = 'KEY=hunter2'", "app.shop.env: use a table"),
+        ("env.KEY = ['hunter2']", "app.shop.env.KEY: "),
+        ("[app.stock]", "app.stock.command: "),
+        ("[app.chat]", "app.chat: "),
+        (
+            "port = 9001\n[app.stock]\ncommand = ['sh']\nport = 9001",
+            "app.stock.port: 127.0.0.1:9001 overlaps app.shop.port",
+        ),
+    ] {
+        let error = load(&format!("{SHOP}{keys}")).unwrap_err().to_string();
+        assert!(error.contains(&format!("\n  {expected}")), "{keys}: {error}");
+        assert!(!error.contains("hunter2") && !error.contains("operator.scaling.group"), "{keys}: {error}");
+    }
+}
+
+#[test]
+fn variables_are_neither_paths_nor_part_of_a_digest() {
+    let [first, second] = ["1", "2"].map(|value| {
+        load(&format!(
+            "up.paths_relative_to = 'file'\n{SHOP}dir = 'v1'\nenv = {{ a_file = 'x', KEY = '{value}' }}"
+        ))
+        .unwrap()
+    });
+
+    let group = &first.operator.scaling.group["shop"];
+    assert!(group.dir.as_deref().is_some_and(Path::is_absolute));
+    assert_eq!(group.env["a_file"], "x");
+
+    let [first, second] = [&first, &second].map(Settings::of);
+    assert_eq!(first.digests(&first), second.digests(&second));
+}
