@@ -85,8 +85,8 @@ fn is_excluded(path: &str) -> bool {
         // Addresses of live processes, and a copy of the shared tokens, which would lack later revocations. The shard
         // maps next to them are kept: a process that starts before the registry needs them.
         "discovery" => name.starts_with("discovery-") || name == "shared.tokens",
-        // The original's firing alerts, which are written again every five minutes.
-        "operator" => matches!(name, "alerts.json" | "alerts.new"),
+        // The original's alerts and metrics, which are rewritten as a whole every few minutes.
+        "operator" => matches!(name, "alerts.json" | "alerts.new" | "series"),
         "backup" => name != "installation",
         _ => false,
     }

@@ -2,11 +2,14 @@
 //!
 //! Most of a process's series rarely change, so a target has one list of scrape times, and a series stores only
 //! its changes: a constant costs 16 bytes for the whole retention. Old scrapes are thinned out (`timeline`),
-//! in a way that keeps the increase of counters exact (`series`).
+//! in a way that keeps the increase of counters exact (`series`). `history` carries the store over a restart.
 
+mod encoding;
 mod exposition;
+mod history;
 pub(crate) mod labels;
 mod series;
+mod snapshot;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -18,6 +21,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::history::History;
 pub use self::labels::{Labels, NAME};
 pub(crate) use self::series::{Point, View};
 use self::target::Target;
@@ -29,6 +33,9 @@ const COMPACTION_INTERVAL: i64 = 60_000;
 const COARSENESS_MAX: u32 = 10;
 /// When room runs out, series are removed after this long without a sample.
 const IDLE_WHEN_FULL: i64 = 10 * 60_000;
+/// When the clock is set back, the history moves with it and ends this long before the present. The true gap is
+/// unknown, and one that is too short would inflate rates.
+const CLOCK_STEP_GAP: i64 = 60_000;
 
 /// `[operator.series]`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -124,9 +131,13 @@ impl Tsdb {
         self.store.read()
     }
 
+    fn series_max(&self) -> usize {
+        (self.config.memory_max / BYTES_PER_SERIES) as usize
+    }
+
     fn write(&self, key: &Labels, at: Wall, write: &mut dyn FnMut(&mut Target, &mut usize)) {
         let mut store = self.store.write();
-        let series_max = (self.config.memory_max / BYTES_PER_SERIES) as usize;
+        let series_max = self.series_max();
         if (at.0 - store.compacted).abs() >= COMPACTION_INTERVAL {
             store.compact(at.0, self.config.memory_max as usize, series_max);
         }
@@ -134,7 +145,7 @@ impl Tsdb {
         let target = store.targets.entry(key.clone()).or_default();
         match target.last_scrape().map(|last| last - at.0) {
             // The clock was set back. Waiting for it to catch up would leave the operator without current data.
-            Some(ahead) if ahead > 10_000 => *target = Target::default(),
+            Some(ahead) if ahead > 10_000 => target.move_back(ahead + CLOCK_STEP_GAP),
             Some(ahead) if ahead >= 0 => return,
             _ => {}
         }

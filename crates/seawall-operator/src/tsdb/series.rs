@@ -1,6 +1,7 @@
 //! One series' values. Only changes are stored: its samples are its target's scrapes, each with the value that
 //! was current then.
 
+use super::encoding::{Decoder, Encoder};
 use super::labels::Labels;
 use super::timeline::Scrape;
 
@@ -79,6 +80,28 @@ impl Series {
             }
             lost = 0.0;
         }
+    }
+
+    pub(super) fn move_back(&mut self, millis: i64) {
+        self.seen = self.seen.saturating_sub(millis);
+        self.changes.iter_mut().for_each(|change| change.at -= millis);
+        self.hidden.iter_mut().for_each(|(at, _)| *at -= millis);
+    }
+
+    pub(super) fn encode(&self, encoder: &mut Encoder) {
+        encoder.labels(&self.labels);
+        encoder.points(self.changes.iter().map(|change| (change.at, f64::from_bits(change.bits))));
+        encoder.points(self.hidden.iter().copied());
+        encoder.time(self.seen);
+    }
+
+    pub(super) fn decode(decoder: &mut Decoder<'_>) -> Option<Series> {
+        Some(Series {
+            labels: decoder.labels()?,
+            changes: decoder.points(|at, value| Change { at, bits: value.to_bits() })?,
+            hidden: decoder.points(|at, amount| (at, amount))?,
+            seen: decoder.time()?,
+        })
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use super::encoding::{Decoder, Encoder};
 use super::exposition;
 use super::labels::{Labels, NAME};
 use super::series::{Series, View};
@@ -104,6 +105,39 @@ impl Target {
         for series in &mut self.series {
             series.thin(&self.timeline);
         }
+    }
+
+    /// Ends all series just after the last scrape.
+    pub(super) fn mark_stale(&mut self) {
+        let Some(last) = self.last_scrape() else { return };
+        if self.series.iter().any(|series| series.seen == last) {
+            self.commit(last + 1, &[]);
+        }
+    }
+
+    /// Makes every sample older by `millis`.
+    pub(super) fn move_back(&mut self, millis: i64) {
+        self.timeline.iter_mut().for_each(|scrape| scrape.at -= millis);
+        self.series.iter_mut().for_each(|series| series.move_back(millis));
+    }
+
+    pub(super) fn encode(&self, encoder: &mut Encoder) {
+        encoder.points(self.timeline.iter().map(|scrape| (scrape.at, f64::from(scrape.weight))));
+        encoder.number(self.series.len() as u64);
+        self.series.iter().for_each(|series| series.encode(encoder));
+    }
+
+    /// Leaves out the series for which there is no `room`.
+    pub(super) fn decode(decoder: &mut Decoder<'_>, room: &mut usize) -> Option<Target> {
+        let timeline = decoder.points(|at, weight| Scrape { at, weight: weight as u32 })?;
+        let mut target = Target { timeline, ..Target::default() };
+        for _ in 0..decoder.number()? {
+            let series = Series::decode(decoder)?;
+            if let Some(index) = target.index(series.labels.clone(), room) {
+                target.series[index] = series;
+            }
+        }
+        Some(target)
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -18,7 +18,7 @@ fn only_state_that_cannot_be_rebuilt_is_captured() {
         registry/received registry/snapshot registry/vote";
     let left_out = "backup/spool/1 backup/state balancer/127.0.0.1_8081/lock balancer/127.0.0.1_8081/next.tmp
         chat/gateway-fe00d53f/00000001.journal chat/search/index/meta.json discovery/discovery-chat.json
-        discovery/shared.tokens forgotten/chat-1/chat-0.db format.12 operator/alerts.json
+        discovery/shared.tokens forgotten/chat-1/chat-0.db format.12 operator/alerts.json operator/series
         links-0.move-lock registry/lock registry/log.new registry/snapshot.new seawall.pid seawall.pid.12";
     let data = tempdir().unwrap();
     for name in kept.split_whitespace().chain(left_out.split_whitespace()) {
