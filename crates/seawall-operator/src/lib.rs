@@ -14,6 +14,7 @@ mod config;
 mod console;
 pub mod drills;
 pub mod health;
+mod inventory;
 mod lease;
 mod lifecycle;
 mod metrics;
@@ -43,7 +44,7 @@ pub use crate::lifecycle::{Lifecycle, ReloadHold, ReloadPostponed, StopCause};
 pub use crate::peers::Peers;
 pub use crate::records::Records;
 pub use crate::service::Context;
-use crate::tsdb::Tsdb;
+use crate::tsdb::History;
 
 /// The system's name in scopes, metrics and the configuration.
 pub const NAME: &str = "operator";
@@ -83,9 +84,10 @@ fn start_system(
     let databases = layout.databases.clone();
     let collector = Collector::start(config, layout, &host, peers.clone(), &lifecycle);
     let lease = Lease::resume(&host, peers.clone(), addr.to_string(), &lifecycle);
+    let history = History::open(&config.series, deps.files.data_dir(), &host, &lifecycle);
     let context = Context {
         host: host.clone(),
-        tsdb: lifecycle.kept_or(|| Tsdb::new(config.series.clone())),
+        tsdb: history.tsdb(),
         health: health::monitor::Monitor::new(&config.ignore_findings, &lifecycle),
         cluster: collector.subscribe(),
         records: Records::new(peers.clone(), lease.clone()),
@@ -105,6 +107,7 @@ fn start_system(
     let regions = regions::start(config, &context, &deps.files)?;
     let routes = api::routes(&context, collector).merge(alerts.routes()).merge(scaling.routes());
     let routes = routes.merge(regions.routes());
+    let routes = routes.merge(plan::routes(&context, &scaling, deps.files.data_dir()));
     let parts = (alerts, scaling.clone(), regions.clone());
     let routes = routes.merge(console::routes(&context, parts, config, deps.files.data_dir())?);
 
@@ -125,7 +128,7 @@ fn start_system(
                 tokio::join!(lease.release(), regions.release(), scaling.stopped());
             }
         };
-        let (drained, ..) = tokio::join!(server.serve(bound, &server_host), release);
+        let (drained, ..) = tokio::join!(server.serve(bound, &server_host), release, history.run());
         server_host.tasks.finish(End::Stopped(drained));
     });
     Ok(Running::new(vec![endpoint(addr, &host)], state, &host.tasks))

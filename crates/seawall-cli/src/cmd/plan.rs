@@ -84,8 +84,8 @@ pub(crate) fn run(args: &PlanArgs) -> Result<ExitCode, Failure> {
         Some(file) => Some(Workload::parse(&read_text(file)?).map_err(in_file)?),
         None => args.service()?.map(|service| Workload { service: vec![service], ..Workload::default() }),
     };
-    let Live { mut workload, notes, redundancy } = match given {
-        Some(workload) => Live { workload, notes: Vec::new(), redundancy: Vec::new() },
+    let Live { mut workload, unsized_services, notes, redundancy } = match given {
+        Some(workload) => Live { workload, ..Live::default() },
         None => args.live()?,
     };
     let is_unmeasured = !redundancy.is_empty() && workload == Workload::default();
@@ -95,9 +95,13 @@ pub(crate) fn run(args: &PlanArgs) -> Result<ExitCode, Failure> {
     workload.price = args.price.or(workload.price);
     workload.safety_factor = args.safety_factor.or(workload.safety_factor);
     if args.print_workload {
+        workload
+            .service
+            .splice(..0, unsized_services.into_iter().filter(|service| service.requests.is_some()));
         return terminal::write_stdout(workload.to_toml().as_bytes()).map(|_| ExitCode::SUCCESS);
     }
     let mut plan = if is_unmeasured { Plan::default() } else { plan::plan(&workload).map_err(in_file)? };
+    plan.add_unsized(&unsized_services);
     plan.notes.extend(notes);
     let mut value = json!(plan);
     value["redundancy"] = json!(redundancy);
@@ -172,7 +176,7 @@ fn section(title: &str, sizings: &[Sizing], explain: bool) -> String {
     let header =
         ["COMPONENT", "INSTANCES", "BOUND BY", "USED", "1 LOST", "2 LOST", "REGION LOST", "WAITING", "COST"];
     let mut text = format!("{title}\n{}", terminal::table(header, sizings.iter().map(row)));
-    for sizing in sizings.iter().filter(|_| explain) {
+    for sizing in sizings.iter().filter(|sizing| explain && !sizing.formulas.is_empty()) {
         text += &format!("\n  {}\n    {}", escape(&sizing.name), sizing.formulas.join("\n    "));
     }
     text

@@ -29,5 +29,4 @@ pub(crate) fn routes(context: &Context, collector: Arc<Collector>) -> Router {
         .route("/api/v1/query", get(query::instant).post(query::instant))
         .route("/api/v1/query_range", get(query::range).post(query::range))
         .with_state(Arc::new(Api { context: context.clone(), collector, queries }))
-        .merge(crate::plan::routes(context))
 }

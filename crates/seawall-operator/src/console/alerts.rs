@@ -53,7 +53,7 @@ pub(super) fn findings(page: &Page) -> impl Iterator<Item = Finding> {
         .chain(failures(page))
 }
 
-fn badge(alert: &Alert) -> Badge {
+pub(super) fn badge(alert: &Alert) -> Badge {
     match alert.state {
         State::Firing if alert.severity == Severity::Critical => Tone::Bad.badge("critical"),
         State::Firing => Tone::Warn.badge(alert.severity.as_str()),

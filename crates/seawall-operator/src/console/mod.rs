@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `page`, `login`, `session_key` | who is asking, what their scopes allow, and the frame around the content |
 //! | `actions` | everything that changes something |
-//! | `series`, `chart`, `topology`, `view` | queries, pictures, badges and numbers |
+//! | `series`, `budget`, `chart`, `diagram`, `topology`, `view` | queries, pictures, badges and numbers |
 //! | the others | one page each |
 //!
 //! What the operator has collected needs the scope `operator:read`, as in its API. Whatever a page fetches or changes
@@ -13,7 +13,9 @@
 mod actions;
 mod alerts;
 mod balancers;
+mod budget;
 mod chart;
+mod diagram;
 mod health;
 mod keys;
 mod login;
@@ -24,6 +26,8 @@ mod registry;
 mod resilience;
 mod scaling;
 mod series;
+mod service_page;
+mod services;
 mod session_key;
 mod storage;
 mod systems;
@@ -56,8 +60,9 @@ use crate::{Config, Context};
 const HOME: &str = "/console";
 const SITE: Site = Site::new("Seawall", HOME);
 /// The last one is shown only in a cluster with regions.
-const NAVIGATION: [(&str, &str); 10] = [
+const NAVIGATION: [(&str, &str); 11] = [
     ("Overview", HOME),
+    ("Services", "/console/services"),
     ("Health", "/console/health"),
     ("Systems", "/console/systems"),
     ("Balancers", "/console/balancers"),
@@ -139,7 +144,11 @@ async fn dispatch(page: &Arc<Page>, body: Body) -> Result<Response, Problem> {
         return actions::run(page, path, page.read_form(body).await?).await;
     }
     match path {
-        "" => page.compute(overview::show).await,
+        "" => {
+            let tables = diagram::RouteTables::fetch(page).await;
+            page.compute(move |page| overview::show(page, &tables)).await
+        }
+        "/services" => page.compute(services::show).await,
         "/health" => page.compute(health::show).await,
         "/balancers" => Ok(balancers::show(page).await),
         "/registry" => Ok(registry::services(page).await),
@@ -151,6 +160,7 @@ async fn dispatch(page: &Arc<Page>, body: Body) -> Result<Response, Problem> {
         "/scaling" => Ok(scaling::show(page).await),
         "/regions" => regions::show(page),
         "/resilience" => page.compute(resilience::show).await,
+        _ if path.starts_with("/services/") => page.compute(service_page::show).await,
         _ if path == "/systems" || path.starts_with("/systems/") => page.compute(systems::show).await,
         _ => Err(Problem::not_found("there is no such page")),
     }

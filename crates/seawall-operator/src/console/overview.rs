@@ -1,4 +1,4 @@
-//! The first page: what is wrong, the topology, each system's traffic, and the hosts.
+//! The first page: what is wrong, the users' services, the topology, each system's traffic, and the hosts.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -7,22 +7,28 @@ use askama::Template;
 use axum::response::Response;
 
 use super::chart::{Chart, Sparkline};
+use super::diagram::{Diagram, RouteTables};
 use super::page::Page;
 use super::series::{self, PERIODS, Panel};
-use super::topology::{self, Topology};
+use super::services::{self, ServiceTable};
 use super::view::{self, Badge, Tone};
-use super::{alerts, health};
+use super::{alerts, health, topology};
 use crate::collect::{Health, Instance};
+use crate::health::Assessment;
+use crate::inventory::UserService;
 
 /// Further problems are only counted; the Health and Alerts pages show them all.
 const PROBLEMS_MAX: usize = 8;
+/// The Services page shows the others.
+const SERVICES_MAX: usize = 10;
 
 #[derive(Template)]
 #[template(path = "overview.html")]
 struct Overview<'a> {
     page: &'a Page,
     problems: Vec<Finding>,
-    topology: Topology,
+    services: ServiceTable,
+    topology: Diagram,
     systems: Vec<System>,
     /// Those of the balancers.
     charts: Vec<Chart>,
@@ -51,7 +57,7 @@ struct HostCard<'a> {
     instances: Vec<&'a Instance>,
 }
 
-pub(super) fn show(page: &Page) -> Response {
+pub(super) fn show(page: &Page, tables: &RouteTables) -> Response {
     let (series, hosts) = (&page.console.series, hosts(page));
     let system = |name| {
         let panels = series::traffic(name);
@@ -60,10 +66,13 @@ pub(super) fn show(page: &Page) -> Response {
         System { name, sparkline, figures: panels.map(figure) }
     };
     let panels = page.cluster.instances_of("balancer").take(1).flat_map(|_| series::traffic("balancer"));
+
+    let services = services::list(page);
     let content = Overview {
         page,
-        problems: problems(page),
-        topology: Topology::new(page),
+        problems: problems(page, &services),
+        services: ServiceTable::new(page, &services, SERVICES_MAX),
+        topology: Diagram::new(page, &services[..services.len().min(SERVICES_MAX)], tables),
         systems: topology::running(&page.cluster).map(system).collect(),
         charts: panels.map(|panel| series.chart(&panel, page.period(), page.now)).collect(),
         hosts,
@@ -96,9 +105,11 @@ fn hosts(page: &Page) -> Vec<HostCard<'_>> {
 }
 
 /// The worst first.
-fn problems(page: &Page) -> Vec<Finding> {
+fn problems(page: &Page, services: &[UserService]) -> Vec<Finding> {
     let assessment = page.console.context.health.assess(&page.observation());
-    let mut found = Vec::from_iter(assessment.findings.into_iter().map(|finding| Finding {
+    let mut found = Vec::from_iter(services.iter().filter_map(|service| unreported(service, &assessment)));
+    found.extend(unscraped_balancers(page));
+    found.extend(assessment.findings.into_iter().map(|finding| Finding {
         badge: health::badge(&finding.level),
         subject: finding.check.code.to_owned(),
         detail: finding.message,
@@ -107,4 +118,33 @@ fn problems(page: &Page) -> Vec<Finding> {
     found.extend(alerts::findings(page));
     found.sort_by_key(|finding| Reverse(finding.badge.tone));
     found
+}
+
+/// A service that is not healthy and has no finding, because that is ignored or not yet due. Ignoring hides no outage.
+fn unreported(service: &UserService, assessment: &Assessment) -> Option<Finding> {
+    let badge = services::health(service);
+    let is_reported = assessment.findings.iter().any(|finding| service.is_named(&finding.subject));
+    let is_ignored = assessment.ignored.iter().any(|finding| service.is_named(&finding.subject));
+    if badge.tone == Tone::Good || is_reported || (is_ignored && badge.tone != Tone::Bad) {
+        return None;
+    }
+
+    Some(Finding {
+        badge,
+        subject: service.name.clone(),
+        detail: service.app.as_ref().map(|app| app.error.clone()).unwrap_or_default(),
+        path: services::path(service),
+    })
+}
+
+/// Without the balancers' metrics, a service that is down would only be missing.
+fn unscraped_balancers(page: &Page) -> Option<Finding> {
+    let is_serving = page.cluster.instances_of("balancer").any(|balancer| balancer.health.is_serving());
+    let is_scraped = page.console.series.value(r#"up{system="balancer"} == 1"#, page.now).is_some();
+    (is_serving && !is_scraped).then(|| Finding {
+        badge: Tone::Unknown.badge("unknown"),
+        subject: "Services".to_owned(),
+        detail: "the operator has no current metrics from any balancer".to_owned(),
+        path: "services".to_owned(),
+    })
 }

@@ -11,11 +11,14 @@ use super::chart::{Chart, Line};
 use super::page::Page;
 use super::view::Unit;
 use crate::Context;
+use crate::inventory::UserService;
 use crate::promql::Expr;
 use crate::tsdb::{Sample, Tsdb};
 
 /// Stands for a period's window in a query.
 const WINDOW: &str = "$window";
+/// Cached range queries, of 2 KiB each. Services come and go, so a full cache is emptied.
+const RANGES_MAX: usize = 2_048;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Period {
@@ -62,10 +65,22 @@ pub(super) fn traffic(system: &str) -> [Panel; 3] {
         buckets +=
             &format!(" + {} + scalar(clamp_min({commands} - {timed}, 0))", self::buckets("graph_resp_wait"));
     }
+    traffic_panels(&requests, &errors, &buckets)
+}
+
+/// The same for one of the users' services, as the balancers' clients saw it.
+pub(super) fn service_traffic(service: &UserService) -> [Panel; 3] {
+    let requests = format!("sum(rate({}[{WINDOW}]))", service.series("requests_total"));
+    let errors = format!("sum(rate({}[{WINDOW}]))", service.error_series());
+    let buckets = format!("sum by (le) (rate({}[{WINDOW}]))", service.series("request_seconds_bucket"));
+    traffic_panels(&requests, &errors, &buckets)
+}
+
+fn traffic_panels(requests: &str, errors: &str, buckets: &str) -> [Panel; 3] {
     [
-        Panel("Requests", Unit::PerSecond, vec![("", requests.clone())]),
+        Panel("Requests", Unit::PerSecond, vec![("", requests.to_owned())]),
         Panel("Errors", Unit::Ratio, vec![("", format!("({errors}) / ({requests})"))]),
-        latency("Latency", &buckets),
+        latency("Latency", buckets),
     ]
 }
 
@@ -82,7 +97,7 @@ pub(super) fn latency(title: &'static str, buckets: &str) -> Panel {
 pub(super) struct Series {
     tsdb: Arc<Tsdb>,
     scrape_interval: Duration,
-    /// Each range query's last end and result, which all browsers share. The queries are a fixed set.
+    /// Each range query's last end and result, which all browsers share.
     ranges: Mutex<HashMap<String, (Wall, Points)>>,
 }
 
@@ -124,6 +139,9 @@ impl Series {
             points[((at.0 - start.0) / step) as usize] = value.is_finite().then_some(value);
         }
         let points = Points::from(points);
+        if ranges().len() >= RANGES_MAX {
+            ranges().clear();
+        }
         ranges().insert(key, (end, points.clone()));
         points
     }

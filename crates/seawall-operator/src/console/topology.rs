@@ -1,9 +1,5 @@
-//! The picture of which system calls which, with the health of each.
-//!
-//! It has one box per system, so its size does not depend on the number of hosts. `console.css` places the boxes, and
-//! `topology.html` draws the arrows.
+//! The systems that run, and the health of each as a whole.
 
-use askama::Template;
 use seawall_net::systems::{self, SHARDED};
 
 use super::page::Page;
@@ -13,21 +9,6 @@ use crate::collect::{Cluster, Health};
 /// From the clients towards the database, as the console lists them.
 pub(super) const SYSTEMS: [&str; SHARDED.len() + 4] =
     systems::names_callers_first(&["balancer"], &["registry", "agent", "operator"]);
-
-#[derive(Template)]
-#[template(path = "topology.html")]
-pub(super) struct Topology {
-    nodes: Vec<(&'static str, Badge)>,
-    pub(super) database: Badge,
-}
-
-impl Topology {
-    pub(super) fn new(page: &Page) -> Topology {
-        let drawn = SYSTEMS.into_iter().filter(|system| *system != "agent");
-        let nodes = drawn.map(|system| (system, summary(&page.cluster, system))).collect();
-        Topology { nodes, database: database(page) }
-    }
-}
 
 /// The systems that have instances.
 pub(super) fn running(cluster: &Cluster) -> impl Iterator<Item = &'static str> {

@@ -77,6 +77,7 @@ pub(super) fn health(health: &Health) -> Badge {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
+    Count,
     PerSecond,
     Ratio,
     Seconds,
@@ -85,6 +86,7 @@ pub(super) enum Unit {
 impl Unit {
     pub(super) fn format(self, value: f64) -> String {
         match self {
+            Unit::Count => number(&value),
             Unit::PerSecond => format!("{}/s", number(&value)),
             Unit::Ratio => format!("{}%", number(&(value * 100.0))),
             Unit::Seconds if value < 1.0 => format!("{} ms", number(&(value * 1000.0))),

@@ -1,5 +1,6 @@
 //! `GET /v1/capacity`: the measured workload, and the single points of failure.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use axum::extract::{RawQuery, State};
@@ -9,35 +10,61 @@ use seawall_net::problem::Problem;
 use seawall_policy::duration::period;
 use serde::{Deserialize, Serialize};
 
-use super::measure::measure;
+use super::measure::{Series, measure};
 use super::redundancy::{Finding, redundancy};
-use super::workload::Workload;
-use crate::Context;
+use super::workload::{Service, Workload};
+use crate::scaling::Scaling;
+use crate::{Context, inventory};
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Live {
     pub workload: Workload,
+    /// The services that `workload` lacks, because their load or capacity is unknown.
+    #[serde(default)]
+    pub unsized_services: Vec<Service>,
     /// What could not be measured.
     pub notes: Vec<String>,
     pub redundancy: Vec<Finding>,
 }
 
-pub(crate) fn routes(context: &Context) -> Router {
-    Router::new().route("/v1/capacity", get(show)).with_state(context.clone())
+#[derive(Clone)]
+struct Sources {
+    context: Context,
+    scaling: Scaling,
+    data_dir: PathBuf,
 }
 
-async fn show(State(context): State<Context>, RawQuery(query): RawQuery) -> Result<Json<Live>, Problem> {
+pub(crate) fn routes(context: &Context, scaling: &Scaling, data_dir: &Path) -> Router {
+    let sources =
+        Sources { context: context.clone(), scaling: scaling.clone(), data_dir: data_dir.to_owned() };
+    Router::new().route("/v1/capacity", get(show)).with_state(sources)
+}
+
+async fn show(State(sources): State<Sources>, RawQuery(query): RawQuery) -> Result<Json<Live>, Problem> {
     let mut parameters = url::form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes());
     let window = parameters
         .find(|(name, _)| name == "window")
         .map_or(Ok(period::DAY), |(_, text)| period::parse(&text));
     let window = window.ok().filter(|window| (Duration::from_secs(60)..=8 * period::DAY).contains(window));
     let window = window.ok_or_else(|| Problem::bad_request("use a window of 1m to 8d"))?;
-    let (cluster, tsdb, now) =
-        (context.cluster.borrow().clone(), context.tsdb.clone(), context.host.clock.wall());
-    let live = context.host.tasks.blocking(move || {
-        let (workload, notes) = measure(&cluster, &tsdb, now, window);
-        Live { workload, notes, redundancy: redundancy(&cluster, &tsdb, now) }
-    });
-    live.await.map(Json).map_err(|_| Problem::internal("the measurement failed"))
+
+    let tasks = sources.context.host.tasks.clone();
+    let live = tasks.blocking(move || sources.read(window)).await;
+    live.map(Json).map_err(|_| Problem::internal("the measurement failed"))
+}
+
+impl Sources {
+    fn read(&self, window: Duration) -> Live {
+        let cluster = self.context.cluster.borrow().clone();
+        let tsdb = &*self.context.tsdb;
+        let now = self.context.host.clock.wall();
+
+        let (workload, notes) = measure(&cluster, tsdb, now, window);
+        let mut live =
+            Live { workload, notes, redundancy: redundancy(&cluster, tsdb, now), ..Live::default() };
+
+        let services = inventory::list(tsdb, &self.scaling.apps(), now);
+        live.add_services(&services, &Series { tsdb, now, window }, &self.data_dir);
+        live
+    }
 }

@@ -7,7 +7,7 @@ use super::components::Builder;
 use super::pool::{Pool, Sizing};
 use super::published;
 use super::units::{number, percent};
-use super::workload::{Workload, within};
+use super::workload::{Service, Workload, within};
 
 /// A month of 30 days.
 const MONTH_SECONDS: f64 = 30.0 * 86_400.0;
@@ -79,6 +79,17 @@ fn horizons(workload: &Workload) -> Vec<(String, f64)> {
 }
 
 impl Plan {
+    /// Lists services that run, but whose load or capacity is unknown.
+    pub fn add_unsized(&mut self, services: &[Service]) {
+        let row = |service: &Service| Sizing {
+            name: service.name.clone(),
+            instances: u64::from(service.instances.unwrap_or(0)),
+            bound_by: "unknown".to_owned(),
+            ..Sizing::default()
+        };
+        self.running.splice(..0, services.iter().map(row));
+    }
+
     /// Names the capacities, and compares what runs with what is needed.
     fn review_today(&mut self, workload: &Workload) -> Result<(), String> {
         let today = Builder { workload, growth: 1.0 };

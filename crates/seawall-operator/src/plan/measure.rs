@@ -9,6 +9,7 @@ use super::published::{Published, SERVICES};
 use super::units::{Bytes, number};
 use super::workload::{Database, Instance, Registry, Service, Workload};
 use crate::collect::Cluster;
+use crate::inventory::query;
 use crate::tsdb::{Sample, Tsdb};
 
 /// A range in minutes, and the age in hours up to which the thinned series have two samples in it.
@@ -23,12 +24,6 @@ fn request_matcher() -> String {
     format!(r#"__name__=~"seawall_({systems})_http_requests_total|{others}""#)
 }
 
-/// Evaluates one of this module's queries. A failure is a missing value, which callers report as unknown.
-pub(super) fn query(tsdb: &Tsdb, text: &str, at: Wall) -> Vec<Sample> {
-    let samples = text.parse().ok().and_then(|expr| tsdb.query(&expr, at).ok());
-    samples.into_iter().flatten().filter(|sample| sample.value.is_finite()).collect()
-}
-
 /// The highest value in the window, with its time and the range that replaced `RANGE`.
 struct Peak {
     value: f64,
@@ -36,10 +31,10 @@ struct Peak {
     range: String,
 }
 
-struct Series<'a> {
-    tsdb: &'a Tsdb,
-    now: Wall,
-    window: Duration,
+pub(super) struct Series<'a> {
+    pub(super) tsdb: &'a Tsdb,
+    pub(super) now: Wall,
+    pub(super) window: Duration,
 }
 
 /// The peaks of the last `window`, and a note for each system that has no series.
@@ -65,7 +60,8 @@ pub(super) fn measure(
         systems.push(system);
     }
     workload.database = series.databases(&systems);
-    let registrations = series.peak("max(seawall_registry_instances)");
+    let has_registry = cluster.instances_of("registry").next().is_some();
+    let registrations = series.peak("max(seawall_registry_instances)").filter(|_| has_registry);
     let requests = series.peak("sum(rate(seawall_registry_http_requests_total[RANGE]))");
     workload.registry = registrations.zip(requests).map(|(registrations, requests)| Registry {
         registrations: registrations.value,
@@ -76,6 +72,11 @@ pub(super) fn measure(
 }
 
 impl Series<'_> {
+    /// The highest total rate of the counters that `selector` matches.
+    pub(super) fn peak_rate(&self, selector: &str) -> Option<f64> {
+        self.peak(&format!("sum(rate({selector}[RANGE]))")).map(|peak| peak.value)
+    }
+
     fn peak(&self, text: &str) -> Option<Peak> {
         let peaks = RANGES.into_iter().filter_map(|(minutes, hours)| {
             let (range, step) = (format!("{minutes}m"), Duration::from_secs(minutes * 30));
@@ -83,7 +84,7 @@ impl Series<'_> {
             let steps = self.window.as_secs().min(hours * 3_600) / step.as_secs();
             let start = Wall(self.now.0 - (steps * step.as_secs() * 1_000) as i64);
             // A longer range would reach back beyond the window.
-            let expr = text.replace("RANGE", &range).parse().ok().filter(|_| steps >= 2)?;
+            let expr = text.replace("[RANGE]", &format!("[{range}]")).parse().ok().filter(|_| steps >= 2)?;
             let points = self.tsdb.query_range(&expr, start, self.now, step).ok()?.pop()?.points;
             let (at, value) = points
                 .into_iter()

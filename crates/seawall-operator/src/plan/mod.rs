@@ -4,6 +4,7 @@
 //! instances, which one formula sizes. [`redundancy`] reports the live cluster's single points of failure.
 
 mod api;
+mod capacity;
 mod components;
 mod costs;
 mod horizons;
@@ -11,6 +12,7 @@ mod measure;
 mod pool;
 mod published;
 mod redundancy;
+mod services;
 #[cfg(test)]
 mod tests;
 mod units;
@@ -18,6 +20,7 @@ mod workload;
 
 pub use self::api::Live;
 pub(crate) use self::api::routes;
+pub use self::capacity::MeasuredCapacity;
 pub use self::horizons::{Horizon, Plan, plan};
 pub use self::pool::Sizing;
 pub use self::published::published_systems;

@@ -8,10 +8,10 @@ use seawall_net::systems;
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 
-use super::measure::query;
 use super::published::SERVICES;
 use super::units::percent;
 use crate::collect::Cluster;
+use crate::inventory::query;
 use crate::tsdb::Tsdb;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
