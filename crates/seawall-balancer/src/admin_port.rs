@@ -65,6 +65,7 @@ impl Exchange for Endpoints {
     fn requirement(&self, method: &Method, path: &str) -> Requirement {
         Requirement::of_ops(path).unwrap_or_else(|| match path {
             "/backends" | "/routes" | "/explain" if method.is_safe() => Requirement::Level(Level::Read),
+            "/traffic" if method.is_safe() => Requirement::Level(Level::Metrics),
             "/anycast" | "/kernel-l4" if method.is_safe() => Requirement::Level(Level::Read),
             "/anycast/withdraw" | "/anycast/announce" => Requirement::Operator(Level::Admin),
             "/backends/drain" | "/backends/weight" => Requirement::Operator(Level::Write),

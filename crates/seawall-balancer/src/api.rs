@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `GET /backends` | every pool and the current state of its backends |
 //! | `GET /routes` | every route, in matching order within each host |
+//! | `GET /traffic?service=S` | the counts of that service's backends, including those that have just left |
 //! | `GET /explain?host=H&path=P&method=M` | where such a request would be routed, and why |
 //!
 //! `/explain` also takes `header=Name: value` (repeatable), and `listener=NAME` or `scheme=http|https`. The
@@ -22,6 +23,7 @@ use seawall_proxy::fields::{is_token, is_value};
 use serde::{Deserialize, Serialize};
 
 use crate::service::Service;
+use crate::traffic::live::Report;
 
 /// `GET /backends`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -133,6 +135,7 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
     Router::new()
         .route("/backends", get(backends))
         .route("/routes", get(routes))
+        .route("/traffic", get(traffic))
         .route("/explain", get(explain))
         .method_not_allowed_fallback(wrong_method)
         .fallback(|| async {
@@ -149,6 +152,20 @@ async fn backends(State(service): State<Arc<Service>>) -> Json<Backends> {
 
 async fn routes(State(service): State<Arc<Service>>) -> Json<Routes> {
     Json(service.routes())
+}
+
+#[derive(Deserialize)]
+struct TrafficQuery {
+    service: String,
+}
+
+async fn traffic(
+    State(service): State<Arc<Service>>,
+    query: Result<Query<TrafficQuery>, QueryRejection>,
+) -> Result<Json<Report>, Problem> {
+    let usage = "name one service, as in /traffic?service=shop";
+    let Query(query) = query.map_err(|_| Problem::new(StatusCode::BAD_REQUEST, "bad_query", usage))?;
+    Ok(Json(service.traffic(&query.service)))
 }
 
 async fn explain(

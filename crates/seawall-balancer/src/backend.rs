@@ -28,6 +28,7 @@ use seawall_policy::{Mono, Outcome};
 use seawall_proxy::{Abort, Address};
 
 use crate::latency::Latency;
+use crate::traffic::BackendTraffic;
 
 /// Duration of the first ejection after a refused connection.
 pub const EJECTION_BASE: Duration = Duration::from_secs(1);
@@ -93,6 +94,7 @@ pub struct Backend {
     responsive_until: AtomicU64,
     pub(crate) abort: Arc<Abort>,
     pub(crate) latency: Latency,
+    pub(crate) traffic: BackendTraffic,
     breaker: ArcSwap<Breaker>,
     cold: Mutex<ColdState>,
 }
@@ -141,6 +143,7 @@ impl Backend {
             responsive_until: AtomicU64::new(0),
             abort: Arc::default(),
             latency: Latency::default(),
+            traffic: BackendTraffic::default(),
             breaker: ArcSwap::from_pointee(Breaker::new(policy.clone())),
             cold: Mutex::default(),
         }

@@ -1,4 +1,4 @@
-//! Metrics per pool and backend. They are copied from the backends' state once a second, so a request pays nothing
+//! Metrics per backend. They are copied from the backends' state once a second, so a request pays nothing
 //! for them.
 
 use std::collections::HashSet;
@@ -103,7 +103,7 @@ impl BackendMetrics {
 }
 
 /// `text` without characters that would need escaping. A long one is cut, and ends in a hash of the whole.
-fn label(text: &str) -> String {
+pub(crate) fn label(text: &str) -> String {
     let safe = |c: char| if c == '"' || c == '\\' || c.is_control() { '_' } else { c };
     let start: String = text.chars().take(LABEL_CHARS_MAX).map(safe).collect();
     match text.chars().nth(LABEL_CHARS_MAX) {

@@ -20,6 +20,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_cluster::Freshness;
 use seawall_net::host::{Host, State};
 use seawall_net::probe::{self, Check};
 use seawall_policy::probe::{CheckResult, HealthChange};
@@ -32,6 +33,7 @@ use tokio::time::timeout;
 use crate::backend::Health;
 use crate::config::{Probe, ProbeKind};
 use crate::exchange::Balancer;
+use crate::own_services;
 use crate::pick::{Mode, PoolHealth};
 use crate::pool::{Pool, PoolId};
 use crate::table::Table;
@@ -44,6 +46,8 @@ const SCAN_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// Minimum time between scans. With thousands of backends one is nearly always due, and each scan visits all
 /// of them.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// How long after the start the systems of the default routes may still be registering.
+const REGISTRATION_TIME: Duration = Duration::from_secs(5);
 
 /// Why a pool makes `/-/ready` report `degraded`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -75,6 +79,7 @@ pub(crate) struct HealthChecker {
     /// Notified when the table is rebuilt.
     table_changed: Arc<Notify>,
     state: watch::Sender<State>,
+    started: Mono,
     rng: Rng,
     permits: Arc<Semaphore>,
     degraded: HashMap<PoolId, Degraded>,
@@ -98,6 +103,7 @@ impl HealthChecker {
             host: host.clone(),
             table_changed,
             state,
+            started: host.clock.now(),
             rng: Rng::new(host.seed),
             permits: Arc::new(Semaphore::new(CHECKS_MAX)),
             degraded: HashMap::new(),
@@ -209,7 +215,7 @@ impl HealthChecker {
         for pool in &table.pools {
             let name = &pool.id;
             let PoolHealth { mode, up, total, .. } = pool.health(now);
-            let state = Degraded::of(pool, mode);
+            let state = Degraded::of(pool, mode).filter(|_| !self.is_left_out(pool, table, now));
             match (self.degraded.get(name).copied(), state) {
                 (before, _) if before == state => {}
                 (_, Some(Degraded::AllDown)) => {
@@ -235,6 +241,14 @@ impl HealthChecker {
             self.degraded = degraded;
             self.publish();
         }
+    }
+
+    /// Whether `pool` is empty only because the user has not started the system of a default route.
+    fn is_left_out(&self, pool: &Pool, table: &Table, now: Mono) -> bool {
+        own_services::has_never_run(pool, &table.config)
+            && pool.freshness == Freshness::Fresh
+            && now.since(self.started) >= REGISTRATION_TIME
+            && self.host.listeners.bound(&format!("{}.listen", pool.id)).is_none()
     }
 
     fn publish(&self) {

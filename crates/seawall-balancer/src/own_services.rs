@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use seawall_cluster::discovery::PEER_TLS_KEY;
 use seawall_cluster::{Freshness, Instance};
+use seawall_net::access::SYSTEMS;
 use seawall_net::systems;
 use seawall_policy::retry::{Class, hedge};
 
-use crate::config::{Config, ProbeKind};
-use crate::pool::Settings;
+use crate::config::{Config, ProbeKind, Route};
+use crate::pool::{Pool, PoolId, Settings};
 
 /// Upgrades without TLS that count as one with it.
 const PLAIN_UPGRADES: u32 = 4;
@@ -28,6 +29,19 @@ const LINKS_HEDGE_AFTER: Duration = Duration::from_millis(250);
 /// `registry` is recognised by its metadata, because other software uses that name too.
 fn is_own(service: &str, instance: &Instance) -> bool {
     systems::of_service(service).is_some() || instance.meta.contains_key(SERVER_ID_KEY)
+}
+
+/// Whether the pool's service has the name of one of Seawall's own.
+pub(crate) fn is_system(pool: &Pool) -> bool {
+    let service = pool.settings.own.service.as_deref();
+    service.is_some_and(|name| SYSTEMS.contains(&name) || systems::of_service(name).is_some())
+}
+
+/// Whether only a default route leads to `pool`, and its system has not been seen. The user may not want that system.
+pub(crate) fn has_never_run(pool: &Pool, config: &Config) -> bool {
+    let PoolId::Service(name) = &pool.id else { return false };
+    let mut routes = config.route.iter().filter(|route| route.service.as_ref() == Some(name));
+    !pool.has_had_members && is_system(pool) && routes.all(|route| *route == Route::to_service(name))
 }
 
 /// Whether `instance` speaks TLS with a node's certificate, given that this process does.

@@ -18,6 +18,7 @@ use crate::config::{self, Config, Probe, ProbeKind, Timeout};
 use crate::latency;
 use crate::owner_hints::OwnerHints;
 use crate::pick::{PoolHealth, Selector};
+use crate::traffic::PoolTraffic;
 use crate::upgrade_pacer::UpgradePacer;
 
 /// Weights are scaled by this, so that a fraction of weight 1 is a whole number.
@@ -201,7 +202,10 @@ pub struct Pool {
     pub(crate) owner_hints: Option<Arc<OwnerHints>>,
     pub(crate) upgrades: Arc<UpgradePacer>,
     pub(crate) selector: Selector,
+    pub(crate) traffic: Arc<PoolTraffic>,
     pub(crate) has_backups: bool,
+    /// Whether it has had a member since the balancer started.
+    pub(crate) has_had_members: bool,
     /// Until when traffic may wait for first checks.
     checks_due: Mono,
     /// Monotonic nanoseconds.
@@ -237,6 +241,8 @@ impl Pool {
                 .or_else(|| settings.own.adaptive.as_ref().map(|policy| Arc::new(Adaptive::new(policy)))),
             selector: Selector::new(&settings.own, &members),
             has_backups: members.iter().any(|member| member.is_backup),
+            has_had_members: !members.is_empty() || previous.is_some_and(|pool| pool.has_had_members),
+            traffic: previous.map(|pool| pool.traffic.clone()).unwrap_or_default(),
             checks_due: now + 2 * settings.probe.timeout,
             quiet_until: AtomicU64::new(0),
             id,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use seawall_cluster::Freshness;
-use seawall_policy::{Clock, Mono};
+use seawall_policy::{Clock, Mono, Wall};
 use seawall_proxy::Request;
 
 use crate::api::{Backend, Backends, ExcludedBackend, Explanation, Pool, Route, Routes};
@@ -13,16 +13,22 @@ use crate::exchange::{Balancer, is_idempotent, normalize};
 use crate::pick::{Mode, PoolHealth, exclusion_reason};
 use crate::pool::{self, Member, Settings, WEIGHT_UNIT};
 use crate::table::{RouteEntry, Table};
+use crate::traffic::live::Report;
 
 /// Read-only queries on the balancer's state.
 pub(crate) struct Service {
     balancer: Arc<Balancer>,
     clock: Arc<dyn Clock>,
+    started: Wall,
 }
 
 impl Service {
     pub(crate) fn new(balancer: Arc<Balancer>, clock: Arc<dyn Clock>) -> Service {
-        Service { balancer, clock }
+        Service { balancer, started: clock.wall(), clock }
+    }
+
+    pub(crate) fn traffic(&self, service: &str) -> Report {
+        Report::new(&self.balancer.table(), service, self.started, self.clock.now())
     }
 
     pub(crate) fn backends(&self) -> Backends {

@@ -29,6 +29,7 @@ use crate::kernel_l4;
 use crate::live::{Controller, Overrides};
 use crate::resolver::{Resolved, Resolver, system_lookup};
 use crate::table::{Table, TableBuilder};
+use crate::traffic::export::PoolMetrics;
 
 /// Minimum time between rebuilds: restarting a service with 1,000 instances produces 1,000 changes.
 const REBUILD_INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -230,6 +231,7 @@ impl Updater {
     pub(crate) async fn run(mut self, mut controller: Controller, withdrawn: Withdrawn) -> Drained {
         let tasks = self.host.tasks.clone();
         let mut backend_metrics = BackendMetrics::new(&self.host.metrics);
+        let pool_metrics = PoolMetrics::new(&self.host.metrics);
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let grace = loop {
@@ -248,6 +250,7 @@ impl Updater {
                     self.balancer.metrics.connections.set(self.frontends.connections().try_into().unwrap_or(i64::MAX));
                     self.balancer.observe_traffic(self.host.seed, self.host.clock.now(), self.host.clock.wall());
                     backend_metrics.update(&self.table(), self.host.clock.now());
+                    pool_metrics.update(&self.table(), self.host.clock.now());
                     self.reload_files().await;
                     self.dns_sockets.scan();
                     if self.record_peer_tls() {

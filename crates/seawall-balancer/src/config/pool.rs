@@ -58,6 +58,12 @@ pub struct Pool {
     #[serde(with = "duration")]
     pub stale_if_error: Duration,
     pub error_page: Option<PathBuf>,
+    /// The percentage of requests that should succeed. Only alerts and charts use it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub availability: Option<f64>,
+    /// The p95 latency above which an alert fires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub latency_objective: Option<Timeout>,
 }
 
 fn some_breaker<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<breaker::Policy>, D::Error> {
@@ -92,6 +98,8 @@ impl Default for Pool {
             adaptive: None,
             stale_if_error: Duration::ZERO,
             error_page: None,
+            availability: None,
+            latency_objective: None,
         }
     }
 }

@@ -148,6 +148,8 @@ struct Records {
     /// `None` if the access log is disabled.
     log_info: Option<Box<RequestInfo>>,
     trace: RequestTrace,
+    /// The index of the pool that the request is meant for, once that is known.
+    pool_index: Option<usize>,
 }
 
 /// Why a request is not forwarded now.
@@ -213,6 +215,9 @@ impl Router {
         })?;
         let route = &table.routes[route_index];
         records.trace.set_route(route);
+        // Before admission, whose refusals count as the pool's.
+        let mut rng = Rng::new(self.rng.borrow_mut().next_u64());
+        records.pool_index = choose_pool(table, route, request, &mut rng);
         // Before admission, which would count the request again each time that it returns.
         let mut pools = route.pools.iter().filter(|(_, weight)| *weight > 0);
         if let Some(delay) = pools.find_map(|(index, _)| table.pools[*index].first_check_delay(now)) {
@@ -243,8 +248,7 @@ impl Router {
         rewrite::redirect(route, request, &origin)?;
         context::count_hop(request)?;
 
-        let mut rng = Rng::new(self.rng.borrow_mut().next_u64());
-        let pool_index = choose_pool(table, route, request, &mut rng);
+        let pool_index = records.pool_index.ok_or_else(|| Refusal::new(RequestOutcome::NoBackends))?;
         let pool = &table.pools[pool_index];
         let admitted = Admitted::new(global, route_permits, pool)?;
         let (affinity, idempotent) = (context::affinity(pool, request, origin.ip), is_idempotent(request));
@@ -293,16 +297,17 @@ fn admit(admission: &Admission, request: &AdmissionRequest, now: Mono) -> Result
     })
 }
 
-/// Draws one of a split's pools, unless the request has a login or a sticky cookie for one of them.
-fn choose_pool(table: &Table, route: &RouteEntry, request: &Request, rng: &mut Rng) -> usize {
-    if let [(only, _)] = route.pools[..] {
-        return only;
+/// Draws one of a split's pools, unless the request has a login or a sticky cookie for one of them. A redirect
+/// has no pool.
+fn choose_pool(table: &Table, route: &RouteEntry, request: &Request, rng: &mut Rng) -> Option<usize> {
+    if route.pools.len() <= 1 {
+        return route.pools.first().map(|(only, _)| *only);
     }
     let is_sticky = |(i, weight): &&(usize, u32)| {
         *weight > 0 && context::sticky_member(&table.pools[*i], request).is_some()
     };
     let drawn = || &route.pools[weighted(route.pools.iter().map(|(_, weight)| u64::from(*weight)), rng)];
-    route.pools.iter().find(is_sticky).unwrap_or_else(drawn).0
+    Some(route.pools.iter().find(is_sticky).unwrap_or_else(drawn).0)
 }
 
 impl Handler for Router {
@@ -329,7 +334,7 @@ impl Handler for Router {
                 if view.table.error_pages.are_wanted(request) {
                     view.table.error_pages.apply(None, &mut refusal.reply);
                 }
-                return Decision::Reply(record_refusal(&view.balancer, refusal, records));
+                return Decision::Reply(record_refusal(&view, refusal, records));
             }
         };
         records.trace.discard();
@@ -372,8 +377,12 @@ impl Handler for Router {
 
 /// Counts and logs a request that no backend was tried for. One that the balancer shed is only counted, by
 /// admission control, because logging it would add to the overload.
-fn record_refusal(balancer: &Balancer, refusal: Refusal, Records { log_info, trace }: Records) -> Reply {
+fn record_refusal(view: &View, refusal: Refusal, Records { log_info, trace, pool_index }: Records) -> Reply {
+    let View { balancer, table, .. } = view;
     let Refusal { outcome, reply } = refusal;
+    if let Some(index) = pool_index {
+        table.pools[index].traffic.record_status(reply.status);
+    }
     trace.set_status(reply.status);
     balancer.metrics.http.record(reply.status, Some(Duration::ZERO));
     if let Some(outcome) = outcome {

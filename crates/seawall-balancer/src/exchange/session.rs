@@ -132,7 +132,7 @@ impl RequestSession {
             }
             let refusal =
                 fallback::choose(&view.table, &mut start, Refusal::new(RequestOutcome::NoBackends), now);
-            return Decision::Reply(record_refusal(&view.balancer, refusal, records));
+            return Decision::Reply(record_refusal(&view, refusal, records));
         };
         let (hedge_at, no_retry, last_outcome, status) = (None, false, Outcome::Abandoned, None);
         let mut session = RequestSession {
@@ -251,6 +251,8 @@ impl RequestSession {
         self.view.balancer.metrics.http.record(status, Some(latency));
         self.records.trace.set_status(status);
         let pool = self.pool();
+        pool.traffic.record_status(status);
+        pool.traffic.record_latency(latency);
         if let Some(hedge) = &pool.hedge {
             hedge.record(now, latency);
         }
@@ -262,6 +264,10 @@ impl RequestSession {
     /// Counts and logs the request. `member` is the backend that answered, if any.
     fn finish(mut self, result: RequestOutcome, member: Option<usize>, now: Mono) {
         self.view.balancer.metrics.record_request(result);
+        // Otherwise a pool would look fast while its clients give up waiting.
+        if self.status.is_none() {
+            self.pool().traffic.record_latency(now.since(self.start.at));
+        }
         if let (Some(log), Some(log_info)) = (&self.view.balancer.log, self.records.log_info.take()) {
             let tried = self.attempts.tried();
             let backend = member.or(tried.last().copied()).map(|index| &*self.pool().members[index].backend);
@@ -308,6 +314,7 @@ impl Session for RequestSession {
     ) -> Option<Attempt> {
         let latency = now.since(attempt.in_flight.started());
         self.view.balancer.metrics.upstream_seconds.observe(latency.as_secs_f64());
+        self.pool().members[attempt.member].backend.traffic.record(response.status, latency);
         self.record_upgrade(attempt, now);
         if let Some(span) = &attempt.span {
             span.set_http_status(Kind::Client, response.status);

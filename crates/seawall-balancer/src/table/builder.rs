@@ -48,6 +48,8 @@ struct BackendEntry {
     backend: Arc<Backend>,
     /// By authority, since one address may have several names.
     endpoints: HashMap<String, Arc<Endpoint>>,
+    /// The service that last listed it.
+    service: Option<String>,
     /// Whether the newest table contains it.
     is_listed: bool,
     /// When it was last in a table.
@@ -133,6 +135,7 @@ impl TableBuilder {
             index: Index::new(&mut routes),
             routes,
             pools,
+            removed: self.removed(),
             l4_routes,
             error_pages,
             geodns: files.geodns.clone(),
@@ -232,10 +235,14 @@ impl TableBuilder {
         let entry = self.backends.entry((pool.cloned(), address.clone())).or_insert_with(|| BackendEntry {
             backend: Arc::new(Backend::new(address.clone(), &settings.breaker)),
             endpoints: HashMap::new(),
+            service: None,
             is_listed: true,
             last_listed: now,
         });
         entry.is_listed = true;
+        if settings.own.service.is_some() {
+            entry.service.clone_from(&settings.own.service);
+        }
         entry.backend.set_breaker(&settings.breaker);
         let protocol = match settings.own.protocol {
             PoolProtocol::Http1 => Protocol::Http1,
@@ -265,6 +272,11 @@ impl TableBuilder {
             member.flow_endpoint = endpoint;
         }
         member
+    }
+
+    fn removed(&self) -> Vec<(String, Arc<Backend>)> {
+        let unlisted = self.backends.values().filter(|entry| !entry.is_listed);
+        unlisted.filter_map(|entry| Some((entry.service.clone()?, entry.backend.clone()))).collect()
     }
 
     fn prune(&mut self, config: &Config, now: Mono) {

@@ -30,6 +30,10 @@ impl L4Route {
         routes
     }
 
+    pub(super) fn uses(&self, pool: usize) -> bool {
+        self.default.iter().chain(self.by_name.values()).any(|own| *own == pool)
+    }
+
     /// The pool of the exact name, or else of the longest wildcard, or else the default.
     pub(crate) fn pool(&self, server_name: Option<&str>) -> Option<usize> {
         let named = server_name.and_then(|name| {

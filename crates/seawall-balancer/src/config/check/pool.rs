@@ -42,6 +42,11 @@ impl Pool {
         if let Some(threshold) = self.panic_threshold.filter(|threshold| !(0.0..=1.0).contains(threshold)) {
             report.error(format!("panic_threshold: use 0 (never) to 1, such as 0.5; got {threshold}"));
         }
+        report.require(
+            self.availability.is_none_or(|percent| (50.0..100.0).contains(&percent)),
+            "availability: use a percentage from 50 to below 100, such as 99.9",
+        );
+        report.positive("latency_objective", self.latency_objective);
         report.positive("connect_timeout", self.connect_timeout);
         if let Some(tls) = &self.tls {
             if let Some(name) = tls.server_name.as_deref().filter(|name| ServerName::try_from(*name).is_err())
