@@ -27,6 +27,7 @@ pub mod scaling;
 mod service;
 pub mod simulate;
 mod stack;
+pub mod traffic;
 pub mod tsdb;
 
 use std::net::SocketAddr;
