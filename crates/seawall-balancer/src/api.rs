@@ -37,7 +37,7 @@ pub struct Backends {
 pub struct Pool {
     /// The pool's name, its service's, or its static addresses.
     pub name: String,
-    /// Origin of the backend list: `registry` or `config`.
+    /// Origin of the backend list: `registry`, `kubernetes` or `config`.
     pub source: String,
     /// Freshness of the backend list: `fresh`, `cached`, `static`, `expired` or `unknown`.
     pub freshness: String,

@@ -31,6 +31,7 @@ mod frontends;
 pub mod geodns;
 mod health;
 pub mod kernel_l4;
+mod kubernetes;
 mod latency;
 pub mod live;
 pub mod metrics;

@@ -156,9 +156,14 @@ impl Service {
                 failures: b.failures(),
             }
         };
+        let source = match &pool.settings.own.service {
+            Some(service) if service.starts_with(seawall_cluster::kubernetes::PREFIX) => "kubernetes",
+            Some(_) => "registry",
+            None => "config",
+        };
         Pool {
             name: pool.id.to_string(),
-            source: if pool.settings.own.service.is_some() { "registry" } else { "config" }.to_owned(),
+            source: source.to_owned(),
             freshness: freshness(pool.freshness).to_owned(),
             routes: Vec::new(),
             mode: health.mode.as_str().to_owned(),

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use seawall_cluster::kubernetes::PREFIX;
 use seawall_cluster::{Discovery, Freshness, Snapshot};
 use seawall_net::host::{Drained, Host};
 use tokio::sync::{Notify, watch};
@@ -26,6 +27,7 @@ use crate::files::{Files, TlsState};
 use crate::frontends::Frontends;
 use crate::geodns::{self, Steering};
 use crate::kernel_l4;
+use crate::kubernetes::Kubernetes;
 use crate::live::{Controller, Overrides};
 use crate::resolver::{Resolved, Resolver, system_lookup};
 use crate::table::{Table, TableBuilder};
@@ -36,6 +38,8 @@ const REBUILD_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// How long a configuration waits for the addresses of its new services and host names, so that its first
 /// requests do not meet an empty pool. A registry on the same network responds within milliseconds.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(250);
+/// Longer, because no list of pods is cached on disk.
+const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(2);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often files are checked for changes, and the connection gauge is updated.
 const TICK: Duration = Duration::from_secs(1);
@@ -58,6 +62,7 @@ pub(crate) struct Updater {
     builder: TableBuilder,
     overrides: Overrides,
     discovery: Discovery,
+    kubernetes: Kubernetes,
     services: BTreeMap<String, watch::Receiver<Snapshot>>,
     resolver: Resolver,
 }
@@ -88,6 +93,7 @@ impl Updater {
             builder: TableBuilder::new(host.seed),
             overrides: Overrides::default(),
             discovery,
+            kubernetes: Kubernetes::default(),
             services: BTreeMap::new(),
             resolver: Resolver::new(host.tasks.clone(), system_lookup),
         }
@@ -104,6 +110,8 @@ impl Updater {
         if config.kernel_l4 != self.config.kernel_l4 {
             kernel_l4::check(&config).await.map_err(|error| vec![error])?;
         }
+        let kubernetes = self.kubernetes.configured(&config, &self.host);
+        let kubernetes = kubernetes.map_err(|error| vec![format!("balancer.kubernetes: {error}")])?;
         let current = self.frontends.addresses().next().map(|_| &*self.config);
         let dns = self.dns_sockets.bind(&config, current).map_err(|error| vec![error])?;
         let bound = match self.frontends.bind(&config) {
@@ -119,6 +127,10 @@ impl Updater {
         };
         (self.config, self.files) = (config, Arc::new(files));
         self.set_file_errors(Vec::new());
+        if kubernetes.access != self.kubernetes.access {
+            self.services.retain(|name, _| !name.starts_with(PREFIX));
+        }
+        self.kubernetes = kubernetes;
         self.discover().await;
         self.acme.configure(&self.config, self.files.acme_client_tls().cloned()).await;
         self.install_certificates();
@@ -146,9 +158,15 @@ impl Updater {
         let names = config.services();
         self.services.retain(|name, _| names.contains(name.as_str()));
         let mut new = Vec::new();
+        let mut limit = DISCOVERY_TIMEOUT;
         for name in names {
             self.services.entry(name.to_owned()).or_insert_with(|| {
-                let watching = self.discovery.watch_with_fallback(name);
+                let watching = if let Some(pods) = self.kubernetes.watch(name) {
+                    limit = KUBERNETES_TIMEOUT;
+                    pods
+                } else {
+                    self.discovery.watch_with_fallback(name)
+                };
                 new.push(watching.clone());
                 watching
             });
@@ -158,7 +176,7 @@ impl Updater {
                 drop(service.wait_for(|snapshot| snapshot.freshness != Freshness::Unknown).await);
             }
         };
-        drop(timeout(DISCOVERY_TIMEOUT, all_discovered).await);
+        drop(timeout(limit, all_discovered).await);
         let all_resolved = async {
             while !unresolved.is_empty()
                 && let Some(resolved) = self.resolver.next().await

@@ -9,6 +9,7 @@ mod route;
 
 use std::time::Duration;
 
+use seawall_cluster::kubernetes::Access;
 use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::retry;
 
@@ -82,6 +83,7 @@ impl Config {
         if let Some(anycast) = &self.anycast {
             anycast.check(self, &mut report.within("anycast"));
         }
+        report.policy("kubernetes", self.kubernetes.iter().flat_map(Access::check));
         self.check_kernel_l4(report);
         self.check_listeners(report);
         self.check_acme(report);

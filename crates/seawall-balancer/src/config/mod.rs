@@ -27,6 +27,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use seawall_cluster::kubernetes::Access;
 use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::retry::Class;
 use seawall_policy::{breaker, duration, retry};
@@ -137,6 +138,9 @@ pub struct Config {
     pub certificate: Vec<Certificate>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acme: Option<Acme>,
+    /// How to reach the Kubernetes API from outside a pod.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<Access>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub geodns: Option<crate::geodns::config::GeoDns>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -221,6 +225,7 @@ impl Default for Config {
             listener: Vec::new(),
             certificate: Vec::new(),
             acme: None,
+            kubernetes: None,
             geodns: None,
             pool: BTreeMap::new(),
             route: ["links", "feed", "chat"].map(Route::to_service).into(),
@@ -230,7 +235,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The registry services that routes and pools use.
+    /// The services, of the registry and of Kubernetes, that routes and pools use.
     #[must_use]
     pub fn services(&self) -> BTreeSet<&str> {
         let services =

@@ -21,7 +21,7 @@ const UNIX_PATH_MAX: usize = 107;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Pool {
-    /// A service in the registry, instead of `backends`.
+    /// A service in the registry or `kubernetes:[NAMESPACE/]NAME[:PORT]`, instead of `backends`.
     pub service: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub backends: Vec<Backend>,

@@ -21,8 +21,8 @@ const DIFF_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// The keys of `[balancer]` that a reload leaves as they are.
 pub const NEEDS_RESTART: [&str; 6] = ["workers", "admin", "in_flight_max", "shed", "config_key", "anycast"];
 /// The access log would append to any file, and ticket keys from a file of known content protect nothing. A kernel
-/// L4 service could divert any port of the machine.
-const FILE_ONLY: [&str; 3] = ["access_log", "ticket_key_file", "kernel_l4"];
+/// L4 service could divert any port of the machine, and another Kubernetes URL would receive the token.
+const FILE_ONLY: [&str; 4] = ["access_log", "ticket_key_file", "kernel_l4", "kubernetes"];
 const PEM_KEYS: [&str; 4] = ["cert_file", "key_file", "ca_file", "client_ca_file"];
 /// The keys of `[balancer]`, a pool or a route that may name a policy, with its kind.
 const POLICY_KEYS: [(&str, &str); 10] = [
@@ -260,6 +260,8 @@ mod tests {
                 "[[balancer.kernel_l4]]\nlisten = '10.0.0.1:22'\nmode = 'nat'\npool = 'app'",
                 "kernel_l4: cannot be set",
             ),
+            ("[balancer.kubernetes]\nurl = 'http://127.0.0.1:1'", "balancer.kubernetes: cannot be set"),
+            ("[[balancer.route]]\nservice = 'kubernetes:shop:80'", "the port's name"),
             ("[balancer.access_log]\npath = 'log'", "balancer.access_log: cannot be set"),
             ("[balancer]\nticket_key_file = 'key'", "balancer.ticket_key_file: cannot be set"),
             ("[[balancer.route]]\nbackends = ['unix:/run/other.sock']", "only if the file's backends"),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use rustls::pki_types::ServerName;
+use seawall_cluster::kubernetes::{self, Service};
 use seawall_policy::placement::ring::Bound;
 use seawall_policy::retry::hedge;
 use seawall_policy::{adaptive, breaker, retry};
@@ -92,6 +93,12 @@ pub(super) fn check_source(
     match (service, backends) {
         (Some(_), [_, ..]) => report.error("service: set either service or backends, not both"),
         (None, []) => report.error("service: set either service (service = \"links\") or backends"),
+        (Some(service), []) if service.starts_with(kubernetes::PREFIX) => {
+            report.require(
+                Service::parse_prefixed(service).is_some(),
+                format_args!("service: {}", Service::SYNTAX),
+            );
+        }
         (Some(service), []) => report.check_name("service", service),
         (None, _) if backends.len() > BACKENDS_MAX => {
             report.error("backends: use at most 1000; register larger pools in the registry and set service");
