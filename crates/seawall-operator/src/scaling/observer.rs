@@ -3,6 +3,9 @@
 //! An instance that fails its check still counts with its metrics, because overload may be why it fails. The exception
 //! is CPU while an instance starts: loading and compiling are not demand.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,18 +1,16 @@
-//! Reads and sets the replicas of a Deployment or StatefulSet through its `scale` subresource.
-
-use std::path::{Path, PathBuf};
+//! Reads and sets the replicas of a Deployment or StatefulSet through its `scale` subresource, and finds its pods.
 
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
-use http::{Method, Request, StatusCode};
+use http::Method;
+pub(in crate::scaling) use seawall_cluster::kubernetes::is_name;
+use seawall_cluster::kubernetes::{Access, Api, ApiError, Pod, PodState, Service};
 use seawall_net::host::Host;
-use seawall_store::outbox::{Endpoint, read_secret};
 use serde_json::Value;
 
-use super::{path_of, send};
+use crate::collect::Health;
 use crate::scaling::config::Group;
+use crate::scaling::members::Member;
 
-const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Every update of the workload's status changes its `resourceVersion`, so a conflict need not concern the replicas.
 const ATTEMPTS_MAX: usize = 5;
 
@@ -41,47 +39,36 @@ impl Workload {
     }
 }
 
-/// Whether Kubernetes could have an object or namespace of this name.
-pub(in crate::scaling) fn is_name(text: &str) -> bool {
-    text.len() <= 253
-        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && text.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
-}
-
 pub(in crate::scaling) struct Kubernetes {
-    endpoint: Endpoint,
+    api: Api,
     path: String,
-    token_file: PathBuf,
     workload: Workload,
-    host: Host,
+    /// The Service in front of the workload, if its pods do not register.
+    endpoints: Option<Service>,
 }
 
 impl Kubernetes {
     /// Without a `url`, uses the service account of the pod that this process runs in.
     pub(super) fn new(group: &Group, host: &Host) -> Result<Kubernetes, String> {
         let workload = Workload::parse(&group.workload).ok_or("workload is invalid")?;
-        let (mut group, account) = (group.clone(), Path::new(SERVICE_ACCOUNT));
-        if group.url.is_empty() {
-            let variable =
-                |name| std::env::var(name).map_err(|_| "this is not a pod; set url and token_file");
-            let (server, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
-            let port = port.parse().map_err(|_| "KUBERNETES_SERVICE_PORT is not a port")?;
-            group.url = format!("https://{}", seawall_net::resolve::with_port(&server, port));
-            group.ca_file.get_or_insert(account.join("ca.crt"));
-            if group.namespace.is_empty() {
-                group.namespace = read_secret(&account.join("namespace"))?;
+        let api = Api::new(&access(group), &group.namespace, host).map_err(|error| error.to_string())?;
+
+        let Workload { resource, name } = &workload;
+        let path = format!("/apis/apps/v1/namespaces/{}/{resource}/{name}/scale", api.namespace());
+        Ok(Kubernetes { api, path, workload, endpoints: Service::parse(&group.endpoints) })
+    }
+
+    /// Adds the Service's pods to the instances that have registered.
+    pub(in crate::scaling) async fn add_pods(&self, members: &mut Vec<Member>) -> Result<(), String> {
+        let Some(service) = &self.endpoints else { return Ok(()) };
+        let pods = self.api.pods(service).await.map_err(|error| error.to_string())?;
+
+        for pod in pods.iter().filter_map(member) {
+            if members.iter().all(|known| known.address != pod.address) {
+                members.push(pod);
             }
         }
-        let namespace = if group.namespace.is_empty() { "default" } else { &group.namespace };
-        let (prefix, Workload { resource, name }) = (path_of(&group.url), &workload);
-        let prefix = prefix.trim_end_matches('/');
-        Ok(Kubernetes {
-            endpoint: super::endpoint(&group, host)?,
-            path: format!("{prefix}/apis/apps/v1/namespaces/{namespace}/{resource}/{name}/scale"),
-            token_file: group.token_file.unwrap_or(account.join("token")),
-            workload,
-            host: host.clone(),
-        })
+        Ok(())
     }
 
     pub(in crate::scaling) fn has_pod(&self, host: &str) -> bool {
@@ -112,20 +99,18 @@ impl Kubernetes {
             }
             // The object keeps the `resourceVersion` that was read, which makes the update conditional.
             scale["spec"] = serde_json::json!({ "replicas": to });
-            match self.call(Method::PUT, scale.to_string().into()).await? {
-                (StatusCode::OK, _) => return Ok(()),
-                (StatusCode::CONFLICT, _) => (scale, replicas) = self.read().await?,
-                (status, body) => return Err(refusal(status, &body)),
+            match self.api.call(Method::PUT, &self.path, scale.to_string().into()).await {
+                Ok(_) => return Ok(()),
+                Err(ApiError::Refused { status: 409, .. }) => (scale, replicas) = self.read().await?,
+                Err(error) => return Err(error.to_string()),
             }
         }
         Err(format!("the workload changed during each of {ATTEMPTS_MAX} attempts"))
     }
 
     async fn read(&self) -> Result<(Value, u32), String> {
-        let (status, scale) = self.call(Method::GET, Bytes::new()).await?;
-        if status != StatusCode::OK {
-            return Err(refusal(status, &scale));
-        }
+        let scale =
+            self.api.call(Method::GET, &self.path, Bytes::new()).await.map_err(|error| error.to_string())?;
         // The API server omits a count of 0.
         let replicas = scale["spec"].get("replicas").map_or(Some(0), Value::as_u64);
         match replicas.and_then(|count| u32::try_from(count).ok()) {
@@ -133,31 +118,85 @@ impl Kubernetes {
             _ => Err("the response is not a Kubernetes Scale object".to_owned()),
         }
     }
-
-    async fn call(&self, method: Method, body: Bytes) -> Result<(StatusCode, Value), String> {
-        // The kubelet replaces a service account's token while the pod runs.
-        let file = self.token_file.clone();
-        let token =
-            self.host.tasks.blocking(move || read_secret(&file)).await.map_err(|e| e.to_string())??;
-        let request = Request::builder()
-            .method(method)
-            .uri(&self.path)
-            .header(AUTHORIZATION, format!("Bearer {token}"))
-            .header(ACCEPT, "application/json")
-            .header(CONTENT_TYPE, "application/json");
-        let response = send(&self.endpoint, request, body).await?;
-        Ok((response.status(), serde_json::from_slice(response.body()).unwrap_or_default()))
-    }
 }
 
-fn refusal(status: StatusCode, body: &Value) -> String {
-    let message: String = body["message"].as_str().unwrap_or("no message").chars().take(300).collect();
-    format!("the Kubernetes API returned {}: {message}", status.as_u16())
+fn access(group: &Group) -> Access {
+    Access { url: group.url.clone(), token_file: group.token_file.clone(), ca_file: group.ca_file.clone() }
+}
+
+/// `None` for a pod that is terminating.
+fn member(pod: &Pod) -> Option<Member> {
+    let health = match pod.state {
+        PodState::Ready => Health::Ready,
+        PodState::NotReady => Health::Down,
+        PodState::Draining | PodState::Stopping => return None,
+    };
+    Some(Member {
+        address: pod.addr.to_string(),
+        host: pod.addr.ip().to_string(),
+        port: pod.addr.port(),
+        health,
+        is_degraded: false,
+        is_beside_voter: false,
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use seawall_cluster::{Freshness, Snapshot, kubernetes};
+    use serde_json::json;
+    use tokio::sync::watch::Receiver;
+
     use super::*;
+
+    /// A watch that fails would still see each change, by listing again, so the list must also stay fresh.
+    async fn next_size(snapshots: &mut Receiver<Snapshot>) -> usize {
+        tokio::time::timeout(Duration::from_secs(60), snapshots.changed()).await.unwrap().unwrap();
+        let snapshot = snapshots.borrow_and_update();
+        assert_eq!(snapshot.freshness, Freshness::Fresh);
+        snapshot.instances.len()
+    }
+
+    /// The API server refuses loopback addresses. Nothing connects to these.
+    #[tokio::test]
+    #[ignore = "cargo xtask verify deploy"]
+    async fn pods_are_listed_and_watched_with_the_shipped_role() {
+        let host = seawall_testkit::host("operator");
+        let mut group: Group = toml::from_str(&std::env::var("SEAWALL_TEST_GROUP").unwrap()).unwrap();
+        group.endpoints = "shop".to_owned();
+        let token_file = std::env::var_os("SEAWALL_TEST_WRITER_TOKEN").map(Into::into);
+        let writer = Api::new(&Access { token_file, ..access(&group) }, "", &host).unwrap();
+        let reader = Arc::new(Api::new(&access(&group), "", &host).unwrap());
+        let mut snapshots = kubernetes::watch(reader, Service::parse("shop").unwrap());
+        assert_eq!(next_size(&mut snapshots).await, 0);
+
+        let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+        for (service, port) in [("other", 81), ("shop", 80)] {
+            let slice = json!({
+                "metadata": { "name": service, "labels": { "kubernetes.io/service-name": service } },
+                "addressType": "IPv4",
+                "ports": [{ "name": "admin", "port": 9 }, { "name": "http", "port": port }],
+                "endpoints": [
+                    { "addresses": ["192.0.2.1"] },
+                    { "addresses": ["192.0.2.2"], "conditions": { "ready": false } },
+                    { "addresses": ["192.0.2.3"], "conditions": { "serving": true, "terminating": true } },
+                ],
+            });
+            writer.call(Method::POST, slices, slice.to_string().into()).await.unwrap();
+        }
+        assert_eq!(next_size(&mut snapshots).await, 1);
+
+        let mut members = Vec::new();
+        Kubernetes::new(&group, &host).unwrap().add_pods(&mut members).await.unwrap();
+        let found: Vec<_> = members.iter().map(|member| (member.address.as_str(), member.health)).collect();
+        assert_eq!(found, [("192.0.2.1:80", Health::Ready), ("192.0.2.2:80", Health::Down)]);
+
+        writer.call(Method::DELETE, &format!("{slices}/shop"), Bytes::new()).await.unwrap();
+        assert_eq!(next_size(&mut snapshots).await, 0);
+    }
 
     #[tokio::test]
     #[ignore = "cargo xtask verify deploy"]

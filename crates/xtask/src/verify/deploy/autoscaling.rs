@@ -1,5 +1,6 @@
 //! The operator's Kubernetes driver against the running API server, with only the shipped role's permissions.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
@@ -54,12 +55,24 @@ pub(super) fn verify(tools: &Tools) -> Result<(), Failure> {
     }
     let mut conflicts =
         run::cargo(["test", "--package", "seawall-operator", "--lib", "kubernetes", "--", "--ignored"]);
+    tools.kubectl("apply --filename deploy/kubernetes/endpoints.yaml")?;
+    conflicts.env("SEAWALL_TEST_WRITER_TOKEN", slice_writer(tools)?);
     run::checked(conflicts.env("SEAWALL_TEST_GROUP", format!("{access}workload = 'deployment/links'")))?;
     if replicas("deployment/links")? != "9" {
         return Err(Failure::new("the test of conflicting updates did not run"));
     }
+    // The test of EndpointSlices leaves this one, which shows that it ran.
+    tools.kubectl("get endpointslice/other")?;
     println!("the operator scaled a Deployment and a StatefulSet, and was refused a third workload");
     Ok(())
+}
+
+/// The token file of an account that stands in for the EndpointSlice controller.
+fn slice_writer(tools: &Tools) -> Result<PathBuf, Failure> {
+    tools.kubectl("create serviceaccount writer")?;
+    tools.kubectl("create role writer --verb create,delete --resource endpointslices.discovery.k8s.io")?;
+    tools.kubectl("create rolebinding writer --role writer --serviceaccount default:writer")?;
+    tools.write("writer-token", &tools.kubectl("create token writer")?)
 }
 
 fn create_workload(tools: &Tools, kind: &str, name: &str, replicas: u32) -> Result<(), Failure> {
