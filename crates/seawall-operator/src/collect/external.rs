@@ -6,16 +6,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use http::header::{ACCEPT, AUTHORIZATION, HOST};
+use http::header::{ACCEPT, AUTHORIZATION, HOST, LOCATION};
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Request};
+use http::{HeaderValue, Request, Response};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use seawall_cluster::kubernetes::{self, Access, Api, ApiError, Service};
 use seawall_net::client::Client;
-use seawall_net::host::chain;
+use seawall_net::host::{Host, chain};
 use seawall_net::resolve::{Resolver, is_host_and_port, with_port};
 use seawall_net::tls::{ClientOptions, client_config};
 use seawall_net::transport::Connector;
 use serde::{Deserialize, Serialize};
+use url::{Position, Url};
 
 use super::catalog::{items, location, split};
 use super::scrape::{OWN_JOB, Rounds};
@@ -26,6 +28,8 @@ use crate::{Context, peers};
 /// Of one job.
 const TARGETS_MAX: usize = 1_024;
 const BODY_MAX: usize = 8 << 20;
+/// As in Prometheus.
+const REDIRECTS_MAX: usize = 10;
 /// Prometheus's default. A shorter scrape interval takes its place.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
@@ -37,7 +41,7 @@ pub struct Job {
     pub job: String,
     /// Each `HOST:PORT`.
     pub targets: Vec<String>,
-    /// A service in the registry, whose instances are targets too, whatever their health.
+    /// A service in the registry or `kubernetes:NAME`, whose instances are targets too, whatever their health.
     pub service: String,
     pub path: String,
     pub tls: bool,
@@ -45,12 +49,24 @@ pub struct Job {
     pub ca_file: PathBuf,
     /// A bearer token for these targets.
     pub token_file: PathBuf,
+    /// How to reach the Kubernetes API from outside a pod.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<Access>,
 }
 
 impl Default for Job {
     fn default() -> Job {
         let (job, targets, service, ca_file, token_file) = Default::default();
-        Job { job, targets, service, path: "/metrics".into(), tls: false, ca_file, token_file }
+        Job {
+            job,
+            targets,
+            service,
+            path: "/metrics".into(),
+            tls: false,
+            ca_file,
+            token_file,
+            kubernetes: None,
+        }
     }
 }
 
@@ -69,7 +85,24 @@ impl Job {
         ];
         let invalid = self.targets.iter().filter(|target| !is_host_and_port(target));
         let invalid = invalid.map(|target| format!("targets: {target:?} is not HOST:PORT"));
-        rules.into_iter().filter(|rule| rule.0).map(|rule| rule.1.to_owned()).chain(invalid).collect()
+        rules
+            .into_iter()
+            .filter(|rule| rule.0)
+            .map(|rule| rule.1.to_owned())
+            .chain(invalid)
+            .chain(self.check_kubernetes())
+            .collect()
+    }
+
+    fn check_kubernetes(&self) -> Vec<String> {
+        if self.service.starts_with(kubernetes::PREFIX) && Service::parse_prefixed(&self.service).is_none() {
+            return vec![format!("service: {}", Service::SYNTAX)];
+        }
+        self.kubernetes
+            .iter()
+            .flat_map(Access::check)
+            .map(|problem| format!("kubernetes.{problem}"))
+            .collect()
     }
 
     /// The same for its files.
@@ -126,9 +159,18 @@ impl Scraper {
         let (mut ticks, mut rounds, mut registered) = (ticks(interval), Rounds::default(), Vec::new());
         // By address: with TLS, a client is good for one name.
         let mut clients: BTreeMap<String, Result<Client, String>> = BTreeMap::new();
+        let mut pods = Service::parse_prefixed(&self.job.service).map(|service| Pods {
+            service,
+            api: None,
+            last_error: None,
+        });
         loop {
             ticks.tick().await;
-            if let Some(addresses) = self.registered().await {
+            let found = match &mut pods {
+                Some(pods) => pods.addresses(&self.job, &self.context.host).await,
+                None => self.registered().await,
+            };
+            if let Some(addresses) = found {
                 registered = addresses;
             }
             let mut old = std::mem::take(&mut clients);
@@ -170,19 +212,97 @@ impl Scraper {
         client: Result<Client, String>,
         token: Result<Option<HeaderValue>, String>,
     ) -> Result<Bytes, String> {
-        let mut request =
-            Request::get(&self.job.path).header(HOST, address).header(ACCEPT, "text/plain;version=0.0.4");
-        if let Some(token) = token? {
-            request = request.header(AUTHORIZATION, token);
-        }
-        let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
+        let client = client?;
+        let fetching = tokio::time::timeout(self.timeout, self.follow_redirects(address, &client, token?));
+        fetching.await.map_err(|_| "timed out waiting for the response".to_owned())?
+    }
+
+    async fn follow_redirects(
+        &self,
+        address: &str,
+        client: &Client,
+        token: Option<HeaderValue>,
+    ) -> Result<Bytes, String> {
         let addr = self.resolver.resolve(address).await?[0];
-        peers::success(
-            client?.call(addr, request, self.timeout, BODY_MAX).await.map_err(|error| chain(&error))?,
-        )
+        let origin = format!("{}://{address}", if self.job.tls { "https" } else { "http" });
+        let mut path = self.job.path.clone();
+
+        for _ in 0..=REDIRECTS_MAX {
+            let mut request =
+                Request::get(&path).header(HOST, address).header(ACCEPT, "text/plain;version=0.0.4");
+            if let Some(token) = &token {
+                request = request.header(AUTHORIZATION, token);
+            }
+            let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
+
+            let response =
+                client.call(addr, request, self.timeout, BODY_MAX).await.map_err(|error| chain(&error))?;
+            if !response.status().is_redirection() {
+                return peers::success(response);
+            }
+            path = redirect(&origin, &path, &response)
+                .ok_or_else(|| format!("{} does not lead to a path on {origin}", response.status()))?;
+        }
+        Err(format!("more than {REDIRECTS_MAX} redirects"))
+    }
+}
+
+/// The targets of a job whose `service` is a Kubernetes Service.
+struct Pods {
+    service: Service,
+    api: Option<Api>,
+    last_error: Option<ApiError>,
+}
+
+impl Pods {
+    /// `None` while they cannot be listed.
+    async fn addresses(&mut self, job: &Job, host: &Host) -> Option<Vec<String>> {
+        let result = self.list(job, host).await;
+        let error = result.as_ref().err();
+        if let Some(error) = error.filter(|_| error != self.last_error.as_ref()) {
+            tracing::warn!(job = job.job, %error, "cannot list the pods to scrape, keeping the last ones");
+        }
+
+        self.last_error = error.cloned();
+        result.ok()
+    }
+
+    async fn list(&mut self, job: &Job, host: &Host) -> Result<Vec<String>, ApiError> {
+        let api = match self.api.take() {
+            Some(api) => api,
+            None => Api::new(&job.kubernetes.clone().unwrap_or_default(), "", host)?,
+        };
+        let pods = self.api.insert(api).pods(&self.service).await?;
+        Ok(pods.iter().map(|pod| pod.addr.to_string()).collect())
     }
 }
 
 fn host_of(address: &str) -> &str {
     split(address).map_or(address, |(host, _)| host)
+}
+
+/// The path that `response` redirects to. Only the target itself is followed, so the token goes nowhere else.
+fn redirect(origin: &str, path: &str, response: &Response<Bytes>) -> Option<String> {
+    let current = Url::parse(&format!("{origin}{path}")).ok()?;
+    let next = current.join(response.headers().get(LOCATION)?.to_str().ok()?).ok()?;
+    (next.origin() == current.origin()).then(|| next[Position::BeforePath..Position::AfterQuery].to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redirects_are_followed_only_within_the_target() {
+        for (location, expected) in [
+            ("http://127.0.0.1:81/metrics/", Some("/metrics/")),
+            ("stats?all#top", Some("/stats?all")),
+            ("http://127.0.0.1:82/metrics", None),
+            ("//127.0.0.2:81/metrics", None),
+            ("https://127.0.0.1:81/metrics", None),
+        ] {
+            let response = Response::builder().header(LOCATION, location).body(Bytes::new()).unwrap();
+            assert_eq!(redirect("http://127.0.0.1:81", "/metrics", &response).as_deref(), expected);
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Scrapes targets into the series store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,8 @@ use crate::{Context, metrics, peers};
 pub(crate) const OWN_JOB: &str = "seawall";
 /// Scrapes of one job at a time, and so also the responses in memory.
 const CONCURRENT_MAX: usize = 32;
+/// Different errors logged for one outage of a target. An error page may differ at every scrape.
+const ERRORS_MAX: usize = 8;
 
 /// A target's labels, and the request for its metrics.
 pub(super) type Scrape<'a> = (Labels, BoxFuture<'a, Result<Bytes, String>>);
@@ -24,7 +26,8 @@ pub(super) type Scrape<'a> = (Labels, BoxFuture<'a, Result<Bytes, String>>);
 #[derive(Default)]
 pub(super) struct Rounds {
     known: BTreeSet<Labels>,
-    failing: BTreeSet<Labels>,
+    /// The errors that have been logged since each target last responded.
+    failing: BTreeMap<Labels, BTreeSet<String>>,
 }
 
 impl Rounds {
@@ -47,12 +50,13 @@ impl Rounds {
             recordings.push(record.boxed());
         }
         let results: Vec<_> = stream::iter(recordings).buffer_unordered(CONCURRENT_MAX).collect().await;
-        let was_failing = std::mem::take(&mut self.failing);
+        let mut was_failing = std::mem::take(&mut self.failing);
         for (target, error) in results.into_iter().flatten() {
-            if !error.is_empty() && !was_failing.contains(&target) {
+            let mut logged = was_failing.remove(&target).unwrap_or_default();
+            if !error.is_empty() && logged.len() < ERRORS_MAX && logged.insert(error.clone()) {
                 tracing::warn!(%target, error, "cannot scrape");
             }
-            self.failing.insert(target);
+            self.failing.insert(target, logged);
         }
         let gone: Vec<Labels> = self.known.difference(&current).cloned().collect();
         self.known = current;
