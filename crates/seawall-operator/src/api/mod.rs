@@ -26,6 +26,7 @@ pub(crate) fn routes(context: &Context, collector: Arc<Collector>) -> Router {
     Router::new()
         .route("/v1/cluster", get(cluster::show))
         .route("/v1/cluster/instances/{address}", delete(cluster::forget))
+        .route("/api/v1/label/{name}/values", get(query::label_values))
         .route("/api/v1/query", get(query::instant).post(query::instant))
         .route("/api/v1/query_range", get(query::range).post(query::range))
         .with_state(Arc::new(Api { context: context.clone(), collector, queries }))

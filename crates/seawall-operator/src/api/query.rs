@@ -1,11 +1,11 @@
-//! `/api/v1/query` and `/api/v1/query_range`, with Prometheus's parameters, results and errors.
+//! `/api/v1/query`, `/api/v1/query_range` and label values, with Prometheus's parameters, results and errors.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::{Request, State};
+use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use seawall_net::body;
@@ -18,6 +18,7 @@ use crate::promql::{Expr, QueryError, RangeSeries};
 use crate::tsdb::Tsdb;
 
 const BODY_MAX: usize = 64 << 10;
+const SELECTORS_MAX: usize = 16;
 /// How long a query waits for its turn.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Times and steps are within this many seconds of 1970, which keeps all arithmetic on them in range.
@@ -111,6 +112,39 @@ pub(super) async fn range(State(api): State<Arc<Api>>, request: Request) -> Resu
         ))
     };
     evaluate(&api, Box::new(query)).await
+}
+
+/// Like Prometheus, it may name series without a sample between `start` and `end`.
+pub(super) async fn label_values(
+    State(api): State<Arc<Api>>,
+    Path(label): Path<String>,
+    request: Request,
+) -> Result<Json<Value>, Error> {
+    let selectors = selectors(request.uri().query().unwrap_or_default())?;
+    let limit = Parameters::of(request).await?.limit()?;
+
+    let query = move |tsdb: &Tsdb| {
+        let values = tsdb.label_values(&label, &selectors);
+        let mut response = limited("", values.into_iter().map(Value::from).collect(), limit);
+        response["data"] = response["data"]["result"].take();
+        Ok(response)
+    };
+    evaluate(&api, Box::new(query)).await
+}
+
+/// Each `match[]` of a query string.
+fn selectors(query: &str) -> Result<Vec<Expr>, Error> {
+    let mut selectors = Vec::new();
+    for (_, text) in form_urlencoded::parse(query.as_bytes()).filter(|(name, _)| name == "match[]") {
+        let expr = text.parse::<Expr>().map_err(|error| bad_data(error.to_string()))?;
+        if !expr.is_selector() || selectors.len() == SELECTORS_MAX {
+            return Err(bad_data(format!(
+                "match[] takes at most {SELECTORS_MAX} selectors, and no other expression"
+            )));
+        }
+        selectors.push(expr);
+    }
+    Ok(selectors)
 }
 
 type Query = Box<dyn FnOnce(&Tsdb) -> Result<Value, QueryError> + Send>;

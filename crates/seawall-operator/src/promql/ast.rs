@@ -30,6 +30,7 @@ pub(super) enum Node {
     /// The pattern of `label_replace`.
     Pattern(Regex),
     Select(Selector),
+    Subquery(Box<Subquery>),
     Call(&'static Function, Vec<Node>),
     Aggregate(Box<Aggregate>),
     Binary(Box<Binary>),
@@ -40,25 +41,46 @@ impl Node {
         match self {
             Node::Number(_) => Type::Scalar,
             Node::Text(_) | Node::Pattern(_) => Type::Text,
-            Node::Select(Selector { range: Some(_), .. }) => Type::Range,
+            Node::Select(Selector { range: Some(_), .. }) | Node::Subquery(_) => Type::Range,
             Node::Select(_) | Node::Aggregate(_) => Type::Vector,
             Node::Call(function, _) => function.returns(),
             Node::Binary(binary) => binary.kind,
         }
     }
 
-    /// Visits each selector, with the function that it is an argument of.
-    pub(super) fn selectors<'a>(&'a self, caller: &str, visit: &mut dyn FnMut(&'a Selector, &str)) {
+    /// Visits each selector, with the function that it is an argument of, and the milliseconds that the subqueries
+    /// around it reach back.
+    pub(super) fn selectors<'a>(
+        &'a self,
+        caller: &str,
+        reach: i64,
+        visit: &mut dyn FnMut(&'a Selector, &str, i64),
+    ) {
         match self {
             Node::Number(_) | Node::Text(_) | Node::Pattern(_) => {}
-            Node::Select(selector) => visit(selector, caller),
-            Node::Call(function, args) => args.iter().for_each(|arg| arg.selectors(function.name, visit)),
-            Node::Aggregate(aggregate) => aggregate.args.iter().for_each(|arg| arg.selectors("", visit)),
+            Node::Select(selector) => visit(selector, caller, reach),
+            Node::Subquery(subquery) => {
+                subquery.inner.selectors("", reach + subquery.range + subquery.offset, visit)
+            }
+            Node::Call(function, args) => {
+                args.iter().for_each(|arg| arg.selectors(function.name, reach, visit))
+            }
+            Node::Aggregate(aggregate) => {
+                aggregate.args.iter().for_each(|arg| arg.selectors("", reach, visit))
+            }
             Node::Binary(binary) => {
-                [&binary.left, &binary.right].iter().for_each(|side| side.selectors("", visit))
+                [&binary.left, &binary.right].iter().for_each(|side| side.selectors("", reach, visit))
             }
         }
     }
+}
+
+/// `inner[range:step] offset …`, in milliseconds.
+pub(super) struct Subquery {
+    pub inner: Node,
+    pub range: i64,
+    pub step: i64,
+    pub offset: i64,
 }
 
 pub(super) struct Selector {

@@ -17,17 +17,17 @@ pub(super) struct Evaluator<'a> {
     /// The series of each selector, found once for all steps.
     selected: Vec<Vec<View<'a>>>,
     budget: Cell<usize>,
-    pub at: i64,
+    pub at: Cell<i64>,
 }
 
 impl<'a> Evaluator<'a> {
     pub(super) fn new(store: &'a Store, root: &Node) -> Evaluator<'a> {
         let mut selected = Vec::new();
-        root.selectors("", &mut |selector, _| {
+        root.selectors("", 0, &mut |selector, _, _| {
             selected.resize(selected.len().max(selector.id + 1), Vec::new());
             selected[selector.id] = select(store, selector);
         });
-        Evaluator { selected, budget: Cell::new(SAMPLES_MAX), at: 0 }
+        Evaluator { selected, budget: Cell::new(SAMPLES_MAX), at: Cell::new(0) }
     }
 
     pub(super) fn series(&self, selector: &Selector) -> &[View<'a>] {
@@ -43,11 +43,11 @@ impl<'a> Evaluator<'a> {
     pub(super) fn vector(&self, node: &Node) -> Evaluated {
         let samples = match node {
             Node::Number(value) => unlabelled(*value),
-            Node::Text(_) | Node::Pattern(_) => Vec::new(),
+            Node::Text(_) | Node::Pattern(_) | Node::Subquery(_) => Vec::new(),
             Node::Select(selector) => {
                 self.spend(self.series(selector).len())?;
                 let sample = |series: &View| {
-                    let value = series.value(self.at - selector.offset)?;
+                    let value = series.value(self.at.get() - selector.offset)?;
                     Some(Sample { labels: series.labels().clone(), value })
                 };
                 self.series(selector).iter().filter_map(sample).collect()
@@ -58,7 +58,8 @@ impl<'a> Evaluator<'a> {
                 distinct(binary::evaluate(node, self.vector(&node.left)?, self.vector(&node.right)?)?)?
             }
         };
-        self.spend(samples.len() * ELEMENT_COST).map(|()| samples)
+        // An empty result costs something too, or nested subqueries would have no bound.
+        self.spend(samples.len() * ELEMENT_COST + 1).map(|()| samples)
     }
 
     pub(super) fn scalar(&self, node: &Node) -> Evaluated<f64> {
@@ -82,7 +83,7 @@ fn distinct(samples: Vec<Sample>) -> Evaluated {
     }
 }
 
-fn select<'a>(store: &'a Store, selector: &Selector) -> Vec<View<'a>> {
+pub(super) fn select<'a>(store: &'a Store, selector: &Selector) -> Vec<View<'a>> {
     let (on_name, others): (Vec<_>, Vec<_>) =
         selector.matchers.iter().partition(|matcher| matcher.key == NAME);
     let exact = on_name.iter().find(|matcher| matcher.is_equality()).map(|matcher| matcher.value.as_str());

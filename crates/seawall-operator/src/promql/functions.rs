@@ -1,10 +1,10 @@
 //! The supported functions. Those of a range are computed in `range`.
 
-use super::aggregate;
 use super::ast::Type::{Range, Scalar, Text, Vector};
 use super::ast::{Node, Selector, Type};
 use super::eval::{Evaluated, Evaluator, unlabelled};
 use super::range::Window;
+use super::{aggregate, subquery};
 use crate::tsdb::{Labels, NAME, Sample};
 
 pub(super) struct Function {
@@ -78,11 +78,12 @@ pub(super) fn call(evaluator: &Evaluator, function: &Function, args: &[Node]) ->
         Some(Node::Select(selector)) if selector.range.is_some() => {
             over_range(evaluator, name, selector, parameter)?
         }
+        Some(Node::Subquery(node)) => subquery::apply(evaluator, name, node, parameter)?,
         Some(operand) => evaluator.vector(operand)?,
         None => Vec::new(),
     };
     match name {
-        "time" => return Ok(unlabelled(evaluator.at as f64 / 1000.0)),
+        "time" => return Ok(unlabelled(evaluator.at.get() as f64 / 1000.0)),
         "vector" => return Ok(unlabelled(parameter)),
         "scalar" => return Ok(unlabelled(if samples.len() == 1 { samples[0].value } else { f64::NAN })),
         "histogram_quantile" => return Ok(aggregate::histogram_quantile(parameter, samples)),
@@ -125,13 +126,14 @@ fn arithmetic(function: &str, value: f64, first: f64, last: f64) -> f64 {
 }
 
 fn over_range(evaluator: &Evaluator, function: &str, selector: &Selector, parameter: f64) -> Evaluated {
-    let (now, end) = (evaluator.at, evaluator.at - selector.offset);
+    let now = evaluator.at.get();
+    let end = now - selector.offset;
     let start = end - selector.range.unwrap_or(0);
     let (mut samples, mut points) = (Vec::new(), Vec::new());
     for &series in evaluator.series(selector) {
         let is_widened = series.points(start, end, &mut points);
         evaluator.spend(points.len() + 1)?;
-        let window = Window { series, points: &points, start, end, is_widened, now, parameter };
+        let window = Window { series: Some(series), points: &points, start, end, is_widened, now, parameter };
         if let Some(value) = (!points.is_empty()).then(|| window.apply(function)).flatten() {
             samples.push(Sample { labels: series.labels().clone(), value });
         }

@@ -10,10 +10,11 @@ mod functions;
 mod parser;
 mod range;
 mod scanner;
+mod subquery;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -69,8 +70,8 @@ impl Tsdb {
     /// Evaluates `expr` at one time. A scalar is one sample without labels. Values can be NaN, as 0 / 0 is.
     pub fn query(&self, expr: &Expr, at: Wall) -> Result<Vec<Sample>, QueryError> {
         let store = self.read();
-        let mut evaluator = Evaluator::new(&store, &expr.0.1);
-        evaluator.at = at.0;
+        let evaluator = Evaluator::new(&store, &expr.0.1);
+        evaluator.at.set(at.0);
         evaluator.vector(&expr.0.1)
     }
 
@@ -87,15 +88,31 @@ impl Tsdb {
             return Err(QueryError::Steps);
         }
         let store = self.read();
-        let mut evaluator = Evaluator::new(&store, &expr.0.1);
+        let evaluator = Evaluator::new(&store, &expr.0.1);
         let mut series = BTreeMap::<_, Vec<_>>::new();
         for at in (start.0..=end.0).step_by(step as usize) {
-            evaluator.at = at;
+            evaluator.at.set(at);
             for Sample { labels, value } in evaluator.vector(&expr.0.1)? {
                 series.entry(labels).or_default().push((Wall(at), value));
             }
         }
         Ok(series.into_iter().map(|(labels, points)| RangeSeries { labels, points }).collect())
+    }
+
+    /// The values of the label `key` in the series that any of `selectors` matches, or without those in all series.
+    pub(crate) fn label_values(&self, key: &str, selectors: &[Expr]) -> BTreeSet<String> {
+        let store = self.read();
+        let mut found = Vec::new();
+        if selectors.is_empty() {
+            store.visit(None, &mut |series| found.push(series));
+        }
+        for expr in selectors {
+            if let ast::Node::Select(selector) = &expr.0.1 {
+                found.extend(eval::select(&store, selector));
+            }
+        }
+
+        found.iter().filter_map(|series| series.labels().get(key)).map(str::to_owned).collect()
     }
 }
 
@@ -103,6 +120,10 @@ impl Expr {
     /// The expression as written.
     pub fn as_str(&self) -> &str {
         &self.0.0
+    }
+
+    pub(crate) fn is_selector(&self) -> bool {
+        matches!(self.0.1, ast::Node::Select(_))
     }
 
     pub fn is_scalar(&self) -> bool {
@@ -113,10 +134,10 @@ impl Expr {
     /// `last_over_time` needs only the newest.
     pub(crate) fn inputs(&self) -> Vec<(Option<&str>, Duration)> {
         let mut inputs = Vec::new();
-        self.0.1.selectors("", &mut |selector, function| {
+        self.0.1.selectors("", 0, &mut |selector, function, reach| {
             let name = selector.matchers.iter().find(|matcher| matcher.key == NAME && matcher.is_equality());
             let range = selector.range.filter(|_| function != "last_over_time").unwrap_or(0);
-            let history = Duration::from_millis((range + selector.offset).unsigned_abs());
+            let history = Duration::from_millis((reach + range + selector.offset).unsigned_abs());
             inputs.push((name.map(|matcher| matcher.value.as_str()), history));
         });
         inputs

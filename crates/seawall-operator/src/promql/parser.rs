@@ -2,7 +2,8 @@
 
 use super::aggregate::OPERATORS as AGGREGATIONS;
 use super::ast::{
-    Aggregate, Binary, Group, Grouping, Matcher, Node, Selector, Type, is_comparison, is_set_operator,
+    Aggregate, Binary, Group, Grouping, Matcher, Node, Selector, Subquery, Type, is_comparison,
+    is_set_operator,
 };
 use super::functions::FUNCTIONS;
 use super::scanner::{Parsed, Scanner};
@@ -13,6 +14,8 @@ const TEXT_BYTES_MAX: usize = 8192;
 /// Operands and matchers. It also bounds the evaluator's recursion.
 const TERMS_MAX: usize = 256;
 const DEPTH_MAX: usize = 32;
+/// The step of a subquery that names none, in milliseconds: Prometheus's default evaluation interval.
+const DEFAULT_STEP: i64 = 60_000;
 const POWER: u8 = 6;
 /// With their precedence. A symbol comes before its prefixes.
 const OPERATORS: [(&str, u8); 15] = [
@@ -173,13 +176,41 @@ impl Parser<'_> {
             _ if word.is_empty() => return Err(self.input.expected("a metric, a number or a function")),
             _ => self.named(word)?,
         };
+        let node = if self.is_at_subquery() { self.subquery(node)? } else { node };
         match self.input.rest().chars().next() {
             Some('[') => {
-                self.fail(self.input.at, "subqueries are not supported; a range must follow a selector")
+                self.fail(self.input.at, "a range must follow a selector; a subquery is written [1h:1m]")
             }
             Some('@') => self.fail(self.input.at, "the @ modifier is not supported"),
             _ => Ok(node),
         }
+    }
+
+    fn is_at_subquery(&self) -> bool {
+        self.input.is_at("[") && self.input.rest().chars().find(|c| matches!(c, ':' | ']')) == Some(':')
+    }
+
+    fn subquery(&mut self, inner: Node) -> Parsed<Node> {
+        let at = self.input.at;
+        if inner.kind() != Type::Vector {
+            return self.fail(at, "a subquery must follow an instant vector");
+        }
+
+        self.input.expect("[")?;
+        let range = self.input.duration()?;
+        // `expect` would take the colon for the start of a name.
+        if !self.input.rest().starts_with(':') {
+            return Err(self.input.expected("`:`"));
+        }
+        self.input.advance(1);
+        let step = if self.input.is_at("]") { DEFAULT_STEP } else { self.input.duration()? };
+        self.input.expect("]")?;
+        if range == 0 || step == 0 {
+            return self.fail(at, "the range and the step must not be zero");
+        }
+
+        let offset = if self.input.eat("offset") { self.input.duration()? } else { 0 };
+        Ok(Node::Subquery(Box::new(Subquery { inner, range, step, offset })))
     }
 
     fn signed(&mut self) -> Parsed<Node> {
@@ -264,11 +295,8 @@ impl Parser<'_> {
             return self.fail(at, "a selector needs a name, or a matcher that rejects the empty value");
         }
         let mut range = None;
-        if self.input.eat("[") {
+        if !self.is_at_subquery() && self.input.eat("[") {
             range = Some(self.input.duration()?);
-            if self.input.rest().starts_with(':') {
-                return self.fail(self.input.at, "subqueries are not supported");
-            }
             if range == Some(0) {
                 return self.fail(at, "the range must not be zero");
             }

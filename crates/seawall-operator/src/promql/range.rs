@@ -5,7 +5,8 @@ use crate::tsdb::{Point, View};
 
 /// Times are in milliseconds.
 pub(super) struct Window<'a> {
-    pub series: View<'a>,
+    /// `None` if the points are a subquery's results.
+    pub series: Option<View<'a>>,
     /// At least one.
     pub points: &'a [Point],
     pub start: i64,
@@ -61,7 +62,7 @@ impl Window<'_> {
             (scrapes, previous) = (scrapes + point.weight, point.value);
         }
         if is_counter {
-            change += self.series.hidden_increase(first.at, last.at);
+            change += self.series.map_or(0.0, |series| series.hidden_increase(first.at, last.at));
         }
         let sampled = seconds(last.at - first.at);
         if self.is_widened {
@@ -69,7 +70,8 @@ impl Window<'_> {
         }
         let mut to_start = seconds(first.at - self.start);
         // A counter whose earlier samples were only thinned out did not start at zero within the range.
-        let is_continued = first.weight > 1.0 && self.series.value(self.start).is_some();
+        let is_continued =
+            first.weight > 1.0 && self.series.and_then(|series| series.value(self.start)).is_some();
         if is_counter && change > 0.0 && first.value >= 0.0 && !is_continued {
             to_start = to_start.min(sampled * (first.value / change));
         }

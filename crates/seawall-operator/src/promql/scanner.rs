@@ -156,6 +156,7 @@ impl<'a> Scanner<'a> {
 
     /// Compiles `pattern`, which was read at `at`, to match whole values.
     pub(super) fn regex(&self, at: usize, pattern: &str) -> Parsed<Regex> {
+        let pattern = escape_braces(pattern);
         RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(REGEX_BYTES_MAX).build().map_err(|error| {
             let error = error.to_string();
             let reason = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
@@ -174,4 +175,30 @@ fn duration(mut text: &str) -> Option<i64> {
         text = &rest[unit.len()..];
     }
     total.filter(|total| *total <= 100 * UNITS[6].1)
+}
+
+/// In Prometheus's dialect a `{` that starts no repetition stands for itself, as in `/users/{id}`.
+fn escape_braces(pattern: &str) -> String {
+    let mut escaped = String::new();
+    let mut chars = pattern.chars();
+    while let Some(c) = chars.next() {
+        let rest = chars.as_str();
+        if c == '{' && !is_repetition(rest) {
+            escaped.push('\\');
+        }
+        escaped.push(c);
+
+        if c == '\\' {
+            let has_argument = ["p{", "P{", "x{"].iter().any(|start| rest.starts_with(start));
+            escaped.extend(chars.by_ref().take(1 + usize::from(has_argument)));
+        }
+    }
+    escaped
+}
+
+/// Whether the text after a `{` begins like `2}`, `2,}` or `2,5}`.
+fn is_repetition(rest: &str) -> bool {
+    let Some((counts, _)) = rest.split_once('}') else { return false };
+    let (min, max) = counts.split_once(',').unwrap_or((counts, ""));
+    !min.is_empty() && min.bytes().chain(max.bytes()).all(|byte| byte.is_ascii_digit())
 }

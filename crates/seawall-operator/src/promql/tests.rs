@@ -8,8 +8,9 @@ fn what_is_invalid_or_unsupported_is_named_with_its_position() {
         ("", 1, "found the end"),
         ("1 + holt_winters(a[5m], 1, 1)", 5, "the function `holt_winters` is not supported"),
         ("count_values by (a) (\"x\", b)", 1, "`count_values` is not supported"),
-        ("rate(a[5m])[1h:1m]", 12, "subqueries are not supported"),
-        ("max_over_time(a[1h:1m])", 19, "subqueries are not supported"),
+        ("rate(a[5m])[1h]", 12, "a range must follow a selector"),
+        ("rate(a[5m][1h:])", 11, "must follow an instant vector"),
+        ("max_over_time(a[1h:0s])", 16, "must not be zero"),
         ("a @ 100", 3, "the @ modifier is not supported"),
         ("a atan2 b", 3, "`atan2` is not supported"),
         ("a offset -5m", 10, "expected a duration"),
@@ -50,6 +51,7 @@ fn ambiguous_and_expensive_queries_fail() {
     assert!(matches!(query("a + on () b"), Err(QueryError::AmbiguousMatch(_))));
     assert!(matches!(query("b + on () a"), Err(QueryError::AmbiguousMatch(_))));
     assert_eq!(query(&["1"; 256].join("+")).unwrap()[0].value, 256.0);
+    assert_eq!(query("max_over_time(max_over_time(none[1y:1ms])[1m:])"), Err(QueryError::TooManySamples));
     let range = |text: &str, end| {
         tsdb.query_range(&text.parse().unwrap(), Wall(0), Wall(end), Duration::from_millis(1))
     };
@@ -58,10 +60,26 @@ fn ambiguous_and_expensive_queries_fail() {
     assert_eq!(range("many and b", 10_000), Err(QueryError::TooManySamples));
 }
 
+#[test]
+fn label_values_come_from_the_selected_series() {
+    let tsdb = Tsdb::default();
+    tsdb.record(&Labels::default(), Wall(0), Some("a{route=\"/users/{id}\"} 1\nb{route=\"/\"} 1\n"));
+    assert_eq!(Vec::from_iter(tsdb.label_values("route", &[])), ["/", "/users/{id}"]);
+
+    let selector = "{route=~'/users/{id}'}".parse().unwrap();
+    assert_eq!(Vec::from_iter(tsdb.label_values(NAME, &[selector])), ["a"]);
+}
+
+#[test]
+fn subquery_adds_to_the_history_that_an_expression_needs() {
+    let expr: Expr = "max_over_time(rate(a[1m])[1h:] offset 1s)".parse().unwrap();
+    assert_eq!(expr.inputs(), [(Some("a"), Duration::from_secs(3661))]);
+}
+
 proptest::proptest! {
     #[test]
     fn no_expression_panics(
-        text in "(a|1|é|\"x\"|[-+*<(){},=~\\[\\]\"#\\\\ ]|5m|\\[1m\\]| or | bool |on|by|sum\\(|rate\\(|round\\(|topk\\(){0,12}"
+        text in "(a|1|é|\"x\"|[-+*<(){},=~\\[\\]\"#\\\\ ]|5m|:|\\[1m:\\]|\\[1m\\]| or | bool |on|by|sum\\(|rate\\(|round\\(|topk\\(){0,12}"
     ) {
         let tsdb = Tsdb::default();
         tsdb.record(&Labels::default(), Wall(0), Some("a 1"));
