@@ -87,8 +87,8 @@ impl Source {
         }
     }
 
-    /// Starts a pass over the text; see [`Decoded`].
-    pub(crate) fn text(&self) -> Result<Box<dyn BufRead>, Error> {
+    /// Starts a pass over the text, decoded to UTF-8.
+    pub fn text(&self) -> Result<Box<dyn BufRead>, Error> {
         self.report_progress(0);
         let source = self.clone();
         let on_guess = move || source.note("not UTF-8, so read as Windows-1252; use --encoding to override");

@@ -7,6 +7,7 @@
 mod chart;
 mod fleet;
 mod model;
+mod prometheus;
 mod read;
 mod resample;
 mod run;

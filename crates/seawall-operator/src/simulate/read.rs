@@ -4,13 +4,14 @@ use seawall_input::layout::{Layout, Schema};
 use seawall_input::values::{Conventions, Values, is_numeric};
 use seawall_input::{Error, Header, PerHeader, Record, Source, normalize, quote};
 
+use super::prometheus;
 use super::resample::{Row, resample};
 use super::trace::Trace;
 
 /// Rows kept in memory, at 32 bytes each. Consecutive requests in the same second count as one.
 const ROWS_MAX: usize = 10_000_000;
 /// The highest rate or count.
-const VALUE_MAX: f64 = 1e12;
+pub(super) const VALUE_MAX: f64 = 1e12;
 
 /// Normalized names; those of the time in order of precedence.
 const TIME: &[&str] =
@@ -70,6 +71,10 @@ fn no_column(line: u64, name: &str) -> Error {
 
 /// Reads a trace. Without `column`, the load is found by its name.
 pub fn read(source: &Source, conventions: &Conventions, column: Option<&Column>) -> Result<Trace, Error> {
+    if let Some(rows) = prometheus::rows(source)? {
+        return resample(rows, Some(column.unwrap_or(&Column::Rate("values".to_owned()))), false);
+    }
+
     let chosen = column.map(|(Column::Rate(name) | Column::Count(name))| normalize(name));
     let is_column = |key: &str| {
         [TIME, RATE, COUNT].iter().any(|names| names.contains(&key)) || chosen.as_deref() == Some(key)

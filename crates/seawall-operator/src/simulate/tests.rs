@@ -145,3 +145,21 @@ fn chart_marks_overload_and_escapes_names() {
         [1, 1]
     );
 }
+
+#[test]
+fn result_of_a_range_query_is_a_trace() {
+    let series = r#"{"metric":{},"values":[[1800000000,"70"],[1800000005,"NaN"],[1800000010,"1.5"]]}"#;
+    let response = |result: &str| {
+        format!(r#"{{"data":{{"result":[{result}],"resultType":"matrix"}},"status":"success"}}"#)
+    };
+    assert_eq!(parse(&response(series)).unwrap().rates, [Some(70.0), None, Some(1.5)]);
+
+    for (text, expected) in [
+        (response(""), "no series"),
+        (response(&format!("{series},{series}")), "put sum() around"),
+        (response(series).replace("NaN", "+Inf"), "not a number"),
+        (response(series).replace("matrix", "vector"), "use /api/v1/query_range"),
+    ] {
+        assert!(parse(&text).is_err_and(|error| error.contains(expected)), "{text}");
+    }
+}
