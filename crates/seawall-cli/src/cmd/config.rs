@@ -92,6 +92,9 @@ fn explain_without_default(key: &str, value: Option<&Value>, json: bool) -> Resu
 /// Loads the configuration for display, with the passwords in its URLs and the values of variables masked.
 fn load_redacted(source: &ConfigSource) -> Result<Config, Failure> {
     let mut config = source.load()?;
+    for webhook in &mut config.operator.alerts.webhooks {
+        webhook.redact();
+    }
     for url in &mut config.store.url {
         *url = redact(url);
     }

@@ -41,8 +41,18 @@ pub struct Alert {
     pub starts_at: Wall,
 }
 
+pub(super) fn fnv1a(bytes: impl Iterator<Item = u8>) -> u64 {
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+}
+
 impl Alert {
-    /// The fields that the API and both kinds of receiver have in common.
+    /// A hash of the labels, as Alertmanager computes it.
+    pub(super) fn fingerprint(&self) -> String {
+        let parts = self.labels.iter().flat_map(|(key, value)| [key, value]);
+        format!("{:016x}", fnv1a(parts.flat_map(|part| part.bytes().chain([0xff]))))
+    }
+
+    /// The fields that the API and Alertmanager's formats have in common.
     pub(super) fn common_json(&self) -> Value {
         json!({ "labels": self.labels, "annotations": { "summary": self.summary, "action": self.action } })
     }
@@ -68,7 +78,7 @@ impl Alert {
         Some(Alert {
             name: text("/labels/alertname")?,
             severity: serde_json::from_value(json["labels"]["severity"].clone()).ok()?,
-            state: [State::Firing, State::Resolved]
+            state: [State::Firing, State::Pending, State::Resolved]
                 .into_iter()
                 .find(|state| json["state"] == state.as_str())?,
             labels: Labels::new(pairs.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default()))),

@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use seawall_net::host::chain;
 use seawall_net::tls::{ClientOptions, client_config};
-use seawall_store::outbox::{SigningKeys, read_secret};
+use seawall_store::outbox::read_secret;
 use serde::{Deserialize, Serialize};
 
 use super::rules::{Rule, Rules};
+use super::webhook::Webhook;
+use crate::tsdb::Labels;
 use crate::tsdb::labels::is_label_name;
 
 const RECEIVERS_MAX: usize = 8;
 const RULES_MAX: usize = 256;
 const LABELS_ADVICE: &str = "a name has letters, digits and _, and is not alertname or severity";
 /// It does not quote the URL, which may hold a secret.
-const URL_ADVICE: &str = "use an http or https URL without a user name";
+pub(super) const URL_ADVICE: &str = "use an http or https URL without a user name";
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -47,22 +49,6 @@ pub struct Alertmanager {
     pub ca_file: Option<PathBuf>,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Webhook {
-    pub url: String,
-    pub secret_file: PathBuf,
-    pub ca_file: Option<PathBuf>,
-    /// How often an alert that keeps firing is sent again.
-    #[serde(default = "four_hours", with = "seawall_policy::duration")]
-    pub repeat_interval: Duration,
-}
-
-/// Alertmanager's default.
-fn four_hours() -> Duration {
-    Duration::from_secs(4 * 3600)
-}
-
 impl Default for Config {
     fn default() -> Config {
         Config {
@@ -77,6 +63,10 @@ impl Default for Config {
 }
 
 impl Config {
+    pub(super) fn common_labels(&self) -> Labels {
+        Labels::new(self.labels.iter().map(|(key, value)| (key.as_str(), value.as_str())))
+    }
+
     /// Returns every invalid value as `KEY: advice`.
     pub fn check(&self) -> Vec<String> {
         let mut problems = Vec::new();
@@ -108,7 +98,7 @@ impl Config {
             require(alike.count() == 1, format!("rules[{index}].name: {name} {advice}"));
         }
         for (index, receiver) in self.alertmanagers.iter().enumerate() {
-            require(is_url(&receiver.url), format!("alertmanagers[{index}].url: {URL_ADVICE}"));
+            require(parse_url(&receiver.url).is_some(), format!("alertmanagers[{index}].url: {URL_ADVICE}"));
             let has_password = receiver.username.is_none() || receiver.secret_file.is_some();
             require(
                 has_password,
@@ -116,7 +106,9 @@ impl Config {
             );
         }
         for (index, receiver) in self.webhooks.iter().enumerate() {
-            require(is_url(&receiver.url), format!("webhooks[{index}].url: {URL_ADVICE}"));
+            if let Err(error) = receiver.check() {
+                require(false, format!("webhooks[{index}].{error}"));
+            }
             require(
                 receiver.repeat_interval.as_secs() > 0,
                 format!("webhooks[{index}].repeat_interval: use 1s or more"),
@@ -131,33 +123,40 @@ impl Config {
     /// Returns the files that are unusable on this machine, as `KEY: advice`.
     pub fn check_files(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        let mut check = |key: String, secret: Option<String>, ca_file: &Option<PathBuf>| {
+        let mut check = |key: String, problem: Option<String>, ca_file: &Option<PathBuf>| {
             let ca = ca_file.clone().and_then(|file| {
                 client_config(&ClientOptions { ca_file: Some(file), ..Default::default() }).err()
             });
-            problems.extend(secret.map(|error| format!("operator.alerts.{key}.secret_file: {error}")));
+            problems.extend(problem.map(|problem| format!("operator.alerts.{key}.{problem}")));
             problems.extend(ca.map(|error| format!("operator.alerts.{key}.ca_file: {}", chain(&error))));
         };
         for (index, own) in self.alertmanagers.iter().enumerate() {
             let secret = own.secret_file.as_deref().and_then(|file| read_secret(file).err());
-            check(format!("alertmanagers[{index}]"), secret, &own.ca_file);
+            check(
+                format!("alertmanagers[{index}]"),
+                secret.map(|error| format!("secret_file: {error}")),
+                &own.ca_file,
+            );
         }
         for (index, own) in self.webhooks.iter().enumerate() {
-            check(format!("webhooks[{index}]"), SigningKeys::read(&own.secret_file).err(), &own.ca_file);
+            check(
+                format!("webhooks[{index}]"),
+                own.check_files().err().map(|error| error.to_string()),
+                &own.ca_file,
+            );
         }
         problems
     }
 }
 
-fn are_valid(labels: &BTreeMap<String, String>) -> bool {
+fn are_valid<T>(labels: &BTreeMap<String, T>) -> bool {
     labels
         .keys()
         .all(|key| is_label_name(key) && !key.starts_with("__") && key != "alertname" && key != "severity")
 }
 
-fn is_url(text: &str) -> bool {
-    text.parse::<http::Uri>().is_ok_and(|url| {
-        matches!(url.scheme_str(), Some("http" | "https"))
-            && url.authority().is_some_and(|host| !host.as_str().contains('@'))
-    })
+pub(super) fn parse_url(text: &str) -> Option<http::Uri> {
+    let url: http::Uri = text.parse().ok()?;
+    let is_valid = matches!(url.scheme_str()?, "http" | "https") && !url.authority()?.as_str().contains('@');
+    is_valid.then_some(url)
 }

@@ -1,8 +1,9 @@
 //! Evaluates the rules, and moves alerts from pending to firing to resolved. It takes the time as an argument.
 //!
-//! A restarted operator has no past samples, so a rule that finds nothing does not show that its condition has
+//! A restarted operator may lack past samples, so a rule that finds nothing does not show that its condition has
 //! ended. A restored alert therefore keeps firing until its rule confirms it, or has enough samples to resolve it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -31,6 +32,13 @@ pub struct Evaluation {
     pub errors: Vec<(String, String)>,
 }
 
+impl Evaluation {
+    pub(super) fn has_pending(&self) -> bool {
+        self.alerts.iter().any(|alert| alert.state == State::Pending)
+    }
+}
+
+#[derive(Clone)]
 pub struct Evaluator {
     rules: Rules,
     /// `operator.alerts.labels`.
@@ -38,12 +46,39 @@ pub struct Evaluator {
     interval: Duration,
     /// For each alert rule.
     alerts: Vec<BTreeMap<Labels, Entry>>,
+    /// Resolved alerts whose rule is gone. A receiver still has to learn of their end.
+    orphans: Vec<Entry>,
 }
 
+#[derive(Clone)]
 struct Entry {
     alert: Alert,
-    /// After a restart, it is not resolved before this time.
+    /// After a restart, it does not end before this time.
     held_until: Wall,
+    /// The first of the latest evaluations that have not found it.
+    missing_since: Option<Wall>,
+}
+
+impl Entry {
+    /// Applies an evaluation that has not found the alert. Returns whether it is still listed.
+    fn miss(&mut self, keep_firing_for: Duration, now: Wall) -> bool {
+        match self.alert.state {
+            State::Pending => now < self.held_until,
+            State::Resolved => now < after(self.alert.since, RESOLVED_KEPT),
+            State::Firing => {
+                let missing_since = *self.missing_since.get_or_insert(now);
+                if now >= after(missing_since, keep_firing_for).max(self.held_until) {
+                    self.resolve(now);
+                }
+                true
+            }
+        }
+    }
+
+    fn resolve(&mut self, now: Wall) {
+        self.alert.state = State::Resolved;
+        self.alert.since = now;
+    }
 }
 
 pub(super) fn after(time: Wall, duration: Duration) -> Wall {
@@ -53,20 +88,49 @@ pub(super) fn after(time: Wall, duration: Duration) -> Wall {
 impl Evaluator {
     pub fn new(config: &Config) -> Evaluator {
         let rules = Rules::configured(config);
-        let labels = Labels::new(config.labels.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+        let labels = config.common_labels();
         let alerts = rules.alerts.iter().map(|_| BTreeMap::new()).collect();
-        Evaluator { rules, labels, interval: config.interval, alerts }
+        Evaluator { rules, labels, interval: config.interval, alerts, orphans: Vec::new() }
     }
 
-    /// Continues the alerts of an earlier run, except those whose rule is gone.
+    /// Continues the alerts of an earlier process.
     pub fn restore(&mut self, alerts: Vec<Alert>, now: Wall) {
         for alert in alerts {
-            let owns = |rule: &Rule| identity(rule, &self.labels, &alert.labels) == alert.labels;
-            let Some(index) = self.rules.alerts.iter().position(owns) else { continue };
-            let hold =
-                self.rules.history(&self.rules.alerts[index].expr).min(HOLD_MAX) + self.interval * WARM_UP;
-            self.alerts[index].insert(alert.labels.clone(), Entry { alert, held_until: after(now, hold) });
+            let mut hold = self.interval * WARM_UP;
+            if let Some(index) = self.rule_of(&alert).filter(|_| alert.state == State::Firing) {
+                hold += self.rules.history(&self.rules.alerts[index].expr).min(HOLD_MAX);
+            }
+            self.adopt(Entry { alert, held_until: after(now, hold), missing_since: None }, now);
         }
+    }
+
+    /// Continues the alerts from before a reload, which loses no samples.
+    pub(super) fn resume(&mut self, previous: Evaluator, now: Wall) {
+        for entry in previous.alerts.into_iter().flat_map(BTreeMap::into_values).chain(previous.orphans) {
+            self.adopt(entry, now);
+        }
+    }
+
+    fn adopt(&mut self, mut entry: Entry, now: Wall) {
+        if let Some(index) = self.rule_of(&entry.alert) {
+            self.alerts[index].insert(entry.alert.labels.clone(), entry);
+            return;
+        }
+
+        if entry.alert.state == State::Firing {
+            entry.resolve(now);
+            entry.alert.summary += " (its rule was changed or removed)";
+        }
+        if entry.alert.state == State::Resolved {
+            self.orphans.push(entry);
+        }
+    }
+
+    /// Of the rules that can have raised the alert, the one with the most labels.
+    fn rule_of(&self, alert: &Alert) -> Option<usize> {
+        let rules = self.rules.alerts.iter().enumerate();
+        let candidates = rules.filter(|(_, rule)| can_raise(rule, &self.labels, alert));
+        candidates.min_by_key(|(_, rule)| Reverse(rule.labels.len())).map(|(index, _)| index)
     }
 
     /// Also stores the recording rules' results and, like Prometheus, the series `ALERTS`.
@@ -88,6 +152,8 @@ impl Evaluator {
                 errors.push((rule.name.clone(), error));
             }
         }
+        self.orphans.retain_mut(|entry| entry.miss(Duration::ZERO, now));
+
         let alerts = self.list();
         let series = alerts.iter().filter(|alert| alert.state != State::Resolved).map(|alert| Sample {
             labels: alert.labels.with(NAME, "ALERTS").with("alertstate", alert.state.as_str()),
@@ -98,18 +164,35 @@ impl Evaluator {
     }
 
     pub fn list(&self) -> Vec<Alert> {
-        let mut alerts: Vec<_> =
-            self.alerts.iter().flat_map(BTreeMap::values).map(|entry| entry.alert.clone()).collect();
+        let mut alerts: Vec<_> = self
+            .alerts
+            .iter()
+            .flat_map(BTreeMap::values)
+            .chain(&self.orphans)
+            .map(|entry| entry.alert.clone())
+            .collect();
         alerts.sort_by_key(|alert| (alert.state, alert.severity));
         alerts
     }
 }
 
 /// The rule's labels override the series', which override the common ones.
-fn identity(rule: &Rule, common: &Labels, series: &Labels) -> Labels {
-    let own = rule.labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+fn identity(rule: &Rule, common: &Labels, sample: &Sample) -> Labels {
     let fixed = [("alertname", rule.name.as_str()), ("severity", rule.severity.as_str())];
-    common.with_all(&mut series.iter().chain(own).chain(fixed))
+    let mut labels = common.with_all(&mut sample.labels.iter().chain(fixed));
+    for (key, template) in &rule.labels {
+        labels = labels.with(key, &template.expand(sample));
+    }
+    labels
+}
+
+/// A label that the rule computes can have any value.
+fn can_raise(rule: &Rule, common: &Labels, alert: &Alert) -> bool {
+    let mut constants = rule.labels.iter().filter_map(|(key, template)| Some((key, template.constant()?)));
+    rule.name == alert.name
+        && rule.severity == alert.severity
+        && constants.all(|(key, value)| alert.labels.get(key).unwrap_or_default() == value)
+        && common.iter().all(|(key, _)| alert.labels.get(key).is_some() || rule.labels.contains_key(key))
 }
 
 fn update(
@@ -120,17 +203,9 @@ fn update(
     now: Wall,
 ) -> Result<(), String> {
     let current: BTreeMap<_, _> =
-        samples.iter().map(|sample| (identity(rule, common, &sample.labels), sample)).collect();
-    alerts.retain(|labels, Entry { alert, held_until }| match alert.state {
-        State::Pending => current.contains_key(labels),
-        State::Resolved => now < after(alert.since, RESOLVED_KEPT),
-        State::Firing => {
-            if !current.contains_key(labels) && now >= *held_until {
-                (alert.state, alert.since) = (State::Resolved, now);
-            }
-            true
-        }
-    });
+        samples.iter().map(|sample| (identity(rule, common, sample), sample)).collect();
+    alerts.retain(|labels, entry| current.contains_key(labels) || entry.miss(rule.keep_firing_for, now));
+
     let mut result = Ok(());
     for (labels, sample) in current {
         let earlier = alerts.get(&labels).map(|entry| &entry.alert);
@@ -155,7 +230,7 @@ fn update(
             since,
             starts_at: since,
         };
-        alerts.insert(labels, Entry { alert, held_until: Wall(i64::MIN) });
+        alerts.insert(labels, Entry { alert, held_until: Wall(i64::MIN), missing_since: None });
     }
     result
 }

@@ -1,57 +1,88 @@
 //! Alerts: one set of definitions, which the operator evaluates and from which Prometheus's rules are generated.
 //!
-//! `rules.toml` has the definitions, `evaluator` applies them to the series, and `notify` sends the result.
+//! `rules.toml` has the definitions, `evaluator` applies them to the series, and `notify` sends the result,
+//! except for what `silences` holds back.
 //! `dashboards` generates Grafana's dashboards.
 
 mod alert;
+mod api;
 mod config;
 pub mod dashboards;
 mod evaluator;
 mod notify;
 mod rules;
 mod saved;
+mod silences;
 mod template;
 #[cfg(test)]
 mod tests;
+mod webhook;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::routing::get;
-use axum::{Json, Router};
+use parking_lot::Mutex;
 use seawall_net::host::Fault;
-use seawall_policy::Wall;
-use serde_json::{Value, json};
+use seawall_policy::{Clock, Wall};
 use tokio::sync::watch;
 
 pub use self::alert::{Alert, State};
 pub use self::config::Config;
 pub use self::evaluator::{Evaluation, Evaluator};
 pub use self::rules::{Record, Rule, Rules, Severity};
+pub use self::silences::Silence;
+use self::silences::Silences;
 use crate::Context;
+use crate::tsdb::Labels;
 
 /// The current alerts. Cheap to clone.
 #[derive(Clone)]
 pub struct Alerts {
     evaluations: watch::Receiver<Arc<Evaluation>>,
-    receivers: Vec<notify::Status>,
+    receivers: Vec<Arc<notify::Receiver>>,
+    silences: Silences,
+    /// `operator.alerts.labels`.
+    labels: Labels,
+    clock: Arc<dyn Clock>,
 }
+
+/// The state after the last evaluation, from which a reload continues.
+type LastEvaluator = Mutex<Option<Evaluator>>;
 
 /// Evaluates the rules and sends their alerts until the system stops.
 ///
 /// # Errors
 /// A receiver's URL or CA file is unusable.
 pub fn start(config: &Config, context: &Context, data_dir: &Path) -> Result<Alerts, Fault> {
-    let (file, now) = (data_dir.join("operator/alerts.json"), context.host.clock.wall());
+    let file = data_dir.join("operator/alerts.json");
+    let clock = context.host.clock.clone();
+    let now = clock.wall();
+
     let mut evaluator = Evaluator::new(config);
-    evaluator.restore(saved::read(&file, now), now);
+    let last = context.lifecycle.kept::<LastEvaluator>();
+    let previous = last.lock().clone();
+    match previous {
+        Some(previous) => evaluator.resume(previous, now),
+        None => evaluator.restore(saved::read(&file, now), now),
+    }
+
     let (publish, evaluations) =
         watch::channel(Arc::new(Evaluation { alerts: evaluator.list(), ..Default::default() }));
-    let receivers = notify::start(config, context, &evaluations)?;
-    let task = Task { context: context.clone(), evaluator, publish, file, saved_at: Wall::default() };
+    let silences = Silences::start(context, config.interval);
+    let receivers = notify::start(config, context, &evaluations, &silences)?;
+
+    let task = Task {
+        context: context.clone(),
+        evaluator,
+        last,
+        publish,
+        file,
+        saved_at: Wall::default(),
+        is_saving_failing: false,
+    };
     context.host.tasks.critical("operator-alerts", task.run(config.interval));
-    Ok(Alerts { evaluations, receivers })
+    Ok(Alerts { evaluations, receivers, silences, labels: config.common_labels(), clock })
 }
 
 impl Alerts {
@@ -60,32 +91,20 @@ impl Alerts {
         self.evaluations.borrow().alerts.clone()
     }
 
-    /// `GET /v1/alerts`
-    pub fn routes(&self) -> Router {
-        let alerts = self.clone();
-        Router::new().route("/v1/alerts", get(move || std::future::ready(Json(alerts.to_json()))))
-    }
-
-    pub(crate) fn to_json(&self) -> Value {
-        let evaluation = self.evaluations.borrow().clone();
-        let receivers =
-            self.receivers.iter().map(|(name, error)| json!({ "name": name, "error": *error.borrow() }));
-        let errors = evaluation.errors.iter().map(|(name, error)| json!({ "name": name, "error": error }));
-        json!({
-            "evaluated_at": evaluation.at.map(|at| at.to_string()),
-            "alerts": evaluation.alerts.iter().map(Alert::to_json).collect::<Value>(),
-            "failing_rules": errors.collect::<Value>(),
-            "receivers": receivers.collect::<Value>(),
-        })
+    /// Those that have not ended, oldest first.
+    pub fn silences(&self) -> Vec<Silence> {
+        self.silences.active()
     }
 }
 
 struct Task {
     context: Context,
     evaluator: Evaluator,
+    last: Arc<LastEvaluator>,
     publish: watch::Sender<Arc<Evaluation>>,
     file: PathBuf,
     saved_at: Wall,
+    is_saving_failing: bool,
 }
 
 impl Task {
@@ -112,8 +131,11 @@ impl Task {
         if host.tasks.is_stopping() {
             return;
         }
+        *self.last.lock() = Some(self.evaluator.clone());
+
         let sent = || evaluation.alerts.iter().filter(|alert| alert.state != State::Pending);
-        let mut has_changed = false;
+        // The file's time tells how long a pending alert's condition was seen to hold.
+        let mut has_changed = evaluation.has_pending() || self.publish.borrow().has_pending();
         for alert in sent().filter(|alert| alert.since == now) {
             has_changed = true;
             match alert.state {
@@ -123,7 +145,9 @@ impl Task {
         }
         if has_changed || (sent().count() > 0 && now >= evaluator::after(self.saved_at, saved::REFRESH)) {
             self.saved_at = now;
-            if let Err(error) = saved::write(&self.file, &evaluation.alerts, now) {
+            let error = saved::write(&self.file, &evaluation.alerts, now).err();
+            let was_failing = std::mem::replace(&mut self.is_saving_failing, error.is_some());
+            if let Some(error) = error.filter(|_| !was_failing) {
                 tracing::warn!(file = %self.file.display(), %error, "cannot save the alerts for the next start");
             }
         }

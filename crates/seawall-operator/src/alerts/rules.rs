@@ -48,10 +48,13 @@ pub struct Rule {
     /// How long an alert is pending before it fires.
     #[serde(rename = "for", default, with = "seawall_policy::duration")]
     pub pending_for: Duration,
+    /// How long an alert keeps firing after the first evaluation that does not find it.
+    #[serde(default, with = "seawall_policy::duration")]
+    pub keep_firing_for: Duration,
     #[serde(default)]
     pub severity: Severity,
     #[serde(default)]
-    pub labels: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, Template>,
     pub summary: Template,
     #[serde(default)]
     pub action: Template,
@@ -119,9 +122,11 @@ impl Rules {
         }
         for rule in &self.alerts {
             text += &format!("\n      - alert: {}\n{}", rule.name, block(&rule.expr));
-            if rule.pending_for >= Duration::from_millis(1) {
-                let whole = Duration::from_millis(rule.pending_for.as_millis() as u64);
-                text += &format!("        for: {}\n", seawall_policy::duration::format(whole));
+            for (key, duration) in [("for", rule.pending_for), ("keep_firing_for", rule.keep_firing_for)] {
+                let whole = Duration::from_millis(duration.as_millis() as u64);
+                if !whole.is_zero() {
+                    text += &format!("        {key}: {}\n", seawall_policy::duration::format(whole));
+                }
             }
             let labels: String =
                 rule.labels.iter().map(|(key, value)| format!(", {key}: {}", json!(value))).collect();

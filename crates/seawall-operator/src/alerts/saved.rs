@@ -20,19 +20,22 @@ pub(super) const REFRESH: Duration = Duration::from_secs(300);
 /// A missing or damaged file has no alerts.
 pub(super) fn read(file: &Path, now: Wall) -> Vec<Alert> {
     let saved: Value = serde_json::from_slice(&fs::read(file).unwrap_or_default()).unwrap_or_default();
-    let is_recent = saved["at"].as_i64().is_some_and(|at| now < after(Wall(at), AGE_MAX));
-    saved["alerts"]
-        .as_array()
-        .filter(|_| is_recent)
-        .into_iter()
-        .flatten()
-        .filter_map(Alert::from_saved)
-        .collect()
+    let Some(at) = saved["at"].as_i64().filter(|at| now < after(Wall(*at), AGE_MAX)) else {
+        return Vec::new();
+    };
+    let mut alerts =
+        Vec::from_iter(saved["alerts"].as_array().into_iter().flatten().filter_map(Alert::from_saved));
+
+    // As in Prometheus, the outage does not count towards `for`.
+    for alert in alerts.iter_mut().filter(|alert| alert.state == State::Pending) {
+        alert.since = Wall(alert.since.0.saturating_add(now.0.saturating_sub(at)));
+        alert.starts_at = alert.since;
+    }
+    alerts
 }
 
 pub(super) fn write(file: &Path, alerts: &[Alert], now: Wall) -> io::Result<()> {
-    let alerts: Vec<_> =
-        alerts.iter().filter(|alert| alert.state != State::Pending).map(Alert::to_saved).collect();
+    let alerts: Vec<_> = alerts.iter().map(Alert::to_saved).collect();
     let text = json!({ "at": now.0, "alerts": alerts }).to_string();
     fs::create_dir_all(file.parent().unwrap_or(file))?;
     // A sync would block the event loop.

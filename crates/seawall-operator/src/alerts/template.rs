@@ -1,4 +1,4 @@
-//! The part of Prometheus's templates that an alert's texts may use.
+//! The part of Prometheus's templates that an alert's texts and labels may use.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,11 @@ impl TryFrom<String> for Template {
 }
 
 impl Template {
+    /// The text, unless it depends on the sample.
+    pub(super) fn constant(&self) -> Option<&str> {
+        (!self.0.contains("{{")).then_some(self.0.as_str())
+    }
+
     pub(super) fn expand(&self, sample: &Sample) -> String {
         expand(&self.0, sample).unwrap_or_default()
     }

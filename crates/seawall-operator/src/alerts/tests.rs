@@ -34,6 +34,11 @@ impl Run {
         (0..minutes).map(|_| letter(self.step(metrics))).collect()
     }
 
+    fn reload(&mut self, toml: &str) {
+        let previous = std::mem::replace(&mut self.evaluator, Evaluator::new(&config(toml)));
+        self.evaluator.resume(previous, Wall(self.minute * MINUTE));
+    }
+
     fn restart(&self, toml: &str, minutes_later: i64) -> Run {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("operator/alerts.json");
@@ -63,7 +68,7 @@ fn restart_neither_resolves_nor_delays_a_firing_alert() {
     assert_eq!(run.restart("", 61).states(1, "seawall_agent_in_sync 0"), "p");
     assert_eq!(
         run.restart("disable = ['SeawallAgentOutOfSync']", 1).states(1, "seawall_agent_in_sync 0"),
-        "-"
+        "r"
     );
 
     // The increase that raised this alert is not among the next operator's samples.
@@ -71,6 +76,42 @@ fn restart_neither_resolves_nor_delays_a_firing_alert() {
     run.step("seawall_links_holds_total 0");
     assert_eq!(run.states(1, "seawall_links_holds_total 1"), "f");
     assert_eq!(run.restart("", 1).states(61, "seawall_links_holds_total 1"), "f".repeat(60) + "r");
+}
+
+fn queue_rule(fields: &str) -> String {
+    format!("interval = '1m'\nrules = [{{ name = 'Long', expr = 'queue > 0', summary = '', {fields} }}]")
+}
+
+#[test]
+fn keep_firing_for_bridges_gaps_of_a_firing_alert_only() {
+    let mut run = Run::new(&queue_rule("for = '1m', keep_firing_for = '2m'"));
+    let states: String =
+        "10110010000".chars().map(|value| run.states(1, &format!("queue {value}"))).collect();
+    assert_eq!(states, "p-pffffffrr");
+}
+
+#[test]
+fn pending_alert_continues_after_a_restart_without_counting_the_outage() {
+    let rule = queue_rule("for = '4m'");
+    let mut run = Run::new(&rule);
+    assert_eq!(run.states(3, "queue 1"), "ppp");
+    assert_eq!(run.restart(&rule, 30).states(2, "queue 1"), "pf");
+    assert_eq!(run.restart(&rule, 30).states(4, "queue 0"), "ppp-");
+}
+
+#[test]
+fn reload_continues_alerts_with_computed_labels_and_resolves_those_of_a_removed_rule() {
+    let rule =
+        queue_rule("for = '2m', labels = { route = '{{ $labels.team }}', team = 'x{{ $labels.team }}' }");
+    let metrics = r#"queue{team="pay"} 1"#;
+    let mut run = Run::new(&rule);
+    assert_eq!(run.step(metrics).alerts[0].labels.get("route"), Some("pay"));
+
+    run.reload(&rule);
+    assert_eq!(run.states(2, metrics), "pf");
+
+    run.reload("");
+    assert_eq!(run.states(15, metrics), "r".repeat(14) + "-");
 }
 
 #[test]
@@ -115,6 +156,13 @@ fn invalid_configuration_names_its_key() {
         ("alertmanagers = [{ url = 'am:9093' }]", "alertmanagers[0].url"),
         ("alertmanagers = [{ url = 'http://am', username = 'a' }]", "alertmanagers[0].secret_file"),
         ("webhooks = [{ url = 'http://a', secret_file = 'missing' }]", "webhooks[0].secret_file"),
+        ("webhooks = [{ url = 'http://a' }]", "webhooks[0].secret_file"),
+        (
+            "webhooks = [{ url = 'http://a', format = 'pagerduty', secret_file = '/dev/null' }]",
+            "webhooks[0].secret_file",
+        ),
+        ("webhooks = [{ url = 'http://a', url_file = 'a' }]", "webhooks[0].url"),
+        ("webhooks = [{ url_file = '/dev/null' }]", "webhooks[0].url_file"),
     ] {
         let problems = [config(toml).check(), config(toml).check_files()].concat();
         assert!(

@@ -6,7 +6,7 @@ use axum::response::Response;
 use super::overview::Finding;
 use super::page::Page;
 use super::view::{self, Badge, Tone};
-use crate::alerts::{Alert, Severity, State};
+use crate::alerts::{Alert, Severity, Silence, State};
 
 const ALERTS_MAX: usize = 200;
 
@@ -15,11 +15,30 @@ const ALERTS_MAX: usize = 200;
 struct AlertsPage<'a> {
     page: &'a Page,
     alerts: Vec<Alert>,
+    silences: Vec<Silence>,
     failures: Vec<Finding>,
 }
 
+impl AlertsPage<'_> {
+    fn is_silenced(&self, alert: &Alert) -> bool {
+        self.silences.iter().any(|silence| silence.matches(alert))
+    }
+
+    fn time_left(&self, silence: &Silence) -> String {
+        view::age(silence.ends_ms.saturating_sub(self.page.now.0) / 1000)
+    }
+}
+
 pub(super) fn show(page: &Page) -> Response {
-    page.live("Alerts", &AlertsPage { page, alerts: page.console.alerts.list(), failures: failures(page) })
+    page.live(
+        "Alerts",
+        &AlertsPage {
+            page,
+            alerts: page.console.alerts.list(),
+            silences: page.console.alerts.silences(),
+            failures: failures(page),
+        },
+    )
 }
 
 /// Rules that cannot be evaluated, and receivers that cannot be notified.

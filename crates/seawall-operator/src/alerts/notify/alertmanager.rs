@@ -1,55 +1,61 @@
-//! Sends alerts to Alertmanager's API v2 as Prometheus does. Every operator sends, and Alertmanager merges alerts
-//! with equal labels.
+//! The bodies that Alertmanager takes at its API v2, and that it sends to webhooks.
 
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use http::Request;
-use http::header::AUTHORIZATION;
-use seawall_store::outbox::read_secret;
-use serde_json::Value;
+use seawall_policy::Wall;
+use serde_json::{Value, json};
 
-use super::Receiver;
-use crate::alerts::evaluator::after;
-use crate::alerts::{Alert, config};
+use crate::alerts::{Alert, State};
 
-const PATH: &str = "/api/v2/alerts";
-const RESEND: Duration = Duration::from_secs(60);
-const BATCH_MAX: usize = 64;
+pub(super) const PATH: &str = "/api/v2/alerts";
+/// As in Prometheus.
+pub(super) const RESEND: Duration = Duration::from_secs(60);
+pub(super) const BATCH_MAX: usize = 64;
+/// Go's zero time, which Alertmanager sends while an alert fires.
+const NO_END: &str = "0001-01-01T00:00:00Z";
 
-pub(super) struct Alertmanager {
-    config: config::Alertmanager,
-    /// Alertmanager resolves an alert that is not sent again within this time, which allows for three lost requests.
-    validity: Duration,
+pub(super) fn api_body(alerts: &[&Alert], ends_at: Wall, console: &str) -> Value {
+    alerts.iter().map(|alert| entry(alert, &ends_at.to_string(), console)).collect()
 }
 
-impl Alertmanager {
-    pub(super) fn new(config: &config::Alertmanager, interval: Duration) -> Alertmanager {
-        Alertmanager { config: config.clone(), validity: 4 * RESEND.max(interval) }
+/// `group` is one or more alerts of one name.
+pub(super) fn webhook_body(group: &[&Alert], console: &str) -> Value {
+    let mut alerts = Vec::new();
+    for alert in group {
+        let mut json = entry(alert, NO_END, console);
+        json["status"] = alert.state.as_str().into();
+        json["fingerprint"] = alert.fingerprint().into();
+        alerts.push(json);
     }
 
-    pub(super) async fn notify(&self, receiver: &mut Receiver, alerts: &[&Alert]) -> Result<(), String> {
-        let is_due = |alert: &&Alert| receiver.delivered_ago(alert).is_none_or(|ago| ago >= RESEND);
-        let due: Vec<_> = alerts.iter().copied().filter(is_due).collect();
-        for batch in due.chunks(BATCH_MAX) {
-            let mut head = Request::post(format!(
-                "{}{PATH}",
-                receiver.url.path().trim_end_matches('/').trim_end_matches(PATH)
-            ));
-            if let Some(file) = self.config.secret_file.clone() {
-                let secret = receiver.host.tasks.blocking(move || read_secret(&file)).await;
-                let secret = secret.map_err(|error| error.to_string())??;
-                let credentials = match &self.config.username {
-                    Some(username) => format!("Basic {}", STANDARD.encode(format!("{username}:{secret}"))),
-                    None => format!("Bearer {secret}"),
-                };
-                head = head.header(AUTHORIZATION, credentials);
-            }
-            let ends_at = after(receiver.host.clock.wall(), self.validity).to_string();
-            let body: Value = batch.iter().map(|alert| receiver.to_json(alert, &ends_at)).collect();
-            receiver.post(head, body.to_string(), batch).await?;
-        }
-        Ok(())
+    let name = &group[0].name;
+    json!({
+        "version": "4",
+        "receiver": "seawall",
+        "status": if group.iter().any(|alert| alert.state == State::Firing) { "firing" } else { "resolved" },
+        "groupKey": format!("{{}}:{{alertname=\"{name}\"}}"),
+        "groupLabels": { "alertname": name },
+        "commonLabels": common(&alerts, "labels"),
+        "commonAnnotations": common(&alerts, "annotations"),
+        "externalURL": console,
+        "truncatedAlerts": 0,
+        "alerts": alerts,
+    })
+}
+
+fn entry(alert: &Alert, ends_at: &str, console: &str) -> Value {
+    let ends_at = if alert.state == State::Resolved { alert.since.to_string() } else { ends_at.to_owned() };
+    let mut json = alert.common_json();
+    json["startsAt"] = alert.starts_at.to_string().into();
+    json["endsAt"] = ends_at.into();
+    json["generatorURL"] = format!("{console}/console/alerts").into();
+    json
+}
+
+fn common(alerts: &[Value], field: &str) -> Value {
+    let mut shared = alerts[0][field].as_object().cloned().unwrap_or_default();
+    for alert in alerts {
+        shared.retain(|key, value| alert[field][key] == *value);
     }
+    shared.into()
 }

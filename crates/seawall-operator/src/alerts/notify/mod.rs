@@ -3,172 +3,178 @@
 //! There is no queue. After each evaluation, a receiver's task compares the current alerts with what it has
 //! delivered, and sends the difference. A failure therefore needs no retry of its own, a slow receiver delays no
 //! other, and a receiver that comes back gets the present state.
+//!
+//! Every operator sends to Alertmanager, which merges alerts with equal labels. Only the lease holder sends to a
+//! webhook. Without a holder every operator does, because the registry's failure is itself worth an alert. An operator
+//! that takes over cannot know what was delivered, and sends the current alerts again.
 
 mod alertmanager;
-mod webhook;
+mod chat;
+mod deliveries;
+mod pagerduty;
+mod receiver;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::header::CONTENT_TYPE;
-use http::{Request, Uri};
-use seawall_net::host::{Fault, Host};
-use seawall_policy::{Mono, Wall};
-use seawall_store::outbox::{Endpoint, Failure};
+use parking_lot::Mutex;
+use seawall_net::host::Fault;
+use seawall_net::telemetry::Gauge;
+use seawall_policy::Mono;
 use tokio::sync::watch;
 
-use self::alertmanager::Alertmanager;
-use self::webhook::Webhook;
-use super::{Alert, Config, Evaluation, State};
+use self::deliveries::Deliveries;
+pub(super) use self::receiver::Receiver;
+use self::receiver::{Kind, SendError};
+use super::silences::Silences;
+use super::{Config, Evaluation};
 use crate::Context;
-use crate::tsdb::Labels;
 
-/// For one request, as in Prometheus.
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait after a failure doubles from a second up to this.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// A longer `Retry-After` would outlast the list of resolved alerts.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
+/// Rejected messages in one round, after which the receiver is taken to reject all.
+const REJECTIONS_MAX: usize = 8;
+/// Time for an operator that has just started to learn who holds the lease.
+const START_DELAY: Duration = Duration::from_secs(3);
 
-/// A receiver's name, which has no path because that may be secret, and why its last request failed.
-pub(super) type Status = (String, watch::Receiver<Option<String>>);
-
-enum Kind {
-    Alertmanager(Alertmanager),
-    Webhook(Webhook),
-}
-
-/// What the two kinds of receiver share.
-struct Receiver {
-    host: Host,
-    endpoint: Endpoint,
-    url: Uri,
-    /// The address of this operator's console.
-    console: String,
-    /// The state in which each current alert was last delivered: since when it had that state, and when it was sent.
-    delivered: BTreeMap<Labels, (Wall, Mono)>,
-}
+/// By [`Receiver::identity`]. Kept over reloads, which therefore send nothing again.
+type AllDeliveries = Mutex<BTreeMap<String, Arc<Mutex<Deliveries>>>>;
 
 pub(super) fn start(
     config: &Config,
     context: &Context,
     evaluations: &watch::Receiver<Arc<Evaluation>>,
-) -> Result<Vec<Status>, Fault> {
-    let (host, mut statuses) = (&context.host, Vec::new());
-    let console = format!("{}://{}", host.node().scheme(), context.lease.name());
+    silences: &Silences,
+) -> Result<Vec<Arc<Receiver>>, Fault> {
+    let receivers = Receiver::all(config, context)?;
+    if !config.webhooks.is_empty() {
+        context.lease.contend();
+    }
+
+    let host = &context.host;
     let failing = host.metrics.gauges::<[(&str, String); 1]>(
         "alert_receiver_failing",
         "1 if the last request to a receiver of alerts failed",
     );
-    let mut add = |key: &str, number: usize, url: &str, ca_file: &Option<PathBuf>, kind: Kind| {
-        let invalid = |reason: String| Fault::new(format!("operator.alerts.{key}s: {reason}")).and_final();
-        let endpoint = Endpoint::new(url, ca_file.clone(), host)
-            .map_err(|fault| invalid(seawall_net::host::chain(&fault)))?;
-        let url = url.parse::<Uri>().map_err(|error| invalid(error.to_string()))?;
-        let name =
-            format!("{key} {} ({})", number + 1, url.authority().map_or("", |authority| authority.as_str()));
-        let receiver = Receiver {
-            host: host.clone(),
-            endpoint,
-            url,
-            console: console.clone(),
-            delivered: BTreeMap::new(),
+    failing.clear();
+
+    let kept = context.lifecycle.kept::<AllDeliveries>();
+    let mut earlier = std::mem::take(&mut *kept.lock());
+    for receiver in &receivers {
+        let deliveries = earlier.remove(&receiver.identity()).unwrap_or_default();
+        kept.lock().insert(receiver.identity(), deliveries.clone());
+
+        let notifier = Notifier {
+            context: context.clone(),
+            receiver: receiver.clone(),
+            silences: silences.clone(),
+            deliveries,
+            failing: failing.get_or_create(&[("receiver", receiver.name.clone())]).clone(),
+            started: host.clock.now(),
         };
-        let (error, gauge) =
-            (watch::Sender::new(None), failing.get_or_create(&[("receiver", name.clone())]).clone());
-        statuses.push((name.clone(), error.subscribe()));
-        let report = move |failure: Option<String>| {
-            match (error.send_replace(failure.clone()), &failure) {
-                (None, Some(error)) => tracing::warn!(receiver = name, error, "cannot send alerts, retrying"),
-                (Some(_), None) => tracing::info!(receiver = name, "sending alerts works again"),
-                _ => {}
-            }
-            gauge.set(failure.is_some().into());
-        };
-        host.tasks.critical("alert-receiver", receiver.run(kind, evaluations.clone(), Box::new(report)));
-        Ok::<(), Fault>(())
-    };
-    for (number, own) in config.alertmanagers.iter().enumerate() {
-        add(
-            "alertmanager",
-            number,
-            &own.url,
-            &own.ca_file,
-            Kind::Alertmanager(Alertmanager::new(own, config.interval)),
-        )?;
+        host.tasks.critical("alert-receiver", notifier.run(evaluations.clone()));
     }
-    for (number, own) in config.webhooks.iter().enumerate() {
-        add("webhook", number, &own.url, &own.ca_file, Kind::Webhook(Webhook::new(own, context)))?;
-    }
-    Ok(statuses)
+    Ok(receivers)
 }
 
-impl Receiver {
-    async fn run(
-        mut self,
-        mut kind: Kind,
-        mut evaluations: watch::Receiver<Arc<Evaluation>>,
-        report: Box<dyn Fn(Option<String>) + Send>,
-    ) {
-        let (tasks, mut backoff) = (self.host.tasks.clone(), Duration::ZERO);
+/// The task of one receiver.
+struct Notifier {
+    context: Context,
+    receiver: Arc<Receiver>,
+    silences: Silences,
+    deliveries: Arc<Mutex<Deliveries>>,
+    failing: Gauge,
+    started: Mono,
+}
+
+impl Notifier {
+    async fn run(self, mut evaluations: watch::Receiver<Arc<Evaluation>>) {
+        let mut pause = Duration::ZERO;
         loop {
             let evaluation = evaluations.borrow_and_update().clone();
-            let alerts: Vec<_> =
-                evaluation.alerts.iter().filter(|alert| alert.state != State::Pending).collect();
-            let still_known = |alert: &&Alert| self.delivered.remove_entry(&alert.labels);
-            self.delivered = alerts.iter().filter_map(still_known).collect();
-            let result = match &mut kind {
-                Kind::Alertmanager(alertmanager) => alertmanager.notify(&mut self, &alerts).await,
-                Kind::Webhook(webhook) => webhook.notify(&mut self, &alerts).await,
-            };
-            backoff = if result.is_ok() {
-                Duration::ZERO
-            } else {
-                (backoff * 2).clamp(Duration::from_secs(1), BACKOFF_MAX)
-            };
-            report(result.err());
+            let error = self.send_due(&evaluation).await.err();
+            pause = error.as_ref().map_or(Duration::ZERO, |error| next_pause(pause, error));
+            self.report(error);
+
             tokio::select! {
-                _ = tasks.stopping() => return,
-                () = tokio::time::sleep(backoff), if !backoff.is_zero() => {}
-                Ok(()) = evaluations.changed(), if backoff.is_zero() => {}
+                biased;
+                _ = self.context.host.tasks.stopping() => return,
+                () = tokio::time::sleep(pause), if !pause.is_zero() => {}
+                Ok(()) = evaluations.changed(), if pause.is_zero() => {}
             }
         }
     }
 
-    /// How long ago the alert was delivered in its present state.
-    fn delivered_ago(&self, alert: &Alert) -> Option<Duration> {
-        let (since, sent_at) = self.delivered.get(&alert.labels)?;
-        (*since == alert.since).then(|| self.host.clock.now().since(*sent_at))
+    fn is_sender(&self) -> bool {
+        if matches!(self.receiver.kind, Kind::Alertmanager { .. }) {
+            return true;
+        }
+
+        let Context { host, lease, .. } = &self.context;
+        let is_starting = host.clock.now().since(self.started) < START_DELAY;
+        let is_vacant = lease.holder().is_none() && !is_starting && !host.tasks.is_stopping();
+        (lease.is_held() || is_vacant) && self.silences.is_loaded()
     }
 
-    /// Posts `body`, which reports `alerts`.
-    async fn post(
-        &mut self,
-        head: http::request::Builder,
-        body: String,
-        alerts: &[&Alert],
-    ) -> Result<(), String> {
-        let request: Request<Bytes> = head
-            .header(CONTENT_TYPE, "application/json")
-            .body(body.into())
-            .map_err(|error| error.to_string())?;
-        let response = tokio::time::timeout(TIMEOUT, self.endpoint.send(request)).await;
-        let response = response.map_err(|_| format!("no response within {TIMEOUT:?}"))?;
-        let clock = &self.host.clock;
-        response
-            .and_then(|response| Failure::check_status(&response, clock.wall()))
-            .map_err(|error| error.to_string())?;
-        self.delivered.extend(alerts.iter().map(|alert| (alert.labels.clone(), (alert.since, clock.now()))));
-        Ok(())
+    async fn send_due(&self, evaluation: &Evaluation) -> Result<(), SendError> {
+        if !self.is_sender() {
+            return Ok(());
+        }
+
+        let host = &self.context.host;
+        let silences = self.silences.active();
+        let messages =
+            self.deliveries.lock().due(&self.receiver.kind, &evaluation.alerts, &silences, host.clock.now());
+
+        let mut rejections = Vec::new();
+        for alerts in messages {
+            let id = self.deliveries.lock().message_id(&alerts, host.seed);
+            match self.receiver.send(&alerts, &id).await {
+                Ok(()) => self.deliveries.lock().record(&alerts, host.clock.now()),
+                // A message that the receiver rejects must not hold back the others.
+                Err(error @ SendError::Rejected(_)) if rejections.len() < REJECTIONS_MAX => {
+                    rejections.push(error)
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        rejections.pop().map_or(Ok(()), Err)
     }
 
-    fn to_json(&self, alert: &Alert, ends_at: &str) -> serde_json::Value {
-        let mut json = alert.common_json();
-        json["startsAt"] = alert.starts_at.to_string().into();
-        json["endsAt"] =
-            if alert.state == State::Resolved { alert.since.to_string() } else { ends_at.to_owned() }.into();
-        json["generatorURL"] = format!("{}/console/alerts", self.console).into();
-        json
+    fn report(&self, error: Option<SendError>) {
+        let error = error.map(|error| error.to_string());
+        self.failing.set(error.is_some().into());
+
+        let receiver = self.receiver.name.as_str();
+        let previous = std::mem::replace(&mut *self.receiver.last_error.lock(), error.clone());
+        match (previous, error) {
+            (None, Some(error)) => tracing::warn!(receiver, error, "cannot send alerts, retrying"),
+            (Some(_), None) => tracing::info!(receiver, "sending alerts works again"),
+            _ => {}
+        }
     }
+}
+
+fn next_pause(last: Duration, error: &SendError) -> Duration {
+    let backoff = (last * 2).clamp(Duration::from_secs(1), BACKOFF_MAX);
+    match error {
+        SendError::Throttled { retry_after, .. } => (*retry_after).clamp(backoff, RETRY_AFTER_MAX),
+        _ => backoff,
+    }
+}
+
+/// At most `bytes_max` of `text`, on one line.
+fn one_line(text: &str, bytes_max: usize) -> String {
+    let mut line = text.replace(char::is_control, " ");
+    if line.len() > bytes_max {
+        let end = (0..=bytes_max - '…'.len_utf8()).rfind(|end| line.is_char_boundary(*end));
+        line.truncate(end.unwrap_or_default());
+        line.push('…');
+    }
+    line
 }
