@@ -12,7 +12,7 @@ use seawall_net::systems;
 use serde_json::Value;
 
 use super::page::Page;
-use super::view::{Badge, Tone, items, text};
+use super::view::{Badge, items, text};
 use super::{services, topology};
 use crate::inventory::UserService;
 use crate::tsdb::Sample;
@@ -97,8 +97,8 @@ impl Diagram {
             }
         }
 
-        let database = topology::database(page);
-        if database.tone != Tone::Plain {
+        if topology::running(&page.cluster).any(|system| systems::find(system).is_some()) {
+            let database = topology::database(page);
             nodes.push(Node { path: "storage".to_owned(), ..Node::of_system("database", database) });
         }
 
@@ -123,7 +123,8 @@ fn system_routes(system: &str, pools: &[Sample], tables: &RouteTables) -> Option
 impl Node {
     fn of_service(service: &UserService, tables: &RouteTables) -> Node {
         Node {
-            name: service.name.clone(),
+            // A list of addresses can then wrap between them.
+            name: service.name.replace(',', ", "),
             class: "service",
             path: services::path(service),
             badge: services::health(service),

@@ -3,6 +3,7 @@
 mod access;
 mod actions;
 mod pages;
+mod services;
 
 use seawall_testkit::webdriver::Window;
 use serde_json::Value;
