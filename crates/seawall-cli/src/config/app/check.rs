@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use seawall_net::access::SYSTEMS;
 use seawall_net::systems;
 
-use super::{App, url_variable};
+use super::{App, url_variable, workload};
 
 /// Leaves room in a DNS label for the prefix of its listener's name.
 const NAME_LEN_MAX: usize = 48;
@@ -30,7 +30,7 @@ pub(crate) fn name_problem(name: &str) -> Option<&'static str> {
 
 /// Returns each problem as `KEY: advice`, with the key relative to the application's section.
 pub(super) fn problems(app: &App, all: &BTreeMap<String, App>) -> Vec<String> {
-    let mut problems = Vec::new();
+    let mut problems = workload::problems(app);
     for (key, is_set) in [
         ("host", app.host.is_some()),
         ("port", app.port.is_some()),

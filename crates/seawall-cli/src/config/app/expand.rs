@@ -10,7 +10,7 @@ use seawall_operator::collect::ScrapeJob;
 use seawall_operator::scaling::DriverKind;
 use toml::{Table, Value};
 
-use super::{App, check, url_variable};
+use super::{App, check, url_variable, workload};
 use crate::config::Config;
 use crate::config::source::is_within;
 
@@ -76,7 +76,12 @@ pub(in crate::config) fn apply(config: &mut Config, written: &Table) -> Expansio
         expansion.problems.extend(problems.iter().map(|problem| format!("app.{name}.{problem}")));
 
         let mut expander = Expander { name, app, written, config: &mut *config, expansion: &mut expansion };
-        expander.add_group();
+        if app.workload.is_none() {
+            expander.add_group();
+        } else if app.instances.is_some() && problems.is_empty() {
+            // Without `instances`, the replicas stay with whatever sets them now.
+            expander.add_workload_group();
+        }
         if app.worker {
             continue;
         }
@@ -116,8 +121,11 @@ impl Expander<'_> {
         self.is_written("operator.scaling.group", key)
     }
 
-    /// The application's name in the registry.
+    /// The application's name in the registry, or its Kubernetes Service.
     fn service(&self) -> String {
+        if let Some(service) = workload::service(self.app) {
+            return service;
+        }
         match self.config.operator.scaling.group.get(self.name) {
             Some(group) if !group.service.is_empty() => group.service.clone(),
             _ => self.name.to_owned(),
@@ -156,7 +164,17 @@ impl Expander<'_> {
             group.pass_env = app.pass_env;
         }
         self.config.operator.scaling.group.insert(self.name.to_owned(), group);
+        self.record_group_origins();
+    }
 
+    fn add_workload_group(&mut self) {
+        let keeps_driver = self.is_written_in_group("driver");
+        let group = self.config.operator.scaling.group.entry(self.name.to_owned()).or_default();
+        workload::complete_group(group, self.app, self.config.balancer.kubernetes.clone(), keeps_driver);
+        self.record_group_origins();
+    }
+
+    fn record_group_origins(&mut self) {
         for (key, own_key) in GROUP_KEYS {
             if self.is_written("app", own_key) || !self.is_written_in_group(key) {
                 self.record_origin(format!("operator.scaling.group.{}.{key}", self.name), own_key);
@@ -172,6 +190,9 @@ impl Expander<'_> {
             pool.service.get_or_insert(service);
         }
         pool.availability = self.app.availability.or(pool.availability);
+        if self.app.workload.is_some() && self.app.health.is_some() {
+            pool.probe.path.clone_from(&self.app.health);
+        }
 
         // Two releases in the pool may have different health paths, so the registry checks those, for each instance.
         let inherits_request = !balancer.probe.path.is_empty() || balancer.probe.kind != ProbeKind::Auto;
@@ -232,6 +253,9 @@ impl Expander<'_> {
             own.path = job.path;
         } else {
             jobs.push(job);
+        }
+        if self.app.workload.is_some() && jobs[index].kubernetes.is_none() {
+            jobs[index].kubernetes.clone_from(&self.config.balancer.kubernetes);
         }
         self.record_origin(format!("operator.scrape[{index}].path"), "metrics");
     }

@@ -6,6 +6,7 @@ mod expand;
 mod instances;
 #[cfg(test)]
 mod tests;
+mod workload;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -56,6 +57,11 @@ pub(crate) struct App {
     pub(crate) start_timeout: Option<Timeout>,
     /// Its objective, in percent.
     pub(crate) availability: Option<f64>,
+    /// The Deployment or StatefulSet that runs it, instead of `command`.
+    pub(crate) workload: Option<String>,
+    pub(crate) namespace: Option<String>,
+    /// The workload's Service, as `NAME` or `NAME:PORT`.
+    pub(crate) endpoints: Option<String>,
 }
 
 impl App {

@@ -124,3 +124,29 @@ fn variables_are_neither_paths_nor_part_of_a_digest() {
     let [first, second] = [&first, &second].map(Settings::of);
     assert_eq!(first.digests(&first), second.digests(&second));
 }
+
+#[test]
+fn workload_is_balanced_and_scraped_but_scaled_only_with_instances() {
+    let app = "[app.shop]\nworkload = 'deployment/web'\nnamespace = 'prod'\nmetrics = '/m'\n";
+    let config = load(app).unwrap();
+    assert_eq!(config.balancer.pool["shop"].service.as_deref(), Some("kubernetes:prod/web"));
+    assert_eq!(config.operator.scrape[0].service, "kubernetes:prod/web");
+    assert!(config.operator.scaling.group.is_empty());
+
+    let config = load(&format!("{app}instances = '2..5'\nendpoints = 'front:api'")).unwrap();
+    let group = &config.operator.scaling.group["shop"];
+    assert_eq!(
+        [&group.workload, &group.namespace, &group.endpoints],
+        ["deployment/web", "prod", "front:api"]
+    );
+    assert_eq!(group.driver, seawall_operator::scaling::DriverKind::Kubernetes);
+
+    for (keys, expected) in [
+        ("command = ['sh']", "app.shop.command"),
+        ("endpoints = 'front:80'", "app.shop.endpoints"),
+        ("policy = 'cpu-70'", "app.shop.instances"),
+    ] {
+        let error = load(&format!("{app}{keys}")).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}

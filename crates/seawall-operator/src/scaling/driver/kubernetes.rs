@@ -39,6 +39,11 @@ impl Workload {
     }
 }
 
+/// Whether the Kubernetes driver can scale what `text` names.
+pub fn is_workload(text: &str) -> bool {
+    Workload::parse(text).is_some()
+}
+
 pub(in crate::scaling) struct Kubernetes {
     api: Api,
     path: String,

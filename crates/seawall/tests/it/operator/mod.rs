@@ -1,6 +1,7 @@
 //! The operator's collector and API, through the binary.
 
 mod hosts;
+mod kubernetes;
 mod lease;
 
 use std::net::SocketAddr;
