@@ -33,6 +33,8 @@ enum Noun {
         after_help = "  seawall up\n  seawall up balancer --to localhost:3000\n  seawall up links --set links.listen=127.0.0.1:7011"
     )]
     Up(Up),
+    /// Print the output of an application's instances, from every host
+    Logs(cmd::logs::LogsArgs),
     /// Show the status of each system, on every host of the cluster
     #[command(
         after_help = "Exits 1 if a system does not respond or is neither ready nor a standby, if a registry \
@@ -182,6 +184,7 @@ impl Cli {
 
         match self.noun {
             Noun::Up(up) => up.run(),
+            Noun::Logs(args) => cmd::logs::run(&args),
             Noun::Status(args) => cmd::status::run(&args),
             Noun::Doctor(args) => cmd::status::doctor::run(&args),
             Noun::Alerts(args) => cmd::alerts::run(args),

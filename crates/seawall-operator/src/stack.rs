@@ -33,6 +33,9 @@ impl Exchange for PortHandler {
     fn requirement(&self, method: &Method, path: &str) -> Requirement {
         if crate::console::serves(path) {
             Requirement::Public
+        } else if path.strip_prefix("/v1/apps/").is_some_and(|rest| rest.ends_with("/logs")) {
+            // An application's output may hold secrets.
+            Requirement::Operator(Level::Admin)
         } else if path.starts_with("/api/v1/") || (path.starts_with("/v1/") && method.is_safe()) {
             Requirement::Level(Level::Read)
         } else if path.starts_with("/v1/") {

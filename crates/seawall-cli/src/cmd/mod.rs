@@ -22,6 +22,7 @@ pub(crate) mod installation;
 #[cfg(feature = "links")]
 pub(crate) mod links;
 pub(crate) mod load;
+pub(crate) mod logs;
 mod peers;
 pub(crate) mod plan;
 pub(crate) mod policy;

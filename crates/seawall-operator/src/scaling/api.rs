@@ -19,6 +19,7 @@ impl Scaling {
             .route("/v1/scaling/approvals", get(approvals))
             .route("/v1/scaling/approvals/{id}/approve", post(approve))
             .route("/v1/scaling/approvals/{id}/reject", post(reject))
+            .merge(super::driver::logs_api::routes())
             .with_state(self.clone())
     }
 }

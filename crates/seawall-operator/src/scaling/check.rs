@@ -188,7 +188,7 @@ fn broken(rules: &[(bool, &str)]) -> Vec<String> {
 }
 
 /// Whether `name` is safe in a file name, a URL and a query.
-fn is_word(name: &str) -> bool {
+pub(super) fn is_word(name: &str) -> bool {
     (1..=64).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
 }
 

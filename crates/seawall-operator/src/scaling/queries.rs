@@ -22,6 +22,10 @@ pub(super) fn text(config: &Config, name: &str, metric: &str, workers: usize) ->
         return Some(own.clone());
     }
     let (service, window) = (group.service(name), window(config));
+    if metric == "cpu" && group.is_application(name) {
+        let seconds = format!("seawall_operator_app_cpu_seconds_total{{app=\"{name}\"}}");
+        return Some(format!("max by (backend) (rate({seconds}{window}))"));
+    }
     if !SYSTEMS.contains(&service) {
         return of_service(metric, &window);
     }

@@ -9,13 +9,20 @@ use std::ffi::OsString;
 const ALWAYS: &[&str] =
     &["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "LANGUAGE", "LC_*", "TZ", "TMPDIR"];
 
-pub(super) type Environment = Vec<(OsString, OsString)>;
+pub(in crate::scaling) type Environment = Vec<(OsString, OsString)>;
 
-/// The variables for a user's program: the usual ones, and those that `pass_env` names.
-pub(super) fn for_application(pass_env: &[String]) -> Environment {
-    let patterns: Vec<&str> = ALWAYS.iter().copied().chain(pass_env.iter().map(String::as_str)).collect();
-    let is_passed = |name: &str| patterns.iter().any(|pattern| matches(pattern, name));
-    std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_passed)).collect()
+/// The operator's variables that every application gets.
+pub(super) fn login() -> Environment {
+    matching(ALWAYS)
+}
+
+/// The operator's variables that one of `patterns` names.
+pub(super) fn matching(patterns: &[impl AsRef<str>]) -> Environment {
+    std::env::vars_os().filter(|(name, _)| matches_any(patterns, &name.to_string_lossy())).collect()
+}
+
+fn matches_any(patterns: &[impl AsRef<str>], name: &str) -> bool {
+    patterns.iter().any(|pattern| matches(pattern.as_ref(), name))
 }
 
 fn matches(pattern: &str, name: &str) -> bool {

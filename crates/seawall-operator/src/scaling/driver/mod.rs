@@ -1,11 +1,23 @@
 //! The ways of changing a group's size.
 
+mod dotenv;
+mod drain;
 mod environment;
+pub(super) mod error;
 pub(super) mod kubernetes;
 pub(super) mod local;
+mod logs;
+pub(super) mod logs_api;
+mod ports;
+pub(super) mod probe;
 mod process;
+mod procfs;
+pub(super) mod snapshot;
+pub(super) mod stop;
 pub(super) mod supervisor;
-mod table;
+pub(super) mod table;
+mod usage;
+mod user;
 mod webhook;
 
 use std::time::Duration;

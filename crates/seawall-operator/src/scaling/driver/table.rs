@@ -1,81 +1,134 @@
-//! The processes that operators have started from one data directory: a file for each, named after its id.
+//! The processes that operators have started from one data directory: a file for each, named after its id and state.
 //!
 //! The files are the only state, so a restarted operator adopts the processes by reading them. Every function blocks.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use seawall_net::file::{self, Durability};
 use serde::{Deserialize, Serialize};
 
-use super::environment::Environment;
-use super::process::{self, Identity};
+use super::logs::Logs;
+use super::process::{self, Identity, Program};
 
 const RUNNING: &str = "running";
+/// Leaving the balancers, and not yet signalled.
+const DRAINING: &str = "draining";
 const STOPPING: &str = "stopping";
-/// A group's log is replaced when a process starts and finds it longer. One older log is kept.
-const LOG_BYTES_MAX: u64 = 16 << 20;
+const STATES: [&str; 3] = [RUNNING, DRAINING, STOPPING];
 
-/// What an operator must know to look after a process, even once its group has left the configuration.
+/// What an operator must know to look after a process, even once its group has left the configuration. Release 0.2.0
+/// did not store the fields that have a default.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Spec {
-    pub(super) id: String,
-    pub(super) group: String,
-    pub(super) addr: SocketAddr,
-    /// Whether the operator registers it. Seawall's systems register themselves.
-    pub(super) is_foreign: bool,
-    pub(super) drain: Duration,
+pub(in crate::scaling) struct Spec {
+    pub(in crate::scaling) id: String,
+    pub(in crate::scaling) group: String,
+    /// A worker's port is 0.
+    pub(in crate::scaling) addr: SocketAddr,
+    /// Whether it is a user's program. Seawall's systems register themselves.
+    pub(in crate::scaling) is_foreign: bool,
+    pub(in crate::scaling) drain: Duration,
+    #[serde(default)]
+    pub(in crate::scaling) service: String,
+    #[serde(default)]
+    pub(in crate::scaling) release: u64,
+    #[serde(default)]
+    pub(in crate::scaling) keep_running: bool,
+    /// Since 1970.
+    #[serde(default)]
+    pub(in crate::scaling) started_ms: u64,
+}
+
+impl Spec {
+    /// For one of Seawall's own systems.
+    pub(in crate::scaling) fn system(id: String, group: String, addr: SocketAddr, drain: Duration) -> Spec {
+        Spec {
+            id,
+            group,
+            addr,
+            is_foreign: false,
+            drain,
+            service: String::new(),
+            release: 0,
+            keep_running: false,
+            started_ms: 0,
+        }
+    }
+
+    pub(in crate::scaling) fn is_worker(&self) -> bool {
+        self.addr.port() == 0
+    }
+
+    /// Whether the operator registers and deregisters it.
+    pub(super) fn has_registration(&self) -> bool {
+        self.is_foreign && !self.is_worker()
+    }
+
+    pub(super) fn service_name(&self) -> &str {
+        if self.service.is_empty() { &self.group } else { &self.service }
+    }
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Entry {
-    pub(super) spec: Spec,
-    pub(super) identity: Identity,
-    pub(super) is_stopping: bool,
-    pub(super) has_exited: bool,
+pub(in crate::scaling) struct Entry {
+    pub(in crate::scaling) spec: Spec,
+    pub(in crate::scaling) identity: Identity,
+    /// From the start of its drain.
+    pub(in crate::scaling) is_stopping: bool,
+    pub(in crate::scaling) is_signalled: bool,
+    /// Whether the command's own process has exited.
+    pub(in crate::scaling) has_exited: bool,
+    /// Whether its children have exited too.
+    pub(in crate::scaling) is_gone: bool,
+}
+
+impl Entry {
+    pub(in crate::scaling) fn pid(&self) -> u32 {
+        self.identity.pid
+    }
 }
 
 #[derive(Clone)]
-pub(super) struct Table(pub(super) PathBuf);
+pub(in crate::scaling) struct Table(pub(in crate::scaling) PathBuf);
 
 impl Table {
-    pub(super) fn log_file(&self, group: &str) -> PathBuf {
-        self.0.join(format!("{group}.log"))
+    pub(super) fn new(data: &Path) -> Table {
+        Table(data.join("operator/processes"))
+    }
+
+    pub(super) fn logs(&self) -> Logs<'_> {
+        Logs(&self.0)
+    }
+
+    /// The log of a group of one of Seawall's own systems.
+    pub(in crate::scaling) fn log_file(&self, group: &str) -> PathBuf {
+        self.logs().shared_file(group)
     }
 
     fn file(&self, id: &str, state: &str) -> PathBuf {
         self.0.join(format!("{id}.{state}"))
     }
 
-    pub(super) fn start(
-        &self,
-        spec: &Spec,
-        command: &[OsString],
-        environment: Environment,
-    ) -> io::Result<Child> {
-        fs::create_dir_all(&self.0)?;
-        let log = self.log_file(&spec.group);
-        if log.metadata().is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
-            fs::rename(&log, format!("{}.old", log.display()))?;
-        }
-        // Not synced: a crash of the machine ends the process too.
-        let save = |identity| {
-            let json = serde_json::to_vec(&(spec, identity))?;
-            file::replace(
-                &self.file(&spec.id, RUNNING),
-                self.file(&spec.id, "new"),
-                json,
-                Durability::Unsynced,
-            )
-        };
-        let log = File::options().create(true).append(true).open(log)?;
-        process::spawn(command, environment, spec.addr.port(), log, save)
+    pub(super) fn start(&self, spec: Spec, program: Program, log: File) -> io::Result<Entry> {
+        let identity = process::spawn(program, log, |identity| self.save(&spec, identity, RUNNING))?;
+        Ok(Entry {
+            spec,
+            identity,
+            is_stopping: false,
+            is_signalled: false,
+            has_exited: false,
+            is_gone: false,
+        })
+    }
+
+    /// Not synced: a crash of the machine ends the process too.
+    fn save(&self, spec: &Spec, identity: &Identity, state: &str) -> io::Result<()> {
+        let json = serde_json::to_vec(&(spec, identity))?;
+        file::replace(&self.file(&spec.id, state), self.file(&spec.id, "new"), json, Durability::Unsynced)
     }
 
     pub(super) fn list(&self) -> io::Result<Vec<Entry>> {
@@ -86,21 +139,99 @@ impl Table {
         }
     }
 
-    /// Sends SIGTERM, once among all operators: a second one would make Seawall exit without draining.
-    pub(super) fn terminate(&self, Entry { spec, identity, .. }: &Entry) -> io::Result<()> {
-        match fs::rename(self.file(&spec.id, RUNNING), self.file(&spec.id, STOPPING)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            renamed => renamed.and_then(|()| identity.signal(Signal::TERM)),
+    /// Adds the session to the entries of release 0.2.0, so that their children are found after the leader's exit.
+    pub(super) fn upgrade(&self) -> io::Result<()> {
+        for Entry { spec, mut identity, is_stopping, .. } in self.list()? {
+            if identity.session.is_none()
+                && !is_stopping
+                && let Some(leader) = identity.leader()
+            {
+                identity.session = Some(leader.session);
+                self.save(&spec, &identity, RUNNING)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the process was in the state `from`.
+    fn advance(&self, entry: &Entry, from: &str, to: &str) -> io::Result<bool> {
+        match fs::rename(self.file(&entry.spec.id, from), self.file(&entry.spec.id, to)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            renamed => renamed.map(|()| true),
         }
     }
 
-    pub(super) fn forget(&self, id: &str) -> io::Result<()> {
-        fs::remove_file(self.file(id, RUNNING)).or_else(|_| fs::remove_file(self.file(id, STOPPING)))
+    /// Returns whether it was running until now.
+    pub(super) fn mark_draining(&self, entry: &Entry) -> io::Result<bool> {
+        self.advance(entry, RUNNING, DRAINING)
+    }
+
+    fn mark_stopping(&self, entry: &Entry) -> io::Result<bool> {
+        Ok(self.advance(entry, RUNNING, STOPPING)? || self.advance(entry, DRAINING, STOPPING)?)
+    }
+
+    /// Sends SIGTERM, once among all operators: a second one would make Seawall exit without draining.
+    pub(super) fn terminate(&self, entry: &Entry) -> io::Result<()> {
+        if self.mark_stopping(entry)? {
+            // A stopped process would not handle it, and would get SIGHUP once its parent has exited.
+            entry.identity.signal(Signal::CONT)?;
+            entry.identity.signal(Signal::TERM)?;
+        }
+        Ok(())
+    }
+
+    /// Sends SIGKILL even if the disk cannot be written.
+    pub(super) fn kill(&self, entry: &Entry) -> io::Result<()> {
+        let marked = self.mark_stopping(entry);
+        entry.identity.signal(Signal::KILL)?;
+        marked.map(drop)
+    }
+
+    pub(super) fn forget(&self, entry: &Entry) -> io::Result<()> {
+        self.mark_stopping(entry)?;
+        fs::remove_file(self.file(&entry.spec.id, STOPPING))
     }
 }
 
 fn read(file: &Path) -> Option<Entry> {
-    let state = file.extension().filter(|state| *state == RUNNING || *state == STOPPING)?;
+    let state = file.extension()?.to_str().filter(|state| STATES.contains(state))?;
     let (spec, identity): (Spec, Identity) = serde_json::from_slice(&fs::read(file).ok()?).ok()?;
-    Some(Entry { spec, has_exited: !identity.is_running(), identity, is_stopping: state == STOPPING })
+    let has_exited = identity.leader().is_none();
+
+    Some(Entry {
+        spec,
+        is_stopping: state != RUNNING,
+        is_signalled: state == STOPPING,
+        has_exited,
+        is_gone: has_exited && identity.is_gone(),
+        identity,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::procfs::{self, Stat};
+    use super::*;
+
+    #[test]
+    fn entry_of_release_0_2_0_is_adopted() {
+        let dir = tempfile::tempdir().unwrap();
+        let table = Table(dir.path().to_owned());
+        let own = Stat::of(std::process::id()).unwrap();
+        let drain = json!({ "secs": 30, "nanos": 0 });
+        let stored = json!([
+            { "id": "a1", "group": "web", "addr": "127.0.0.1:40000", "is_foreign": true, "drain": drain },
+            { "pid": own.pid, "started": own.started, "boot": procfs::boot_id() },
+        ]);
+        fs::write(dir.path().join("a1.running"), stored.to_string()).unwrap();
+
+        table.upgrade().unwrap();
+        let entry = table.list().unwrap().remove(0);
+
+        assert!(!entry.has_exited && !entry.is_stopping);
+        assert_eq!(entry.spec.service_name(), "web");
+        assert_eq!(entry.identity.session, Some(own.session));
+    }
 }

@@ -1,0 +1,134 @@
+//! `seawall logs`.
+
+use std::io::Write;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::http::{ApiClient, ServerArgs, block_on};
+use super::terminal::{self, escape, print_line};
+use crate::cli::ConfigSource;
+use crate::exit::Failure;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Failed polls in a row that end `--follow`: a minute or more, which outlasts a restart of Seawall.
+const FAILED_POLLS_MAX: u32 = 240;
+
+#[derive(Args)]
+#[command(
+    after_help = "--addr is the address of an operator, operator.listen. Exits 1 if a host cannot be read."
+)]
+pub(crate) struct LogsArgs {
+    /// Name of the application
+    name: String,
+    /// Keep printing new lines, also those of new instances
+    #[arg(short, long)]
+    follow: bool,
+    /// Number of last lines to print for each instance
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
+    lines: usize,
+    /// Print only the lines of this instance
+    #[arg(long, value_name = "ID")]
+    instance: Option<String>,
+    /// Print a JSON object for each line
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    remote: ServerArgs,
+    #[command(flatten)]
+    source: ConfigSource,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    instances: Vec<Output>,
+    cursor: String,
+    errors: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct Output {
+    id: String,
+    host: String,
+    lines: Vec<String>,
+}
+
+pub(crate) fn run(args: &LogsArgs) -> Result<ExitCode, Failure> {
+    let server = args.remote.server(&args.source, |config| config.operator.listener.listen)?;
+    let mut path =
+        format!("/v1/apps/{}/logs?lines={}", utf8_percent_encode(&args.name, NON_ALPHANUMERIC), args.lines);
+    if let Some(id) = &args.instance {
+        path = format!("{path}&instance={}", utf8_percent_encode(id, NON_ALPHANUMERIC));
+    }
+
+    block_on(REQUEST_TIMEOUT, async |http| {
+        let operator = ApiClient::new(http, server, args.remote.token()?, args.json);
+        let page: Page = operator.get(&path).await?;
+        if let Some(id) = &args.instance
+            && page.instances.is_empty()
+            && page.errors.is_empty()
+        {
+            return Err(Failure::Failed(format!("{} has no log of an instance {id}", args.name)));
+        }
+        if args.follow {
+            return follow(&operator, &path, page, args.json).await;
+        }
+
+        print(&page, args.json)?;
+        if page.errors.is_empty() { Ok(()) } else { Err(Failure::Failed(escape(&page.errors.join("; ")))) }
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn follow(operator: &ApiClient, path: &str, mut page: Page, as_json: bool) -> Result<(), Failure> {
+    let mut reported: Vec<String> = Vec::new();
+    while print(&page, as_json)? {
+        for error in page.errors.iter().filter(|error| !reported.contains(error)) {
+            warn(error);
+        }
+        reported = page.errors;
+
+        let next = format!("{path}&cursor={}", page.cursor);
+        page = poll(operator, &next).await?;
+    }
+    Ok(())
+}
+
+async fn poll(operator: &ApiClient, path: &str) -> Result<Page, Failure> {
+    for failed in 1..FAILED_POLLS_MAX {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match operator.get(path).await {
+            Ok(page) => return Ok(page),
+            Err(error) if failed == 1 => warn(&error.to_string()),
+            Err(_) => {}
+        }
+    }
+    operator.get(path).await
+}
+
+/// Returns false if the pipe is closed.
+fn print(page: &Page, as_json: bool) -> Result<bool, Failure> {
+    for Output { id, host, lines } in &page.instances {
+        for line in lines {
+            let text = if as_json {
+                terminal::json(&json!({ "instance": id, "host": host, "line": line }))
+            } else {
+                // Stack traces are indented with tabs.
+                escape(&format!("{id} | {}", line.replace('\t', "    ")))
+            };
+            if !print_line(&text)? {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+fn warn(message: &str) {
+    drop(writeln!(std::io::stderr(), "warning: {}", escape(message)));
+}
