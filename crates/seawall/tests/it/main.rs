@@ -6,6 +6,7 @@
 mod access;
 mod accounts;
 mod agent_hosts;
+mod alert_chat;
 mod alert_receivers;
 mod alerts;
 mod autoscaling;
