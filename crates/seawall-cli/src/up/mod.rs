@@ -155,7 +155,7 @@ impl Up {
         let shared = Arc::new(Shared {
             systems: systems.clone(),
             launch: launch::of(&self, &config, &systems),
-            operator: OperatorReload::new(&config),
+            operator: Arc::new(OperatorReload::new(&config)),
             storage: storage.map_err(Failure::Failed)?,
             listeners,
             own_registry: own_registry::settings(&config, &systems, &discovery),
@@ -188,12 +188,19 @@ impl Up {
         let archiver = archiver.map_err(Failure::Failed)?;
         let copier = uploads::start_copier(&live_config.borrow(), &self.data, &shared.storage);
         let copier = copier.map_err(Failure::Failed)?;
+        let operator = shared.operator.clone();
         let outcome = runtime.block_on(self.supervise_all(systems, live_config, shared, predecessor));
         if let Some(copier) = copier {
             copier.flush(backup::STOP_TIMEOUT);
         }
         if let Some(archiver) = archiver {
             archiver.stop(backup::STOP_TIMEOUT);
+        }
+
+        // Only now has the balancer finished its requests to them.
+        if operator.was_interrupted() {
+            seawall_operator::scaling::stop_applications(&self.data, None)
+                .map_err(|error| Failure::Failed(format!("cannot stop the applications: {error}")))?;
         }
         outcome
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use seawall_operator::{Lifecycle, ReloadPostponed};
+use seawall_operator::{Lifecycle, ReloadPostponed, StopCause};
 use tokio::sync::watch;
 use toml::Table;
 
@@ -19,6 +19,7 @@ pub(super) struct OperatorReload {
 
 struct State {
     running: Settings,
+    has_started: bool,
     /// The previous settings, until the operator has started with the new ones.
     fallback: Option<Settings>,
     /// The reading of the file that was last tried. If it failed, only another signal tries again.
@@ -57,7 +58,8 @@ fn modified(file: &Path) -> Option<SystemTime> {
 
 impl OperatorReload {
     pub(super) fn new(config: &Config) -> OperatorReload {
-        let state = State { running: Settings::new(config.clone()), fallback: None, tried: None };
+        let state =
+            State { running: Settings::new(config.clone()), has_started: false, fallback: None, tried: None };
         OperatorReload { lifecycle: Lifecycle::default(), state: Mutex::new(state) }
     }
 
@@ -113,9 +115,16 @@ impl OperatorReload {
     }
 
     pub(super) fn confirm_start(&self) {
-        if self.state().fallback.take().is_some() {
+        let mut state = self.state();
+        state.has_started = true;
+        if state.fallback.take().is_some() {
             tracing::info!("the operator runs with its new settings");
         }
+    }
+
+    /// False if no operator has run here: the data directory's applications may then be another process's.
+    pub(super) fn was_interrupted(&self) -> bool {
+        self.state().has_started && self.lifecycle.stop_cause() == StopCause::Interrupt
     }
 
     /// Returns to the previous settings. False if the running ones have started before.

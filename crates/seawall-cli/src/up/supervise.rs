@@ -52,7 +52,7 @@ const START_RETRIES_MAX: u64 = 6;
 pub(super) struct Shared {
     pub(super) systems: Vec<System>,
     pub(super) launch: seawall_operator::scaling::Launch,
-    pub(super) operator: OperatorReload,
+    pub(super) operator: Arc<OperatorReload>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) listeners: Listeners,
     pub(super) storage: Storage,
@@ -256,7 +256,7 @@ impl Supervisor {
     }
 
     fn operator(&self) -> Option<&OperatorReload> {
-        (self.system == System::Operator).then_some(&self.shared.operator)
+        (self.system == System::Operator).then_some(&*self.shared.operator)
     }
 
     /// Returns true if `end` is a failed start with reloaded settings, which are now undone.
