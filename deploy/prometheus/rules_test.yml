@@ -499,6 +499,56 @@ tests:
           - {labels: '{alertname="SeawallBackendsDown", pool="none", severity="critical"}', value: 1}
           - {labels: '{alertname="SeawallBreakerOpen", pool="most", severity="warning"}', value: 1}
 
+  - name: services
+    interval: 1m
+    input_series:
+      # Without traffic: down, never started, and cut off from one balancer only.
+      - {series: 'seawall_balancer_pool_info{instance="a", pool="down", kind="application"}', values: '1x10'}
+      - {series: 'seawall_balancer_pool_healthy_backends{instance="a", pool="down"}', values: '3x8 0x1'}
+      - {series: 'seawall_balancer_pool_info{instance="a", pool="chat", kind="unused"}', values: '1x10'}
+      - {series: 'seawall_balancer_pool_healthy_backends{instance="a", pool="chat"}', values: '0x10'}
+      - {series: 'seawall_balancer_pool_info{instance="a", pool="cut", kind="application"}', values: '1x10'}
+      - {series: 'seawall_balancer_pool_healthy_backends{instance="a", pool="cut"}', values: '0x10'}
+      - {series: 'seawall_balancer_pool_healthy_backends{instance="b", pool="cut"}', values: '3x10'}
+      - {series: 'seawall_operator_app_healthy_instances{instance="c", app="worker"}', values: '0x10'}
+      - {series: 'seawall_operator_app_desired_instances{instance="c", app="worker"}', values: '2x10'}
+      - {series: 'seawall_operator_app_healthy_instances{instance="c", app="hung"}', values: '1x10'}
+      - {series: 'seawall_operator_app_desired_instances{instance="c", app="hung"}', values: '3x10'}
+      - {series: 'seawall_operator_app_healthy_instances{instance="c", app="off"}', values: '0x10'}
+      - {series: 'seawall_operator_app_desired_instances{instance="c", app="off"}', values: '0x10'}
+      # Both fail 10 % of their requests and take 2 s, but their objectives differ.
+      - {series: 'seawall_balancer_pool_info{instance="a", pool="strict", kind="application"}', values: '1x10'}
+      - {series: 'seawall_balancer_pool_availability_objective_ratio{instance="a", pool="strict"}', values: '0.999x10'}
+      - {series: 'seawall_balancer_pool_latency_objective_seconds{instance="a", pool="strict"}', values: '1x10'}
+      - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="strict", class="2xx"}', values: '0+540x10'}
+      - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="strict", class="5xx"}', values: '0+60x10'}
+      - {series: 'seawall_balancer_pool_request_seconds_count{instance="a", pool="strict"}', values: '0+600x10'}
+      - {series: 'seawall_balancer_pool_request_seconds_bucket{instance="a", pool="strict", le="2.5"}', values: '0+600x10'}
+      - {series: 'seawall_balancer_pool_request_seconds_bucket{instance="a", pool="strict", le="+Inf"}', values: '0+600x10'}
+      - {series: 'seawall_balancer_pool_info{instance="a", pool="lax", kind="application"}', values: '1x10'}
+      - {series: 'seawall_balancer_pool_availability_objective_ratio{instance="a", pool="lax"}', values: '0.75x10'}
+      - {series: 'seawall_balancer_pool_latency_objective_seconds{instance="a", pool="lax"}', values: '5x10'}
+      - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="lax", class="2xx"}', values: '0+540x10'}
+      - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="lax", class="5xx"}', values: '0+60x10'}
+      - {series: 'seawall_balancer_pool_request_seconds_count{instance="a", pool="lax"}', values: '0+600x10'}
+      - {series: 'seawall_balancer_pool_request_seconds_bucket{instance="a", pool="lax", le="2.5"}', values: '0+600x10'}
+      - {series: 'seawall_balancer_pool_request_seconds_bucket{instance="a", pool="lax", le="+Inf"}', values: '0+600x10'}
+      # The balancer is not blamed for that.
+      - {series: 'seawall_balancer_http_request_seconds_bucket{instance="a", le="5.0"}', values: '0+1200x10'}
+      - {series: 'seawall_balancer_http_request_seconds_bucket{instance="a", le="+Inf"}', values: '0+1200x10'}
+    promql_expr_test:
+      - expr: count by (alertname, pool, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="SeawallServiceDown", pool="down", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallServiceDown", pool="worker", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallServiceInstances", pool="worker", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallServiceInstances", pool="hung", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallServiceErrors", pool="strict", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallServiceErrors", pool="strict", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallServiceErrorBudget", pool="strict", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallServiceLatency", pool="strict", severity="warning"}', value: 1}
+
   - name: chat, graph and feed
     interval: 1m
     input_series:

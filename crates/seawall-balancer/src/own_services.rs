@@ -33,8 +33,14 @@ fn is_own(service: &str, instance: &Instance) -> bool {
 
 /// Whether the pool's service has the name of one of Seawall's own.
 pub(crate) fn is_system(pool: &Pool) -> bool {
-    let service = pool.settings.own.service.as_deref();
-    service.is_some_and(|name| SYSTEMS.contains(&name) || systems::of_service(name).is_some())
+    let Settings { own, probe, .. } = &pool.settings;
+    let name = match (&own.service, &pool.id) {
+        (Some(service), _) => service,
+        // A cluster that 0.2.0 generated lists the addresses of its registries and operators.
+        (None, PoolId::Named(name)) if own.probe.is_configured() && probe.asks_readiness() => name,
+        _ => return false,
+    };
+    SYSTEMS.contains(&name.as_str()) || systems::of_service(name).is_some()
 }
 
 /// Whether only a default route leads to `pool`, and its system has not been seen. The user may not want that system.

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::rules::name_systems;
 
-/// The systems, and one dashboard across them.
-pub const BOARDS: [&str; SHARDED.len() + 4] =
-    systems::names(&["registry", "balancer"], &["operator", "resilience"]);
+/// The systems, one dashboard across them, and one for the pools.
+pub const BOARDS: [&str; SHARDED.len() + 5] =
+    systems::names(&["registry", "balancer"], &["operator", "resilience", "services"]);
 /// Grafana's grid is 24 wide.
 const PANEL_SIZE: usize = 8;
 

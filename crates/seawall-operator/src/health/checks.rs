@@ -10,13 +10,22 @@ pub struct Check {
     pub exit: Exit,
 }
 
-/// When `seawall status` fails on a finding. Upgrade scripts wait for that command, so a new check is `IfDataAtRisk`.
+/// When `seawall status` fails on a finding. Upgrade scripts wait for that command, so a new check of Seawall
+/// itself is `IfDataAtRisk`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
     Always,
     /// Always, and its JSON lists the message under `problems`.
     AsProblem,
     IfDataAtRisk,
+    /// Like `AsProblem`, for a user's service, which may be down on purpose.
+    UnlessIgnored,
+}
+
+impl Exit {
+    pub(super) fn may_be_ignored(self) -> bool {
+        matches!(self, Exit::IfDataAtRisk | Exit::UnlessIgnored)
+    }
 }
 
 macro_rules! checks {
@@ -38,6 +47,13 @@ checks! {
         "Check `discovery.registry` and `discovery.token_file` on that host, and read its log.";
     NO_ACTIVE_INSTANCE = "no-active-instance", AsProblem,
         "Check that its instances reach the database, and that not all are `follower_only`.";
+    SERVICE_DOWN = "service-down", UnlessIgnored,
+        "For an application, run `seawall apps NAME` and `seawall logs NAME`. Otherwise run `seawall balancer \
+         backends`, and start its instances.";
+    SERVICE_INSTANCES = "service-instances", UnlessIgnored,
+        "Wait for the instances that are starting, or find the cause with `seawall apps NAME` and `seawall logs NAME`.";
+    SERVICE_DEGRADED = "service-degraded", IfDataAtRisk,
+        "Run `seawall balancer backends`, then restore or remove those that are down.";
     FILE_STORE_BLOCKED = "file-store-blocked", AsProblem,
         "Read the log, then run `seawall files restore` or `seawall installation take-over`.";
     FILE_STORE_UNREACHABLE = "file-store-unreachable", IfDataAtRisk,
@@ -109,7 +125,7 @@ checks! {
 pub(crate) fn refuse_ignoring(entry: &str) -> Option<String> {
     let code = entry.split_once(':').map_or(entry, |(code, _)| code);
     match ALL.iter().find(|check| check.code == code) {
-        Some(check) if check.exit == Exit::IfDataAtRisk => None,
+        Some(check) if check.exit.may_be_ignored() => None,
         Some(_) => Some(format!("{code} cannot be ignored; remove it")),
         None => Some(format!("unknown code {code:?}; `seawall doctor` shows each finding's code")),
     }

@@ -2,7 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`facts`], [`signals`], [`database`] | read a process's facts, its metrics, and each PostgreSQL server |
+//! | [`facts`], [`signals`], [`services`], [`database`] | read a process's facts, its metrics, and each PostgreSQL server |
 //! | `assess` | turns an [`Observation`] into findings, without I/O |
 //! | [`checks`] | the code and the remedy of each kind of finding |
 //! | [`gate`] | whether a host may stop, and whether it is back |
@@ -16,6 +16,7 @@ mod finding;
 pub mod gate;
 pub(crate) mod monitor;
 mod observation;
+pub mod services;
 pub mod signals;
 #[cfg(test)]
 mod tests;

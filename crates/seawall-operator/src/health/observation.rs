@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_net::systems;
 use seawall_policy::Wall;
 use serde::Serialize;
 
 use super::database::Database;
 use super::facts::{HostFacts, Process};
+use super::services::Kind;
 use super::signals::Signals;
 use crate::backups::Backups;
-use crate::collect::{Cluster, Instance, Member};
+use crate::collect::{Cluster, Health, Instance, Member};
 
 #[derive(Debug, Clone, Default)]
 pub struct Observation {
@@ -96,6 +98,22 @@ impl Observation {
     pub(super) fn serving_hosts<'a>(&'a self, system: &'a str) -> BTreeSet<&'a str> {
         let serving = self.cluster.instances_of(system).filter(|instance| instance.is_up());
         serving.map(|instance| instance.host.as_str()).collect()
+    }
+
+    /// Whether `instance` is only a configured address on a single machine: Seawall runs there, but no process, registry
+    /// or balancer knows of that system.
+    pub fn was_never_started(&self, instance: &Instance) -> bool {
+        let system = instance.system;
+        let mut pools = self.signals.values().flat_map(|signals| signals.services.pools.values());
+        let is_known = instance.health != Health::Down
+            || instance.is_passing.is_some()
+            || self.processes().any(|(_, process)| process.systems.contains_key(system))
+            || pools.any(|pool| pool.kind == Kind::System && pool.service == system);
+
+        !is_known
+            && systems::find(system).is_some()
+            && !self.is_cluster()
+            && self.processes().next().is_some()
     }
 
     /// Each with its host.

@@ -2,11 +2,14 @@
 
 use seawall_policy::Wall;
 
+use super::services::Services;
 use crate::backups::Backups;
 
 #[derive(Debug, Clone, Default)]
 pub struct Signals {
     pub backups: Vec<Backups>,
+    /// Empty in release 0.2.0.
+    pub services: Services,
     pub is_file_store_blocked: bool,
     pub is_file_store_unreachable: bool,
     pub is_balancer_config_rejected: bool,
@@ -36,6 +39,8 @@ impl Signals {
             } else if series.ends_with("_certificate_expiry_timestamp_seconds") {
                 // A balancer without certificates reports 0.
                 expiries.extend(value.parse::<i64>().ok().filter(|seconds| *seconds > 0));
+            } else {
+                signals.services.record(series, value);
             }
         }
 

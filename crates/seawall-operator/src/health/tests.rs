@@ -88,6 +88,21 @@ impl Fixture {
         self.0.signals.insert("c:feed".into(), Signals::from_metrics("c", page, Wall(NOW)));
     }
 
+    fn pool(&mut self, service: &str, kind: &str, healthy: u32, listed: u32) {
+        self.metrics(&format!(
+            "seawall_balancer_pool_info{{pool=\"p\",service=\"{service}\",kind=\"{kind}\"}} 1\n\
+             seawall_balancer_pool_healthy_backends{{pool=\"p\"}} {healthy}\n\
+             seawall_balancer_pool_backends{{pool=\"p\"}} {listed}"
+        ));
+    }
+
+    fn application(&mut self, healthy: u32, desired: u32) {
+        self.metrics(&format!(
+            "seawall_operator_app_healthy_instances{{app=\"shop\"}} {healthy}\n\
+             seawall_operator_app_desired_instances{{app=\"shop\"}} {desired}"
+        ));
+    }
+
     fn postgres(&mut self, host: usize) -> &mut Reading {
         self.0.databases[0].servers[host].result.as_mut().unwrap()
     }
@@ -182,6 +197,15 @@ const CASES: &[(Fault, &str, Verdict, u8)] = {
         (|f| f.cluster().members[0].leader = false, "registry-no-leader", Failing, 1),
         (|f| f.cluster().members[2].voter = false, "registry-quorum", WithoutRedundancy, 0),
 
+        (|f| f.pool("shop", "application", 0, 0), "service-down", Failing, 1),
+        (|f| f.pool("shop", "application", 1, 3), "service-degraded", WithoutRedundancy, 0),
+        (|f| f.pool("shop", "application", 1, 1), "", Serving, 0),
+        (|f| f.pool("chat", "unused", 0, 0), "", Serving, 0),
+        (|f| f.application(0, 3), "service-down", Failing, 1),
+        (|f| f.application(1, 3), "service-instances", WithoutRedundancy, 1),
+        (|f| f.application(4, 3), "", Serving, 0),
+        (|f| f.application(0, 0), "", Serving, 0),
+
         (|f| f.stop_standby(2), "database-standby", WithoutRedundancy, 0),
         (|f| f.postgres(2).position = Some(99), "database-standby", WithoutRedundancy, 0),
         (|f| f.postgres(2).is_receiving = false, "database-standby", WithoutRedundancy, 0),
@@ -243,6 +267,25 @@ fn each_fault_gives_its_findings_verdict_and_exit_code() {
         let fails = result.findings.iter().any(|finding| finding.fails_status());
         let actual = (codes.join(" "), result.verdict, u8::from(fails));
         assert_eq!(actual, (expected.to_string(), *verdict, *exit), "case {index}: {result:#?}");
+    }
+}
+
+#[test]
+fn system_was_never_started_only_if_nothing_knows_of_it() {
+    let cases: [(&str, Fault, bool); 5] = [
+        ("chat", |f| f.pool("chat", "unused", 0, 0), true),
+        ("chat", |f| f.pool("chat", "system", 0, 0), false),
+        ("chat", |f| f.0.facts.clear(), false),
+        ("feed", |_| (), false),
+        ("operator", |_| (), false),
+    ];
+    for (system, fault, expected) in cases {
+        let silent = Instance { system, health: Health::Down, ..Instance::default() };
+        let cluster = Fixture::with(fault);
+        assert!(!cluster.was_never_started(&silent));
+
+        let machine = Observation { cluster: Arc::default(), ..cluster };
+        assert_eq!(machine.was_never_started(&silent), expected, "{system}");
     }
 }
 

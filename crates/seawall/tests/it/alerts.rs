@@ -15,7 +15,7 @@ const TEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/prometheus
 #[test]
 fn alert_rules_pass_promtool_check_and_test() {
     needs!(PROMTOOL);
-    for args in [["check", "rules", RULES], ["test", "rules", TEST]] {
+    for args in [&["check", "rules", "--lint-fatal", RULES][..], &["test", "rules", TEST]] {
         let output = needs::command("promtool").args(args).output().unwrap();
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
     }
@@ -74,9 +74,9 @@ fn idle_cluster_has_no_alerts_and_exports_every_metric_of_the_rules_and_dashboar
         wanted.extend(targets.flat_map(|target| metrics(&format!(" {}", target["expr"].as_str().unwrap()))));
     }
     assert!(wanted.len() > 100, "{wanted:?}");
-    // The tests of agents, gossip mode, federation, regions and chat's Redis cache check their metrics.
+    // The tests of agents, gossip mode, federation, regions, applications and chat's Redis cache check their metrics.
     let elsewhere = Regex::new(
-        "^seawall_(agent|registry_gossip|registry_datacenter|(store|operator)_region|chat_cache_redis)_",
+        "^seawall_(agent|registry_gossip|registry_datacenter|(store|operator)_region|operator_app|chat_cache_redis)_",
     )
     .unwrap();
     wanted.retain(|name| !elsewhere.is_match(name));

@@ -65,6 +65,25 @@ fn first_start_has_no_findings_and_a_reload_names_what_it_left_out() {
 }
 
 #[test]
+fn status_omits_systems_that_never_ran_and_fails_on_a_service_without_instances() {
+    let site = Site::temporary();
+    let config = configure(&site, "");
+    let args = ["--config", &config];
+    let up = site.start(&["registry", "balancer", "operator", "--config", &config]);
+    wait_for_findings(&site, &args, &[]);
+    assert_contains(&stdout_of(&site.run(&["status", "--wait", "1m"])), &["not started: ", "chat"]);
+    assert_exit(&site.run(&["status", "registry", "chat"]), 1, &[]);
+
+    configure(&site, "[[balancer.route]]\nhost = 'shop.test'\nservice = 'shop'");
+    kill_process(Pid::from_raw(up.process.pid().try_into().unwrap()).unwrap(), Signal::HUP).unwrap();
+    let report = wait_for_findings(&site, &args, &["service-down", "instance-degraded"]);
+    assert_eq!(report["findings"][0]["subject"], "shop");
+    assert_exit(&site.run(&["status"]), 1, &[]);
+    wait_for_page(&site, "/console/health", "shop has no healthy backend");
+    assert_eq!(http_get(site.admin, "/traffic?service=shop").json()["pools"], 1);
+}
+
+#[test]
 fn wrong_clock_and_differing_setting_fail_doctor_but_not_status() {
     needs!(FAKETIME);
     let site = Site::temporary();

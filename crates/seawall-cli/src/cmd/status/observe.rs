@@ -30,6 +30,8 @@ pub(super) struct Observer<'a> {
     layout: Layout,
     token: Token,
     is_local: bool,
+    /// Whether the user has named the systems.
+    are_named: bool,
     clock: SystemClock,
 }
 
@@ -59,25 +61,26 @@ impl<'a> Observer<'a> {
             layout: config.layout(systems, &required),
             token: token(config),
             is_local: is_local || systems == [System::Agent],
+            are_named: !named.is_empty(),
             clock: SystemClock::new(),
         }
     }
 
     pub(super) async fn report(&self) -> Report {
         let databases = if self.is_local { &[][..] } else { &self.layout.databases };
-        let (Probed { rows, cluster }, databases) =
+        let (Probed { mut rows, cluster }, databases) =
             tokio::join!(self.probe(), database::survey(databases, &self.clock));
 
         let reader = Reader { client: self.client, token: self.token(), clock: &self.clock };
         let facts = reader.read(&cluster.instances).await;
         let signals = self.read_signals(&cluster.instances).await;
-        let advice = if cluster.members.len() > 1 {
+        let mut advice = if cluster.members.len() > 1 {
             node_names::advice(self.client, &rows, self.token()).await
         } else {
             Vec::new()
         };
 
-        let seen = Observation {
+        let mut seen = Observation {
             now: self.clock.wall(),
             cluster,
             is_partial: self.is_local,
@@ -85,6 +88,10 @@ impl<'a> Observer<'a> {
             signals,
             databases,
         };
+        if !self.are_named && !self.layout.are_hosts_alike {
+            advice.extend(omit_never_started(&mut rows, &mut seen));
+        }
+
         let assessment = assess(&seen, &self.config.operator.ignore_findings);
         Report { rows, seen, assessment, advice }
     }
@@ -147,6 +154,16 @@ impl<'a> Observer<'a> {
     fn token(&self) -> Option<&HeaderValue> {
         self.token.as_ref().ok()?.as_ref()
     }
+}
+
+/// Leaves out the systems that `seawall up` was not asked to run. Returns a line that names them.
+fn omit_never_started(rows: &mut Vec<Row>, seen: &mut Observation) -> Option<String> {
+    let omitted = rows.iter().filter(|row| seen.was_never_started(&row.instance));
+    let names = Vec::from_iter(omitted.map(|row| row.instance.system));
+
+    rows.retain(|row| !seen.was_never_started(&row.instance));
+    Arc::make_mut(&mut seen.cluster).instances = rows.iter().map(|row| row.instance.clone()).collect();
+    (!names.is_empty()).then(|| format!("not started: {}; name a system to require it", names.join(", ")))
 }
 
 /// The token that the configured process presents, if it has one, or why that is unreadable.

@@ -15,7 +15,7 @@ pub(super) struct Report {
     pub(super) rows: Vec<Row>,
     pub(super) seen: Observation,
     pub(super) assessment: Assessment,
-    /// Lines about settings to change. They do not make the cluster unhealthy.
+    /// Lines about settings to change and systems left out. They do not make the cluster unhealthy.
     pub(super) advice: Vec<String>,
 }
 

@@ -4,11 +4,12 @@ mod backups;
 mod databases;
 mod hosts;
 mod instances;
+mod services;
 mod settings;
 
 use std::cmp::Reverse;
 
-use super::checks::{Check, DATABASE_UNKNOWN, Exit};
+use super::checks::{Check, DATABASE_UNKNOWN};
 use super::{Assessment, Finding, Level, Observation, Verdict};
 
 #[derive(Default)]
@@ -26,7 +27,9 @@ impl Findings {
 /// Each of `ignore` is `CODE` or `CODE:SUBJECT`.
 pub fn assess(seen: &Observation, ignore: &[String]) -> Assessment {
     let mut found = Findings::default();
-    for check in [instances::check, databases::check, backups::check, hosts::check, settings::check] {
+    for check in
+        [instances::check, services::check, databases::check, backups::check, hosts::check, settings::check]
+    {
         check(seen, &mut found);
     }
     found.0.sort_by_key(|finding| Reverse(finding.level));
@@ -51,7 +54,7 @@ pub fn assess(seen: &Observation, ignore: &[String]) -> Assessment {
 fn is_ignored(finding: &Finding, ignore: &[String]) -> bool {
     let Check { code, exit, .. } = finding.check;
     let matches = |entry: &String| entry == code || entry.split_once(':') == Some((code, &finding.subject));
-    exit == Exit::IfDataAtRisk && ignore.iter().any(matches)
+    exit.may_be_ignored() && ignore.iter().any(matches)
 }
 
 /// That is the user's choice, and so no finding.
