@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use seawall_operator::scaling::DeployKind;
 
 use crate::cmd;
 use crate::config::Config;
 use crate::exit::Failure;
-use crate::up::{System, Up};
+use crate::up::{Run, System, Up};
 
 /// Keeps online services up: registry, balancer, link shortener, chat, graph, feed and operator in one binary.
 #[derive(Parser)]
@@ -33,6 +34,23 @@ enum Noun {
         after_help = "  seawall up\n  seawall up balancer --to localhost:3000\n  seawall up links --set links.listen=127.0.0.1:7011"
     )]
     Up(Up),
+    /// Run a command as a balanced, supervised application
+    ///
+    /// Starts the registry, the balancer and the operator, and shows the application's output until Ctrl-C stops
+    /// them all. Exits 1 if no instance starts.
+    #[command(
+        after_help = "  seawall run shop -n 3 -- node shop.js\n  seawall run stock --health /health -- uvicorn stock:app --port {port}"
+    )]
+    Run(Box<Run>),
+    /// Show the applications and their instances
+    Apps(cmd::apps::AppsArgs),
+    /// Replace an application's instances with a new release, or revert if it is worse
+    ///
+    /// Each host reads the application from its own configuration again. If a deploy is in progress, follows that
+    /// one. Interrupting the command does not stop the deploy. Exits 3 if it is reverted.
+    Deploy(cmd::apps::deploy::DeployArgs),
+    /// Return an application to its previous release, or cancel the deploy in progress
+    Rollback(cmd::apps::deploy::DeployArgs),
     /// Print the output of an application's instances, from every host
     Logs(cmd::logs::LogsArgs),
     /// Show the status of each system, on every host of the cluster
@@ -184,6 +202,10 @@ impl Cli {
 
         match self.noun {
             Noun::Up(up) => up.run(),
+            Noun::Run(run) => run.run(),
+            Noun::Apps(args) => cmd::apps::run(&args),
+            Noun::Deploy(args) => cmd::apps::deploy::run(&args, DeployKind::Deploy),
+            Noun::Rollback(args) => cmd::apps::deploy::run(&args, DeployKind::Rollback),
             Noun::Logs(args) => cmd::logs::run(&args),
             Noun::Status(args) => cmd::status::run(&args),
             Noun::Doctor(args) => cmd::status::doctor::run(&args),

@@ -64,6 +64,11 @@ pub(super) struct HttpClient {
 struct TokenSent;
 
 impl HttpClient {
+    /// For a caller that runs on a runtime already.
+    pub(super) fn on_current_runtime(timeout: Duration) -> HttpClient {
+        HttpClient { tasks: Tasks::new(tokio::runtime::Handle::current()), timeout, body_max: BODY_MAX }
+    }
+
     /// Sends a request with the server's `Host` header and returns the response, whatever its status.
     pub(super) async fn call(
         &self,

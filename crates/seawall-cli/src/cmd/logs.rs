@@ -9,7 +9,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::http::{ApiClient, ServerArgs, block_on};
+use super::http::{ApiClient, ServerArgs, block_on, encode_segment};
 use super::terminal::{self, escape, print_line};
 use crate::cli::ConfigSource;
 use crate::exit::Failure;
@@ -109,6 +109,63 @@ async fn poll(operator: &ApiClient, path: &str) -> Result<Page, Failure> {
         }
     }
     operator.get(path).await
+}
+
+/// The last lines of one instance, escaped for the terminal.
+pub(super) async fn last_lines(
+    operator: &ApiClient,
+    name: &str,
+    id: &str,
+    count: usize,
+) -> Result<Vec<String>, Failure> {
+    let path =
+        format!("/v1/apps/{}/logs?lines={count}&instance={}", encode_segment(name), encode_segment(id));
+    let page: Page = operator.get(&path).await?;
+    if page.instances.is_empty() && !page.errors.is_empty() {
+        return Err(Failure::Failed(escape(&page.errors.join("; "))));
+    }
+
+    let lines = page.instances.iter().flat_map(|output| &output.lines);
+    Ok(lines.map(|line| escape(&line.replace('\t', "    "))).collect())
+}
+
+/// Follows an application's output for a caller that has its own loop.
+pub(super) struct Tail {
+    operator: ApiClient,
+    path: String,
+    /// The query parameter; empty before the first page.
+    cursor: String,
+    failed_polls: u32,
+}
+
+impl Tail {
+    /// Of each instance that has started before the first poll.
+    const FIRST_LINES: usize = 100;
+    /// Fewer are expected while the operator reloads.
+    const FAILED_POLLS_TO_WARN: u32 = 8;
+
+    pub(super) fn new(operator: ApiClient, name: &str) -> Tail {
+        let path = format!("/v1/apps/{}/logs?lines={}", encode_segment(name), Tail::FIRST_LINES);
+        Tail { operator, path, cursor: String::new(), failed_polls: 0 }
+    }
+
+    /// Prints the lines since the last call. Fails only if standard output does.
+    pub(super) async fn print_new(&mut self) -> Result<(), Failure> {
+        match self.operator.get::<Page>(&format!("{}{}", self.path, self.cursor)).await {
+            Ok(page) => {
+                self.failed_polls = 0;
+                self.cursor = format!("&cursor={}", page.cursor);
+                print(&page, false)?;
+            }
+            Err(error) => {
+                self.failed_polls = self.failed_polls.saturating_add(1);
+                if self.failed_polls == Tail::FAILED_POLLS_TO_WARN {
+                    warn(&format!("cannot read the application's output: {error}"));
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Returns false if the pipe is closed.

@@ -2,6 +2,7 @@
 //! accesses stored data directly.
 
 pub(crate) mod alerts;
+pub(crate) mod apps;
 mod backoff;
 pub(crate) mod backup;
 pub(crate) mod balancer;

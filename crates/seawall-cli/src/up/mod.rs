@@ -21,7 +21,9 @@ mod main_pid;
 mod node;
 mod operator_reload;
 mod own_registry;
+mod ports;
 mod reserve;
+mod run;
 mod shortcut;
 mod supervise;
 mod system;
@@ -47,12 +49,14 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
 use crate::cli::ConfigSource;
+use crate::cmd::apps::foreground::Foreground;
 use crate::config::Config;
 use crate::exit::Failure;
 pub(crate) use data::{check as check_data_directory, random_seed};
 pub(crate) use logging::init as init_logging;
 use main_pid::PidFile;
 use operator_reload::OperatorReload;
+pub(crate) use run::Run;
 use shortcut::Shortcut;
 use supervise::{Event, Shared, SystemThread};
 pub(crate) use system::{Start, System};
@@ -89,6 +93,9 @@ pub(crate) struct Up {
     /// Whether every orderly end stops the applications, as SIGINT does.
     #[arg(skip)]
     stops_apps: bool,
+    /// The application that `seawall run` shows in place of the ready table.
+    #[arg(skip)]
+    foreground: Option<String>,
 }
 
 impl Up {
@@ -102,6 +109,7 @@ impl Up {
             failpoint: Vec::new(),
             fixed_config: Some(Box::new(config)),
             stops_apps: false,
+            foreground: None,
         }
     }
 
@@ -168,6 +176,9 @@ impl Up {
             backup_metrics: seawall_backup::Metrics::default(),
         });
         let predecessor = Predecessor::inherit(&shared.listeners).map_err(Failure::Failed)?;
+        if predecessor.is_none() && systems.contains(&System::Balancer) {
+            ports::check_free(&config, shared.listeners.exposure())?;
+        }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -258,6 +269,7 @@ impl Up {
         let mut ready: BTreeMap<System, Vec<Endpoint>> = BTreeMap::new();
         let mut outcome = Ok(ExitCode::SUCCESS);
         let is_operator_optional = self.is_operator_optional(&config);
+        let mut following = Box::pin(Fuse::terminated());
         let mut upgrading = Box::pin(Fuse::terminated());
         let (mut is_upgrade_requested, mut is_replaced) = (false, false);
         loop {
@@ -279,7 +291,10 @@ impl Up {
                         if first && ready.len() == systems.len() {
                             shared.listeners.close_unclaimed();
                             pid_file.iter().for_each(PidFile::write);
-                            table::print(&ready, &config, self.json);
+                            match self.foreground(&ready, &config, &shared) {
+                                Some(foreground) => following.set(foreground.follow().fuse()),
+                                None => table::print(&ready, &config, self.json),
+                            }
                             predecessor.take().map_or_else(|| main_pid::notify(std::process::id()), Predecessor::take_over);
                         }
                     }
@@ -314,6 +329,10 @@ impl Up {
                     SignalAction::Upgrade if upgrading.is_terminated() => is_upgrade_requested = true,
                     SignalAction::Upgrade => tracing::warn!("an upgrade is already in progress"),
                 },
+                failure = &mut following => {
+                    outcome = Err(failure);
+                    break;
+                }
                 never = &mut watching => match never {},
                 upgraded = &mut upgrading => match upgraded {
                     Ok(successor) => {
@@ -358,6 +377,21 @@ impl Up {
             }
         }
         outcome
+    }
+
+    fn foreground(
+        &self,
+        ready: &BTreeMap<System, Vec<Endpoint>>,
+        config: &Arc<Config>,
+        shared: &Shared,
+    ) -> Option<Foreground> {
+        Some(Foreground {
+            name: self.foreground.clone()?,
+            config: config.clone(),
+            data: self.data.clone(),
+            endpoints: ready.values().flatten().cloned().collect(),
+            token: shared.listeners.node().tokens.credential(),
+        })
     }
 
     fn load(&self, systems: &[System]) -> Result<Config, Failure> {

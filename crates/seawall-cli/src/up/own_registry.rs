@@ -41,7 +41,7 @@ pub(super) fn settings(config: &Config, systems: &[System], discovery: &Settings
 }
 
 /// Where the process reaches its registry or agent, unless that is the default of `discovery.registry`.
-fn address_apart(config: &Config, systems: &[System]) -> Option<SocketAddr> {
+pub(super) fn address_apart(config: &Config, systems: &[System]) -> Option<SocketAddr> {
     let system = [System::Registry, System::Agent].into_iter().find(|system| systems.contains(system))?;
     let (mut own, default) = (system.ops_addr(config), seawall_registry::Config::default().listen);
     if own.ip().is_unspecified() {

@@ -48,7 +48,7 @@ fn backend(text: &str) -> Result<String, &'static str> {
     Ok(address)
 }
 
-fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
+pub(super) fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     match bare_port(text.strip_prefix("localhost").unwrap_or(text)) {
         Some(port) => Ok((Ipv4Addr::LOCALHOST, port).into()),
         None => text.parse().map_err(|_| "use PORT or IP:PORT, such as 0.0.0.0:8080"),

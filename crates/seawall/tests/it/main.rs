@@ -9,6 +9,7 @@ mod agent_hosts;
 mod alert_chat;
 mod alert_receivers;
 mod alerts;
+mod app_commands;
 mod autoscaling;
 mod backup;
 mod backup_idle;
