@@ -51,4 +51,5 @@ fn unit() -> String {
         .replace("/seawall/", "/seawall-global/")
         .replace("/var/lib/seawall\n", "/var/lib/seawall-global\n")
         .replace("Directory=seawall\n", "Directory=seawall-global\n")
+        + "\n# This unit runs no applications.\n[Service]\nReadWritePaths=\nPrivateTmp=yes\nMemoryDenyWriteExecute=yes\n"
 }

@@ -316,6 +316,8 @@ stop_all() {
         [ ! -e $STATE/database.files ] || stop_if_unit "$path"
     done
     recorded_files | while read -r path; do stop_if_unit "$path"; done
+    # Applications outlive the unit.
+    if [ -d /var/lib/seawall/operator/processes/logs ]; then seawall apps stop --data /var/lib/seawall >&2; fi
 }
 
 recorded_files() {
