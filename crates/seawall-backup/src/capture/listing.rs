@@ -75,10 +75,12 @@ fn is_excluded(path: &str) -> bool {
         "" => {
             let is_temporary_format =
                 name.strip_prefix("format.").is_some_and(|pid| pid.parse::<u32>().is_ok());
-            // Uploaded files have a backup of their own.
-            let directories = [uploads::DIRECTORY, "forgotten", "witness", "lost+found"];
+            // Uploaded files have a backup of their own. Under systemd, this directory is the applications' home.
+            let directories = [uploads::DIRECTORY, "forgotten", "witness", "lost+found", ".npm", ".cache"];
             name.starts_with("seawall.pid") || is_temporary_format || directories.contains(&name)
         }
+        // This host's processes, with their logs and variables.
+        "operator" if name == "processes" => true,
         "registry" => name.ends_with(".new"),
         // The search index is rebuilt from the shards. A journal serves the sessions of one process.
         "chat" => name == "search" || name.starts_with("gateway-"),
