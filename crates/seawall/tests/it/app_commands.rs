@@ -28,7 +28,7 @@ socketserver.ThreadingTCPServer(("127.0.0.1", int(os.environ["PORT"])), Handler)
 "#;
 
 /// Stops the instances that a failed test leaves in this data directory. Create it before Seawall's process.
-struct Cleanup(PathBuf);
+pub(crate) struct Cleanup(pub(crate) PathBuf);
 
 impl Drop for Cleanup {
     fn drop(&mut self) {
