@@ -20,6 +20,7 @@ impl Scaling {
             .route("/v1/scaling/approvals/{id}/approve", post(approve))
             .route("/v1/scaling/approvals/{id}/reject", post(reject))
             .merge(super::driver::logs_api::routes())
+            .merge(super::apps::routes())
             .with_state(self.clone())
     }
 }
@@ -46,6 +47,6 @@ async fn reject(State(scaling): State<Scaling>, id: Id) -> Result<Json<Value>, P
     Ok(Json(json!(scaling.reject(&parse(id)?).await?)))
 }
 
-fn parse(id: Id) -> Result<String, Problem> {
+pub(super) fn parse(id: Id) -> Result<String, Problem> {
     id.map(|id| id.0).map_err(|error| Problem::bad_request(error.body_text()))
 }

@@ -26,7 +26,7 @@ pub(super) struct State {
 impl Board {
     pub(super) fn new(metrics: &Scope, has_shard_size: bool) -> Board {
         let unknown = if has_shard_size { "not measured yet" } else { "set operator.scaling.shard_size_max" };
-        Board {
+        let board = Board {
             state: Mutex::new(State {
                 groups: BTreeMap::new(),
                 advice: Vec::new(),
@@ -34,7 +34,11 @@ impl Board {
             }),
             actual: metrics.gauges("scaling_instances", "Instances of a group; absent while unknown"),
             desired: metrics.gauges("scaling_desired_instances", "Instances that a group's policy calls for"),
-        }
+        };
+        // A reload may have removed a group.
+        board.actual.clear();
+        board.desired.clear();
+        board
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {

@@ -57,6 +57,7 @@ impl Controller {
                     "the other instances were not started by an operator",
                 )
             }
+            Driver::App(_) => return Ok(()),
             Driver::Kubernetes(kubernetes) => {
                 let cluster = self.context.cluster.borrow().clone();
                 let mut voters = cluster.members.iter().filter(|member| member.voter);
@@ -109,6 +110,7 @@ impl Controller {
                 self.record.processes.extend(self.started.iter().cloned());
                 Ok(())
             }
+            Driver::App(app) => app.resize(to).await.map_err(|error| error.to_string()),
             Driver::Kubernetes(driver) => {
                 driver.scale(snapshot.replicas, snapshot.replicas + to - from).await
             }
@@ -130,6 +132,9 @@ impl Controller {
                 Ok(()) => serving >= goal,
                 failed => return Some(failed),
             },
+            // The hosts keep trying by themselves, and new bounds must not wait for that.
+            Driver::App(_) if !self.is_in_bounds(decision.to) => true,
+            Driver::App(_) if decision.to < decision.from => serving <= decision.to,
             // A worker's pods have no address at which they could be seen.
             Driver::Kubernetes(_) if snapshot.members.is_empty() => true,
             _ if decision.to < decision.from => serving <= goal,

@@ -1,19 +1,20 @@
 //! Validates the `[operator.scaling]` section.
 
-use std::path::Path;
 use std::time::Duration;
 
 use seawall_policy::autoscale::STEP_MAX;
 
 use super::advice;
 use super::config::{Config, DriverKind, Group};
+use super::driver::error::ProcessError;
 use super::driver::kubernetes::{Workload, is_name};
+use super::driver::snapshot::Snapshot;
 use super::queries::{self, SYSTEMS};
 use crate::promql::Expr;
 
 const GROUPS_MAX: usize = 64;
 /// The most processes that can share a system's ranges. It also bounds the group's record.
-const LOCAL_MAX: u32 = 256;
+pub(super) const LOCAL_MAX: u32 = 256;
 /// The names under which the registry's servers are registered, and the systems that run once per host.
 const NEVER_SCALED: [&str; 4] = ["registry", "consul", "agent", "operator"];
 
@@ -64,10 +65,8 @@ impl Config {
         let mut problems = Vec::new();
         for (name, group) in self.group.iter().filter(|(_, group)| group.driver != DriverKind::Observe) {
             let mut report = |problem| problems.push(format!("operator.scaling.group.{name}.{problem}"));
-            if let Some(program) = group.command.first().filter(|program| !is_installed(program)) {
-                report(format!(
-                    "command: there is no program {program}; give its path, and each argument separately"
-                ));
+            if let Some(problem) = check_command(group).filter(|_| !group.keep_running) {
+                report(problem);
             }
             let files = [
                 ("token_file", &group.token_file),
@@ -83,6 +82,17 @@ impl Config {
         problems
     }
 
+    /// The same for the commands of groups with `keep_running`. These must not prevent a start: after a reverted
+    /// deploy the files are broken, while the last good release runs and needs the balancer.
+    #[must_use]
+    pub fn check_commands(&self) -> Vec<String> {
+        let kept = self.group.iter().filter(|(_, group)| group.keep_running);
+        kept.filter_map(|(name, group)| {
+            Some(format!("operator.scaling.group.{name}.{}", check_command(group)?))
+        })
+        .collect()
+    }
+
     fn check_group(&self, name: &str, group: &Group) -> Vec<String> {
         let (service, policy) = (group.service(name), group.bounded_policy());
         if !is_word(name) || !is_word(service) {
@@ -96,7 +106,12 @@ impl Config {
             return vec![problem.to_owned()];
         }
         let mut problems = check_driver(service, group);
-        let is_bound = |problem: &str| problem.starts_with("min") || problem.starts_with("max");
+        problems.extend(check_application(group, SYSTEMS.contains(&service)));
+        let is_bound = |problem: &str| {
+            problem.starts_with("min")
+                || problem.starts_with("max")
+                || problem.starts_with("drain") && group.drain.is_some()
+        };
         for problem in policy.check() {
             problems.push(if is_bound(&problem) { problem } else { format!("policy.{problem}") });
         }
@@ -122,11 +137,12 @@ impl Config {
 fn check_driver(service: &str, group: &Group) -> Vec<String> {
     use DriverKind::{Kubernetes, Local, Observe, Webhook};
     let (driver, is_system) = (group.driver, SYSTEMS.contains(&service));
-    let keys: [(&str, bool, &[DriverKind]); 9] = [
+    let keys: [(&str, bool, &[DriverKind]); 10] = [
         ("command", !group.command.is_empty(), &[Local]),
         ("pass_env", !group.pass_env.is_empty(), &[Local]),
         ("health_path", !group.health_path.is_empty(), &[Local]),
         ("workload", !group.workload.is_empty(), &[Kubernetes]),
+        ("endpoints", !group.endpoints.is_empty(), &[Kubernetes]),
         ("namespace", !group.namespace.is_empty(), &[Kubernetes]),
         ("token_file", group.token_file.is_some(), &[Kubernetes]),
         ("secret_file", group.secret_file.is_some(), &[Webhook]),
@@ -174,13 +190,46 @@ fn check_driver(service: &str, group: &Group) -> Vec<String> {
     problems
 }
 
-/// Whether a shell would find `program`.
-fn is_installed(program: &str) -> bool {
-    if program.contains('/') {
-        return Path::new(program).is_file();
+fn check_application(group: &Group, is_system: bool) -> Vec<String> {
+    let keys = [
+        ("dir", group.dir.is_some()),
+        ("env", !group.env.is_empty()),
+        ("env_file", group.env_file.is_some()),
+        ("user", !group.user.is_empty()),
+        ("start_timeout", group.start_timeout.is_some()),
+        ("keep_running", group.keep_running),
+        ("http", group.http),
+        ("worker", group.worker && is_system),
+    ];
+    let is_used = group.driver == DriverKind::Observe || group.driver == DriverKind::Local && !is_system;
+    let unused = keys.iter().filter(|(_, is_set)| *is_set && !is_used);
+
+    let is_timeout_valid = group.start_timeout.is_none_or(|timeout| (1..=3600).contains(&timeout.as_secs()));
+    let mut problems = broken(&[
+        (is_timeout_valid, "start_timeout: use 1s to 1h"),
+        (!group.worker || group.health_path.is_empty(), "health_path: a worker has no port to check"),
+    ]);
+    problems.extend(
+        unused.map(|(key, _)| format!("{key}: only a program of your own with the local driver uses it")),
+    );
+    problems
+}
+
+/// Why the group's command cannot be started on this machine, as `KEY: advice`.
+fn check_command(group: &Group) -> Option<String> {
+    if group.driver != DriverKind::Local || group.command.is_empty() {
+        return None;
     }
-    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
-        .any(|dir| dir.join(program).is_file())
+
+    let error = Snapshot::resolve(group).err()?;
+    let key = match error {
+        ProcessError::Directory { .. } => "dir",
+        ProcessError::EnvFile { .. } | ProcessError::EnvSyntax { .. } => "env_file",
+        ProcessError::Variable(_) => "env",
+        ProcessError::NoUser(_) | ProcessError::NotPrivileged(_) => "user",
+        _ => "command",
+    };
+    Some(format!("{key}: {error}"))
 }
 
 fn broken(rules: &[(bool, &str)]) -> Vec<String> {
@@ -205,6 +254,9 @@ mod tests {
             ("driver = 'local'\ncommand = ['./sh']", Some("command")),
             ("driver = 'webhook'\nsecret_file = 'absent'", Some("secret_file")),
             ("command = ['./sh']", None),
+            ("driver = 'local'\ncommand = ['./sh']\ndir = '/bin'", None),
+            ("driver = 'local'\ncommand = ['sh']\ndir = 'absent'", Some("dir")),
+            ("driver = 'local'\ncommand = ['./sh']\nkeep_running = true", None),
         ] {
             let problems = toml::from_str::<Config>(&format!("[group.web]\n{keys}")).unwrap().check_files();
             let found = problems.iter().filter_map(|problem| problem.split(':').next()?.rsplit('.').next());
@@ -234,6 +286,9 @@ mod tests {
             ("links", "driver = 'local'\nmax = 4\nurl = 'x'", "url: the local driver does not"),
             ("links", "driver = 'kubernetes'\nmax = 4\nworkload = 'links'", "workload: "),
             ("links", "driver = 'webhook'\nmax = 4\nurl = 'http://a:b@c'\nsecret_file = 's'", "url: "),
+            ("web", "start_timeout = '0s'", "start_timeout: "),
+            ("web", "drain = '2h'", "drain: "),
+            ("links", "driver = 'local'\nmax = 4\ndir = '/srv'", "dir: only a program"),
             ("'../x'", "", "service: "),
         ] {
             let problems =

@@ -101,10 +101,27 @@ impl Controller {
         }
     }
 
-    /// A user's service may have no instance until the second evaluation. Seawall's systems get the time to register.
+    /// Seawall's systems get the time to register. An application does not wait an interval for its configured size.
     fn pause(&self) -> Duration {
-        let is_urgent = !self.is_warm && !self.is_system();
+        let is_misfit =
+            self.is_application() && self.status.actual.is_some_and(|count| !self.is_in_bounds(count));
+        let is_urgent = is_misfit || !self.is_warm && !self.is_system();
         if is_urgent { self.config.interval.min(COLD_INTERVAL) } else { self.config.interval }
+    }
+
+    fn is_application(&self) -> bool {
+        matches!(self.driver, Driver::App(_))
+    }
+
+    pub(super) fn is_in_bounds(&self, count: u32) -> bool {
+        (self.status.min..=self.status.max).contains(&count)
+    }
+
+    /// The size of an application whose bounds leave no choice. It applies whatever its health and metrics are.
+    fn required_size(&self, count: u32) -> Option<u32> {
+        let GroupStatus { min, max, .. } = self.status;
+        let has_choice = min < max && self.is_in_bounds(count);
+        (self.is_application() && !has_choice).then_some(count.min(max).max(min))
     }
 
     fn is_system(&self) -> bool {
@@ -119,21 +136,24 @@ impl Controller {
         let (from, mut to, mut reason) = (snapshot.count, decision.desired, decision.reason);
         if from == 0 && matches!(self.driver, Driver::Local(_)) {
             (to, reason) = (self.status.min, "no instance is running".to_owned());
+        } else if let Some(bound) = self.required_size(from) {
+            to = bound;
+            reason = format!("the configuration calls for {bound}");
         } else if let Some(obstacle) = self.scale_in_obstacle(&snapshot).filter(|_| to < from) {
             (to, reason) = (from, format!("{reason}; no scale-in while {obstacle}"));
         }
-        let lacks_cpu =
-            self.status.metrics.iter().any(|metric| metric.name == "cpu" && metric.value.is_none());
+        let lacks_cpu = self.required_size(from).is_none()
+            && self.status.metrics.iter().any(|metric| metric.name == "cpu" && metric.value.is_none());
         if lacks_cpu && snapshot.members.iter().any(|member| self.observer.is_warming_up(member)) {
             reason += "; an instance's cpu counts once it has served for a whole window";
-        } else if lacks_cpu && from > 0 && !self.is_system() {
+        } else if lacks_cpu && from > 0 && !self.is_system() && !self.is_application() {
             reason +=
                 "; scrape its process_cpu_seconds_total with [[operator.scrape]], or choose another policy";
         }
         for advice in decision.advice {
             reason += &format!("; {}: {}", advice.reason, advice.text);
         }
-        let is_known = decision.recommended.is_some() || to != from;
+        let is_known = decision.recommended.is_some() || to != from || self.required_size(from).is_some();
         (self.status.actual, self.status.desired) = (Some(from), is_known.then_some(to));
         self.status.reason.clone_from(&reason);
         let (at, group, error) = (self.context.host.clock.wall().0, self.status.name.clone(), String::new());
@@ -149,7 +169,7 @@ impl Controller {
         };
         if matches!(self.driver, Driver::Observe) {
             self.note(decision);
-        } else if self.is_warm {
+        } else if self.is_warm || self.required_size(from).is_some() {
             self.change(decision, &snapshot).await?;
         }
         Ok(())
@@ -164,10 +184,15 @@ impl Controller {
         }
         match &mut self.driver {
             Driver::Local(local) => {
-                if local.sync(&mut self.record, &snapshot.members).await? {
+                if local.sync(&mut self.record).await? {
                     self.record.save(context, name, false).await?;
                 }
                 snapshot.count = local.count(&snapshot.members) as u32;
+            }
+            Driver::App(app) => {
+                let status = app.read_status().await.map_err(|error| error.to_string())?;
+                snapshot.members = status.instances.iter().filter_map(members::of_application).collect();
+                snapshot.count = status.desired;
             }
             Driver::Kubernetes(kubernetes) => {
                 snapshot.replicas = kubernetes.replicas().await?;

@@ -6,6 +6,7 @@ use seawall_net::resolve::with_port;
 use serde_json::Value;
 
 use super::queries::SYSTEMS;
+use super::{AppInstance, InstanceState};
 use crate::Context;
 use crate::collect::catalog::{items, location};
 use crate::collect::{Health, Instance};
@@ -66,6 +67,24 @@ pub(super) fn workload_size(service: &str, replicas: u32, members: &[Member]) ->
     let serving = members.iter().filter(|member| member.is_serving());
     let beside_voters = serving.clone().filter(|member| member.is_beside_voter).count() as u32;
     (serving.count() as u32).clamp(replicas, replicas.saturating_add(beside_voters))
+}
+
+/// A worker's series have its id in place of an address.
+pub(super) fn of_application(instance: &AppInstance) -> Option<Member> {
+    let health = match instance.state {
+        InstanceState::Starting => Health::NotReady,
+        InstanceState::Healthy => Health::Ready,
+        InstanceState::Unhealthy | InstanceState::Hung => Health::Down,
+        InstanceState::Draining => return None,
+    };
+    Some(Member {
+        address: instance.address.map_or_else(|| instance.id.clone(), |address| address.to_string()),
+        host: instance.host.clone(),
+        port: instance.address.map_or(0, |address| address.port()),
+        health,
+        is_degraded: false,
+        is_beside_voter: false,
+    })
 }
 
 fn of_system(instance: &Instance) -> Option<Member> {

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use seawall_net::host::Fault;
 use seawall_net::problem::Problem;
 
+use self::apps::Apps;
 pub use self::apps::view::{AppInstance, AppStatus, Deploy, DeployKind, DeployState, InstanceState};
 use self::board::Board;
 pub use self::config::{Config, DriverKind, Group, GroupReader, Launch};
@@ -47,6 +48,7 @@ pub struct Scaling {
     config: Arc<Config>,
     board: Arc<Board>,
     supervisor: Supervisor,
+    apps: Arc<Apps>,
 }
 
 /// Starts the tasks. Only a group with a driver, or `shard_size_max`, makes the operator contend for the lease.
@@ -57,8 +59,12 @@ pub fn start(config: &Config, context: &Context) -> Result<Scaling, Fault> {
     let (config, tasks) = (Arc::new(config.clone()), &context.host.tasks);
     let board = Arc::new(Board::new(&context.host.metrics, config.shard_size_max > 0));
     let supervisor = Supervisor::new(&config.launch, context);
+    let apps = Arc::new(apps::start(&config, &supervisor));
     for (name, group) in &config.group {
-        let driver = Driver::new(name, group, &supervisor, &context.host);
+        let driver = match apps.get(name) {
+            Some(app) => Ok(Driver::App(app.clone())),
+            None => Driver::new(name, group, &supervisor, &context.host),
+        };
         let driver = driver.map_err(|error| Fault::new(format!("operator.scaling.group.{name}: {error}")))?;
         let controller = Controller::new(name, &config, driver, context);
         board.publish(&controller.status, &[]);
@@ -76,7 +82,7 @@ pub fn start(config: &Config, context: &Context) -> Result<Scaling, Fault> {
         let splits = Splits { context: context.clone(), config: config.clone(), board: board.clone() };
         tasks.critical("operator-splits", splits.run());
     }
-    let scaling = Scaling { context: context.clone(), config, board, supervisor };
+    let scaling = Scaling { context: context.clone(), config, board, supervisor, apps };
     if scaling.has_drivers() || scaling.config.shard_size_max > 0 {
         context.lease.contend();
     }

@@ -101,6 +101,13 @@ fn wait_for_reason(site: &Site, part: &str) {
     });
 }
 
+fn log_after_exit(site: &Site) -> String {
+    eventually("the exit is reported", || {
+        http_get(site.operator, "/v1/apps/web").json()["error"].as_str().unwrap().contains("exited")
+    });
+    stdout_of(&site.run(&["logs", "web", "-n", "100"]))
+}
+
 fn stop(mut up: UpProcess) {
     up.process.terminate().unwrap();
     assert_eq!(up.wait_exit(), Some(0));
@@ -158,7 +165,7 @@ fn added_process_stays_while_degraded_or_unmeasured_and_stops_with_its_host() {
 }
 
 #[test]
-fn processes_outlive_their_operator_and_are_drained_for_the_next_lease_holder() {
+fn processes_outlive_their_operator_and_are_shared_among_the_hosts() {
     needs!(PYTHON);
     let command = "command = ['python3', '-m', 'http.server', '--bind', '127.0.0.1', '{port}']";
     let fixture =
@@ -166,22 +173,30 @@ fn processes_outlive_their_operator_and_are_drained_for_the_next_lease_holder() 
     let (_registry, a, b) = (fixture.site.start(&["registry"]), fixture.host("a"), fixture.host("b"));
     fixture.set_load(1);
     let first = fixture.start(&a, &["operator"]);
-    wait_for_decisions(&a, &["0>1 done"]);
+    eventually("the first instance serves", || fixture.passing("web").len() == 1);
     let of_a = fixture.passing("web")[0];
-    let second = fixture.start(&b, &["operator"]);
-    stop(first);
-
     fixture.set_load(2);
-    wait_for_decisions(&b, &["0>1 done", "1>2 done"]);
-    assert_eq!(http_get(of_a, "/").status, 200);
-    fixture.set_load(1);
-    wait_for_decisions(&b, &["0>1 done", "1>2 done", "2>1 in_progress"]);
-    let _restarted = fixture.start(&a, &["operator"]);
-    wait_for_decisions(&b, &["0>1 done", "1>2 done", "2>1 done"]);
-    eventually("the first host's process exits", || TcpStream::connect(of_a).is_err());
+    wait_for_decisions(&a, &["1>2 done"]);
 
-    // Dropping it is a kill -9.
-    drop(second);
+    stop(first);
+    assert_eq!(http_get(of_a, "/").status, 200);
+    let operators = [fixture.start(&a, &["operator"]), fixture.start(&b, &["operator"])];
+    let instances = || {
+        let app = http_get(b.operator, "/v1/apps/web").json();
+        app["instances"].as_array().unwrap().clone()
+    };
+    eventually(
+        "each host runs one instance",
+        || matches!(&instances()[..], [one, other] if one["host"] != other["host"]),
+    );
+    assert!(fixture.passing("web").contains(&of_a));
+
+    fixture.set_load(1);
+    wait_for_decisions(&b, &["1>2 done", "2>1 done"]);
+    eventually("one process exits", || instances().len() == 1);
+
+    // Dropping them is a kill -9.
+    drop(operators);
     assert_eq!(
         fixture.passing("web").into_iter().map(|addr| http_get(addr, "/").status).collect::<Vec<_>>(),
         [200]
@@ -234,13 +249,12 @@ fn one_of_two_operators_calls_the_webhook_and_the_other_keeps_its_cool_down() {
 }
 
 #[test]
-fn command_that_exits_fails_the_decision() {
+fn command_that_exits_is_reported_with_its_log() {
     let fixture = Fixture::new(
         "[operator.scaling.group.web]\ndriver = 'local'\nmax = 1\ncommand = ['sh', '-c', 'no-such-program']",
     );
     let _up = fixture.start(&fixture.site, &["registry", "operator"]);
-    wait_for_reason(&fixture.site, "exited; see");
-    let log = std::fs::read_to_string(fixture.site.dir.join("data/operator/processes/web.log")).unwrap();
+    let log = log_after_exit(&fixture.site);
     assert_contains(&log, &["no-such-program"]);
 }
 
@@ -260,9 +274,8 @@ fn application_gets_only_the_variables_that_its_group_names() {
         site.settings(),
     );
     up.wait_ready(&[site.operator]);
-    wait_for_reason(site, "exited; see");
 
-    let log = std::fs::read_to_string(site.dir.join("data/operator/processes/web.log")).unwrap();
+    let log = log_after_exit(site);
     assert_contains(&log, &["SHOP_NAME=corner", "MODE=live", "PATH=", "PORT="]);
     assert!(!log.contains("hunter2"));
 }

@@ -1,3 +1,178 @@
 //! Keeps a user's applications running, and deploys them.
+//!
+//! ```text
+//!        the scaling controller (count), the API (deploys)
+//!                              ▼
+//! coordinator (rollout) ─►   plan   ─► each host's runner (reconcile) ─► executor ─► processes
+//!          ▲                                     │
+//!          └──────────────  reports  ◄───────────┘
+//! ```
+//!
+//! `plan`, `shares`, `rollout`, `liveness`, `process` and `reconcile` are pure. `tests` runs them as a cluster.
 
+mod api;
+mod canary;
+mod coordinator;
+mod executor;
+mod liveness;
+mod plan;
+mod process;
+mod reconcile;
+mod releases;
+mod rollout;
+mod runner;
+mod saved;
+mod shares;
+mod status;
+mod store;
+#[cfg(test)]
+mod tests;
 pub(super) mod view;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use seawall_policy::Mono;
+use tokio::sync::Notify;
+
+pub(super) use self::api::routes;
+use self::plan::{Plan, Reports, RequestError};
+use self::status::Gauges;
+use self::store::{Store, Stored};
+use self::view::AppStatus;
+use super::config::{Config, Group};
+use super::driver::supervisor::Supervisor;
+use crate::Context;
+use crate::records::{Condition, RecordError};
+
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Attempts to change a plan that other hosts change too.
+const UPDATE_ATTEMPTS_MAX: u32 = 8;
+
+pub(super) type Apps = BTreeMap<String, Arc<App>>;
+
+/// One application, as its runner, its scaling controller and the API share it.
+pub(super) struct App {
+    name: String,
+    group: Group,
+    supervisor: Supervisor,
+    store: Store,
+    status: Mutex<AppStatus>,
+    gauges: Gauges,
+    /// Wakes the runner.
+    plan_changed: Notify,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UpdateError {
+    #[error("the application has no record in the registry yet")]
+    NoPlan,
+    #[error(transparent)]
+    Refused(RequestError),
+    #[error(transparent)]
+    NotWritten(RecordError),
+    #[error("the change may or may not have been recorded: {0}")]
+    OutcomeUnknown(String),
+}
+
+/// Starts a runner for each group that is an application.
+pub(super) fn start(config: &Config, supervisor: &Supervisor) -> Apps {
+    let context = &supervisor.context;
+    let gauges = Gauges::new(&context.host.metrics);
+
+    let mut apps = Apps::new();
+    for (name, group) in config.group.iter().filter(|(name, group)| group.is_application(name)) {
+        let app = Arc::new(App {
+            name: name.clone(),
+            group: group.clone(),
+            supervisor: supervisor.clone(),
+            store: Store::new(&context.records, name),
+            status: Mutex::new(status::of(name, group, &Stored::default())),
+            gauges: gauges.clone(),
+            plan_changed: Notify::new(),
+        });
+        context.host.tasks.critical("operator-app", runner::run(app.clone()));
+        apps.insert(name.clone(), app);
+    }
+    apps
+}
+
+impl App {
+    fn context(&self) -> &Context {
+        &self.supervisor.context
+    }
+
+    fn now(&self) -> Mono {
+        self.context().host.clock.now()
+    }
+
+    fn service(&self) -> &str {
+        self.group.service(&self.name)
+    }
+
+    fn start_timeout(&self) -> Duration {
+        self.group.start_timeout.unwrap_or(START_TIMEOUT)
+    }
+
+    /// As of the runner's last round.
+    pub(super) fn status(&self) -> AppStatus {
+        self.status.lock().clone()
+    }
+
+    /// As the registry has it now.
+    pub(super) async fn read_status(&self) -> Result<AppStatus, UpdateError> {
+        let stored = self.store.read().await.map_err(UpdateError::NotWritten)?;
+        if stored.plan.is_none() {
+            return Err(UpdateError::NoPlan);
+        }
+        Ok(status::of(&self.name, &self.group, &stored))
+    }
+
+    fn publish(&self, stored: &Stored, error: Option<String>) {
+        let mut status = status::of(&self.name, &self.group, stored);
+        if let Some(error) = error {
+            status.error = error;
+        }
+        self.gauges.set(&status);
+
+        let mut last = self.status.lock();
+        if status.error != last.error && !status.error.is_empty() {
+            tracing::warn!(app = self.name, error = status.error, "the application has a problem");
+        }
+        *last = status;
+    }
+
+    /// Sets the number of instances. Only the holder of the lease can.
+    pub(super) async fn resize(&self, count: u32) -> Result<(), UpdateError> {
+        let resized = self.update(Condition::fenced_version, move |plan, _| {
+            plan.count = count;
+            Ok(())
+        });
+        resized.await.map(drop)
+    }
+
+    async fn update(
+        &self,
+        condition: fn(u64) -> Condition,
+        change: impl Fn(&mut Plan, &Reports) -> Result<(), RequestError>,
+    ) -> Result<Plan, UpdateError> {
+        for _ in 0..UPDATE_ATTEMPTS_MAX {
+            let stored = self.store.read().await.map_err(UpdateError::NotWritten)?;
+            let mut plan = stored.plan.ok_or(UpdateError::NoPlan)?;
+            change(&mut plan, &stored.reports).map_err(UpdateError::Refused)?;
+
+            match self.store.put_plan(&plan, condition(stored.plan_version)).await {
+                Ok(_) => {
+                    self.plan_changed.notify_one();
+                    return Ok(plan);
+                }
+                Err(RecordError::Conflict) => {}
+                Err(RecordError::Registry(error)) => return Err(UpdateError::OutcomeUnknown(error)),
+                Err(error) => return Err(UpdateError::NotWritten(error)),
+            }
+        }
+        Err(UpdateError::NotWritten(RecordError::Conflict))
+    }
+}

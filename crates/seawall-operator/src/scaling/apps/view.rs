@@ -12,12 +12,14 @@ pub struct AppStatus {
     /// Its name in the registry.
     pub service: String,
     pub worker: bool,
-    /// The last release that was rolled out completely; 0 before the first.
+    /// The first release, or the last one that was rolled out completely. 0 while unknown.
     pub release: u32,
     /// The release that a rollback returns to.
     pub previous: Option<u32>,
     pub desired: u32,
     pub healthy: u32,
+    /// Attempts in a row to start `release` that have failed, on the host with the most.
+    pub failed_starts: u32,
     pub instances: Vec<AppInstance>,
     /// Newest first.
     pub deploys: Vec<Deploy>,

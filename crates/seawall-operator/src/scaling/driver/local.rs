@@ -1,4 +1,4 @@
-//! Runs a group's added instances as processes on the operators' hosts.
+//! Runs the added instances of one of Seawall's systems as processes on the operators' hosts.
 //!
 //! The lease holder starts processes on its own host. To remove one it marks it as retired in the group's record, and
 //! the operator on that process's host drains it. So the processes of an earlier holder keep serving after the lease
@@ -8,17 +8,11 @@ use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
-use http::Method;
-use serde_json::json;
-
-use super::environment;
 use super::supervisor::Supervisor;
 use super::table::{Entry, Spec};
 use crate::collect::Health;
-use crate::peers;
 use crate::scaling::config::Group;
 use crate::scaling::members::Member;
-use crate::scaling::queries::SYSTEMS;
 use crate::scaling::record::{self, GroupRecord, Started};
 
 pub(in crate::scaling) struct Local {
@@ -45,22 +39,13 @@ impl Local {
     }
 
     /// Brings this host in line with the record, and adds to the record what it lacks. Returns whether it did add.
-    pub(in crate::scaling) async fn sync(
-        &mut self,
-        record: &mut GroupRecord,
-        members: &[Member],
-    ) -> Result<bool, String> {
+    pub(in crate::scaling) async fn sync(&mut self, record: &mut GroupRecord) -> Result<bool, String> {
         self.own = self.supervisor.list().await?;
         self.own.retain(|entry| entry.spec.group == self.name && !entry.has_exited);
         self.drain_retired(record).await?;
         let known = record.processes.len();
         for Entry { spec, .. } in self.own.iter().filter(|entry| !entry.is_stopping) {
-            let process = record.processes.iter().find(|process| process.id == spec.id);
-            let is_listed = members.iter().any(|member| member.is_at(spec.addr));
-            if spec.is_foreign && !is_listed && !process.is_some_and(|process| process.is_retired) {
-                self.register(spec).await?;
-            }
-            if process.is_none() {
+            if !record.processes.iter().any(|process| process.id == spec.id) {
                 record.processes.push(Started { id: spec.id.clone(), addr: spec.addr, is_retired: false });
             }
         }
@@ -137,44 +122,12 @@ impl Local {
             let port = addrs[0].port().to_string();
             command.extend(self.group.command.iter().map(|word| word.replace("{port}", &port).into()));
             let (id, addr, group) = (record::new_id()?, node.advertised(addrs[0]), self.name.clone());
-            let spec = Spec {
-                id: id.clone(),
-                group,
-                addr,
-                is_foreign: !SYSTEMS.contains(&service),
-                drain: self.drain,
-            };
-            let environment = if spec.is_foreign {
-                environment::for_application(&self.group.pass_env)
-            } else {
-                std::env::vars_os().collect()
-            };
-            self.supervisor.start(spec.clone(), command, environment).await?;
-            if spec.is_foreign {
-                self.register(&spec).await?;
-            }
+            let spec = Spec::system(id.clone(), group, addr, self.drain);
+            let environment = std::env::vars_os().collect();
+            self.supervisor.start(spec, command, environment).await?;
             started.push(Started { id, addr, is_retired: false });
         }
         Ok(started)
-    }
-
-    /// The registry runs the check itself, so the registration does not depend on the operator.
-    async fn register(&self, Spec { id, addr, .. }: &Spec) -> Result<(), String> {
-        let mut check = json!({ "Interval": "1s", "DeregisterCriticalServiceAfter": "1m" });
-        match &*self.group.health_path {
-            "" => check["TCP"] = addr.to_string().into(),
-            path => check["HTTP"] = format!("http://{addr}{path}").into(),
-        }
-        let mut body = json!({ "ID": id, "Name": self.service(), "Address": addr.ip(), "Port": addr.port(), "Check": check });
-        // It must not fail with the registry server that happens to receive this request.
-        body["Meta"] = json!({ "seawall-shared": "true" });
-        let peers = &self.supervisor.context.peers;
-        let response =
-            peers.registry(Method::PUT, "/v1/agent/service/register", body.to_string().into()).await;
-        response
-            .and_then(peers::success)
-            .map(drop)
-            .map_err(|error| format!("cannot register {addr}: {error}"))
     }
 }
 

@@ -20,6 +20,7 @@ mod usage;
 mod user;
 mod webhook;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,13 +33,17 @@ use self::kubernetes::Kubernetes;
 use self::local::Local;
 use self::supervisor::Supervisor;
 use self::webhook::Webhook;
+use super::apps::App;
 use super::config::{DriverKind, Group};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) enum Driver {
     Observe,
+    /// The local driver, for one of Seawall's systems.
     Local(Box<Local>),
+    /// The local driver, for a user's program.
+    App(Arc<App>),
     Kubernetes(Box<Kubernetes>),
     Webhook(Box<Webhook>),
 }

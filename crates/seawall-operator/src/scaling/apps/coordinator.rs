@@ -1,0 +1,102 @@
+//! Keeps the plan in step with the hosts' reports.
+//!
+//! The live host with the lowest id does this, not the holder of the lease: after the loss of a host that also led the
+//! registry, the lease alone can take most of the 30 s in which its share must run again. If two hosts both try, the
+//! compare-and-set lets one succeed.
+
+use std::time::Duration;
+
+use super::App;
+use super::canary::Canary;
+use super::liveness::Liveness;
+use super::plan::Plan;
+use super::rollout::Rollout;
+use super::store::Stored;
+use super::view::Deploy;
+use crate::records::{Condition, RecordError};
+
+/// What a step may take besides a start and a drain: a canary's watch, and the loss of a host.
+const STEP_MARGIN: Duration = Duration::from_secs(60);
+
+pub(super) struct Coordinator {
+    host: String,
+    liveness: Liveness,
+    rollout: Rollout,
+    canary: Canary,
+}
+
+impl Coordinator {
+    pub(super) fn new(app: &App, host: &str) -> Coordinator {
+        // A drain waits for the requests, and then for the exit.
+        let step_timeout = app.start_timeout() + app.group.bounded_policy().drain * 2 + STEP_MARGIN;
+        Coordinator {
+            host: host.to_owned(),
+            liveness: Liveness::default(),
+            rollout: Rollout::new(step_timeout),
+            canary: Canary::default(),
+        }
+    }
+
+    pub(super) fn pause(&mut self) {
+        self.rollout.pause();
+        self.canary = Canary::default();
+    }
+
+    /// Returns whether it has changed the plan in the registry.
+    pub(super) async fn run(
+        &mut self,
+        app: &App,
+        plan: &Plan,
+        stored: &mut Stored,
+    ) -> Result<bool, RecordError> {
+        self.remove_lost_hosts(app, stored).await?;
+        if stored.reports.keys().next() != Some(&self.host) {
+            self.pause();
+            return Ok(false);
+        }
+
+        let judgement = self.canary.judge(app, plan, &stored.reports).await;
+        let mut next = plan.clone();
+        self.rollout.advance(
+            app.now(),
+            app.context().host.clock.wall(),
+            &mut next,
+            &stored.reports,
+            judgement,
+        );
+        if next == *plan {
+            return Ok(false);
+        }
+
+        app.store.put_plan(&next, Condition::version(stored.plan_version)).await?;
+        if let Some(deploy) = next.deploys.first().filter(|_| next.deploys != plan.deploys) {
+            log(&app.name, deploy);
+        }
+        Ok(true)
+    }
+
+    /// Every host does this, since the lost one may be the coordinator.
+    async fn remove_lost_hosts(&mut self, app: &App, stored: &mut Stored) -> Result<(), RecordError> {
+        let mut others = stored.versions.clone();
+        others.remove(&self.host);
+
+        for host in self.liveness.observe(app.now(), &others) {
+            app.store.delete_report(&host, others[&host]).await?;
+            let address = stored.reports.remove(&host).unwrap_or_default().address;
+            tracing::warn!(
+                app = app.name,
+                host = address,
+                "a host has stopped reporting; the others take its share"
+            );
+        }
+        Ok(())
+    }
+}
+
+fn log(app: &str, Deploy { to, state, progress, error, .. }: &Deploy) {
+    if error.is_empty() {
+        tracing::info!(app, release = to, state = state.name(), progress, "deploy advanced");
+    } else {
+        tracing::warn!(app, release = to, state = state.name(), progress, error, "deploy failed");
+    }
+}
