@@ -37,7 +37,7 @@ struct Channel {
 
 impl Channel {
     fn create() -> Channel {
-        let chat = ChatServer::start(&["chat"]);
+        let chat = ChatServer::start(&[]);
         let token = chat.user("alice");
         let (_, id) = chat.guild("Operations", "alice");
         Channel { chat, id, token }
