@@ -35,12 +35,30 @@ pub(crate) struct DeployArgs {
 
 /// `kind` is a deploy or a rollback.
 pub(crate) fn run(args: &DeployArgs, kind: DeployKind) -> Result<ExitCode, Failure> {
+    if let Some(advice) = kubectl_advice(args, kind) {
+        return Err(Failure::Failed(advice));
+    }
+
     args.operator.with_client(async |client| {
         let request = Request { client, name: &args.name, kind };
         let started = request.start().await?;
         let finished = request.follow(started).await?;
         request.report(&finished).await
     })
+}
+
+/// What to run instead, if this host's configuration says that Kubernetes runs the application.
+fn kubectl_advice(args: &DeployArgs, kind: DeployKind) -> Option<String> {
+    let app = args.operator.source.load().ok()?.app.remove(&args.name)?;
+    let workload = app.workload?;
+    let namespace = app.namespace.map(|name| format!(" --namespace {name}")).unwrap_or_default();
+
+    let command = if kind == DeployKind::Rollback {
+        format!("rollout undo {workload}")
+    } else {
+        format!("set image {workload} CONTAINER=IMAGE")
+    };
+    Some(format!("Kubernetes runs {}; use `kubectl {command}{namespace}`", args.name))
 }
 
 struct Request<'a> {
