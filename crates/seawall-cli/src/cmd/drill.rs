@@ -1,5 +1,6 @@
-//! `seawall drill list|run|matrix`.
+//! `seawall drill list|run|matrix|app`.
 
+mod app;
 mod chaos;
 
 use std::path::PathBuf;
@@ -15,6 +16,7 @@ use seawall_net::host::chain;
 use seawall_policy::{Clock, duration};
 use serde_json::json;
 
+use self::app::AppArgs;
 use self::chaos::ChaosArgs;
 use crate::exit::{Failure, TARGET_MISSED};
 
@@ -58,9 +60,23 @@ pub(crate) enum Verb {
         #[command(flatten)]
         run: RunArgs,
     },
+    /// Drill a scratch copy of your own application, and name the setting that mends each miss
+    ///
+    /// Takes about two minutes and needs no root. Exits 3 if a target is missed. The copy gets only the variables of
+    /// --env-file, but is not sandboxed: it still reaches any address in its own code and files.
+    #[command(after_help = "  seawall drill app shop --env-file drill.env\n  \
+                      seawall drill app shop --env-file drill.env --path /products --events kill,hang --report drill.html")]
+    App(Box<AppArgs>),
+    /// Run the application that drills deploy
+    #[command(hide = true)]
+    Stub {
+        /// Status of the responses to a drill's requests
+        #[arg(long)]
+        status: u16,
+    },
 }
 
-#[derive(Args)]
+#[derive(Args, Default)]
 pub(crate) struct RunArgs {
     /// Use fewer processes and shorter phases, with the same targets
     #[arg(long)]
@@ -105,6 +121,8 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
             print!("{}", if run.json { json!(matrix).to_string() + "\n" } else { matrix.table() });
             Ok(exit(matrix.verdict().exit_code()))
         }
+        Verb::App(args) => args.run(&clock),
+        Verb::Stub { status } => app::serve_stub(status),
     }
 }
 

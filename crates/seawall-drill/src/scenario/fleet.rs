@@ -524,7 +524,7 @@ fn is_healthy(json: &Json, member: SocketAddr) -> bool {
 
 /// Finds the object anywhere in `json` that contains `address` as a string, and reads its `"healthy": bool`
 /// or its textual state. `None` if the address is absent.
-fn find_health(json: &Json, address: &str) -> Option<bool> {
+pub(super) fn find_health(json: &Json, address: &str) -> Option<bool> {
     match json {
         Json::Array(items) => items.iter().find_map(|item| find_health(item, address)),
         Json::Object(fields) if fields.values().any(|value| value.as_str() == Some(address)) => {

@@ -12,7 +12,9 @@
 //! `links_process_kill`, [`kill_moments`], `registry_process_kill`, `registry_histories`,
 //! `registry_leader_kill`, `registry_losses`, `links_overload`, `links_redis_loss`, `links_takedown`,
 //! [`chat_process_kill`], [`graph_process_kill`], [`feed_process_kill`], `feed_levels`, `autoscale`, [`chaos`] and those in `balancer` and `hosts`.
+//! [`app`] drills a user's own application.
 
+pub mod app;
 mod autoscale;
 mod balancer;
 pub mod chaos;
@@ -31,6 +33,7 @@ mod links_redis_loss;
 mod links_takedown;
 mod listers;
 pub mod matrix;
+mod plot;
 pub mod recovery;
 mod registry_gossip;
 mod registry_histories;
@@ -444,6 +447,7 @@ pub fn list() -> &'static [Scenario] {
             hosts::agents::SCENARIO,
             hosts::anycast::SCENARIO,
             hosts::operator_loss::SCENARIO,
+            hosts::app_loss::SCENARIO,
             hosts::scale::scale_out::SCENARIO,
             hosts::scale::chat_loss::SCENARIO,
             hosts::scale::storm::SCENARIO,

@@ -10,6 +10,7 @@ mod alert_chat;
 mod alert_receivers;
 mod alerts;
 mod app_commands;
+mod app_drill;
 mod app_processes;
 mod autoscaling;
 mod backup;

@@ -14,20 +14,20 @@ static LISTENER: LazyLock<io::Result<Interrupt>> = LazyLock::new(start_listener)
 
 /// The listener closes the channel at the first signal.
 #[derive(Clone)]
-pub(super) struct Interrupt(watch::Receiver<()>);
+pub(in crate::scenario) struct Interrupt(watch::Receiver<()>);
 
 impl Interrupt {
-    pub(super) fn listen() -> Result<Interrupt, DrillError> {
+    pub(in crate::scenario) fn listen() -> Result<Interrupt, DrillError> {
         let listener = LISTENER.as_ref().map_err(io::Error::other);
         listener.cloned().map_err(DrillError::setup("handle signals"))
     }
 
-    pub(super) fn check(&self) -> Result<(), DrillError> {
+    pub(in crate::scenario) fn check(&self) -> Result<(), DrillError> {
         self.0.has_changed().map(drop).map_err(|_| DrillError::Interrupted)
     }
 
     /// Drops `work` at a signal.
-    pub(super) async fn guard<T>(
+    pub(in crate::scenario) async fn guard<T>(
         &self,
         work: impl Future<Output = Result<T, DrillError>>,
     ) -> Result<T, DrillError> {

@@ -10,7 +10,7 @@ mod controls;
 mod draw;
 mod faults;
 mod file;
-mod interrupt;
+pub(super) mod interrupt;
 mod observe;
 mod record;
 mod report;
@@ -30,6 +30,7 @@ use seawall_policy::Clock;
 
 use self::record::Check;
 pub use self::record::Run;
+pub(super) use self::record::Span;
 pub use self::schedule::{Schedule, Topology};
 use super::{DrillError, Options, Repeat, Report, Scenario, Target, Value};
 

@@ -39,15 +39,15 @@ impl Record {
 
 /// Includes both ends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Span {
+pub(in crate::scenario) struct Span {
     #[serde(with = "seconds")]
-    pub(super) start: Mono,
+    pub(in crate::scenario) start: Mono,
     #[serde(with = "seconds")]
-    pub(super) end: Mono,
+    pub(in crate::scenario) end: Mono,
 }
 
 impl Span {
-    pub(super) fn contains(self, at: Mono) -> bool {
+    pub(in crate::scenario) fn contains(self, at: Mono) -> bool {
         self.start <= at && at <= self.end
     }
 

@@ -8,6 +8,7 @@
 pub(super) mod agents;
 pub(super) mod anycast;
 pub(super) mod api;
+pub(super) mod app_loss;
 mod audit;
 mod cluster;
 pub(super) mod database_failover;

@@ -3,14 +3,10 @@
 mod pairs;
 mod timeline;
 
-use std::fmt::Display;
-use std::time::Duration;
-
-use seawall_policy::Mono;
-
 use super::record::{Check, Outcome, PlayedEvent, Run};
 use super::schedule::Topology;
 use crate::scenario::Value;
+use crate::scenario::plot::{escape, page_head, seconds};
 
 /// Listed for each check of a run.
 const VIOLATIONS_MAX: usize = 10;
@@ -20,7 +16,7 @@ pub(super) fn html(runs: &[Run]) -> String {
     let events: usize = runs.iter().map(|run| played(run).count()).sum();
     let mut page = format!(
         "{}<p>Clean runs: {clean} of {}. Events: {events}.</p>",
-        include_str!("head.html"),
+        page_head("Seawall chaos drill"),
         runs.len()
     );
     for run in runs {
@@ -145,15 +141,6 @@ fn title(played: &PlayedEvent) -> String {
     let hosts = [&played.hosts[..], &played.peers].concat().join(", ");
     let hosts = if hosts.is_empty() { hosts } else { format!(" ({hosts})") };
     format!("{}{hosts}{}", played.event, if played.is_repetition { ", repeated" } else { "" })
-}
-
-fn seconds(at: Mono) -> f64 {
-    Duration::from_nanos(at.0).as_secs_f64()
-}
-
-/// For the content of an element. No attribute of the report has recorded text.
-fn escape(text: impl Display) -> String {
-    text.to_string().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 #[cfg(test)]

@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use seawall_policy::Mono;
 
-use super::{escape, seconds, title};
+use super::title;
 use crate::scenario::chaos::checks::explain;
 use crate::scenario::chaos::record::{Outcome, Record, Run, Span};
 use crate::scenario::chaos::schedule::Kind;
 use crate::scenario::chaos::workload::{Request, System};
+use crate::scenario::plot::{GRAPH_HEIGHT, Plot, ROW_HEIGHT};
 
-const LABEL_WIDTH: f64 = 300.0;
-const PLOT_WIDTH: f64 = 880.0;
-const ROW_HEIGHT: f64 = 16.0;
-const GRAPH_HEIGHT: f64 = 44.0;
 /// Keeps the size of a long run's graphs constant.
 const BUCKETS_MAX: u32 = 200;
 
@@ -24,7 +21,7 @@ const LEGEND: &str = "<p>Each system has its <b class=latency>slowest success</b
 
 pub(super) fn svg(run: &Run) -> String {
     let record = &run.record;
-    let mut plot = Plot { time: record.load, bottom: ROW_HEIGHT, height: 0.0, body: String::new() };
+    let mut plot = Plot::new(record.load);
     for played in record.events().filter(|played| !matches!(played.outcome, Outcome::Skipped(_))) {
         plot.row(&title(played), ROW_HEIGHT);
         let class = if matches!(played.event.kind, Kind::Fault(_)) { "fault" } else { "action" };
@@ -41,7 +38,13 @@ pub(super) fn svg(run: &Run) -> String {
     for violation in BTreeMap::from_iter(violations).into_values() {
         plot.bar(Span { start: violation.at, end: violation.at }, 1.0, "bad", &violation.description);
     }
-    plot.finish(record) + LEGEND
+
+    let recoveries = record.rounds.iter().map(|round| {
+        let text =
+            format!("the round ended {:.1?} after its last repair", round.span.end.since(round.repaired));
+        (Span { start: round.repaired, end: round.span.end }, text)
+    });
+    plot.finish(recoveries) + LEGEND
 }
 
 fn plot_system(plot: &mut Plot, record: &Record, system: System) {
@@ -64,8 +67,7 @@ fn plot_system(plot: &mut Plot, record: &Record, system: System) {
     };
     plot.row(&format!("{}: p50 {}, p99 {}", system.name(), percentile(50), percentile(99)), GRAPH_HEIGHT);
 
-    let mut path = String::new();
-    let mut path_end = None;
+    let mut line = Vec::new();
     for (start, requests) in buckets {
         let span = Span { start, end: start + step };
         let failures = Vec::from_iter(requests.iter().filter(|request| request.error.is_some()));
@@ -78,13 +80,9 @@ fn plot_system(plot: &mut Plot, record: &Record, system: System) {
             let waited = Span { start, end: span.end.max(worst.end) };
             plot.bar(waited, failures.len() as f64 / requests.len() as f64, class, &text);
         }
-        if let Some(slowest) = requests.iter().filter_map(latency).max() {
-            let level = ((slowest.as_secs_f64().log10() + 3.0) / 4.0).clamp(0.0, 1.0);
-            let command = if path_end.replace(span.end) == Some(start) { 'L' } else { 'M' };
-            path += &format!("{command}{:.0} {:.0}H{:.0}", plot.x(start), plot.y(level), plot.x(span.end));
-        }
+        line.extend(requests.iter().filter_map(latency).max().map(|slowest| (span, slowest)));
     }
-    plot.body += &format!("<path class='latency' d='{path}'/>");
+    plot.latency(&line);
 }
 
 fn plot_samples(plot: &mut Plot, record: &Record) {
@@ -115,80 +113,5 @@ fn plot_samples(plot: &mut Plot, record: &Record) {
     plot.row("CPU pressure of the drill's machine", GRAPH_HEIGHT / 2.0);
     for (span, percent) in &samples.cpu_pressure {
         plot.bar(*span, f64::from(*percent) / 100.0, "plain", &format!("{percent} %"));
-    }
-}
-
-/// Draws into its last row, and escapes all text.
-struct Plot {
-    time: Span,
-    bottom: f64,
-    height: f64,
-    body: String,
-}
-
-impl Plot {
-    fn length(&self) -> Duration {
-        self.time.end.since(self.time.start).max(Duration::from_secs(1))
-    }
-
-    fn x(&self, at: Mono) -> f64 {
-        LABEL_WIDTH + PLOT_WIDTH * at.since(self.time.start).div_duration_f64(self.length()).min(1.0)
-    }
-
-    /// `level` goes from 0 at the bottom of the row to 1.
-    fn y(&self, level: f64) -> f64 {
-        self.bottom - level * (self.height - 2.0)
-    }
-
-    fn row(&mut self, label: &str, height: f64) {
-        self.height = height;
-        self.bottom += height;
-        self.body += &format!("<text y='{}'>{}</text>", self.y(0.5) + 3.0, escape(label));
-        self.body += &format!("<path class='grid' d='M0 {}H{}'/>\n", self.bottom, LABEL_WIDTH + PLOT_WIDTH);
-    }
-
-    fn bar(&mut self, span: Span, level: f64, class: &str, details: &str) {
-        let x = self.x(span.start);
-        let y = self.y(level);
-        self.body += &format!(
-            "<rect class='{class}' x='{x:.1}' y='{y:.1}' width='{:.1}' height='{:.1}'><title>{}</title></rect>",
-            (self.x(span.end) - x).max(2.0),
-            self.bottom - y,
-            escape(details),
-        );
-    }
-
-    fn caption(&mut self, span: Span, text: &str) {
-        self.body += &format!(
-            "<text x='{:.0}' y='{}'>{}</text>",
-            self.x(span.start) + 3.0,
-            self.bottom - 3.0,
-            escape(text)
-        );
-    }
-
-    /// Puts the recoveries and the time axis behind the rows.
-    fn finish(mut self, record: &Record) -> String {
-        let rows = std::mem::take(&mut self.body);
-        self.height = self.bottom - ROW_HEIGHT;
-        for round in &record.rounds {
-            let text =
-                format!("the round ended {:.1?} after its last repair", round.span.end.since(round.repaired));
-            self.bar(Span { start: round.repaired, end: round.span.end }, 1.0, "recovery", &text);
-        }
-
-        let step = Duration::from_secs(self.length().as_secs().div_ceil(120) * 10);
-        let ticks = (0..).map(|index| Mono::default() + step * index).take_while(|at| *at <= record.load.end);
-        for at in ticks.filter(|at| record.load.contains(*at)) {
-            let x = self.x(at);
-            self.body += &format!("<text x='{x:.0}' y='11' text-anchor='middle'>{} s</text>", seconds(at));
-            self.body += &format!("<path class='grid' d='M{x:.0} {ROW_HEIGHT}V{}'/>", self.bottom);
-        }
-        format!(
-            "<svg viewBox='0 0 {} {}'>{}{rows}</svg>",
-            LABEL_WIDTH + PLOT_WIDTH + 20.0,
-            self.bottom + 1.0,
-            self.body
-        )
     }
 }

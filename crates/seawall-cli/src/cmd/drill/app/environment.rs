@@ -1,0 +1,82 @@
+//! Refuses an environment file that is production's or was copied from it. Messages name variables, never values.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use crate::config::Config;
+use crate::exit::Failure;
+use crate::input::{read_text, read_to_string};
+
+/// The files that frameworks load by themselves in production.
+const DOTENV_FILES: [&str; 4] = [".env", ".env.local", ".env.production", ".env.production.local"];
+
+type Variables = BTreeMap<String, String>;
+
+pub(super) fn configured_files(config: &Config) -> Vec<PathBuf> {
+    config.operator.scaling.group.values().filter_map(|group| group.env_file.clone()).collect()
+}
+
+/// Compares `env_file`, a canonical path, with the environment of every application. Returns warnings.
+pub(super) fn check(config: &Config, env_file: &Path) -> Result<Vec<String>, Failure> {
+    let own = parse(&read_text(env_file)?);
+    let refuse = |problem: String| {
+        Failure::Usage(format!(
+            "{} {problem}; write a file with test databases and test keys",
+            env_file.display()
+        ))
+    };
+
+    let mut files = configured_files(config);
+    let mut values: Vec<String> = Vec::new();
+    for group in config.operator.scaling.group.values() {
+        files.extend(DOTENV_FILES.map(|name| super::directory(group.dir.as_deref()).join(name)));
+        values.extend(group.env.values().cloned());
+        values.extend(group.pass_env.iter().filter_map(|name| std::env::var(name).ok()));
+    }
+
+    let mut warnings = Vec::new();
+    for file in files.iter().filter(|file| !file.is_dir()) {
+        if file.canonicalize().is_ok_and(|file| file == env_file) {
+            return Err(refuse("is production's environment file".to_owned()));
+        }
+        match read_to_string(file).map(|text| parse(&text)) {
+            Ok(production) if includes(&own, &production) => {
+                return Err(refuse(format!("is a copy of production's {}", file.display())));
+            }
+            Ok(production) => values.extend(production.into_values()),
+            Err(error) if error.kind() == ErrorKind::NotFound && !configured_files(config).contains(file) => {
+            }
+            Err(error) => {
+                warnings.push(format!("cannot compare with production's {}: {error}", file.display()))
+            }
+        }
+    }
+
+    let mut shared = Vec::new();
+    for (name, value) in own.iter().filter(|(_, value)| !value.is_empty() && values.contains(value)) {
+        if value.contains("://") && value.contains('@') {
+            return Err(refuse(format!("has production's address and credentials in {name}")));
+        }
+        shared.push(name.as_str());
+    }
+    if !shared.is_empty() {
+        warnings.push(format!("these have the same values as in production: {}", shared.join(", ")));
+    }
+    Ok(warnings)
+}
+
+fn includes(own: &Variables, production: &Variables) -> bool {
+    !production.is_empty() && production.iter().all(|(name, value)| own.get(name) == Some(value))
+}
+
+/// Only for comparing, so it accepts the syntax of any framework's file.
+fn parse(text: &str) -> Variables {
+    let mut variables = Variables::new();
+    for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+        let Some((name, value)) = line.trim_start_matches("export ").split_once('=') else { continue };
+        let value = value.split(" #").next().unwrap_or_default();
+        variables.insert(name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned());
+    }
+    variables
+}

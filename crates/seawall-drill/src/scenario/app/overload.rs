@@ -1,0 +1,142 @@
+//! Measures the capacity of one instance, and then sends all of them twice as much as they can serve.
+
+use std::time::Duration;
+
+use super::run::{Run, SAMPLE, WAIT_MAX};
+use super::scratch::Backends;
+use super::targets;
+use crate::load;
+use crate::scenario::{DrillError, Value};
+
+const RATE_MAX: f64 = 20_000.0;
+const OVERLOAD: Duration = Duration::from_secs(8);
+/// An instance that serves less than this share of the offered rate is saturated.
+const SERVED_MIN: f64 = 0.8;
+/// With a longer median delay before sending, the generator is the limit and not the application.
+const LAG_MAX_MS: f64 = 100.0;
+
+pub(super) async fn play(run: &mut Run<'_>) -> Result<(), DrillError> {
+    let plan = run.plan;
+    let [capacity, latency, recovery] = targets::OVERLOAD;
+    run.note("overload: the rate to one instance doubles until it falls behind".to_owned());
+    let mut one = run.scratch.status(&plan.name).await.addresses();
+    one.truncate(1);
+    run.scratch.route(Backends::from([(plan.name.clone(), one)])).await?;
+
+    let mut ramp = Ramp::new(plan.rate);
+    let value = loop {
+        let load = run.load(ramp.rate, SAMPLE).await?;
+        if let Some(value) = ramp.advance(&Step::of(&load)) {
+            break value;
+        }
+    };
+    run.measure(capacity, value);
+    run.scratch.route(Backends::new()).await?;
+
+    let rate = (2.0 * ramp.best * run.record.instances as f64).max(plan.rate).min(RATE_MAX);
+    run.note(format!("overload: {rate:.0} requests/s to all instances"));
+    let load = run.load(rate, OVERLOAD).await?;
+    run.note_load(&load);
+    run.record.served_per_second = load.ok as f64 / load.lasted_s;
+
+    // Latency counts from the scheduled start, so it includes the generator's own delay.
+    let p99 = (load.latency.p99_ms - load.lag.p99_ms).max(0.0) / 1e3;
+    run.measure(latency, Value::Measured(p99));
+    let took = run.recovery(load.started + OVERLOAD, WAIT_MAX).await?;
+    run.measure(recovery, Value::seconds(took));
+    Ok(())
+}
+
+/// The result of one rate.
+struct Step {
+    ok: f64,
+    lasted_s: f64,
+    latency_s: f64,
+    is_lagging: bool,
+}
+
+impl Step {
+    fn of(load: &load::Report) -> Step {
+        Step {
+            ok: load.ok as f64,
+            lasted_s: load.lasted_s,
+            latency_s: load.latency.p90_ms / 1e3,
+            is_lagging: load.lag.p50_ms > LAG_MAX_MS,
+        }
+    }
+}
+
+struct Ramp {
+    rate: f64,
+    /// The most successes per second so far.
+    best: f64,
+    /// The lowest latency so far. A step lasts this much longer than its schedule even without a queue.
+    latency_s: Option<f64>,
+}
+
+impl Ramp {
+    /// Starts well below `usual_rate`, which may already saturate a single instance.
+    fn new(usual_rate: f64) -> Ramp {
+        Ramp { rate: (usual_rate / 4.0).ceil(), best: 0.0, latency_s: None }
+    }
+
+    /// Returns the capacity, or else raises the rate.
+    fn advance(&mut self, step: &Step) -> Option<Value> {
+        let latency_s = self.latency_s.map_or(step.latency_s, |lowest| lowest.min(step.latency_s));
+        let served = step.ok / (step.lasted_s - latency_s).max(SAMPLE.as_secs_f64());
+        self.latency_s = Some(latency_s);
+        self.best = self.best.max(served);
+
+        let is_saturated = served < self.rate * SERVED_MIN;
+        if step.is_lagging || (!is_saturated && self.rate >= RATE_MAX) {
+            let reason = format!("it is at least {:.0} requests/s; the drill cannot send more", self.best);
+            return Some(Value::NotMeasured(reason));
+        }
+
+        self.rate = (self.rate * 2.0).min(RATE_MAX);
+        is_saturated.then(|| Value::Measured(self.best.round()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_policy::Rng;
+
+    use super::*;
+
+    /// Ramps against a server that queues what exceeds its capacity, or rejects it.
+    fn measure(capacity: f64, latency_s: f64, queues: bool) -> Value {
+        let mut ramp = Ramp::new(20.0);
+        let length = SAMPLE.as_secs_f64();
+        loop {
+            let ok = length * if queues { ramp.rate } else { ramp.rate.min(capacity) };
+            let latency_s = latency_s + (ok / capacity - length).max(0.0);
+            let step = Step { ok, lasted_s: length + latency_s, latency_s, is_lagging: false };
+            if let Some(value) = ramp.advance(&step) {
+                return value;
+            }
+        }
+    }
+
+    #[test]
+    fn ramp_finds_the_capacity_at_any_latency() {
+        for seed in 0..200 {
+            let mut rng = Rng::new(seed);
+            let capacity = (5 + rng.below(10_000)) as f64;
+            let latency_s = rng.below(1_500) as f64 / 1e3;
+            assert_eq!(
+                measure(capacity, latency_s, rng.below(2) == 0),
+                Value::Measured(capacity),
+                "seed {seed}"
+            );
+        }
+    }
+
+    #[test]
+    fn limit_of_the_generator_is_not_a_capacity() {
+        assert!(matches!(measure(1e6, 0.001, true), Value::NotMeasured(_)));
+
+        let step = Step { ok: 1.0, lasted_s: 3.0, latency_s: 0.5, is_lagging: true };
+        assert!(matches!(Ramp::new(20.0).advance(&step), Some(Value::NotMeasured(_))));
+    }
+}
