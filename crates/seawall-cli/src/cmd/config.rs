@@ -14,7 +14,13 @@ use crate::up::System;
 pub(crate) fn check(systems: &[System], source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
     crate::left_out::require(systems)?;
     let systems = if systems.is_empty() { &System::ALL } else { systems };
-    let result = Config::load_to_start(source.file.as_deref(), &source.set, systems);
+    let result = Config::load_to_start(source.file.as_deref(), &source.set, systems).map(|mut config| {
+        if systems.contains(&System::Operator) {
+            let unusable = config.with_users_keys(&config.operator.scaling.check_commands());
+            config.warnings.extend(unusable);
+        }
+        config
+    });
     if !json {
         for warning in &result?.warnings {
             println!("{warning}");

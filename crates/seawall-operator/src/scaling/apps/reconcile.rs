@@ -121,10 +121,11 @@ impl Reconciler {
     pub(super) fn start_failed(&mut self, now: Mono, release: u32, failure: Failure) {
         self.failures.insert(release, failure);
 
-        // Processes that were started together count as one attempt.
         let backoff = self.backoffs.entry(release).or_default();
+        backoff.attempts = backoff.attempts.saturating_add(1);
+
+        // Processes that were started together double the delay once.
         if now >= backoff.until {
-            backoff.attempts = backoff.attempts.saturating_add(1);
             backoff.delay = (backoff.delay * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
             backoff.until = now + backoff.delay;
         }

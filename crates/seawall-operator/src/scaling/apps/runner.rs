@@ -208,7 +208,7 @@ impl Runner {
             failure: failure.cloned(),
             failed_starts: reconciler
                 .failed_starts(plan.release)
-                .max(self.releases.failed_attempts(plan.release)),
+                .max(self.releases.failed_attempts(plan.release).saturating_mul(plan.count)),
             error: error
                 .or_else(|| self.executor.registration_error.clone())
                 .or_else(|| self.releases.error(plan)),

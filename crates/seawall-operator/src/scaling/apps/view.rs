@@ -18,7 +18,7 @@ pub struct AppStatus {
     pub previous: Option<u32>,
     pub desired: u32,
     pub healthy: u32,
-    /// Attempts in a row to start `release` that have failed, on the host with the most.
+    /// Instances of `release` that have failed to start in a row, on the host with the most.
     pub failed_starts: u32,
     pub instances: Vec<AppInstance>,
     /// Newest first.
