@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn values_are_read_as_users_write_them() {
-        let outer = Variables::from([("HOME".to_owned(), "/home/shop".to_owned())]);
+        let outer = Variables::from([("HOME".to_owned(), "/srv/shop".to_owned())]);
         for (text, expected) in [
             ("\u{feff}# comment\r\n\r\nexport A = two words \r\n", "two words"),
             ("A=1\nA=2 # the last one counts", "2"),
@@ -169,7 +169,7 @@ mod tests {
             (r#"A="a\n\"b\" \${B} \d\\""#, "a\n\"b\" ${B} \\d\\"),
             ("A=\"-----BEGIN\nabc==\n-----END\"\nB=1", "-----BEGIN\nabc==\n-----END"),
             ("A=`'a' \"b\"`", "'a' \"b\""),
-            ("B=db\nA=${HOME}/${B}:${C:-5432}", "/home/shop/db:5432"),
+            ("B=db\nA=${HOME}/${B}:${C:-5432}", "/srv/shop/db:5432"),
         ] {
             assert_eq!(parse(text, &outer).unwrap()["A"], expected, "{text}");
         }
