@@ -81,6 +81,11 @@ impl Run {
             Some(data) => data,
             None => fresh_data_directory(&self.name, &config)?,
         };
+        // The end of this command would stop the applications of another process on the directory.
+        if data::check(&data).is_ok() {
+            lock_stopped(&data).map_err(Failure::Failed)?;
+        }
+
         let up = Up {
             systems: SYSTEMS.into(),
             shortcut: Shortcut::default(),

@@ -29,6 +29,7 @@ use seawall_net::host::Fault;
 use seawall_net::problem::Problem;
 
 use self::apps::Apps;
+pub use self::apps::START_TIMEOUT;
 pub use self::apps::view::{AppInstance, AppStatus, Deploy, DeployKind, DeployState, InstanceState};
 use self::board::Board;
 pub use self::config::{Config, DriverKind, Group, GroupReader, Launch};

@@ -38,7 +38,7 @@ impl Config {
             if let Some((key, other)) = earlier
                 .find(|(_, other)| other.is_udp() == listener.is_udp() && overlap(other.listen, *listen))
             {
-                let advice = if key == "balancer.listen" {
+                let advice = if key == "balancer.listen" && !listener.internal {
                     ", or name this listener \"default\" to replace it"
                 } else {
                     ""

@@ -11,6 +11,7 @@ use seawall_policy::Clock;
 use tokio::time::sleep;
 
 use super::{OperatorArgs, POLL_INTERVAL, in_progress, path_of};
+use crate::cmd::backoff::RetryBackoff;
 use crate::cmd::http::{ApiClient, decode, response_error};
 use crate::cmd::logs;
 use crate::cmd::terminal::{escape, print_line};
@@ -18,8 +19,6 @@ use crate::exit::{Failure, TARGET_MISSED};
 
 /// How long the operator may be away: enough for a restart of its host.
 const OUTAGE_MAX: Duration = Duration::from_secs(180);
-/// Together they outlast an election in the registry.
-const START_ATTEMPTS_MAX: u32 = 15;
 /// An operator reads the application's record every second, so it then knows of a deploy that has begun.
 const START_PAUSE: Duration = Duration::from_secs(2);
 /// Enough for a stack trace and the message above it.
@@ -79,7 +78,7 @@ impl Request<'_> {
 
         let last_id = before.deploys.first().map(|deploy| deploy.id);
         let path = format!("{}/{}", path_of(self.name), self.kind.name());
-        let mut attempts = 0;
+        let mut backoff = RetryBackoff::new(0);
         loop {
             let failure = match self.client.send(Method::POST, &path, None, None).await {
                 Ok(response) if is_transient(response.status()) => response_error(&response),
@@ -88,16 +87,16 @@ impl Request<'_> {
             };
 
             // The request may have taken effect, and a second rollback would undo the first.
-            sleep(START_PAUSE).await;
+            let delay = backoff.next_delay();
+            sleep(delay.unwrap_or_default().max(START_PAUSE)).await;
             let status = self.status_with(last_id).await?;
             let added = status.deploys.into_iter().next().filter(|newest| Some(newest.id) > last_id);
             if let Some(deploy) = added.filter(|deploy| has_same_direction(self.kind, deploy)) {
                 return Ok(deploy);
             }
 
-            attempts += 1;
             // Likewise, a repeated cancellation could roll back one release further.
-            if attempts == START_ATTEMPTS_MAX || in_progress(&before).is_some() {
+            if delay.is_none() || in_progress(&before).is_some() {
                 return Err(failure);
             }
         }

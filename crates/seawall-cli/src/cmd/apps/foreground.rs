@@ -10,7 +10,7 @@ use seawall_balancer::api::Backends;
 use seawall_balancer::config::{DEFAULT_LISTENER, ListenerProtocol};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::Endpoint;
-use seawall_operator::scaling::AppStatus;
+use seawall_operator::scaling::{AppStatus, START_TIMEOUT};
 use seawall_policy::Clock;
 use tokio::time::sleep;
 
@@ -25,6 +25,8 @@ use crate::exit::Failure;
 const HINT_AFTER: Duration = Duration::from_secs(10);
 /// Added to `start_timeout`, for the registry's election and the operator's lease.
 const START_MARGIN: Duration = Duration::from_secs(60);
+/// Instances that start together count as one attempt.
+const FAILED_STARTS_MAX: u32 = 2;
 
 pub(crate) struct Foreground {
     pub(crate) name: String,
@@ -68,7 +70,7 @@ impl Foreground {
     ) -> Result<AppStatus, Failure> {
         let name = &self.name;
         let balancer = self.client("admin")?;
-        let start_timeout = self.config.operator.scaling.group[name].start_timeout();
+        let start_timeout = self.config.operator.scaling.group[name].start_timeout.unwrap_or(START_TIMEOUT);
         let clock = SystemClock::new();
         let started_at = clock.now();
         let mut is_hinted = false;
@@ -149,7 +151,7 @@ fn has_failed(status: &AppStatus, waited: Duration, start_timeout: Duration) -> 
         return false;
     }
 
-    let failures_allowed = if waited > start_timeout { 0 } else { status.desired };
+    let failures_allowed = if waited > start_timeout { 0 } else { FAILED_STARTS_MAX };
     (status.healthy == 0 && status.failed_starts > failures_allowed) || waited > start_timeout + START_MARGIN
 }
 
@@ -158,11 +160,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn start_has_failed_after_a_retry_or_the_timeout() {
+    fn start_has_failed_after_two_retries_or_the_timeout() {
         for (failed_starts, seconds, expected) in
             [(2, 5, false), (3, 5, true), (0, 61, false), (1, 61, true), (0, 121, true)]
         {
-            let status = AppStatus { desired: 2, failed_starts, ..AppStatus::default() };
+            let status = AppStatus { failed_starts, ..AppStatus::default() };
             let found = has_failed(&status, Duration::from_secs(seconds), Duration::from_secs(60));
             assert_eq!(found, expected, "{failed_starts} in {seconds} s");
         }

@@ -47,7 +47,8 @@ use super::driver::supervisor::Supervisor;
 use crate::Context;
 use crate::records::{Condition, RecordError};
 
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The default of a group's `start_timeout`.
+pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Attempts to change a plan that other hosts change too.
 const UPDATE_ATTEMPTS_MAX: u32 = 8;
 
