@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use seawall_cluster::kubernetes::{Service, is_name};
 use seawall_policy::autoscale::STEP_MAX;
 
 use super::advice;
 use super::config::{Config, DriverKind, Group};
 use super::driver::error::ProcessError;
-use super::driver::kubernetes::{Workload, is_name};
+use super::driver::kubernetes::is_workload;
 use super::driver::snapshot::Snapshot;
 use super::queries::{self, SYSTEMS};
 use crate::promql::Expr;
@@ -177,7 +178,11 @@ fn check_driver(service: &str, group: &Group) -> Vec<String> {
             ),
         ]),
         Kubernetes => broken(&[
-            (Workload::parse(&group.workload).is_some(), "workload: use deployment/NAME or statefulset/NAME"),
+            (is_workload(&group.workload), "workload: use deployment/NAME or statefulset/NAME"),
+            (
+                group.endpoints.is_empty() || Service::parse(&group.endpoints).is_some(),
+                "endpoints: use a Service's NAME, or NAME:PORT with the port's name",
+            ),
             (group.namespace.is_empty() || is_name(&group.namespace), "namespace: use a namespace's name"),
             (group.url.is_empty() || url.is_some(), "url: use the API server's URL, without a user name"),
             (group.url.is_empty() || group.token_file.is_some(), "token_file: a group with a url needs it"),

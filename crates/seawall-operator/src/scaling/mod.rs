@@ -35,6 +35,7 @@ use self::board::Board;
 pub use self::config::{Config, DriverKind, Group, GroupReader, Launch};
 use self::controller::Controller;
 use self::driver::Driver;
+pub use self::driver::kubernetes::is_workload;
 pub use self::driver::stop::stop_applications;
 use self::driver::supervisor::Supervisor;
 use self::record::GroupRecord;

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use http::Method;
-pub(in crate::scaling) use seawall_cluster::kubernetes::is_name;
-use seawall_cluster::kubernetes::{Access, Api, ApiError, Pod, PodState, Service};
+use seawall_cluster::kubernetes::{Access, Api, ApiError, Pod, PodState, Service, is_name};
 use seawall_net::host::Host;
 use serde_json::Value;
 
