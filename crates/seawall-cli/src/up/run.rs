@@ -65,6 +65,10 @@ impl Run {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
         let mut source = ConfigSource { file: self.source.file.clone(), set: self.settings()? };
         let config = Config::load_to_start(source.file.as_deref(), &source.set, &SYSTEMS)?;
+        let unusable = config.with_users_keys(&config.operator.scaling.check_commands());
+        if !unusable.is_empty() {
+            return Err(Failure::Config(unusable));
+        }
 
         // The terminal is for the application's output.
         let sets_level = source.set.iter().any(|setting| setting.starts_with("log.level"));
