@@ -1,6 +1,7 @@
 //! Runs the tutorials for one machine as they are written, apart from their ports, and compares the output.
 //! The one for three hosts is in `deployment`.
 
+use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use regex::{Captures, Regex};
@@ -16,7 +17,7 @@ const SESSION_TIMEOUT: &str = "170s";
 /// Names the command that failed, and ends what the page has left in the background.
 const PRELUDE: &str = r#"exec 2>&1
 trap 'echo "failed: $BASH_COMMAND"; tail -n 50 ./*.log' ERR
-trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT
+trap 'kill -9 $(jobs -p) 2>/dev/null || true; wait; seawall apps stop >/dev/null 2>&1 || true' EXIT
 "#;
 
 #[test]
@@ -27,6 +28,12 @@ fn first_ten_minutes_work_as_written() {
 
 #[test]
 fn balancer_tutorial_works_as_written() {
+    needs!(CURL, PYTHON);
+    follow("getting-started/balancer.md");
+}
+
+#[test]
+fn application_tutorial_works_as_written() {
     needs!(CURL, PYTHON);
     follow("getting-started/your-application.md");
 }
@@ -39,6 +46,7 @@ fn backup_tutorial_works_as_written() {
 
 fn follow(name: &str) {
     let site = Site::temporary();
+    symlink(concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples"), site.dir.join("examples")).unwrap();
     let page = with_free_ports(&manual::read(name), &site);
     let script = format!("{PRELUDE}{}", manual::commands(&page));
     let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
