@@ -81,7 +81,7 @@ pub(crate) struct Config {
     /// The parsed contents of those sections, plus all presets.
     #[serde(skip)]
     pub(crate) policies: file::Set,
-    /// Warnings about the policies.
+    /// Settings that are valid but probably mistakes.
     #[serde(skip)]
     pub(crate) warnings: Vec<String>,
     #[serde(skip)]
@@ -244,6 +244,7 @@ impl Config {
         }
         let mut config = config.map_err(|error| Failure::Config(vec![error]))?;
         config.warnings = policies::format_problems(&loaded.warnings);
+        config.warnings.extend(config.operator.alerts.warnings());
         (config.policy, config.ladder, config.policies) = (policy, ladder, loaded.set);
         config.degradation = degradation;
         let sets_registry = table.get("discovery").is_some_and(|section| section.get("registry").is_some());

@@ -450,10 +450,10 @@ fn warn_without_operator(reason: &str) {
     tracing::warn!(reason, "running without the operator and its console");
 }
 
-/// Logs warnings about policies that are valid but suspicious.
+/// Logs warnings about settings that are valid but suspicious.
 fn log_warnings(config: &Config) {
     for problem in &config.warnings {
-        tracing::warn!(problem, "policy may not behave as intended");
+        tracing::warn!(problem, "setting may not behave as intended");
     }
 }
 

@@ -10,6 +10,7 @@ use seawall_store::outbox::read_secret;
 use serde::{Deserialize, Serialize};
 
 use super::rules::{Rule, Rules};
+use super::template::is_label_template;
 use super::webhook::Webhook;
 use crate::tsdb::Labels;
 use crate::tsdb::labels::is_label_name;
@@ -85,15 +86,13 @@ impl Config {
         require(are_valid(&self.labels), format!("labels: {LABELS_ADVICE}"));
         require(self.rules.len() <= RULES_MAX, format!("rules: list at most {RULES_MAX}"));
         let all = Rules::configured(self).alerts;
-        for (index, Rule { name, severity, labels, .. }) in self.rules.iter().enumerate() {
+        for (index, rule @ Rule { name, labels, .. }) in self.rules.iter().enumerate() {
             require(
                 is_label_name(name),
                 format!("rules[{index}].name: use letters, digits and _, as in QueueTooLong"),
             );
             require(are_valid(labels), format!("rules[{index}].labels: {LABELS_ADVICE}"));
-            let alike = all
-                .iter()
-                .filter(|other| (&other.name, &other.severity, &other.labels) == (name, severity, labels));
+            let alike = all.iter().filter(|other| other.has_labels_of(rule));
             let advice = "exists already with this severity; to replace a shipped alert, also disable it";
             require(alike.count() == 1, format!("rules[{index}].name: {name} {advice}"));
         }
@@ -118,6 +117,20 @@ impl Config {
             require(count <= RECEIVERS_MAX, format!("{key}: list at most {RECEIVERS_MAX}"));
         }
         problems
+    }
+
+    /// Returns the values that are valid but probably mistakes, as `KEY: advice`.
+    pub fn warnings(&self) -> Vec<String> {
+        let advice = "sent as written; a label can use only {{ $labels.NAME }}";
+        let mut warnings = Vec::new();
+        for (index, rule) in self.rules.iter().enumerate() {
+            for (key, text) in &rule.labels {
+                if text.contains("{{") && !is_label_template(text) {
+                    warnings.push(format!("operator.alerts.rules[{index}].labels.{key}: {advice}"));
+                }
+            }
+        }
+        warnings
     }
 
     /// Returns the files that are unusable on this machine, as `KEY: advice`.
@@ -149,7 +162,7 @@ impl Config {
     }
 }
 
-fn are_valid<T>(labels: &BTreeMap<String, T>) -> bool {
+fn are_valid(labels: &BTreeMap<String, String>) -> bool {
     labels
         .keys()
         .all(|key| is_label_name(key) && !key.starts_with("__") && key != "alertname" && key != "severity")

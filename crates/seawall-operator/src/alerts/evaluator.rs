@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use seawall_policy::Wall;
 
+use super::template::{expand_label, is_label_template};
 use super::{Alert, Config, Rule, Rules, State};
 use crate::tsdb::{Labels, NAME, Sample, Tsdb};
 
@@ -106,7 +107,16 @@ impl Evaluator {
 
     /// Continues the alerts from before a reload, which loses no samples.
     pub(super) fn resume(&mut self, previous: Evaluator, now: Wall) {
-        for entry in previous.alerts.into_iter().flat_map(BTreeMap::into_values).chain(previous.orphans) {
+        let mut unassigned = previous.orphans;
+        for (rule, entries) in previous.rules.alerts.iter().zip(previous.alerts) {
+            // An alert's labels alone may fit several rules.
+            match self.rules.alerts.iter().position(|new| new.has_labels_of(rule)) {
+                Some(index) if self.labels == previous.labels => self.alerts[index].extend(entries),
+                _ => unassigned.extend(entries.into_values()),
+            }
+        }
+
+        for entry in unassigned {
             self.adopt(entry, now);
         }
     }
@@ -181,17 +191,17 @@ fn identity(rule: &Rule, common: &Labels, sample: &Sample) -> Labels {
     let fixed = [("alertname", rule.name.as_str()), ("severity", rule.severity.as_str())];
     let mut labels = common.with_all(&mut sample.labels.iter().chain(fixed));
     for (key, template) in &rule.labels {
-        labels = labels.with(key, &template.expand(sample));
+        labels = labels.with(key, &expand_label(template, sample));
     }
     labels
 }
 
 /// A label that the rule computes can have any value.
 fn can_raise(rule: &Rule, common: &Labels, alert: &Alert) -> bool {
-    let mut constants = rule.labels.iter().filter_map(|(key, template)| Some((key, template.constant()?)));
+    let mut constants = rule.labels.iter().filter(|(_, text)| !is_label_template(text));
     rule.name == alert.name
         && rule.severity == alert.severity
-        && constants.all(|(key, value)| alert.labels.get(key).unwrap_or_default() == value)
+        && constants.all(|(key, value)| alert.labels.get(key).unwrap_or_default() == value.as_str())
         && common.iter().all(|(key, _)| alert.labels.get(key).is_some() || rule.labels.contains_key(key))
 }
 

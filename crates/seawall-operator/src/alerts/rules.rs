@@ -54,10 +54,17 @@ pub struct Rule {
     #[serde(default)]
     pub severity: Severity,
     #[serde(default)]
-    pub labels: BTreeMap<String, Template>,
+    pub labels: BTreeMap<String, String>,
     pub summary: Template,
     #[serde(default)]
     pub action: Template,
+}
+
+impl Rule {
+    /// Whether both would give a series the same labels, the name and severity included.
+    pub(super) fn has_labels_of(&self, other: &Rule) -> bool {
+        self.name == other.name && self.severity == other.severity && self.labels == other.labels
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -24,14 +24,20 @@ impl TryFrom<String> for Template {
 }
 
 impl Template {
-    /// The text, unless it depends on the sample.
-    pub(super) fn constant(&self) -> Option<&str> {
-        (!self.0.contains("{{")).then_some(self.0.as_str())
-    }
-
     pub(super) fn expand(&self, sample: &Sample) -> String {
         expand(&self.0, sample).unwrap_or_default()
     }
+}
+
+/// Whether a label's value is expanded. Any other value is sent as written.
+///
+/// With `$value`, each new value would be a new alert, and none would last long enough to fire.
+pub(super) fn is_label_template(text: &str) -> bool {
+    text.contains("{{") && !text.contains("$value") && Template::try_from(text.to_owned()).is_ok()
+}
+
+pub(super) fn expand_label(text: &str, sample: &Sample) -> String {
+    if is_label_template(text) { expand(text, sample).unwrap_or_default() } else { text.to_owned() }
 }
 
 fn expand(mut text: &str, Sample { labels, value }: &Sample) -> Result<String, String> {

@@ -115,6 +115,32 @@ fn reload_continues_alerts_with_computed_labels_and_resolves_those_of_a_removed_
 }
 
 #[test]
+fn label_that_cannot_be_expanded_is_sent_as_written_with_a_warning() {
+    for text in ["{{ .Labels.team }}", "{{ $value }}", "{{", &"{{ $labels.team }}".repeat(100)] {
+        let rule = queue_rule(&format!("for = '1m', labels = {{ route = '{text}' }}"));
+        assert!(config(&rule).check().is_empty());
+        assert_eq!(config(&rule).warnings().len(), 1);
+
+        let mut run = Run::new(&rule);
+        assert_eq!(run.step("queue 1").alerts[0].labels.get("route"), Some(text));
+        assert_eq!(run.states(1, "queue 2"), "f");
+    }
+}
+
+#[test]
+fn reload_tells_apart_rules_that_differ_only_in_a_computed_label() {
+    let rules = "rules = [
+        { name = 'Long', expr = 'queue', summary = '', labels = { to = 'a{{ $labels.instance }}' } },
+        { name = 'Long', expr = 'queue', summary = '', labels = { to = 'b{{ $labels.instance }}' } },
+    ]";
+    let mut run = Run::new(rules);
+    assert_eq!(run.step("queue 1").alerts.len(), 2);
+
+    run.reload(rules);
+    assert_eq!(run.step("queue 1").alerts.len(), 2);
+}
+
+#[test]
 fn users_rules_get_labels_and_texts_and_report_errors() {
     let mut run = Run::new(
         r#"labels = { cluster = "eu", team = "all" }
