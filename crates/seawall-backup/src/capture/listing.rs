@@ -88,7 +88,9 @@ fn is_excluded(path: &str) -> bool {
         // maps next to them are kept: a process that starts before the registry needs them.
         "discovery" => name.starts_with("discovery-") || name == "shared.tokens",
         // The original's alerts and metrics, which are rewritten as a whole every few minutes.
-        "operator" => matches!(name, "alerts.json" | "alerts.new" | "series"),
+        "operator" => {
+            matches!(name, "alerts.json" | "alerts.new" | "silences.json" | "silences.new" | "series")
+        }
         "backup" => name != "installation",
         _ => false,
     }

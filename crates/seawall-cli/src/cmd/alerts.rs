@@ -38,7 +38,7 @@ enum Verb {
     List,
     /// Make the operator send a test alert to each receiver; exits 1 if one fails
     Test,
-    /// Keep matching alerts from chats, PagerDuty and webhooks for a time; Alertmanager has its own silences
+    /// Keep matching alerts from all receivers for a time
     #[command(
         after_help = "  seawall alerts silence pool=shop --for 30m\n  seawall alerts silence SeawallCacheHits --for 24h"
     )]

@@ -69,7 +69,7 @@ pub fn start(config: &Config, context: &Context, data_dir: &Path) -> Result<Aler
 
     let (publish, evaluations) =
         watch::channel(Arc::new(Evaluation { alerts: evaluator.list(), ..Default::default() }));
-    let silences = Silences::start(context, config.interval);
+    let silences = Silences::start(context, config.interval, data_dir);
     let receivers = notify::start(config, context, &evaluations, &silences)?;
 
     let task = Task {

@@ -1,4 +1,4 @@
-//! The file that carries alerts over a restart. Without it, a firing alert would be pending again, and
+//! The files that carry alerts and silences over a restart. Without them, a firing alert would be pending again, and
 //! Alertmanager would take the pause for its end.
 
 use std::path::Path;
@@ -10,7 +10,7 @@ use seawall_policy::Wall;
 use serde_json::{Value, json};
 
 use super::evaluator::after;
-use super::{Alert, State};
+use super::{Alert, Silence, State};
 
 /// An older file is ignored, like Prometheus's state after an outage of this length.
 const AGE_MAX: Duration = Duration::from_secs(3600);
@@ -36,7 +36,19 @@ pub(super) fn read(file: &Path, now: Wall) -> Vec<Alert> {
 
 pub(super) fn write(file: &Path, alerts: &[Alert], now: Wall) -> io::Result<()> {
     let alerts: Vec<_> = alerts.iter().map(Alert::to_saved).collect();
-    let text = json!({ "at": now.0, "alerts": alerts }).to_string();
+    replace(file, json!({ "at": now.0, "alerts": alerts }).to_string())
+}
+
+/// A missing or damaged file has no silences.
+pub(super) fn read_silences(file: &Path) -> Vec<Silence> {
+    serde_json::from_slice(&fs::read(file).unwrap_or_default()).unwrap_or_default()
+}
+
+pub(super) fn write_silences(file: &Path, silences: &[Silence]) -> io::Result<()> {
+    replace(file, json!(silences).to_string())
+}
+
+fn replace(file: &Path, text: String) -> io::Result<()> {
     fs::create_dir_all(file.parent().unwrap_or(file))?;
     // A sync would block the event loop.
     file::replace(file, file.with_extension("new"), text, Durability::Unsynced)

@@ -1,9 +1,10 @@
 //! Silences, in one record that every operator changes by compare-and-set.
 //!
-//! Each operator works from its last copy, so sending never waits for the registry. One that has no copy silences
-//! nothing.
+//! Each operator works from its last copy, so sending never waits for the registry. The copy is also in a file,
+//! because the work that a silence covers may restart both the operator and the registry.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::Alert;
 use super::evaluator::after;
+use super::{Alert, saved};
 use crate::Context;
 use crate::records::{Condition, RecordError};
 use crate::tsdb::labels::is_label_name;
@@ -29,7 +30,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The longest that a starting operator's alerts wait for the silences.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps the alerts that have all of its labels from being sent to webhooks.
+/// Keeps the alerts that have all of its labels from being sent.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Silence {
     pub id: String,
@@ -83,6 +84,8 @@ impl Silence {
 pub(super) struct Silences {
     context: Context,
     cache: Arc<Mutex<Cache>>,
+    /// Locked while it is written.
+    file: Arc<Mutex<PathBuf>>,
 }
 
 #[derive(Default)]
@@ -91,6 +94,13 @@ struct Cache {
     is_loaded: bool,
     /// Counts this operator's changes, so that a read from before one does not undo it.
     writes: u64,
+}
+
+impl Cache {
+    fn record_write(&mut self, silences: Vec<Silence>) {
+        self.silences = silences;
+        self.writes += 1;
+    }
 }
 
 enum Edit<'a> {
@@ -127,8 +137,12 @@ fn drop_expired(silences: &mut Vec<Silence>, now: Wall) {
 }
 
 impl Silences {
-    pub(super) fn start(context: &Context, interval: Duration) -> Silences {
-        let silences = Silences { context: context.clone(), cache: context.lifecycle.kept() };
+    pub(super) fn start(context: &Context, interval: Duration, data_dir: &Path) -> Silences {
+        let file = data_dir.join("operator/silences.json");
+        let load = || Mutex::new(Cache { silences: saved::read_silences(&file), ..Cache::default() });
+        let cache = context.lifecycle.kept_or(load);
+
+        let silences = Silences { context: context.clone(), cache, file: Arc::new(Mutex::new(file)) };
         context
             .host
             .tasks
@@ -160,19 +174,35 @@ impl Silences {
             let writes = self.cache.lock().writes;
             // The collector reports a registry that cannot be read.
             let read = tokio::time::timeout(POLL_TIMEOUT, self.read()).await;
+            let mut has_changed = false;
             {
                 let mut cache = self.cache.lock();
                 cache.is_loaded = true;
                 if let Ok(Ok((silences, _))) = read
                     && cache.writes == writes
                 {
+                    has_changed = cache.silences != silences;
                     cache.silences = silences;
                 }
+            }
+            if has_changed {
+                self.save().await;
             }
 
             if !self.context.host.tasks.sleep(interval).await {
                 return;
             }
+        }
+    }
+
+    async fn save(&self) {
+        let silences = self.clone();
+        let write = move || {
+            let file = silences.file.lock();
+            saved::write_silences(&file, &silences.active())
+        };
+        if let Ok(Err(error)) = self.context.host.tasks.blocking(write).await {
+            tracing::warn!(%error, "cannot save the silences for the next start");
         }
     }
 
@@ -193,9 +223,8 @@ impl Silences {
             let value = json!(silences);
             match self.context.records.put(KEY, &value, Condition::version(version)).await {
                 Ok(_) => {
-                    let mut cache = self.cache.lock();
-                    cache.silences = silences;
-                    cache.writes += 1;
+                    self.cache.lock().record_write(silences);
+                    self.save().await;
                     return Ok(edited);
                 }
                 Err(RecordError::Conflict) => {}

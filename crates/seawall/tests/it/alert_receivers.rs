@@ -13,7 +13,7 @@ use seawall_testkit::needs;
 use seawall_testkit::servers::program::Program;
 use serde_json::{Value, json};
 
-use crate::harness::{Site, UpProcess, assert_contains, eventually, http_get, stdout_of};
+use crate::harness::{Site, UpProcess, assert_contains, eventually, http_get, json_of, stdout_of};
 
 /// Listens on loopback only, without gossip, and passes its notifications on to `receiver`.
 fn alertmanager(dir: &Path, addr: SocketAddr, receiver: &Receiver) -> Process {
@@ -183,4 +183,36 @@ fn killed_process_fires_and_resolves_one_alert_across_operators_and_their_restar
     });
     registry.process.kill().unwrap();
     eventually("both operators send", || senders(&about(&webhook, "registry", "firing")) == 2);
+}
+
+#[test]
+fn silence_applies_to_alertmanager_and_outlasts_a_restart_without_the_registry() {
+    needs!(ALERTMANAGER);
+    let site = Site::temporary();
+    let manager = free_address().unwrap();
+    let forwarded = Receiver::start();
+    let _alertmanager = alertmanager(&site.dir, manager, &forwarded);
+    let is_active = || http_get(manager, "/api/v2/alerts?filter=alertname%3DAlways").json()[0].is_object();
+
+    let mut registry = site.start(&["registry"]);
+    let site = site.in_subdirectory("operator");
+    let settings = format!(
+        "alertmanagers = [{{ url = 'http://{manager}/' }}]\n\
+         [[operator.alerts.rules]]\nname = 'Always'\nexpr = 'vector(1)'\nsummary = 'shop is gone'"
+    );
+    let operator = start_operator(&site, &settings, "0s");
+    eventually("Alertmanager notifies", || !about(&forwarded, "shop", "firing").is_empty());
+
+    let silence = json_of(&site.run(&["alerts", "silence", "Always", "--json"]));
+    eventually("the alert is withdrawn", || !is_active());
+    stdout_of(&site.run(&["alerts", "unsilence", silence["id"].as_str().unwrap()]));
+    eventually("the alert is back", is_active);
+    stdout_of(&site.run(&["alerts", "silence", "Always"]));
+    eventually("the alert is withdrawn again", || !is_active());
+
+    drop(operator);
+    registry.process.kill().unwrap();
+    let _operator = start_operator(&site, &settings, "0s");
+    eventually("another alert is sent", || !about(&forwarded, "registry", "firing").is_empty());
+    assert!(!is_active());
 }

@@ -34,28 +34,16 @@ impl Deliveries {
     ) -> Vec<Vec<&'a Alert>> {
         self.0 = alerts.iter().filter_map(|alert| self.0.remove_entry(&alert.labels)).collect();
         let mut alerts = Vec::from_iter(alerts.iter().filter(|alert| alert.state != State::Pending));
+        alerts.retain(|alert| !is_silenced(alert, silences) || self.passes_silence(alert, kind, now));
 
-        // Alertmanager has its own silences, and would take an alert that is held back for resolved.
         let Kind::Webhook { format, repeat_interval } = *kind else {
             alerts.retain(|alert| self.is_due(alert, RESEND, now));
             return alerts.chunks(BATCH_MAX).map(|batch| batch.to_vec()).collect();
         };
 
+        alerts.retain(|alert| alert.state == State::Firing || self.current(alert).is_none());
         let mut groups = BTreeMap::<String, Vec<&Alert>>::new();
         for alert in alerts {
-            let is_silenced = silences.iter().any(|silence| silence.matches(alert));
-            if alert.state == State::Firing {
-                if is_silenced {
-                    continue;
-                }
-            } else if self.current(alert).is_some() {
-                continue;
-            } else if is_silenced && !self.awaits_resolution(alert, format) {
-                // Or it would be sent when the silence ends.
-                self.record(&[alert], now);
-                continue;
-            }
-
             let key = if format == Format::PagerDuty { alert.fingerprint() } else { alert.name.clone() };
             groups.entry(key).or_default().push(alert);
         }
@@ -91,16 +79,49 @@ impl Deliveries {
 
     /// The delivery of the alert in its present state.
     fn current(&self, alert: &Alert) -> Option<&Delivery> {
-        self.0.get(&alert.labels).filter(|delivery| delivery.since == alert.since)
+        self.0
+            .get(&alert.labels)
+            .filter(|delivery| delivery.state == alert.state && delivery.since == alert.since)
     }
 
     fn is_due(&self, alert: &Alert, repeat_interval: Duration, now: Mono) -> bool {
         self.current(alert).is_none_or(|delivery| now.since(delivery.sent_at) >= repeat_interval)
     }
 
-    /// PagerDuty may have the alert from another operator, and ignores the resolution of one that it does not have.
-    fn awaits_resolution(&self, alert: &Alert, format: Format) -> bool {
-        format == Format::PagerDuty
-            || self.0.get(&alert.labels).is_some_and(|last| last.state == State::Firing)
+    /// Only the resolution of an alert that the receiver may have passes.
+    fn passes_silence(&mut self, alert: &Alert, kind: &Kind, now: Mono) -> bool {
+        if alert.state == State::Firing {
+            return false;
+        }
+
+        // PagerDuty may have the alert from another operator, and ignores the resolution of one that it does not have.
+        let may_have_it = matches!(kind, Kind::Webhook { format: Format::PagerDuty, .. })
+            || self.0.get(&alert.labels).is_some_and(|last| last.state == State::Firing);
+        if !may_have_it {
+            // Or it would be sent when the silence ends.
+            self.record(&[alert], now);
+        }
+        may_have_it
     }
+}
+
+fn is_silenced(alert: &Alert, silences: &[Silence]) -> bool {
+    silences.iter().any(|silence| silence.matches(alert))
+}
+
+/// The alerts as a receiver is to see them.
+///
+/// Alertmanager keeps notifying about an alert that is merely held back, and then resolves it without a reason. So for
+/// Alertmanager a silenced alert ends at once, and says why.
+pub(super) fn as_seen_by(kind: &Kind, alerts: &[Alert], silences: &[Silence], now: Wall) -> Vec<Alert> {
+    let is_alertmanager = matches!(kind, Kind::Alertmanager { .. });
+    let mut alerts = alerts.to_vec();
+    for alert in &mut alerts {
+        if is_alertmanager && alert.state == State::Firing && is_silenced(alert, silences) {
+            alert.state = State::Resolved;
+            alert.since = now.max(alert.starts_at);
+            alert.summary += " (still firing, but silenced in Seawall)";
+        }
+    }
+    alerts
 }

@@ -26,7 +26,7 @@ use seawall_net::telemetry::Gauge;
 use seawall_policy::Mono;
 use tokio::sync::watch;
 
-use self::deliveries::Deliveries;
+use self::deliveries::{Deliveries, as_seen_by};
 pub(super) use self::receiver::Receiver;
 use self::receiver::{Kind, SendError};
 use super::silences::Silences;
@@ -118,18 +118,19 @@ impl Notifier {
         let Context { host, lease, .. } = &self.context;
         let is_starting = host.clock.now().since(self.started) < START_DELAY;
         let is_vacant = lease.holder().is_none() && !is_starting && !host.tasks.is_stopping();
-        (lease.is_held() || is_vacant) && self.silences.is_loaded()
+        lease.is_held() || is_vacant
     }
 
     async fn send_due(&self, evaluation: &Evaluation) -> Result<(), SendError> {
-        if !self.is_sender() {
+        if !self.is_sender() || !self.silences.is_loaded() {
             return Ok(());
         }
 
         let host = &self.context.host;
         let silences = self.silences.active();
-        let messages =
-            self.deliveries.lock().due(&self.receiver.kind, &evaluation.alerts, &silences, host.clock.now());
+        let kind = &self.receiver.kind;
+        let current = as_seen_by(kind, &evaluation.alerts, &silences, host.clock.wall());
+        let messages = self.deliveries.lock().due(kind, &current, &silences, host.clock.now());
 
         let mut rejections = Vec::new();
         for alerts in messages {
@@ -138,7 +139,7 @@ impl Notifier {
                 Ok(()) => self.deliveries.lock().record(&alerts, host.clock.now()),
                 // A message that the receiver rejects must not hold back the others.
                 Err(error @ SendError::Rejected(_)) if rejections.len() < REJECTIONS_MAX => {
-                    rejections.push(error)
+                    rejections.push(error);
                 }
                 Err(error) => return Err(error),
             }

@@ -41,7 +41,8 @@ fn silence_holds_back_an_alert_but_not_the_resolution_of_one_that_was_sent() {
         (webhook(Format::Slack), "FRr", "---"),
         (webhook(Format::Slack), "fFFFRFR", "x---x--"),
         (webhook(Format::PagerDuty), "FRr", "-x-"),
-        (Kind::Alertmanager { username: None, validity: Duration::ZERO }, "FFR", "xxx"),
+        (Kind::Alertmanager { username: None, validity: Duration::ZERO }, "FFR", "---"),
+        (Kind::Alertmanager { username: None, validity: Duration::ZERO }, "ffFFfr", "xxx-xx"),
     ] {
         let mut deliveries = Deliveries::default();
         let mut now = Mono::default();
@@ -49,7 +50,9 @@ fn silence_holds_back_an_alert_but_not_the_resolution_of_one_that_was_sent() {
         for letter in minutes.chars() {
             let alerts = [if matches!(letter, 'f' | 'F') { alert("shop") } else { resolved("shop") }];
             let active = &silences[..usize::from(letter.is_uppercase())];
+            let alerts = as_seen_by(&kind, &alerts, active, Wall(0));
             let due = deliveries.due(&kind, &alerts, active, now).concat();
+            assert!(active.is_empty() || due.iter().all(|alert| alert.state == State::Resolved));
 
             deliveries.record(&due, now);
             sent.push(if due.is_empty() { '-' } else { 'x' });
