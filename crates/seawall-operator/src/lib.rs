@@ -97,7 +97,8 @@ fn start_system(
         peers,
     };
     let interval = config.scrape_interval;
-    host.tasks.critical("operator-scrape", collect::scrape::run(context.clone(), interval));
+    let jobs = config.scrape.iter().map(|job| job.job.clone()).collect();
+    host.tasks.critical("operator-scrape", collect::scrape::run(context.clone(), jobs, interval));
     host.tasks.critical("operator-health", health::monitor::run(context.clone(), databases, interval));
     for job in &config.scrape {
         host.tasks

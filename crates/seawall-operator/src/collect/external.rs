@@ -156,7 +156,9 @@ struct Scraper {
 
 impl Scraper {
     async fn run(&self, interval: Duration) {
-        let (mut ticks, mut rounds, mut registered) = (ticks(interval), Rounds::default(), Vec::new());
+        let mut ticks = ticks(interval);
+        let mut rounds = Rounds::new(&self.job.job);
+        let mut registered = Vec::new();
         // By address: with TLS, a client is good for one name.
         let mut clients: BTreeMap<String, Result<Client, String>> = BTreeMap::new();
         let mut pods = Service::parse_prefixed(&self.job.service).map(|service| Pods {

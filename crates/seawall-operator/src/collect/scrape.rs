@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use http::Method;
+use parking_lot::Mutex;
 
 use super::{Health, Instance, ticks};
 use crate::tsdb::Labels;
@@ -22,15 +23,22 @@ const ERRORS_MAX: usize = 8;
 /// A target's labels, and the request for its metrics.
 pub(super) type Scrape<'a> = (Labels, BoxFuture<'a, Result<Bytes, String>>);
 
-/// The targets of one job's last round.
+/// The targets of each job's last round. Kept over reloads, as their series are.
 #[derive(Default)]
+struct KnownTargets(Mutex<BTreeMap<String, BTreeSet<Labels>>>);
+
+/// The scrapes of one job.
 pub(super) struct Rounds {
-    known: BTreeSet<Labels>,
+    job: String,
     /// The errors that have been logged since each target last responded.
     failing: BTreeMap<Labels, BTreeSet<String>>,
 }
 
 impl Rounds {
+    pub(super) fn new(job: &str) -> Rounds {
+        Rounds { job: job.to_owned(), failing: BTreeMap::new() }
+    }
+
     /// Records each scrape, and ends the series of the targets that are gone.
     pub(super) async fn run(&mut self, context: &Context, scrapes: Vec<Scrape<'_>>) {
         let Context { host, tsdb, .. } = context;
@@ -58,21 +66,50 @@ impl Rounds {
             }
             self.failing.insert(target, logged);
         }
-        let gone: Vec<Labels> = self.known.difference(&current).cloned().collect();
-        self.known = current;
-        if !gone.is_empty() {
-            let (tsdb, at) = (tsdb.clone(), host.clock.wall());
-            drop(host.tasks.blocking(move || gone.iter().for_each(|target| tsdb.remove(target, at))).await);
-        }
+
+        let known = context.lifecycle.kept::<KnownTargets>();
+        let previous = known.0.lock().insert(self.job.clone(), current.clone()).unwrap_or_default();
+        end_series(context, &previous - &current).await;
     }
 }
 
-/// Scrapes the cluster's own instances until the system stops.
-pub(crate) async fn run(context: Context, interval: Duration) {
+async fn end_series(context: &Context, targets: BTreeSet<Labels>) {
+    if targets.is_empty() {
+        return;
+    }
+
+    let tsdb = context.tsdb.clone();
+    let at = context.host.clock.wall();
+    let remove = move || {
+        for target in &targets {
+            tsdb.remove(target, at);
+        }
+    };
+    drop(context.host.tasks.blocking(remove).await);
+}
+
+/// Ends the series of the jobs that a reload has removed. Queries and alerts would see them for five more minutes.
+async fn end_other_jobs(context: &Context, jobs: &[String]) {
+    let mut gone = BTreeSet::new();
+    context.lifecycle.kept::<KnownTargets>().0.lock().retain(|job, targets| {
+        let is_configured = job == OWN_JOB || jobs.contains(job);
+        if !is_configured {
+            gone.append(targets);
+        }
+        is_configured
+    });
+    end_series(context, gone).await;
+}
+
+/// Scrapes the cluster's own instances until the system stops. `jobs` names the user's jobs.
+pub(crate) async fn run(context: Context, jobs: Vec<String>, interval: Duration) {
+    end_other_jobs(&context, &jobs).await;
+
     let (tasks, mut updates) = (&context.host.tasks, context.cluster.clone());
     let scraping = async {
         drop(updates.wait_for(|cluster| cluster.instances.iter().any(|i| i.health != Health::Unknown)).await);
-        let (mut ticks, mut rounds) = (ticks(interval), Rounds::default());
+        let mut ticks = ticks(interval);
+        let mut rounds = Rounds::new(OWN_JOB);
         loop {
             ticks.tick().await;
             let cluster = updates.borrow().clone();

@@ -29,6 +29,11 @@ fn listed(site: &Site, name: &str) -> Value {
         .into()
 }
 
+fn has_old_job(site: &Site) -> bool {
+    let report = http_get(site.operator, "/api/v1/query?query=up").json();
+    report["data"]["result"].as_array().unwrap().iter().any(|series| series["metric"]["job"] == "old")
+}
+
 struct Channel {
     chat: ChatServer,
     id: String,
@@ -70,11 +75,13 @@ fn reloaded_receivers_get_each_alert_once_unless_it_is_silenced() {
     let site = Site::temporary();
     let file = site.dir.join("operator.toml");
     let base = OPERATOR.to_owned() + &rule("Slow", "1h");
-    fs::write(&file, &base).unwrap();
+    let job = format!("[[operator.scrape]]\njob = 'old'\ntargets = ['{}']\n", site.operator);
+    fs::write(&file, format!("{base}{job}")).unwrap();
 
     let up = site.start(&["registry", "operator", "--config", file.to_str().unwrap()]);
     eventually("the alert is pending", || listed(&site, "Slow")["state"] == "pending");
     let pending = listed(&site, "Slow");
+    eventually("the job is scraped", || has_old_job(&site));
     assert_exit(&site.run(&["alerts", "test"]), 1, &["no receiver"]);
 
     let pagerduty = Receiver::start();
@@ -103,6 +110,7 @@ fn reloaded_receivers_get_each_alert_once_unless_it_is_silenced() {
     fs::write(&key_file, "k".repeat(32)).unwrap();
     reload("");
     eventually("the receivers are added", || up.log().contains("runs with its new settings"));
+    eventually("the removed job's series end", || !has_old_job(&site));
     stdout_of(&site.run(&["alerts", "test"]));
     assert_eq!(channel.messages("WARNING SeawallTest").len(), 1);
 
