@@ -96,6 +96,14 @@ impl OperatorReload {
         }
     }
 
+    /// Lets a reload repair an operator that no longer starts.
+    pub(super) fn adopt_while_down(&self, live_config: &watch::Receiver<Arc<Config>>) {
+        let reloaded = live_config.borrow().clone();
+        if let Err(reason) = self.adopt(&reloaded) {
+            tracing::warn!(%reason, "the operator's reload is postponed");
+        }
+    }
+
     /// Returns whether the settings have changed.
     fn adopt(&self, reloaded: &Arc<Config>) -> Result<bool, ReloadPostponed> {
         let mut state = self.state();

@@ -252,6 +252,9 @@ impl Supervisor {
             if !self.wait_before_restart(pause) {
                 return Event::Stopped(self.system);
             }
+            if let Some(operator) = self.operator() {
+                operator.adopt_while_down(&self.live_config);
+            }
         }
     }
 

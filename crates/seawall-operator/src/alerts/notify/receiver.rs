@@ -74,8 +74,7 @@ impl Receiver {
         }
 
         for (index, own) in config.webhooks.iter().enumerate() {
-            let invalid =
-                |error| Fault::new(format!("operator.alerts.webhooks[{index}].{error}")).and_final();
+            let invalid = |error| Fault::new(format!("operator.alerts.webhooks[{index}].{error}"));
             let (url, format) = own.destination().map_err(invalid)?;
             let kind = Kind::Webhook { format, repeat_interval: own.repeat_interval };
             receivers.push(Receiver::open(kind, index, &url, &own.secret_file, &own.ca_file, context)?);
@@ -95,7 +94,7 @@ impl Receiver {
             Kind::Alertmanager { .. } => "alertmanager",
             Kind::Webhook { .. } => "webhook",
         };
-        let invalid = |reason: String| Fault::new(format!("operator.alerts.{key}s: {reason}")).and_final();
+        let invalid = |reason: String| Fault::new(format!("operator.alerts.{key}s: {reason}"));
 
         let host = &context.host;
         let endpoint = Endpoint::new(url, ca_file.clone(), host).map_err(|fault| invalid(chain(&fault)))?;
