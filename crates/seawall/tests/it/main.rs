@@ -12,6 +12,7 @@ mod alerts;
 mod app_commands;
 mod app_drill;
 mod app_processes;
+mod app_unit;
 mod autoscaling;
 mod backup;
 mod backup_idle;
