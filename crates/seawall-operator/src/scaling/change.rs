@@ -79,12 +79,7 @@ impl Controller {
 
     async fn begin(&mut self, decision: Decision, snapshot: &Snapshot) -> Result<(), String> {
         let Decision { group, from, to, reason, .. } = &decision;
-        // Instances that are down are not waited for, but a scale-in has none.
-        self.record.goal = (snapshot.members_with(Health::is_serving) + to).saturating_sub(*from);
-        if to > from {
-            // The extra instances of a rolling update will not stay.
-            self.record.goal = self.record.goal.min(*to);
-        }
+        self.record.goal = goal(snapshot.members_with(Health::is_serving), *from, *to);
         self.record.is_accepted = false;
         self.record.add(Decision { outcome: Outcome::InProgress, ..decision.clone() });
         self.save().await?;
@@ -136,7 +131,7 @@ impl Controller {
             Driver::App(_) if !self.is_in_bounds(decision.to) => true,
             Driver::App(_) if decision.to < decision.from => serving <= decision.to,
             // A worker's pods have no address at which they could be seen.
-            Driver::Kubernetes(_) if snapshot.members.is_empty() => true,
+            Driver::Kubernetes(driver) if snapshot.members.is_empty() && !driver.has_service() => true,
             _ if decision.to < decision.from => serving <= goal,
             _ => serving >= goal,
         };
@@ -147,9 +142,30 @@ impl Controller {
     }
 }
 
+/// How many instances serve once a change is complete.
+///
+/// A scale-out waits neither for instances that are down nor for the extra ones of a rolling update. A scale-in removes
+/// pending pods first, so it need not lower the number that serve.
+fn goal(serving: u32, from: u32, to: u32) -> u32 {
+    let shifted = (serving + to).saturating_sub(from);
+    if to > from { shifted.min(to) } else { shifted.max(to) }
+}
+
 /// The hosts of the group that must stay.
 fn voter_hosts(snapshot: &Snapshot) -> Vec<String> {
     let hosts =
         snapshot.members.iter().filter(|member| member.is_beside_voter).map(|member| member.host.clone());
     std::collections::BTreeSet::from_iter(hosts).into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn goal_allows_for_missing_and_extra_instances() {
+        for (serving, from, to, expected) in [(2, 3, 5, 4), (4, 3, 5, 5), (4, 10, 5, 5), (6, 5, 3, 4)] {
+            assert_eq!(goal(serving, from, to), expected, "{serving} serve, from {from} to {to}");
+        }
+    }
 }

@@ -75,6 +75,10 @@ impl Kubernetes {
         Ok(())
     }
 
+    pub(in crate::scaling) fn has_service(&self) -> bool {
+        self.endpoints.is_some()
+    }
+
     pub(in crate::scaling) fn has_pod(&self, host: &str) -> bool {
         self.workload.has_pod(host)
     }
