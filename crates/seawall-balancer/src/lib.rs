@@ -74,6 +74,7 @@ use crate::live::Controller;
 use crate::metrics::Metrics;
 use crate::service::Service;
 use crate::table::TableBuilder;
+use crate::traffic::overlap::Overlap;
 use crate::updater::Updater;
 
 /// Starts the balancer and returns once all its ports accept connections.
@@ -102,6 +103,7 @@ async fn start_system(
     let host = deps.host;
     // First, so that a start that fails here has accepted no traffic from sockets that a predecessor shares.
     let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;
+    let overlap = Arc::new(Overlap::join(admin.addr));
     kernel_l4::check(&config).await.map_err(Fault::new)?;
     anycast::prepare(&config)?;
     let admission = config.main.admission(&host);
@@ -143,12 +145,14 @@ async fn start_system(
         anycast::start(&config, balancer.clone(), kernel_l4.clone(), controller.directory(), &host).await?;
     let edge = anycast::routes::router(anycast.clone()).merge(kernel_l4::api::router(kernel_l4));
     let edge = edge.merge(geodns::api::router(updater.geodns.clone()));
-    let service = Arc::new(Service::new(balancer, host.clock.clone()));
+    let service = Arc::new(Service::new(balancer, host.clock.clone()).with_overlap(overlap.clone()));
     let api = stack::admin(service, controller.operations(), edge, host.clock.clone());
     let running = Running::new(endpoints, state_rx.clone(), &host.tasks);
     host.tasks.clone().critical("balancer", async move {
         let admin = admin_port::serve(admin, api, state_rx, &host);
         let (drained, ()): (Drained, ()) = tokio::join!(updater.run(controller, withdrawn), admin);
+        // Held until here, because the admin port closes before the last request ends.
+        drop(overlap);
         log.close().await;
         host.tasks.finish(End::Stopped(drained));
     });

@@ -14,21 +14,29 @@ use crate::pick::{Mode, PoolHealth, exclusion_reason};
 use crate::pool::{self, Member, Settings, WEIGHT_UNIT};
 use crate::table::{RouteEntry, Table};
 use crate::traffic::live::Report;
+use crate::traffic::overlap::Overlap;
 
 /// Read-only queries on the balancer's state.
 pub(crate) struct Service {
     balancer: Arc<Balancer>,
     clock: Arc<dyn Clock>,
     started: Wall,
+    overlap: Option<Arc<Overlap>>,
 }
 
 impl Service {
     pub(crate) fn new(balancer: Arc<Balancer>, clock: Arc<dyn Clock>) -> Service {
-        Service { balancer, started: clock.wall(), clock }
+        Service { balancer, started: clock.wall(), clock, overlap: None }
+    }
+
+    pub(crate) fn with_overlap(self, overlap: Arc<Overlap>) -> Service {
+        Service { overlap: Some(overlap), ..self }
     }
 
     pub(crate) fn traffic(&self, service: &str) -> Report {
-        Report::new(&self.balancer.table(), service, self.started, self.clock.now())
+        let mut report = Report::new(&self.balancer.table(), service, self.started, self.clock.now());
+        report.partial = self.overlap.as_deref().is_some_and(Overlap::has_others);
+        report
     }
 
     pub(crate) fn backends(&self) -> Backends {

@@ -11,7 +11,7 @@ use prometheus_client::metrics::MetricType;
 use seawall_net::telemetry::{Gauge, Scope};
 use seawall_policy::Mono;
 
-use super::{BOUNDS_MS, BUCKETS, CLASSES, PoolTraffic, load};
+use super::{BOUNDS_MS, BUCKETS, CLASSES, PoolTraffic};
 use crate::backend_metrics::label;
 use crate::config::Timeout;
 use crate::own_services;
@@ -148,11 +148,13 @@ impl Row {
     }
 
     fn add(&mut self, traffic: &PoolTraffic) {
-        let sums = self.classes.iter_mut().chain(&mut self.buckets);
-        for (sum, counter) in sums.zip(traffic.classes.iter().chain(&traffic.buckets)) {
-            *sum += load(counter);
+        for (index, sum) in self.classes.iter_mut().enumerate() {
+            *sum += traffic.0.sum(|shard| &shard.classes[index]);
         }
-        self.sum_seconds += load(&traffic.sum_micros) as f64 / 1e6;
+        for (index, sum) in self.buckets.iter_mut().enumerate() {
+            *sum += traffic.0.sum(|shard| &shard.buckets[index]);
+        }
+        self.sum_seconds += traffic.0.sum(|shard| &shard.sum_micros) as f64 / 1e6;
     }
 
     fn encode(&self, pool: &str, column: Column, encoder: &mut MetricEncoder<'_>) -> fmt::Result {

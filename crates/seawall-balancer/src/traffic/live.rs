@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use seawall_policy::{Mono, Wall, breaker};
 use serde::Serialize;
 
-use super::{BOUNDS_MS, load};
+use super::{BOUNDS_MS, BUCKETS};
 use crate::backend::Backend;
 use crate::service::exclusion_reasons;
 use crate::table::Table;
@@ -15,6 +15,8 @@ use crate::table::Table;
 pub(crate) struct Report {
     /// When the balancer started. Counts are comparable only while this stays the same.
     started_ms: i64,
+    /// Whether another process of this balancer may have more requests in flight.
+    pub(crate) partial: bool,
     /// The number of pools that take their backends from the service.
     pools: usize,
     /// An address appears once for each pool that has or had it.
@@ -44,7 +46,7 @@ struct Counts {
 
 impl Report {
     pub(crate) fn new(table: &Table, service: &str, started: Wall, now: Mono) -> Report {
-        let mut report = Report { started_ms: started.0, pools: 0, backends: Vec::new() };
+        let mut report = Report { started_ms: started.0, partial: false, pools: 0, backends: Vec::new() };
         for pool in table.pools.iter().filter(|pool| pool.settings.own.service.as_deref() == Some(service)) {
             report.pools += 1;
             for (member, reason) in pool.members.iter().zip(exclusion_reasons(pool, &pool.health(now), now)) {
@@ -55,14 +57,21 @@ impl Report {
 
         let removed = table.removed.iter().filter(|(own, _)| own == service);
         report.backends.extend(removed.map(|(_, backend)| BackendReport::unlisted(backend, now)));
+
+        // A static backup may be a Unix socket, which is no instance of the service.
+        report.backends.retain(|backend| !backend.address.starts_with("unix:"));
         report
     }
 }
 
 impl BackendReport {
     fn unlisted(backend: &Backend, now: Mono) -> BackendReport {
-        let buckets = backend.traffic.buckets.each_ref().map(load);
-        let server_errors = load(&backend.traffic.server_errors);
+        let mut buckets = [0; BUCKETS];
+        for (index, count) in buckets.iter_mut().enumerate() {
+            *count = backend.traffic.0.sum(|shard| &shard.buckets[index]);
+        }
+
+        let server_errors = backend.traffic.0.sum(|shard| &shard.server_errors);
         let is_closed = matches!(backend.breaker_state(now), breaker::State::Closed);
 
         BackendReport {

@@ -132,6 +132,22 @@ fn geodns_keeps_its_ports_and_drained_regions_across_an_upgrade() {
 }
 
 #[test]
+fn traffic_report_is_partial_until_every_previous_process_has_drained() {
+    let deployment = Deployment::start(&[]);
+    let is_partial = || http_get(deployment.up.site.admin, "/traffic?service=shop").json()["partial"] == true;
+    let tunnel = open_tunnel(deployment.up.site.balancer);
+    assert!(!is_partial());
+
+    deployment.upgrade();
+    deployment.upgrade();
+    eventually("the second process stops", || deployment.up.log().contains("stopped"));
+    assert!(is_partial());
+
+    drop(tunnel);
+    eventually("the first process has drained", || !is_partial());
+}
+
+#[test]
 fn upgrades_under_load_fail_no_request_and_keep_tunnels() {
     let mut deployment = Deployment::start(&["up.drain = '1ms'"]);
     let Site { balancer, admin, .. } = deployment.up.site;
