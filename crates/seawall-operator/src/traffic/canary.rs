@@ -24,6 +24,8 @@ pub const WATCH_MAX: Duration = Duration::from_secs(20);
 const SAMPLES_MIN: u64 = 10;
 /// The p-value below which a difference is worth watching for longer.
 const P_SUSPECT: f64 = 0.05;
+/// The p-value that fails a version which has not had a single success.
+const P_ALWAYS_FAILS: f64 = 0.01;
 /// The p-value below which a difference is taken as real.
 const P_REAL: f64 = 0.001;
 /// The same for a test that is repeated, over looks or over latency bounds.
@@ -47,7 +49,8 @@ pub enum Look {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Worse(Regression),
-    /// It looks worse, but that may be chance or a cold start. Never the result of [`Look::Final`].
+    /// It looks worse, which may be chance or a cold start, or only the old version has served requests so far.
+    /// Never the result of [`Look::Final`].
     Suspect,
     NoWorse,
     /// Only its health can tell.
@@ -127,9 +130,11 @@ pub fn compare(
     };
     let old_failed = Share::failed(&old_counts);
 
+    let is_untested = new_failed.total == 0 && old_counts.attempts + new_counts.attempts > 0;
     let errors = judge_errors(new_failed, old_failed, look);
     match errors.or_else(|| judge_latency(&new_counts, &old_counts, after.at.since(before.at), look)) {
         Some(verdict) => verdict,
+        None if is_untested && look == Look::Interim => Verdict::Suspect,
         None if new_failed.total.min(old_failed.total) < SAMPLES_MIN => Verdict::TooLittleTraffic,
         None => Verdict::NoWorse,
     }
@@ -152,7 +157,11 @@ fn judge_errors(new: Share, old: Share, look: Look) -> Option<Verdict> {
     let p = p_value(new, old);
     // A good version hardly ever fails most of its requests, so that needs less evidence.
     let mostly_fails = new.ratio() > 0.5;
+    // On a quiet site there will be no better evidence, and a needless revert costs less than an outage.
+    let only_new_fails = new.count == new.total && old.count == 0 && old.total > 0;
     let is_worse = match look {
+        Look::Interim if only_new_fails && new.count >= 2 && p < P_ALWAYS_FAILS => true,
+        Look::Final if only_new_fails => true,
         Look::Interim => new.count >= 3 && p < if mostly_fails { P_REAL } else { P_REPEATED },
         Look::Final if old.total == 0 => new.count == new.total && new.count >= LONE_FAILURES_MIN,
         Look::Final => new.count >= 2 && p < if mostly_fails { P_SUSPECT } else { P_REAL },

@@ -19,6 +19,9 @@ pub struct Reading {
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(super) struct Report {
     pub(super) started_ms: i64,
+    /// Whether another process of that balancer may have more requests in flight.
+    #[serde(default)]
+    pub(super) partial: bool,
     pub(super) pools: usize,
     pub(super) backends: Vec<Backend>,
 }
@@ -51,7 +54,8 @@ impl Reading {
     /// Whether it is certain that no balancer lists `addr` or has a request in flight on it.
     pub fn is_drained(&self, addr: SocketAddr) -> bool {
         let backend = self.backend(addr);
-        self.unknown.is_empty() && !backend.listed && backend.in_flight == 0
+        let is_complete = self.unknown.is_empty() && !self.balancers.values().any(|report| report.partial);
+        is_complete && !backend.listed && backend.in_flight == 0
     }
 
     /// Whether `addr` is eligible at each balancer that was read and has the service.

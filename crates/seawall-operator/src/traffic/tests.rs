@@ -77,7 +77,7 @@ fn reading(second: u64, new: Counts, old: Counts) -> Reading {
     ];
     Reading {
         at: Mono::default() + Duration::from_secs(second),
-        balancers: [("a".to_owned(), Report { started_ms: 0, pools: 1, backends })].into(),
+        balancers: [("a".to_owned(), Report { started_ms: 0, partial: false, pools: 1, backends })].into(),
         unknown: Vec::new(),
     }
 }
@@ -137,12 +137,29 @@ fn failing_slow_or_hanging_version_is_reverted() {
 }
 
 #[test]
+fn version_that_always_fails_is_reverted_on_a_quiet_site_if_it_gets_any_request() {
+    let broken = Version { errors: 1.0, ..GOOD };
+    for seed in 0..10 * SEEDS {
+        let attempts = broken.attempts(START_MS, 0.25, &mut Rng::new(seed));
+        let gets_request = counts_at(&attempts, WATCH_MAX.as_secs()).attempts > 0;
+        assert_eq!(is_reverted(broken, GOOD, 1.0, seed), gets_request, "seed {seed}");
+    }
+}
+
+#[test]
+fn version_that_the_canary_missed_is_reverted_at_its_second_failure() {
+    let before = reading(0, finished(0, 0), finished(0, 0));
+    let after = reading(24, finished(2, 2), finished(0, 22));
+    assert!(matches!(compare(&before, &after, &[NEW], &[OLD], Look::Interim), Verdict::Worse(_)));
+}
+
+#[test]
 fn quiet_site_differs_from_an_unreadable_balancer() {
     let before = reading(0, finished(0, 0), finished(0, 500));
     let unread = Reading { unknown: vec!["down".to_owned()], ..Reading::default() };
     for (after, verdict) in [
         (reading(20, finished(0, 10), finished(0, 530)), Verdict::NoWorse),
-        (reading(20, finished(1, 1), finished(0, 503)), Verdict::TooLittleTraffic),
+        (reading(20, finished(1, 2), finished(0, 503)), Verdict::TooLittleTraffic),
         (Reading::default(), Verdict::TooLittleTraffic),
         (unread, Verdict::Unknown),
     ] {
@@ -182,6 +199,10 @@ fn backend_is_drained_only_if_every_balancer_says_so() {
         both.balancers.insert("b".to_owned(), serde_json::from_value(report).unwrap());
         assert_eq!(both.is_drained(OLD), is_drained);
         assert!(!both.is_routed(OLD), "the first balancer does not list it");
+
+        let mut upgraded = both.clone();
+        upgraded.balancers.get_mut("a").unwrap().partial = true;
+        assert!(!upgraded.is_drained(OLD));
 
         both.unknown.push("down".to_owned());
         assert!(!both.is_drained(OLD));
