@@ -32,6 +32,7 @@ const DOCUMENTS: &[&str] = &[
     "docs",
     "deploy/prometheus",
     "deploy/systemd",
+    "examples",
 ];
 
 /// Shells, and where each looks for completions below the prefix.
