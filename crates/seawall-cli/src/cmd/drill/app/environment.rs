@@ -11,6 +11,9 @@ use crate::input::{read_text, read_to_string};
 /// The files that frameworks load by themselves in production.
 const DOTENV_FILES: [&str; 4] = [".env", ".env.local", ".env.production", ".env.production.local"];
 
+/// The last words of the names of secrets.
+const SECRET_WORDS: [&str; 6] = ["KEY", "PASS", "PASSWORD", "PGPASSWORD", "SECRET", "TOKEN"];
+
 type Variables = BTreeMap<String, String>;
 
 pub(super) fn configured_files(config: &Config) -> Vec<PathBuf> {
@@ -55,8 +58,8 @@ pub(super) fn check(config: &Config, env_file: &Path) -> Result<Vec<String>, Fai
 
     let mut shared = Vec::new();
     for (name, value) in own.iter().filter(|(_, value)| !value.is_empty() && values.contains(value)) {
-        if value.contains("://") && value.contains('@') {
-            return Err(refuse(format!("has production's address and credentials in {name}")));
+        if gives_access(name, value) {
+            return Err(refuse(format!("has production's address or credentials in {name}")));
         }
         shared.push(name.as_str());
     }
@@ -64,6 +67,13 @@ pub(super) fn check(config: &Config, env_file: &Path) -> Result<Vec<String>, Fai
         warnings.push(format!("these have the same values as in production: {}", shared.join(", ")));
     }
     Ok(warnings)
+}
+
+/// Whether it is a secret, or the URL of a database or a queue, which may need none. A plain web address may be public.
+fn gives_access(name: &str, value: &str) -> bool {
+    let last_word = name.rsplit('_').next().unwrap_or_default();
+    let is_private_url = value.contains("://") && (value.contains('@') || !value.starts_with("http"));
+    is_private_url || SECRET_WORDS.contains(&last_word)
 }
 
 fn includes(own: &Variables, production: &Variables) -> bool {

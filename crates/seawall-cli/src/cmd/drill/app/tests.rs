@@ -12,7 +12,7 @@ command = ["true"]
 host = "shop.example.org"
 instances = "3..10"
 calls = ["stock"]
-env = { QUEUE = "amqp://shop:production@queue" }
+env = { QUEUE = "amqp://shop:production@queue", CACHE = "redis://cache" }
 pass_env = ["production"]
 
 [app.stock]
@@ -81,6 +81,8 @@ fn productions_environment_is_refused_without_quoting_it() {
         ("KEY=\"secret\"", "is a copy"),
         ("DB=postgres://shop:secret@db/shop\nMODE=slow", "credentials in DB"),
         ("JOBS=amqp://shop:production@queue", "credentials in JOBS"),
+        ("CACHE=redis://cache", "credentials in CACHE"),
+        ("STRIPE_KEY=secret", "credentials in STRIPE_KEY"),
     ] {
         fs::write(&file, text).unwrap();
         let error = environment::check(&config, &file).unwrap_err().to_string();
