@@ -15,7 +15,7 @@ mod build_id;
 mod data;
 mod facts;
 mod launch;
-mod limits;
+pub(crate) mod limits;
 mod logging;
 mod main_pid;
 mod node;

@@ -70,11 +70,19 @@ pub(super) fn start_schedule(
         in_flight_max: IN_FLIGHT_MAX,
         connect_timeout: Duration::from_secs(1),
     };
+    Ok(start_plan(ctx, plan, workload))
+}
+
+pub(super) fn start_plan(
+    ctx: &RunContext,
+    plan: Plan<Endpoint>,
+    workload: Arc<dyn Workload>,
+) -> (Stopper, JoinSet<load::Report>) {
     let (stopper, stop) = Stopper::new();
     let clock = ctx.clock.clone();
     let mut running = JoinSet::new();
     running.spawn(async move { load::run(&plan, workload, clock, stop).await });
-    Ok((stopper, running))
+    (stopper, running)
 }
 
 /// Waits for the report of a stopped load.

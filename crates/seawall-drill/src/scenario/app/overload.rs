@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::run::{Run, SAMPLE, WAIT_MAX};
+use super::run::{CONNECTIONS_MAX, Run, SAMPLE, WAIT_MAX};
 use super::scratch::Backends;
 use super::targets;
 use crate::load;
@@ -14,10 +14,12 @@ const OVERLOAD: Duration = Duration::from_secs(8);
 const SERVED_MIN: f64 = 0.8;
 /// With a longer median delay before sending, the generator is the limit and not the application.
 const LAG_MAX_MS: f64 = 100.0;
+/// How long requests wait under the suggested concurrency limit, in seconds.
+const QUEUE_S: f64 = 0.5;
 
 pub(super) async fn play(run: &mut Run<'_>) -> Result<(), DrillError> {
     let plan = run.plan;
-    let [capacity, latency, recovery] = targets::OVERLOAD;
+    let [capacity, goodput, latency, recovery] = targets::OVERLOAD;
     run.note("overload: the rate to one instance doubles until it falls behind".to_owned());
     let mut one = run.scratch.status(&plan.name).await.addresses();
     one.truncate(1);
@@ -37,22 +39,28 @@ pub(super) async fn play(run: &mut Run<'_>) -> Result<(), DrillError> {
     run.note(format!("overload: {rate:.0} requests/s to all instances"));
     let load = run.load(rate, OVERLOAD).await?;
     run.note_load(&load);
-    run.record.served_per_second = load.ok as f64 / load.lasted_s;
 
-    // Latency counts from the scheduled start, so it includes the generator's own delay.
-    let p99 = (load.latency.p99_ms - load.lag.p99_ms).max(0.0) / 1e3;
-    run.measure(latency, Value::Measured(p99));
+    let step = Step::of(&load);
+    let served = step.ok / step.lasted_s;
+    run.record.concurrency_limit = ramp.concurrency_limit(run.record.instances, served);
+    run.measure(goodput, Value::Measured(served.round()));
+    run.measure(latency, ramp.p99(&step));
+
     let took = run.recovery(load.started + OVERLOAD, WAIT_MAX).await?;
     run.measure(recovery, Value::seconds(took));
     Ok(())
 }
 
 /// The result of one rate.
+#[derive(Default)]
 struct Step {
     ok: f64,
     lasted_s: f64,
     latency_s: f64,
+    p99_s: f64,
     is_lagging: bool,
+    /// Whether more than 1 % of the arrivals found every connection in use.
+    lacks_connections: bool,
 }
 
 impl Step {
@@ -61,7 +69,10 @@ impl Step {
             ok: load.ok as f64,
             lasted_s: load.lasted_s,
             latency_s: load.latency.p90_ms / 1e3,
+            // Latency counts from the scheduled start, so it includes the generator's own delay.
+            p99_s: (load.latency.p99_ms - load.lag.p99_ms).max(0.0) / 1e3,
             is_lagging: load.lag.p50_ms > LAG_MAX_MS,
+            lacks_connections: load.unsent * 100 > load.planned,
         }
     }
 }
@@ -88,13 +99,38 @@ impl Ramp {
         self.best = self.best.max(served);
 
         let is_saturated = served < self.rate * SERVED_MIN;
-        if step.is_lagging || (!is_saturated && self.rate >= RATE_MAX) {
+        if self.is_limited_by_generator(step) || (!is_saturated && self.rate >= RATE_MAX) {
             let reason = format!("it is at least {:.0} requests/s; the drill cannot send more", self.best);
             return Some(Value::NotMeasured(reason));
         }
 
         self.rate = (self.rate * 2.0).min(RATE_MAX);
         is_saturated.then(|| Value::Measured(self.best.round()))
+    }
+
+    /// Connections that run out although nothing queues are too few for the application's normal latency.
+    fn is_limited_by_generator(&self, step: &Step) -> bool {
+        let has_queue = step.latency_s > 2.0 * self.latency_s.unwrap_or_default();
+        step.is_lagging || (step.lacks_connections && !has_queue)
+    }
+
+    /// Counts the unsent arrivals as unanswered. Otherwise the generator's own limit would keep the queue short.
+    fn p99(&self, step: &Step) -> Value {
+        if self.is_limited_by_generator(step) {
+            Value::NotMeasured("the drill cannot send that many requests".to_owned())
+        } else if step.lacks_connections {
+            Value::Never
+        } else {
+            Value::Measured(step.p99_s)
+        }
+    }
+
+    /// By Little's law: the requests that keep all instances busy, and a short queue. `served` is their rate under
+    /// overload, which is below the sum of their capacities if they share a bottleneck or if clients have given up.
+    fn concurrency_limit(&self, instances: usize, served: f64) -> usize {
+        let working = (self.best * self.latency_s.unwrap_or_default()).max(1.0) * instances as f64;
+        let queued = (served.max(self.best) * QUEUE_S).min(CONNECTIONS_MAX as f64 / 4.0);
+        (working + queued).ceil() as usize
     }
 }
 
@@ -111,7 +147,7 @@ mod tests {
         loop {
             let ok = length * if queues { ramp.rate } else { ramp.rate.min(capacity) };
             let latency_s = latency_s + (ok / capacity - length).max(0.0);
-            let step = Step { ok, lasted_s: length + latency_s, latency_s, is_lagging: false };
+            let step = Step { ok, lasted_s: length + latency_s, latency_s, ..Step::default() };
             if let Some(value) = ramp.advance(&step) {
                 return value;
             }
@@ -136,7 +172,26 @@ mod tests {
     fn limit_of_the_generator_is_not_a_capacity() {
         assert!(matches!(measure(1e6, 0.001, true), Value::NotMeasured(_)));
 
-        let step = Step { ok: 1.0, lasted_s: 3.0, latency_s: 0.5, is_lagging: true };
+        let step = Step { ok: 1.0, lasted_s: 3.0, latency_s: 0.5, is_lagging: true, ..Step::default() };
         assert!(matches!(Ramp::new(20.0).advance(&step), Some(Value::NotMeasured(_))));
+
+        let step = Step { is_lagging: false, lacks_connections: true, ..step };
+        assert!(matches!(Ramp::new(20.0).advance(&step), Some(Value::NotMeasured(_))));
+    }
+
+    #[test]
+    fn queue_that_takes_every_connection_is_a_miss_and_its_remedy_leaves_some() {
+        let ramp = Ramp { rate: 0.0, best: 3_000.0, latency_s: Some(0.002) };
+        let step = Step { latency_s: 0.2, p99_s: 0.3, ..Step::default() };
+        assert_eq!(ramp.p99(&step), Value::Measured(0.3));
+        assert_eq!(ramp.p99(&Step { lacks_connections: true, ..step }), Value::Never);
+        assert!(ramp.concurrency_limit(3, 9_000.0) < CONNECTIONS_MAX / 2);
+    }
+
+    #[test]
+    fn concurrency_limit_keeps_slow_instances_busy_even_after_a_collapse() {
+        let ramp = Ramp { rate: 0.0, best: 20.0, latency_s: Some(1.0) };
+        assert_eq!(ramp.concurrency_limit(3, 60.0), 90);
+        assert_eq!(ramp.concurrency_limit(3, 0.0), 70);
     }
 }

@@ -1,5 +1,6 @@
 //! The report of an application's drill: that of every drill, with remedies and a timeline.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use seawall_policy::Mono;
@@ -21,8 +22,8 @@ pub(super) struct Record {
     pub(super) events: Vec<(Event, Span)>,
     pub(super) loads: Vec<load::Report>,
     pub(super) instances: usize,
-    /// By all instances together, under overload.
-    pub(super) served_per_second: f64,
+    /// The pool's limit that would have kept the overload's queue short.
+    pub(super) concurrency_limit: usize,
 }
 
 impl Record {
@@ -32,7 +33,7 @@ impl Record {
             events: Vec::new(),
             loads: Vec::new(),
             instances: 0,
-            served_per_second: 0.0,
+            concurrency_limit: 1,
         }
     }
 }
@@ -103,7 +104,15 @@ impl AppReport {
             text += &format!("\n  To mend \"{}\"\n    {}\n", remedy.measure, remedy.advice);
             text.extend(remedy.settings.iter().map(|setting| format!("    --set '{setting}'\n")));
         }
+        text.extend(self.mended_command().map(|command| format!("\n  To try all of these\n    {command}\n")));
         text
+    }
+
+    fn mended_command(&self) -> Option<String> {
+        let settings = BTreeSet::from_iter(self.remedies.iter().flat_map(|remedy| &remedy.settings));
+        let mut command = self.report.command.clone();
+        command.extend(settings.iter().map(|setting| format!(" --set '{setting}'")));
+        (!settings.is_empty()).then_some(command)
     }
 
     /// A page that has no script and loads nothing.
@@ -182,6 +191,17 @@ mod tests {
         assert_eq!(missed.report.verdict, Verdict::Fail);
         assert!(missed.table().contains("--set 'balancer.pool.stock.try_timeout=\"500ms\"'"));
         assert!(!missed.html().contains("<script"));
+    }
+
+    #[test]
+    fn remedies_give_each_key_one_value() {
+        for instances in [1, 3] {
+            let missed = AppReport::with_every_miss("shop", &["stock".to_owned()], instances);
+            let command = missed.mended_command().unwrap();
+            for (key, _) in command.split(' ').filter_map(|word| word.split_once('=')) {
+                assert_eq!(command.matches(key).count(), 1, "{command}");
+            }
+        }
     }
 
     #[test]

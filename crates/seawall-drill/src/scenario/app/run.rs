@@ -13,7 +13,7 @@ use super::scratch::{Backends, Scratch};
 use super::{Event, Plan, events, progress, stub, targets};
 use crate::load::{self, Call, CallFuture, Failure, Operation, Schedule, Spacing, Workload};
 use crate::scenario::chaos::Span;
-use crate::scenario::common::{LOAD_MAX, join_load, start_schedule};
+use crate::scenario::common::{LOAD_MAX, join_load, start_plan};
 use crate::scenario::matrix::chain;
 use crate::scenario::{DrillError, RunContext, Target, Value};
 
@@ -21,9 +21,11 @@ use crate::scenario::{DrillError, RunContext, Target, Value};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The application serves if every request of this period succeeds.
 pub(super) const SAMPLE: Duration = Duration::from_secs(2);
-/// Of each wait for a recovery. Above every target.
+/// Requests in flight. Further arrivals are not sent, and count as failed.
+pub(super) const CONNECTIONS_MAX: usize = 2_048;
+/// Time limit of each recovery, above every target.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(45);
-/// For a first request that compiles or connects.
+/// Time limit before an event. It allows for a first request that compiles or connects.
 const WARM_UP_MAX: Duration = Duration::from_secs(10);
 
 /// GETs the paths in turn. A status below 400 is a success.
@@ -144,13 +146,15 @@ impl<'a> Run<'a> {
         duration: Duration,
     ) -> Result<(load::Stopper, tokio::task::JoinSet<load::Report>), DrillError> {
         let schedule = Schedule::constant(rate, duration, self.ctx.seed);
-        let schedule = schedule.map(|schedule| schedule.with_spacing(Spacing::Even));
-        start_schedule(
-            self.ctx,
-            self.scratch.entry.clone(),
-            Arc::new(Requests(self.plan.paths.clone())),
-            schedule,
-        )
+        let schedule = schedule.map_err(|error| DrillError::Usage(error.to_string()))?;
+
+        let plan = load::Plan {
+            schedule: schedule.with_spacing(Spacing::Even),
+            target: self.scratch.entry.clone(),
+            in_flight_max: CONNECTIONS_MAX,
+            connect_timeout: TIMEOUT,
+        };
+        Ok(start_plan(self.ctx, plan, Arc::new(Requests(self.plan.paths.clone()))))
     }
 
     pub(super) fn now(&self) -> Mono {

@@ -29,6 +29,7 @@ use crate::scenario::{DrillError, RunContext};
 const SYSTEMS: [&str; 3] = ["registry", "balancer", "operator"];
 /// Above the default `start_timeout`, after which the operator names the cause.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
+const FAILED_STARTS_MAX: u32 = 3;
 const API_TIMEOUT: Duration = Duration::from_secs(15);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -64,6 +65,8 @@ impl<'a> Scratch<'a> {
         set(&mut config, &["balancer"], plan.balancer.clone());
         set(&mut config, &["balancer", "listen"], balancer.to_string());
         set(&mut config, &["balancer", "admin", "listen"], admin.to_string());
+        // In a spike, the limit per client would reject the drill's only client.
+        set(&mut config, &["balancer", "spike", "threshold"], 0.0);
         set(&mut config, &["operator", "listen"], operator.to_string());
         set(&mut config, &["operator", "systems"], SYSTEMS.to_vec());
 
@@ -127,17 +130,16 @@ impl<'a> Scratch<'a> {
         }
 
         let deadline = self.ctx.clock.now() + SETTLE_TIMEOUT;
-        let mut last_error = String::new();
         while let Some((name, status)) = self.first_unready().await {
             self.process.check_alive()?;
-            if self.ctx.clock.now() > deadline {
+            if status.failed_starts >= FAILED_STARTS_MAX || self.ctx.clock.now() > deadline {
                 self.print_log(&name).await;
-                return Err(DrillError::not_serving(format!("{name} was not healthy"), SETTLE_TIMEOUT));
-            }
-            if last_error.is_empty() && !status.error.is_empty() {
-                last_error = status.error;
-                progress(&format!("waiting for {name}: {last_error}"));
-                self.print_log(&name).await;
+                let cause = if status.error.is_empty() {
+                    "not every instance passes its checks"
+                } else {
+                    &status.error
+                };
+                return Err(DrillError::Unexpected(format!("the copy of {name} does not serve: {cause}")));
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -15,6 +15,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Default, Deserialize)]
 pub(in crate::scenario) struct Status {
     desired: usize,
+    pub(super) failed_starts: u32,
     pub(in crate::scenario) instances: Vec<Instance>,
     pub(super) deploys: Vec<Deploy>,
     pub(in crate::scenario) error: String,

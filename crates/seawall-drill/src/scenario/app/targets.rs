@@ -19,14 +19,20 @@ const OVERLOAD_LATENCY: &str = "overload: p99";
 const OVERLOAD_RECOVERY: &str = "overload: recovery";
 const REVERTED: &str = "bad-deploy: until reverted";
 
+/// With its retry, which may take 1.5 times as long, it ends before the client gives up.
+const OWN_TIMEOUT: &str = "try_timeout=\"1500ms\"";
+/// With its retry, it ends before the caller's own timeout.
+const CALL_TIMEOUT: &str = "try_timeout=\"500ms\"";
+
 pub(super) const KILL: [Target; 2] = lost_instance(KILL_REPLACED, KILL_FAILED);
 pub(super) const HANG: [Target; 2] = lost_instance(HANG_REPLACED, HANG_FAILED);
 pub(super) const SLOW: [Target; 4] =
     dependency([SLOW_TIMEOUTS, SLOW_LOST, SLOW_RECOVERY, "slow-dependency: failed requests"]);
 pub(super) const FAILING: [Target; 4] =
     dependency([FAILING_TIMEOUTS, FAILING_LOST, FAILING_RECOVERY, "failing-dependency: failed requests"]);
-pub(super) const OVERLOAD: [Target; 3] = [
+pub(super) const OVERLOAD: [Target; 4] = [
     Target::informational(CAPACITY, "requests/s", "the most that one instance served"),
+    Target::informational("overload: served", "requests/s", "the successes of all instances together"),
     Target::at_most(OVERLOAD_LATENCY, 2.0, "s", "what cannot be served soon is rejected at once"),
     recovery(OVERLOAD_RECOVERY),
 ];
@@ -69,22 +75,24 @@ pub(super) fn of(event: Event) -> &'static [Target] {
 /// `None` for a measure without a bound.
 pub(super) fn remedy(measure: &str, name: &str, dependencies: &[String], record: &Record) -> Option<Remedy> {
     let own = [name.to_owned()];
+    let one_more = vec![format!("app.{name}.instances={}", record.instances + 1)];
+
     let (advice, settings) = match measure {
-        KILL_FAILED | HANG_FAILED if record.instances < 2 => {
-            ("There was no other instance to take the requests.", vec![format!("app.{name}.instances=2")])
+        KILL_FAILED if record.instances < 2 => {
+            ("There was no other instance to take the requests.", one_more)
         }
+        HANG_FAILED if record.instances < 2 => (
+            "A GET needs a timeout, and another instance on which it is then retried.",
+            [in_pools(&own, OWN_TIMEOUT), one_more].concat(),
+        ),
         KILL_FAILED => (
             "Retry on another instance. The others must also have the capacity for its share.",
-            [
-                in_pools(&own, "retry.attempts=3"),
-                vec![format!("app.{name}.instances={}", record.instances + 1)],
-            ]
-            .concat(),
+            [in_pools(&own, "retry.attempts=3"), one_more].concat(),
         ),
         HANG_FAILED => (
             "Requests waited for the hung instance. With a timeout, a GET is retried on another. Choose one above \
-             your slowest normal response.",
-            in_pools(&own, "try_timeout=\"2s\""),
+             your slowest normal response. A route's own try_timeout overrides it.",
+            in_pools(&own, OWN_TIMEOUT),
         ),
         KILL_REPLACED | HANG_REPLACED => (
             "No setting shortens the application's start. Move builds, installs and migrations out of its command.",
@@ -93,15 +101,15 @@ pub(super) fn remedy(measure: &str, name: &str, dependencies: &[String], record:
         SLOW_TIMEOUTS => (
             "Requests waited for the dependency. With a timeout the call gets a 504, which the application must \
              handle. Retries multiply the timeout, so keep it short.",
-            in_pools(dependencies, "try_timeout=\"500ms\""),
+            in_pools(dependencies, CALL_TIMEOUT),
         ),
         FAILING_TIMEOUTS => (
             "The application did not respond after a call had failed. Limit the wait, and handle the error in its code.",
-            in_pools(&own, "try_timeout=\"1500ms\""),
+            in_pools(&own, OWN_TIMEOUT),
         ),
         SLOW_LOST => (
             "Waiting calls blocked the health check, or the application exited. Limit the wait, and handle the 504.",
-            in_pools(dependencies, "try_timeout=\"500ms\""),
+            in_pools(dependencies, CALL_TIMEOUT),
         ),
         FAILING_LOST => (
             "No setting mends this: the application exits or hangs when a call fails. Handle the error in its code.",
@@ -112,8 +120,7 @@ pub(super) fn remedy(measure: &str, name: &str, dependencies: &[String], record:
             in_pools(&[&own[..], dependencies].concat(), "breaker.open.for=\"5s\""),
         ),
         OVERLOAD_LATENCY | OVERLOAD_RECOVERY => {
-            // By Little's law, this many requests in flight wait for half a second.
-            let limit = (record.served_per_second / 2.0).ceil().max(record.instances as f64);
+            let limit = record.concurrency_limit;
             (
                 "Requests queued in the application. Reject those beyond half a second of work with a 503, and \
                  raise the limit with the number of instances.",

@@ -35,7 +35,7 @@ const RETURN_FAILED: &str = "failed requests, return";
 
 const APP: &str = "shop";
 const RATE: f64 = 20.0;
-/// Of each wait. Above every target.
+/// Time limit of each wait, above every target.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {

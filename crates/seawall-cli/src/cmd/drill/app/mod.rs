@@ -64,6 +64,7 @@ impl AppArgs {
             eprintln!("seawall: warning: {warning}");
         }
 
+        crate::up::limits::raise_open_files();
         let options = super::options(&RunArgs { keep: self.keep.clone(), ..RunArgs::default() })?;
         let mut outcome = app::play(&plan, &options, clock.clone()).map_err(super::failure)?;
         outcome.report.command = self.command();

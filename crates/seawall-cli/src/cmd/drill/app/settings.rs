@@ -148,6 +148,8 @@ fn routes(config: &Config, app: &str) -> Vec<Route> {
         }
         // The default listener stands in for all public ones.
         route.listeners.retain(|listener| *listener == internal_listener);
+        // The drill is one client that stands in for many.
+        route.rate = route.rate.filter(|rate| rate.keys_max == 0);
         if pools.iter().any(|(name, _)| route.pool.as_ref() == Some(name)) {
             routes.push(route);
         }
