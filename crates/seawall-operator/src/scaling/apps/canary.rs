@@ -1,5 +1,6 @@
-//! Compares the traffic of a new release with that of the old one, for as long as both serve.
+//! Compares the traffic of a new release with that of the old one, until the deploy ends.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ struct Watch {
     since: Mono,
     last_read: Mono,
     before: Reading,
+    /// Includes those that have been replaced: on a quiet site, the rest have too few requests to compare with.
+    old: BTreeSet<SocketAddr>,
 }
 
 /// In memory only: after a crash, the canary is watched again from the start.
@@ -36,7 +39,7 @@ impl Canary {
         let now = app.now();
         let Some(watch) = self.0.as_mut().filter(|watch| watch.deploy == deploy.id) else {
             let before = traffic::read(app.context(), app.service()).await;
-            self.0 = Some(Watch { deploy: deploy.id, since: now, last_read: now, before });
+            self.0 = Some(Watch { deploy: deploy.id, since: now, last_read: now, before, old: BTreeSet::new() });
             return Judgement::Pending;
         };
         if now.since(watch.last_read) < READ_INTERVAL {
@@ -48,7 +51,8 @@ impl Canary {
         let is_final = deploy.state == DeployState::Canary && watched >= WATCH_MAX;
         let look = if is_final { Look::Final } else { Look::Interim };
         let new = addresses(reports, deploy.to);
-        let old = addresses(reports, deploy.from);
+        watch.old.extend(addresses(reports, deploy.from));
+let old = Vec::from_iter(watch.old.iter().copied().filter(|address| !new.contains(address)));
 
         let verdict = if new.is_empty() || old.is_empty() {
             Verdict::TooLittleTraffic
