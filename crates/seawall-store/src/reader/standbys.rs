@@ -146,7 +146,7 @@ pub(crate) struct StandbyReader {
     standbys: Arc<Standbys>,
     connection: StandbyConnection,
     clock: Arc<dyn Clock>,
-    /// The standby's timeline, while the standby is in use.
+    /// The primary's timeline at the time of connecting, while the standby is in use.
     ready: Option<i64>,
     /// When to reconnect.
     connect_at: Mono,

@@ -156,6 +156,22 @@ async fn standby_serves_stale_reads_when_primary_is_down() {
 }
 
 #[tokio::test]
+async fn standby_serves_after_a_promotion_without_a_restartpoint() {
+    needs!(POSTGRES);
+    let mut primary = Cluster::start_new(&[]).await.unwrap();
+    let successor = primary.start_standby("s1", &[]).await.unwrap();
+    // It writes no page, so its control file keeps the old timeline.
+    let settings = ["bgwriter_lru_maxpages=0", "checkpoint_timeout=1d", "wal_retrieve_retry_interval=200ms"];
+    let standby = successor.start_standby("s2", &settings).await.unwrap();
+    primary.stop().await.unwrap();
+    successor.promote();
+
+    let e = engine_on(&[&successor, &standby]);
+    e.commit(insert(1)).await;
+    until_standby_serves(&e, Freshness::Any).await;
+}
+
+#[tokio::test]
 async fn lost_standby_connection_is_replaced_under_load() {
     needs!(POSTGRES);
     let (_primary, standby, e) = pair().await;

@@ -10,8 +10,6 @@ use super::history::STANDBY_STAMP;
 use super::pool::Pool;
 use super::read::{SnapshotError, changes_queries, events, in_snapshot, position, response, run_snapshot};
 use super::session::{Call, Session, StatementResult, call, call_no_args};
-use super::transaction::first_int;
-use crate::limits;
 use crate::read_request::ReadError;
 use crate::shard_core::Core;
 use crate::types::{Event, Position, ReadResponse, Sql};
@@ -38,21 +36,19 @@ impl StandbyConnection {
         }
     }
 
-    /// Connects, and returns the timeline that the standby follows. Each promotion starts a new one.
+    /// Connects, and returns the primary's timeline from before. The stamp of each read shows whether the standby follows
+    /// it. The standby's control file does not: it may name the old timeline for minutes after a promotion.
     pub(crate) fn connect(&mut self) -> Option<i64> {
-        const STANDBY_TIMELINE: Sql = Sql {
-            name: "a standby's timeline",
-            text: "SELECT min_recovery_end_timeline::int8 FROM pg_control_recovery()",
-        };
+        let timeline = self.primary_timeline();
         if self.server.region().is_some() {
-            // The control file may name the old timeline for minutes, and the stamp of each read is proof enough.
-            let timeline = self.primary_timeline();
             return self.connect_local().then_some(timeline);
         }
-        let clock = &self.primary.clock;
-        let session = self.session.insert(Session::open_shared(&self.server, clock).ok()?);
-        let output = session.run(&[call_no_args(&STANDBY_TIMELINE)], clock.now() + limits::CONNECT_TIME_MAX);
-        first_int(&output.ok()?.results.first()?.rows)
+        // On a server that hides its timeline, no stamp reveals a promotion.
+        if timeline == 0 {
+            return None;
+        }
+        self.session = Some(Session::open_shared(&self.server, &self.primary.clock).ok()?);
+        Some(timeline)
     }
 
     /// In the order of the URL, so that all processes of the region read from the same standby.
