@@ -98,6 +98,15 @@ impl Core {
         }
     }
 
+    /// Gives the holder a full [`TTL`] again and leaves it its one restart. In a switchover reads return seconds before
+    /// commits do, so the first read must not use that up.
+    pub(crate) fn reset_wait(&mut self, now: Mono) {
+        if let Some((_, _, since)) = &mut self.seen {
+            *since = now;
+        }
+        self.has_restarted = false;
+    }
+
     /// When the other process's lease that was observed last expires, unless it is renewed.
     #[must_use]
     pub fn expires_at(&self) -> Option<Mono> {
@@ -150,6 +159,18 @@ mod tests {
         assert_eq!(core.observe(Some(unrenewed), at(0)), Step::Follow);
         assert_eq!(core.observe(Some(unrenewed), at(2999)), Step::Follow);
         assert_eq!(core.observe(Some(unrenewed), at(3000)), Step::Take);
+    }
+
+    #[test]
+    fn lease_outlasts_a_switchover_whose_reads_return_before_its_commits() {
+        let mut core = core();
+        core.observe(Some(row("other", 0)), at(0));
+        core.restart_wait(at(6000));
+        core.reset_wait(at(6000));
+        for (now, step) in [(10_000, Step::Follow), (12_999, Step::Follow), (13_000, Step::Take)] {
+            core.restart_wait(at(now));
+            assert_eq!(core.observe(Some(row("other", 0)), at(now)), step, "{now}");
+        }
     }
 
     #[test]

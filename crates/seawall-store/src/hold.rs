@@ -19,6 +19,12 @@ const REMOTE_ALLOWANCE: Duration = Duration::from_secs(3);
 const REMOTE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Shard {
+    /// Whether the store holds calls for a switchover, which it does for at most 10 s.
+    #[must_use]
+    pub fn is_switching_over(&self) -> bool {
+        !self.running.core.databases.hold_left().is_zero()
+    }
+
     /// Adapts a time limit that suits a nearby database. It is 3 s longer while the primary is in another region and
     /// responds to this process's polls, so a region that is cut off falls back to its own data without that delay.
     #[must_use]

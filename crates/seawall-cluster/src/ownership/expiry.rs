@@ -60,6 +60,11 @@ impl Expiries {
         self.has_observed = true;
     }
 
+    /// Disregards the time up to `now`, in which a switchover held every renewal.
+    pub(super) fn reset(&mut self, now: Mono) {
+        self.peers.values_mut().for_each(|peer| peer.core.reset_wait(now));
+    }
+
     /// A lease that had not been renewed for a full TTL at `read_at`, with its last renewal.
     pub(super) fn expired(&self, read_at: Mono) -> Option<(&str, i64)> {
         let mut expired =

@@ -318,6 +318,10 @@ impl Membership {
         let has_stalled = std::mem::take(&mut self.has_stalled) || asked_at.since(self.last_read.0) >= TTL;
         self.last_read = (asked_at, now);
         self.expiries.observe(snapshot, &self.candidate.holder, now, has_stalled);
+        if has_stalled && self.table.shard.is_switching_over() {
+            self.expiries.reset(now);
+        }
+
         let leader = snapshot.single_leader.as_ref().map(|(leader, _)| leader);
         let members = || snapshot.layout.members.iter().chain(leader);
         // Only once: a process that starts later on the same port cannot do so while this one runs.
