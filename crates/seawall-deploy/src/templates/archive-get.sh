@@ -18,6 +18,11 @@ ends_within() {
   [ $status != 124 ] && [ $status != 137 ]
 }
 
+# A timeline's history never changes, and PostgreSQL falls back to its own copy. Commits wait while a standby asks for it.
+case $file in
+  *.history) if [ -s "pg_wal/$file" ]; then exit 1; fi ;;
+esac
+
 IFS=. read -r uptime _ </proc/uptime
 if [ -s "$failed_at" ] && read -r last <"$failed_at" && [ "$last" -le "$uptime" ] && [ $((uptime - last)) -lt $SKIP_FOR ]; then
   exit 1

@@ -176,6 +176,22 @@ fn an_archive_is_skipped_only_if_it_does_not_respond() {
 }
 
 #[test]
+fn the_archive_is_not_asked_for_a_history_that_the_server_has() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("pg_wal")).unwrap();
+    for file in ["00000002.history", "segment"] {
+        fs::write(dir.path().join("pg_wal").join(file), "contents").unwrap();
+    }
+
+    let script = format!("timeout() {{ return 0; }}\n{}", seawall_deploy::patroni::ARCHIVE_GET);
+    for (file, is_fetched) in [("00000002.history", false), ("00000003.history", true), ("segment", true)] {
+        let mut shell = std::process::Command::new("sh");
+        shell.current_dir(&dir).args(["-c", &script, "sh", "config", "stanza", file, "destination"]);
+        assert_eq!(shell.status().unwrap().success(), is_fetched, "{file}");
+    }
+}
+
+#[test]
 fn a_copy_in_progress_has_no_slot_even_in_an_older_cluster() {
     let cluster = Cluster::with_backups();
     let older = cluster.with_edit(PATRONI, "- checkpoint: fast\n    - no-slot", "checkpoint: fast");
@@ -316,6 +332,21 @@ fn bad_settings_are_refused_before_any_connection() {
         let error = cluster.hosts().err().unwrap().to_string();
         assert!(error.contains(part) && !error.contains(".new-"), "{error}");
     }
+}
+
+#[test]
+fn unit_is_relaxed_only_for_applications() {
+    const DROP_IN: &str = "/etc/systemd/system/seawall.service.d/applications.conf";
+    let cluster = Cluster::with_backups();
+    let before = cluster.first_host();
+    let unit = String::from_utf8_lossy(&before.roles[0].files["/etc/systemd/system/seawall.service"]);
+    assert!(unit.contains("\nMemoryDenyWriteExecute=yes\n"));
+    assert!(!before.roles[0].files.contains_key(DROP_IN));
+
+    cluster.write(settings::FILE, "[app.shop]\ncommand = ['npm', 'start']");
+    let host = cluster.first_host();
+    assert!(host.roles[0].files.contains_key(DROP_IN));
+    assert_eq!(actions(&host, &installed(&before)), "restart seawall");
 }
 
 #[test]
