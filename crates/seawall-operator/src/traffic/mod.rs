@@ -3,6 +3,7 @@
 //! The scraped series would not do: they are seconds old, and a backend's series end when it leaves the pool, which is
 //! when its requests in flight matter. A balancer that cannot be read is unknown, and never counts as idle.
 
+mod activity;
 mod canary;
 mod fisher;
 mod reading;
@@ -12,6 +13,7 @@ mod tests;
 use futures_util::future::join_all;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+pub(crate) use self::activity::Activity;
 pub use self::canary::{Look, Regression, Share, Verdict, WATCH_MAX, WATCH_MIN, compare};
 use self::reading::Report;
 pub use self::reading::{Backend, Counts, Reading};

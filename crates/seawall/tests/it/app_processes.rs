@@ -1,4 +1,4 @@
-//! An application behind a wrapper, as with `npm start`: its drain, logs and usage.
+//! An application behind a wrapper, as with `npm start`: its drain, logs, usage and overload.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use crate::app_commands::Cleanup;
 use crate::harness::{Site, assert_contains, assert_exit, eventually, http_get, stdout_of};
 
 /// Responds with its parent's id and its own; at `/slow`, once the file `finish` exists. SIGTERM ends it at once.
+/// While the file `busy` exists, its health checks wait as in a long queue.
 const SERVER: &str = r#"
 import http.server, os, socketserver, time
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -19,6 +20,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.path == "/slow":
             print("slow request")
             while not os.path.exists("finish"): time.sleep(0.05)
+        if self.path == "/health" and os.path.exists("busy"):
+            print("slow check", self.headers["User-Agent"])
+            time.sleep(30)
         body = f"{os.getppid()} {os.getpid()}".encode()
         self.send_response(200)
         self.send_header("Content-Length", len(body))
@@ -65,4 +69,23 @@ fn server_whose_wrapper_dies_finishes_its_request_and_is_stopped() {
     eventually("the server is stopped", || !is_running());
     assert_contains(&logs(), &[" | slow request"]);
     assert_exit(&site.run(&["logs", "shoq"]), 1, &["no application is named"]);
+}
+
+#[test]
+fn server_whose_checks_time_out_keeps_its_traffic() {
+    needs!(PYTHON);
+    let site = Site::temporary();
+    let _cleanup = Cleanup(site.dir.join("data"));
+    let config = site.dir.join("apps.toml");
+    let keys = "command = ['python3', 'shop.py']\nhost = '*'\nhealth = '/health'";
+    fs::write(site.dir.join("shop.py"), SERVER).unwrap();
+    fs::write(&config, format!("[app.shop]\n{keys}\ndir = {:?}", site.dir)).unwrap();
+    let _up = site.start(&["registry", "balancer", "operator", "--config", config.to_str().unwrap()]);
+    eventually("it serves", || http_get(site.balancer, "/").status == 200);
+
+    fs::write(site.dir.join("busy"), "").unwrap();
+    eventually("three checks have timed out", || {
+        assert_eq!(http_get(site.balancer, "/").status, 200);
+        stdout_of(&site.run(&["logs", "shop"])).matches("seawall-probe").count() > 3
+    });
 }

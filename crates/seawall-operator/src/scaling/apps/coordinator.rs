@@ -82,10 +82,16 @@ impl Coordinator {
 
         for host in self.liveness.observe(app.now(), &others) {
             app.store.delete_report(&host, others[&host]).await?;
-            let address = stored.reports.remove(&host).unwrap_or_default().address;
+            let report = stored.reports.remove(&host).unwrap_or_default();
+            for instance in report.instances {
+                if let Some(addr) = instance.address {
+                    app.supervisor.deregister_if_unreachable(instance.id, addr);
+                }
+            }
+
             tracing::warn!(
                 app = app.name,
-                host = address,
+                host = report.address,
                 "a host has stopped reporting; the others take its share"
             );
         }

@@ -25,7 +25,10 @@ pub(in crate::scaling) enum ProcessError {
     NotExecutable(PathBuf),
     #[error("there is no user {0:?} in /etc/passwd")]
     NoUser(String),
-    #[error("cannot run as the user {0:?}: Seawall needs root, or CAP_SETUID, CAP_SETGID and CAP_KILL")]
+    #[error(
+        "cannot run as the user {0:?}: Seawall needs root, or CAP_SETUID, CAP_SETGID and CAP_KILL, \
+         which the systemd drop-in app-users.conf adds"
+    )]
     NotPrivileged(String),
     #[error("cannot start the command in {dir}: {cause}")]
     Start { dir: PathBuf, cause: io::Error },

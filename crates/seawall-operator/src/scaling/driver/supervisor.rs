@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
 use super::drain::Drains;
@@ -156,7 +157,7 @@ impl Supervisor {
     }
 
     pub(in crate::scaling) async fn probe(&self, entry: &Entry, snapshot: &Snapshot) -> Probe {
-        probe::run(&self.context.host, entry, snapshot).await
+        probe::run(self, entry, snapshot).await
     }
 
     /// Says so if the instance listens on another address than it was given.
@@ -184,9 +185,9 @@ impl Supervisor {
             "" => check["TCP"] = addr.to_string().into(),
             path => check["HTTP"] = format!("http://{addr}{path}").into(),
         }
-        // The registry's default of 10 s would leave a hung instance in its pool for that long.
+        // As long as a client of the balancer waits. The registry cannot tell overload from a hang; the probe can.
         if snapshot.http {
-            check["Timeout"] = "2s".into();
+            check["Timeout"] = "60s".into();
         }
 
         let mut body = json!({ "ID": spec.id, "Name": service, "Address": addr.ip(), "Port": addr.port() });
@@ -201,11 +202,22 @@ impl Supervisor {
 
     /// Returns whether the registration is known to be gone.
     pub(in crate::scaling) async fn deregister(&self, spec: &Spec) -> bool {
-        if !spec.has_registration() {
-            return true;
-        }
+        !spec.has_registration() || self.deregister_id(&spec.id).await
+    }
 
-        let path = format!("/v1/agent/service/deregister/{}", spec.id);
+    /// For an instance whose host has stopped reporting. The registry's check would take minutes to fail. If only Seawall
+    /// has stopped there, the instance keeps serving.
+    pub(in crate::scaling) fn deregister_if_unreachable(&self, id: String, addr: SocketAddr) {
+        let supervisor = self.clone();
+        self.context.host.tasks.connection("operator-deregister", async move {
+            if !probe::is_reachable(addr).await {
+                supervisor.deregister_id(&id).await;
+            }
+        });
+    }
+
+    async fn deregister_id(&self, id: &str) -> bool {
+        let path = format!("/v1/agent/service/deregister/{}", utf8_percent_encode(id, NON_ALPHANUMERIC));
         let response = self.context.peers.registry(Method::PUT, &path, Bytes::new()).await;
         response.is_ok_and(|response| matches!(response.status(), StatusCode::OK | StatusCode::NOT_FOUND))
     }
