@@ -14,7 +14,7 @@ use crate::{host, random_hex};
 
 const TEMPLATE: &str = include_str!("templates/template.toml");
 // A symbolic link to the packages' unit: `cargo package` includes only files inside the crate.
-pub(crate) const UNIT: &str = include_str!("templates/seawall.service");
+const UNIT: &str = include_str!("templates/seawall.service");
 
 /// Changes the configuration of the named host.
 type Adjust<'a> = &'a dyn Fn(&mut Table, &str) -> Result<(), Error>;
@@ -78,7 +78,7 @@ impl<'a> NewCluster<'a> {
             let dir = self.root.join(name);
             secrets.iter().try_for_each(|(file, contents)| directory::write(&dir.join(file), contents))?;
             directory::write_public(&dir.join(CA_CERTIFICATE), self.authority.certificate())?;
-            directory::write_public(&dir.join("seawall.service"), UNIT)?;
+            directory::write_public(&dir.join("seawall.service"), unit())?;
             host::write_certificates(&dir, name, domain, self.authority)?;
             let mut own = shared.clone();
             adjust(&mut own, name)?;
@@ -86,4 +86,9 @@ impl<'a> NewCluster<'a> {
         }
         Ok(())
     }
+}
+
+/// Stricter than the package's unit, because `cluster apply` relaxes it on the hosts that have applications.
+pub(crate) fn unit() -> String {
+    UNIT.replace("MemoryDenyWriteExecute=no", "MemoryDenyWriteExecute=yes")
 }

@@ -7,7 +7,7 @@ use toml::Table;
 
 use crate::authority::CA_CERTIFICATE;
 use crate::error::Error;
-use crate::new_cluster::{NewCluster, UNIT};
+use crate::new_cluster::{self, NewCluster};
 use crate::{directory, host, random_hex};
 
 const TEMPLATE: &str = include_str!("global.toml");
@@ -46,10 +46,10 @@ pub(super) fn write(cluster: &NewCluster<'_>, topology: &Topology) -> Result<(),
 
 /// With directories of its own, because the host may run Seawall's systems too.
 fn unit() -> String {
-    UNIT.replace("service registry, load balancer and data services", "global registry")
+    new_cluster::unit()
+        .replace("service registry, load balancer and data services", "global registry")
         .replace("seawall up ", "seawall up registry ")
         .replace("/seawall/", "/seawall-global/")
         .replace("/var/lib/seawall\n", "/var/lib/seawall-global\n")
         .replace("Directory=seawall\n", "Directory=seawall-global\n")
-        + "\n# This unit runs no applications.\n[Service]\nReadWritePaths=\nPrivateTmp=yes\nMemoryDenyWriteExecute=yes\n"
 }

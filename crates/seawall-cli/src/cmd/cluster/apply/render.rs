@@ -20,6 +20,7 @@ use crate::config::{self, Config};
 use crate::exit::Failure;
 
 const RESTART: &str = include_str!("restart.conf");
+const APPLICATIONS: &str = include_str!("applications.conf");
 const CLOCK: &str = include_str!("sitecustomize.py");
 const CLOCK_DROP_IN: &str = include_str!("clock.conf");
 const BACKUP_UNIT: &str = include_str!("seawall-backup.service");
@@ -161,8 +162,11 @@ impl<'a> Draft<'a> {
         {
             host::set(&mut table, "backup.host", host::plain_name(self.host))?;
         }
-        self.add_config(host::CONFIG, table, settings)?;
+        let config = self.add_config(host::CONFIG, table, settings)?;
 
+        if config.operator.scaling.group.iter().any(|(name, group)| group.is_application(name)) {
+            self.role.files.insert("seawall.service.d/applications.conf".into(), APPLICATIONS.into());
+        }
         if !self.role.shared_dirs.is_empty() {
             // With the minus sign, a missing directory does not keep the unit from starting.
             let line =
