@@ -86,6 +86,11 @@ impl Client {
         self.endpoint.addr(0)
     }
 
+    /// Closes the idle connections. The next request opens a new one.
+    pub fn disconnect(&mut self) {
+        self.connections.fill_with(|| None);
+    }
+
     /// For a report: what each server did with the last request, apart from responses below 400.
     #[must_use]
     pub fn describe_attempts(&self) -> String {

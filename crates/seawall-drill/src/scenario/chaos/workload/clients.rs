@@ -168,6 +168,9 @@ impl Client {
             let Ok(id) = id else { return };
             delivery = self.caller.begin(Operation::Deliver);
             result = wait_until(|| listener.has_received(id), "not delivered").await;
+        } else {
+            // The host may be rebooting, and would then reset the idle connection long after its repair.
+            self.caller.client.disconnect();
         }
         self.record(self.caller.finish(delivery, result.map(|()| None)));
     }
