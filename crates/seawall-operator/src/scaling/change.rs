@@ -11,6 +11,7 @@ use crate::collect::Health;
 
 /// Evaluations to sit out after a failure, so that a broken driver does not fill the history.
 const FAILURE_PAUSE_INTERVALS: u32 = 4;
+const UNMANAGED: &str = "the other instances were not started by an operator";
 
 impl Controller {
     pub(super) async fn change(&mut self, mut decision: Decision, snapshot: &Snapshot) -> Result<(), String> {
@@ -52,12 +53,9 @@ impl Controller {
         let (removable, obstacle) = match &self.driver {
             Driver::Local(local) => {
                 local.prune(&mut self.record, &snapshot.members);
-                (
-                    local.retire(&mut self.record, excess),
-                    "the other instances were not started by an operator",
-                )
+                (local.retire(&mut self.record, excess), UNMANAGED)
             }
-            Driver::App(_) => return Ok(()),
+            Driver::App(_) => (snapshot.replicas, UNMANAGED),
             Driver::Kubernetes(kubernetes) => {
                 let cluster = self.context.cluster.borrow().clone();
                 let mut voters = cluster.members.iter().filter(|member| member.voter);
@@ -105,7 +103,9 @@ impl Controller {
                 self.record.processes.extend(self.started.iter().cloned());
                 Ok(())
             }
-            Driver::App(app) => app.resize(to).await.map_err(|error| error.to_string()),
+            Driver::App(app) => {
+                app.resize(snapshot.replicas + to - from).await.map_err(|error| error.to_string())
+            }
             Driver::Kubernetes(driver) => {
                 driver.scale(snapshot.replicas, snapshot.replicas + to - from).await
             }

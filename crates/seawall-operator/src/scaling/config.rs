@@ -87,6 +87,9 @@ pub struct Group {
     pub keep_running: bool,
     /// Without `health_path`, whether the check is any response to `GET /` and not a TCP connection.
     pub http: bool,
+    /// Whether it is the expansion of an `[app]`.
+    #[serde(skip)]
+    pub is_from_app: bool,
     pub workload: String,
     pub namespace: String,
     /// The Kubernetes Service that lists the pods, as `NAME` or `NAME:PORT_NAME`.

@@ -43,7 +43,7 @@ pub(super) struct Controller {
 pub(super) struct Snapshot {
     pub(super) members: Vec<Member>,
     pub(super) count: u32,
-    /// The workload's replicas, with the Kubernetes driver. Instances beside voters make `count` larger.
+    /// The part of `count` that the driver sets, for a Kubernetes workload or an application.
     pub(super) replicas: u32,
 }
 
@@ -192,7 +192,11 @@ impl Controller {
             Driver::App(app) => {
                 let status = app.read_status().await.map_err(|error| error.to_string())?;
                 snapshot.members = status.instances.iter().filter_map(members::of_application).collect();
-                snapshot.count = status.desired;
+                snapshot.replicas = status.desired;
+
+                let unmanaged = app.unmanaged().await.map_err(|error| error.to_string())?;
+                snapshot.count = status.desired + unmanaged.len() as u32;
+                snapshot.members.extend(unmanaged);
             }
             Driver::Kubernetes(kubernetes) => {
                 snapshot.replicas = kubernetes.replicas().await?;

@@ -6,7 +6,7 @@ use seawall_net::resolve::with_port;
 use serde_json::Value;
 
 use super::queries::SYSTEMS;
-use super::{AppInstance, InstanceState};
+use super::{AppInstance, InstanceState, record};
 use crate::Context;
 use crate::collect::catalog::{items, location};
 use crate::collect::{Health, Instance};
@@ -105,8 +105,14 @@ fn of_system(instance: &Instance) -> Option<Member> {
     (!has_left && instance.health != Health::Draining).then_some(member)
 }
 
+/// The id in a health entry, if an operator has registered it.
+pub(super) fn managed_id(entry: &Value) -> Option<&str> {
+    let service = &entry["Service"];
+    service["ID"].as_str().filter(|id| record::is_id(id) && service["Meta"]["seawall-shared"] == "true")
+}
+
 /// Reads one of Consul's health entries.
-fn of_service(entry: &Value) -> Option<Member> {
+pub(super) fn of_service(entry: &Value) -> Option<Member> {
     let (host, port) = location(entry)?;
     let has = |status: &str| items(&entry["Checks"]).any(|c| c["Status"] == status);
     Some(Member {

@@ -12,6 +12,7 @@ pub(super) const PREFIX: &str = "scaling/groups/";
 /// With [`TEXT_BYTES_MAX`] and 256 processes, a record stays below the limit of 64 KiB.
 const DECISIONS_MAX: usize = 50;
 const TEXT_BYTES_MAX: usize = 300;
+const ID_DIGITS: usize = 12;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -96,7 +97,11 @@ pub(super) fn shorten(text: &str) -> String {
 
 /// Short enough to type.
 pub(super) fn new_id() -> Result<String, String> {
-    seawall_net::random::hex_id().map(|id| id[..12].to_owned()).map_err(|error| error.to_string())
+    seawall_net::random::hex_id().map(|id| id[..ID_DIGITS].to_owned()).map_err(|error| error.to_string())
+}
+
+pub(super) fn is_id(text: &str) -> bool {
+    text.len() == ID_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 #[cfg(test)]

@@ -84,16 +84,16 @@ class Site:
         lines = [f"{key} = {json.dumps(value)}" for key, value in keys.items()]
         self.write_config("\n".join([extra, "[app.shop]", *lines]))
 
-    def start(self, *args):
+    def start(self, verb, *args):
         with open(self.dir / "seawall.log", "a") as log:
-            self.process = subprocess.Popen([BINARY, "--data=data", *args], cwd=self.dir, stdout=log, stderr=log)
+            self.process = subprocess.Popen([BINARY, verb, "--data=data", *args], cwd=self.dir, stdout=log, stderr=log)
 
     def stop(self, signal):
         self.process.send_signal(signal)
         self.process.wait(TIMEOUT)
 
     def run(self, *args, code=0):
-        command = [BINARY, "--data=data", *args]
+        command = [BINARY, *args]
         result = subprocess.run(command, cwd=self.dir, capture_output=True, text=True, timeout=TIMEOUT, check=False)
         assert result.returncode == code, f"{args} exited {result.returncode}:\n{result.stdout}{result.stderr}"
         return result.stdout if code == 0 else result.stdout + result.stderr

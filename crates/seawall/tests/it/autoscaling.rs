@@ -249,6 +249,21 @@ fn one_of_two_operators_calls_the_webhook_and_the_other_keeps_its_cool_down() {
 }
 
 #[test]
+fn instance_that_no_operator_started_counts_towards_the_size() {
+    let command = "command = ['sleep', '600']";
+    let fixture =
+        Fixture::new(&format!("[operator.scaling.group.web]\ndriver = 'local'\nmax = 1\n{command}"));
+    let _up = fixture.start(&fixture.site, &["registry", "operator"]);
+    let instances =
+        || http_get(fixture.site.operator, "/v1/apps/web").json()["instances"].as_array().unwrap().len();
+    eventually("an instance is started", || instances() == 1);
+
+    fixture.register("web", 1);
+    wait_for_decisions(&fixture.site, &["2>1 done"]);
+    eventually("the operator's instance exits", || instances() == 0);
+}
+
+#[test]
 fn command_that_exits_is_reported_with_its_log() {
     let fixture = Fixture::new(
         "[operator.scaling.group.web]\ndriver = 'local'\nmax = 1\ncommand = ['sh', '-c', 'no-such-program']",

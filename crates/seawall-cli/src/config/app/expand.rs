@@ -139,6 +139,7 @@ impl Expander<'_> {
             group.driver = DriverKind::Local;
         }
         group.worker |= app.worker;
+        group.is_from_app = true;
         group.keep_running |= !self.is_written_in_group("keep_running");
         group.http |= !self.is_written_in_group("http") && !group.worker;
 

@@ -9,10 +9,11 @@ use seawall_policy::Mono;
 use super::App;
 use super::plan::{Failure, Plan, Reports, healthy};
 use super::rollout::Judgement;
-use super::view::{DeployKind, DeployState};
+use super::view::{AppInstance, DeployKind, DeployState};
 use crate::traffic::{self, Look, Reading, Verdict, WATCH_MAX, WATCH_MIN};
 
 const READ_INTERVAL: Duration = Duration::from_secs(1);
+const UNREACHABLE: &str = "the canary passes its check on its host, but no balancer sends it requests; see `seawall balancer backends`";
 
 struct Watch {
     deploy: u32,
@@ -39,7 +40,8 @@ impl Canary {
         let now = app.now();
         let Some(watch) = self.0.as_mut().filter(|watch| watch.deploy == deploy.id) else {
             let before = traffic::read(app.context(), app.service()).await;
-            self.0 = Some(Watch { deploy: deploy.id, since: now, last_read: now, before, old: BTreeSet::new() });
+            self.0 =
+                Some(Watch { deploy: deploy.id, since: now, last_read: now, before, old: BTreeSet::new() });
             return Judgement::Pending;
         };
         if now.since(watch.last_read) < READ_INTERVAL {
@@ -52,13 +54,19 @@ impl Canary {
         let look = if is_final { Look::Final } else { Look::Interim };
         let new = addresses(reports, deploy.to);
         watch.old.extend(addresses(reports, deploy.from));
-let old = Vec::from_iter(watch.old.iter().copied().filter(|address| !new.contains(address)));
+        let old = Vec::from_iter(watch.old.iter().copied().filter(|address| !new.contains(address)));
 
         let verdict = if new.is_empty() || old.is_empty() {
             Verdict::TooLittleTraffic
         } else {
             let after = traffic::read(app.context(), app.service()).await;
             let verdict = traffic::compare(&watch.before, &after, &new, &old, look);
+            let is_unreachable =
+                plan.canary().is_some() && is_eligible(&after, &old) && !is_eligible(&after, &new);
+            if is_unreachable && !matches!(verdict, Verdict::Worse(_)) {
+                return if is_final { failed(instance, UNREACHABLE) } else { Judgement::Pending };
+            }
+
             if verdict == Verdict::Unknown {
                 watch.before = after;
             }
@@ -66,10 +74,7 @@ let old = Vec::from_iter(watch.old.iter().copied().filter(|address| !new.contain
         };
 
         match verdict {
-            Verdict::Worse(regression) => Judgement::Failed(Failure {
-                instance: instance.id.clone(),
-                ..Failure::new(&regression.to_string())
-            }),
+            Verdict::Worse(regression) => failed(instance, &regression.to_string()),
             _ if watched < WATCH_MIN => Judgement::Pending,
             Verdict::NoWorse => Judgement::Passed("on errors and latency"),
             Verdict::TooLittleTraffic => {
@@ -81,6 +86,14 @@ let old = Vec::from_iter(watch.old.iter().copied().filter(|address| !new.contain
             Verdict::Suspect | Verdict::Unknown => Judgement::Pending,
         }
     }
+}
+
+fn failed(instance: &AppInstance, cause: &str) -> Judgement {
+    Judgement::Failed(Failure { instance: instance.id.clone(), ..Failure::new(cause) })
+}
+
+fn is_eligible(reading: &Reading, addresses: &[SocketAddr]) -> bool {
+    addresses.iter().any(|address| reading.backend(*address).eligible)
 }
 
 fn addresses(reports: &Reports, release: u32) -> Vec<SocketAddr> {

@@ -6,40 +6,52 @@
 
 use std::time::Duration;
 
+use seawall_policy::Mono;
+
 use super::App;
 use super::canary::Canary;
 use super::liveness::Liveness;
-use super::plan::Plan;
+use super::plan::{Plan, healthy, instances};
 use super::rollout::Rollout;
 use super::store::Stored;
 use super::view::Deploy;
+use crate::collect::catalog::items;
 use crate::records::{Condition, RecordError};
+use crate::scaling::members;
 
 /// What a step may take besides a start and a drain: a canary's watch, and the loss of a host.
 const STEP_MARGIN: Duration = Duration::from_secs(60);
+/// In this time every live host writes its report again.
+const REPORTS_WAIT: Duration = Duration::from_secs(4);
 
 pub(super) struct Coordinator {
     host: String,
     liveness: Liveness,
     rollout: Rollout,
     canary: Canary,
+    resumes_at: Mono,
 }
 
 impl Coordinator {
     pub(super) fn new(app: &App, host: &str) -> Coordinator {
         // A drain waits for the requests, and then for the exit.
-        let step_timeout = app.start_timeout() + app.group.bounded_policy().drain * 2 + STEP_MARGIN;
+        let step_timeout = app.start_timeout + app.group.bounded_policy().drain * 2 + STEP_MARGIN;
         Coordinator {
             host: host.to_owned(),
             liveness: Liveness::default(),
             rollout: Rollout::new(step_timeout),
             canary: Canary::default(),
+            resumes_at: Mono::default(),
         }
     }
 
     pub(super) fn pause(&mut self) {
         self.rollout.pause();
-        self.canary = Canary::default();
+    }
+
+    /// With some reports missing, it would move the shares of live hosts.
+    pub(super) fn wait_for_reports(&mut self, now: Mono) {
+        self.resumes_at = now + REPORTS_WAIT;
     }
 
     /// Returns whether it has changed the plan in the registry.
@@ -50,7 +62,8 @@ impl Coordinator {
         stored: &mut Stored,
     ) -> Result<bool, RecordError> {
         self.remove_lost_hosts(app, stored).await?;
-        if stored.reports.keys().next() != Some(&self.host) {
+        if stored.reports.keys().next() != Some(&self.host) || app.now() < self.resumes_at {
+            self.canary = Canary::default();
             self.pause();
             return Ok(false);
         }
@@ -66,6 +79,11 @@ impl Coordinator {
         );
         if next == *plan {
             return Ok(false);
+        }
+
+        let has_ended = plan.in_progress().is_some() && next.in_progress().is_none();
+        if has_ended && healthy(&stored.reports, next.release).count() >= next.count as usize {
+            deregister_unreported(app).await?;
         }
 
         app.store.put_plan(&next, Condition::version(stored.plan_version)).await?;
@@ -97,6 +115,22 @@ impl Coordinator {
         }
         Ok(())
     }
+}
+
+/// The instances of a host whose Seawall is stopped would go on serving the release that a deploy has removed.
+async fn deregister_unreported(app: &App) -> Result<(), RecordError> {
+    // In this order, because a host reports an instance before it registers it.
+    let entries = app.registrations().await?;
+    let reports = app.store.read().await?.reports;
+
+    let ids: Vec<&str> = items(&entries).filter_map(members::managed_id).collect();
+    for id in ids {
+        let is_reported = instances(&reports).any(|instance| instance.id == id);
+        if !is_reported && !app.supervisor.deregister_id(id).await {
+            return Err(RecordError::Registry(format!("cannot deregister the instance {id} of a lost host")));
+        }
+    }
+    Ok(())
 }
 
 fn log(app: &str, Deploy { to, state, progress, error, .. }: &Deploy) {

@@ -10,20 +10,21 @@ use seawall_policy::Mono;
 
 use super::App;
 use super::plan::{self, FIRST_RELEASE, Failure, Plan, Reports};
+use super::probes::{Probed, Probes};
 use super::process::{Check, Process};
 use super::reconcile::{Action, Reconciler};
 use super::releases::Releases;
 use super::view::{AppInstance, InstanceState};
 use crate::collect::catalog::items;
+use crate::scaling::driver::error::ProcessError;
 use crate::scaling::driver::probe::Probe;
 use crate::scaling::driver::snapshot::Snapshot;
 use crate::scaling::driver::table::Entry;
+use crate::scaling::record::shorten;
 use crate::traffic;
 
 /// Below the length of a round, so that jitter skips no check. A process that is starting is checked in every round.
 const CHECK_INTERVAL: Duration = Duration::from_millis(800);
-/// For a process that has a replacement. A check that times out holds up the round, and so that replacement.
-const REPLACED_CHECK_INTERVAL: Duration = Duration::from_secs(8);
 /// The registry drops an instance that has failed for a minute, and may lose its data.
 const REGISTRATION_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a drain waits for the balancers to use the instances that remain.
@@ -34,6 +35,7 @@ pub(super) struct Executor {
     pub(super) reconciler: Reconciler,
     /// The running processes, by id.
     entries: BTreeMap<String, Entry>,
+    probes: Probes,
     registered: BTreeSet<String>,
     pub(super) registration_error: Option<String>,
     next_registration_read: Mono,
@@ -43,9 +45,10 @@ pub(super) struct Executor {
 impl Executor {
     pub(super) fn new(app: Arc<App>, host: &str) -> Executor {
         Executor {
-            reconciler: Reconciler::new(host, app.start_timeout()),
+            reconciler: Reconciler::new(host, app.start_timeout),
             app,
             entries: BTreeMap::new(),
+            probes: Probes::default(),
             registered: BTreeSet::new(),
             registration_error: None,
             next_registration_read: Mono::default(),
@@ -87,62 +90,74 @@ impl Executor {
             self.read_registrations().await;
         }
 
-        let at = self.app.now();
-        let mut checks = Vec::new();
+        let now = self.app.now();
         for process in self.reconciler.processes() {
-            if let Some(entry) = self.entries.get(&process.instance.id).filter(|_| is_check_due(process, at))
+            if is_check_due(process, now)
+                && let Some(entry) = self.entries.get(&process.instance.id)
             {
-                let release = process.instance.release;
-                let may_register = plan.is_some_and(|plan| plan.may_register(release));
-                checks.push(self.check_one(entry, releases.snapshots.get(&release), may_register));
+                let snapshot = self.snapshot_of(process, releases);
+                self.probes.start(&self.app, entry.clone(), snapshot);
             }
+        }
+
+        let ended = self.probes.collect(&self.app).await;
+        let mut checks = Vec::new();
+        for probed in &ended {
+            checks.push(self.conclude(probed, releases, plan));
         }
         let results = join_all(checks).await;
 
         self.registration_error = None;
-        for (id, result) in results {
-            if let Err(failure) = &result {
-                self.registration_error = Some(failure.cause.clone());
+        for (probed, result) in ended.into_iter().zip(results) {
+            match &result {
+                Ok(Check::Passed) => _ = self.registered.insert(probed.id.clone()),
+                // The probe may have deregistered it.
+                Ok(Check::NoResponse(_)) => _ = self.registered.remove(&probed.id),
+                Ok(_) => {}
+                Err(error) => self.registration_error = Some(shorten(&error.to_string())),
             }
-            let check = result.unwrap_or(Check::Unregistered);
-            if check == Check::Passed {
-                self.registered.insert(id.clone());
-            }
-            self.reconciler.checked(at, &id, check);
+            self.reconciler.checked(probed.began, &probed.id, result.unwrap_or(Check::Unregistered));
         }
         self.registered.retain(|id| self.entries.contains_key(id));
     }
 
-    /// The result is an error if the registration fails.
-    async fn check_one(
-        &self,
-        entry: &Entry,
-        snapshot: Option<&Snapshot>,
-        may_register: bool,
-    ) -> (String, Result<Check, Failure>) {
-        let App { supervisor, group, .. } = &*self.app;
-        let spec = &entry.spec;
-        let configured = Snapshot {
+    /// A process without a snapshot is checked as the configuration says.
+    fn snapshot_of(&self, process: &Process, releases: &Releases) -> Snapshot {
+        let group = &self.app.group;
+        releases.snapshots.get(&process.instance.release).cloned().unwrap_or_else(|| Snapshot {
             health_path: group.health_path.clone(),
             http: group.http,
-            worker: spec.is_worker(),
             ..Snapshot::default()
-        };
-        let snapshot = snapshot.unwrap_or(&configured);
+        })
+    }
 
-        let result = match supervisor.probe(entry, snapshot).await {
-            Probe::Unhealthy(status) => Ok(Check::Failed(status)),
-            Probe::NoResponse(error) => Ok(Check::NoResponse(error)),
-            Probe::Healthy if spec.is_worker() || self.registered.contains(&spec.id) => Ok(Check::Passed),
-            Probe::Healthy if may_register => {
-                match supervisor.register(spec, self.app.service(), snapshot).await {
-                    Ok(()) => Ok(Check::Passed),
-                    Err(error) => Err(Failure::new(&error.to_string())),
-                }
-            }
-            Probe::Healthy => Ok(Check::Unregistered),
-        };
-        (spec.id.clone(), result)
+    /// Registers the process if it has passed and is due for traffic.
+    async fn conclude(
+        &self,
+        probed: &Probed,
+        releases: &Releases,
+        plan: Option<&Plan>,
+    ) -> Result<Check, ProcessError> {
+        match &probed.probe {
+            Probe::Unhealthy(status) => return Ok(Check::Failed(*status)),
+            Probe::NoResponse(error) => return Ok(Check::NoResponse(error.clone())),
+            Probe::Healthy => {}
+        }
+
+        let Some(entry) = self.entries.get(&probed.id) else { return Ok(Check::Unregistered) };
+        if entry.spec.is_worker() || self.registered.contains(&probed.id) {
+            return Ok(Check::Passed);
+        }
+
+        let process = self.reconciler.processes().iter().find(|process| process.instance.id == probed.id);
+        if let Some(process) = process
+            && plan.is_some_and(|plan| process.may_register(probed.began, plan))
+        {
+            let snapshot = self.snapshot_of(process, releases);
+            self.app.supervisor.register(&entry.spec, self.app.service(), &snapshot).await?;
+            return Ok(Check::Passed);
+        }
+        Ok(Check::Unregistered)
     }
 
     async fn read_registrations(&mut self) {
@@ -152,8 +167,7 @@ impl Executor {
         }
         self.next_registration_read = now + REGISTRATION_INTERVAL;
 
-        let path = format!("/v1/health/service/{}", self.app.service());
-        if let Ok(entries) = self.app.context().peers.registry_json(&path).await {
+        if let Ok(entries) = self.app.registrations().await {
             let ids = items(&entries).filter_map(|entry| entry["Service"]["ID"].as_str());
             self.registered = ids.map(str::to_owned).collect();
         }
@@ -224,13 +238,11 @@ impl Executor {
 }
 
 fn is_check_due(process: &Process, now: Mono) -> bool {
-    let interval = match process.instance.state {
-        InstanceState::Draining => return false,
-        InstanceState::Starting => return true,
-        _ if process.is_replaced => REPLACED_CHECK_INTERVAL,
-        _ => CHECK_INTERVAL,
-    };
-    process.last_check.is_none_or(|last| now.since(last) >= interval)
+    match process.instance.state {
+        InstanceState::Draining => false,
+        InstanceState::Starting => true,
+        _ => process.last_check.is_none_or(|last| now.since(last) >= CHECK_INTERVAL),
+    }
 }
 
 /// A process that Seawall 0.2.0 started has release 0, and joins the first release.

@@ -16,6 +16,7 @@ mod coordinator;
 mod executor;
 mod liveness;
 mod plan;
+mod probes;
 mod process;
 mod reconcile;
 mod releases;
@@ -35,6 +36,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use seawall_policy::Mono;
+use serde_json::Value;
 use tokio::sync::Notify;
 
 pub(super) use self::api::routes;
@@ -44,10 +46,12 @@ use self::store::{Store, Stored};
 use self::view::AppStatus;
 use super::config::{Config, Group};
 use super::driver::supervisor::Supervisor;
+use super::members::{self, Member};
 use crate::Context;
+use crate::collect::catalog::items;
 use crate::records::{Condition, RecordError};
 
-/// The default of a group's `start_timeout`.
+/// The default `start_timeout` of an `[app]`. A group by itself has `operator.scaling.timeout`.
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Attempts to change a plan that other hosts change too.
 const UPDATE_ATTEMPTS_MAX: u32 = 8;
@@ -58,6 +62,7 @@ pub(super) type Apps = BTreeMap<String, Arc<App>>;
 pub(super) struct App {
     name: String,
     group: Group,
+    start_timeout: Duration,
     supervisor: Supervisor,
     store: Store,
     status: Mutex<AppStatus>,
@@ -85,9 +90,11 @@ pub(super) fn start(config: &Config, supervisor: &Supervisor) -> Apps {
 
     let mut apps = Apps::new();
     for (name, group) in config.group.iter().filter(|(name, group)| group.is_application(name)) {
+        let default_timeout = if group.is_from_app { START_TIMEOUT } else { config.timeout };
         let app = Arc::new(App {
             name: name.clone(),
             group: group.clone(),
+            start_timeout: group.start_timeout.unwrap_or(default_timeout),
             supervisor: supervisor.clone(),
             store: Store::new(&context.records, name),
             status: Mutex::new(status::of(name, group, &Stored::default())),
@@ -113,8 +120,21 @@ impl App {
         self.group.service(&self.name)
     }
 
-    fn start_timeout(&self) -> Duration {
-        self.group.start_timeout.unwrap_or(START_TIMEOUT)
+    /// The service's health entries in the registry.
+    async fn registrations(&self) -> Result<Value, RecordError> {
+        let path = format!("/v1/health/service/{}", self.service());
+        self.context().peers.registry_json(&path).await.map_err(RecordError::Registry)
+    }
+
+    /// The serving instances that no operator has started. They count towards a group's size, but not an `[app]`'s.
+    pub(super) async fn unmanaged(&self) -> Result<Vec<Member>, RecordError> {
+        if self.group.is_from_app {
+            return Ok(Vec::new());
+        }
+
+        let entries = self.registrations().await?;
+        let others = items(&entries).filter(|entry| members::managed_id(entry).is_none());
+        Ok(others.filter_map(members::of_service).filter(Member::is_serving).collect())
     }
 
     /// As of the runner's last round.

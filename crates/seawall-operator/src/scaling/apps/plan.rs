@@ -42,7 +42,7 @@ pub(super) struct Plan {
 pub(super) struct Report {
     /// The address of its operator.
     pub(super) address: String,
-    /// Differs with each write.
+    /// Grows with each write.
     pub(super) heartbeat: u64,
     /// The plan's revision that the host has acted on.
     pub(super) revision: u64,
@@ -93,9 +93,7 @@ impl Plan {
     pub(super) fn is_valid(&self) -> bool {
         let planned: u64 =
             self.shares.values().flat_map(|share| share.values()).copied().map(u64::from).sum();
-        self.release >= FIRST_RELEASE
-            && (1..=LOCAL_MAX).contains(&self.count)
-            && planned <= u64::from(LOCAL_MAX) + 1
+        self.release >= FIRST_RELEASE && self.count <= LOCAL_MAX && planned <= 2 * u64::from(LOCAL_MAX) + 1
     }
 
     pub(super) fn is_older_than(&self, other: &Plan) -> bool {
@@ -114,6 +112,15 @@ impl Plan {
     /// The deploy in progress, unless it is being reverted.
     pub(super) fn advancing(&self) -> Option<&Deploy> {
         self.in_progress().filter(|deploy| deploy.state != DeployState::Reverting)
+    }
+
+    /// The release whose canary is being tried.
+    pub(super) fn canary(&self) -> Option<u32> {
+        self.in_progress().filter(|deploy| deploy.state == DeployState::Canary).map(|deploy| deploy.to)
+    }
+
+    pub(super) fn is_preparing(&self) -> bool {
+        self.in_progress().is_some_and(|deploy| deploy.state == DeployState::Preparing)
     }
 
     /// The previous release, if a rollback has left it.
@@ -223,6 +230,11 @@ impl Report {
         self.releases.contains_key(&release)
     }
 
+    pub(super) fn healthy(&self, release: u32) -> impl Iterator<Item = &AppInstance> {
+        let healthy = self.instances.iter().filter(|instance| instance.state == InstanceState::Healthy);
+        healthy.filter(move |instance| instance.release == release)
+    }
+
     pub(super) fn are_identical(&self, one: u32, other: u32) -> bool {
         self.has(one) && self.releases.get(&one) == self.releases.get(&other)
     }
@@ -240,6 +252,5 @@ pub(super) fn instances(reports: &Reports) -> impl Iterator<Item = &AppInstance>
 
 /// The healthy instances of `release` on all hosts.
 pub(super) fn healthy(reports: &Reports, release: u32) -> impl Iterator<Item = &AppInstance> {
-    instances(reports)
-        .filter(move |instance| instance.release == release && instance.state == InstanceState::Healthy)
+    reports.values().flat_map(move |report| report.healthy(release))
 }

@@ -26,6 +26,8 @@ const REPLACEMENT_WINDOW: Duration = Duration::from_secs(120);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// A host whose failing instances are taken from it counts as failing for this long, or it would get them back at once.
+const BACKOFF_KEPT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Action {
@@ -170,13 +172,15 @@ impl Reconciler {
         let is_healthy = |process: &&Process| {
             process.instance.release == plan.release && process.is(InstanceState::Healthy)
         };
-        let stable = self
-            .processes
-            .iter()
-            .filter(is_healthy)
-            .filter(|process| now.since(process.since) >= STABLE_AFTER);
-        if stable.count() >= plan.wanted(&self.host, plan.release) as usize {
-            self.failures.remove(&plan.release);
+        let starts = self.processes.iter().filter(is_healthy).map(|process| process.since);
+        let stable: Vec<Mono> = starts.filter(|since| now.since(*since) >= STABLE_AFTER).collect();
+        if stable.len() < plan.wanted(&self.host, plan.release) as usize {
+            return;
+        }
+        self.failures.remove(&plan.release);
+
+        let Some(until) = self.backoffs.get(&plan.release).map(|backoff| backoff.until) else { return };
+        if stable.iter().any(|since| *since >= until) || now >= until + BACKOFF_KEPT {
             self.backoffs.remove(&plan.release);
         }
     }

@@ -19,7 +19,8 @@ struct Attempt {
     /// Counts from 1 for each release.
     number: u32,
     at: Mono,
-    failure: Failure,
+    /// `None` if the files are those of an earlier release.
+    failure: Option<Failure>,
 }
 
 #[derive(Default)]
@@ -38,7 +39,10 @@ impl Releases {
 
     /// Takes the snapshot that `plan` calls for.
     pub(super) async fn prepare(&mut self, app: &App, plan: &Plan, reports: &Reports) {
-        let Some(release) = plan.configured_release(reports) else { return };
+        let Some(release) = plan.configured_release(reports) else {
+            self.failed = None;
+            return;
+        };
         let at = app.now();
         let is_recent = |failed: &Attempt| failed.release == release && at.since(failed.at) < RETRY_INTERVAL;
         if self.snapshots.contains_key(&release) || self.failed.as_ref().is_some_and(is_recent) {
@@ -49,13 +53,34 @@ impl Releases {
         self.loaded = None;
         self.failed = None;
         match take_snapshot(app).await {
+            Ok(snapshot) if !plan.is_preparing() && self.is_outdated(&snapshot, release, reports) => {
+                self.failed = Some(Attempt { release, number, at, failure: None });
+            }
             Ok(snapshot) => _ = self.snapshots.insert(release, snapshot),
-            Err(failure) => self.failed = Some(Attempt { release, number, at, failure }),
+            Err(failure) => self.failed = Some(Attempt { release, number, at, failure: Some(failure) }),
         }
+    }
+
+    /// A host that was away during a deploy has probably missed its files too, and must not run the old ones as `release`.
+    fn is_outdated(&self, snapshot: &Snapshot, release: u32, reports: &Reports) -> bool {
+        let Some((&earlier, _)) = self.snapshots.iter().rfind(|(_, known)| *known == snapshot) else {
+            return false;
+        };
+        let runs_elsewhere = reports.values().any(|report| report.has(release));
+        runs_elsewhere && !reports.values().any(|report| report.are_identical(earlier, release))
+    }
+
+    fn has_outdated_files(&self) -> bool {
+        self.failed.as_ref().is_some_and(|failed| failed.failure.is_none())
     }
 
     /// The newest snapshot stays even if it was rejected, so that it is not taken for a change.
     pub(super) fn prune(&mut self, plan: &Plan, running: &[AppInstance]) {
+        // The old snapshots are what identifies them.
+        if self.has_outdated_files() {
+            return;
+        }
+
         let mut kept: Vec<u32> = running.iter().map(|instance| instance.release).collect();
         kept.push(plan.release);
         kept.extend(plan.previous);
@@ -78,7 +103,7 @@ impl Releases {
 
     /// Why there is no snapshot of `release`.
     pub(super) fn failure(&self, release: u32) -> Option<&Failure> {
-        self.failed.as_ref().filter(|failed| failed.release == release).map(|failed| &failed.failure)
+        self.failed.as_ref().filter(|failed| failed.release == release)?.failure.as_ref()
     }
 
     pub(super) fn failed_attempts(&self, release: u32) -> u32 {
@@ -98,9 +123,10 @@ impl Releases {
             );
         }
 
+        let remedy = if self.has_outdated_files() { "its files are updated" } else { "the next deploy" };
         let has_missed = plan.in_progress().is_none() && !self.snapshots.contains_key(&plan.release);
         has_missed.then(|| {
-            format!("this host has missed release {}, and runs nothing until the next deploy", plan.release)
+            format!("this host has missed release {}, and runs nothing until {remedy}", plan.release)
         })
     }
 
@@ -132,6 +158,7 @@ async fn take_snapshot(app: &App) -> Result<Snapshot, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scaling::apps::plan::Report;
     use crate::scaling::{Deploy, DeployKind, DeployState};
 
     fn snapshot(program: &str) -> Snapshot {
@@ -150,6 +177,22 @@ mod tests {
         for (program, is_changed) in [("good", false), ("worse", false), ("fixed", true)] {
             releases.loaded = Some(Ok(snapshot(program)));
             assert_eq!(releases.is_changed(&plan), is_changed, "{program}");
+        }
+    }
+
+    #[test]
+    fn unchanged_files_are_outdated_if_the_release_has_changed_elsewhere() {
+        let releases = Releases { snapshots: BTreeMap::from([(1, snapshot("old"))]), ..Releases::default() };
+        for (files, elsewhere, expected) in [
+            ("old", vec![(1, 1), (3, 3)], true),
+            ("old", vec![(2, 2), (3, 2)], true),
+            ("new", vec![(1, 1), (3, 3)], false),
+            ("old", vec![(1, 1), (3, 1)], false),
+            ("old", vec![], false),
+        ] {
+            let report = Report { releases: BTreeMap::from_iter(elsewhere), ..Report::default() };
+            let reports = Reports::from([("a".to_owned(), report)]);
+            assert_eq!(releases.is_outdated(&snapshot(files), 3, &reports), expected, "{files} {reports:?}");
         }
     }
 

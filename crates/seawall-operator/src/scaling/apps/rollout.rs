@@ -91,6 +91,10 @@ impl Rollout {
             }
         }
 
+        if !plan.is_preparing() && !reports.values().any(|report| report.has(deploy.to)) {
+            return plan.revert("", Failure::new("no live host has the release any more"));
+        }
+
         let serving = healthy(reports, deploy.to).count() as u32;
         let is_replaced = plan.replaced >= plan.count && serving >= plan.count;
         match (deploy.state, judgement) {
@@ -161,7 +165,14 @@ fn finish(plan: &mut Plan, deploy: &Deploy, reports: &Reports, is_overdue: bool)
     }
     plan.previous = Some(deploy.from);
     plan.release = deploy.to;
-    plan.set_state(DeployState::Done, format!("all instances run release {}", deploy.to));
+
+    let mut progress = format!("all instances run release {}", deploy.to);
+    let is_unchanged = |report: &Report| report.are_identical(deploy.from, deploy.to);
+    let has_changed = reports.values().any(|report| report.has(deploy.from) && !is_unchanged(report));
+    if has_changed && let Some(report) = reports.values().find(|report| is_unchanged(report)) {
+        progress += &format!("; on {} it is the same as before: are its files up to date?", report.address);
+    }
+    plan.set_state(DeployState::Done, progress);
 }
 
 fn fail(plan: &mut Plan, deploy: &Deploy, reports: &Reports, address: &str, mut failure: Failure) {

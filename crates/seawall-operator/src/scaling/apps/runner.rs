@@ -15,7 +15,7 @@ use super::plan::{Plan, Report};
 use super::releases::Releases;
 use super::saved::Saved;
 use super::store::Stored;
-use super::view::{DeployState, InstanceState};
+use super::view::InstanceState;
 use crate::records::{Condition, RecordError};
 use crate::scaling::Outcome;
 use crate::scaling::record::GroupRecord;
@@ -41,6 +41,8 @@ struct Runner {
     executor: Executor,
     coordinator: Coordinator,
     started: Mono,
+    /// Of the last report that this runner wrote.
+    heartbeat: u64,
     next_heartbeat: Mono,
 }
 
@@ -73,6 +75,7 @@ pub(super) async fn run(app: Arc<App>) {
         coordinator: Coordinator::new(&app, &saved.host),
         saved,
         started: app.now(),
+        heartbeat: 0,
         next_heartbeat: Mono::default(),
     };
 
@@ -119,13 +122,13 @@ impl Runner {
 
         let report = self.report(&plan);
         self.stored.reports.insert(self.host.clone(), report.clone());
-        let shared = if is_current {
-            self.share(&plan, report, published).await
-        } else {
+        let shared = if is_current { self.share(&plan, report, published).await } else { read };
+
+        let shared = shared.or_else(registry_fault);
+        if shared.is_err() {
             self.coordinator.pause();
-            read
-        };
-        acted.and(saved).and(shared.or_else(registry_fault))
+        }
+        acted.and(saved).and(shared)
     }
 
     /// Also creates the plan, and puts it back if the registry has lost it or was restored to an older one.
@@ -149,10 +152,9 @@ impl Runner {
 
     async fn act(&mut self, plan: &Plan, is_current: bool) -> Result<(), Fault> {
         let now = self.app.now();
-        let is_preparing = plan.in_progress().is_some_and(|deploy| deploy.state == DeployState::Preparing);
         let is_cold = self.executor.reconciler.processes().is_empty() && self.is_new();
-        // Do not start a definition that is about to be replaced.
-        if is_cold && (is_preparing || self.releases.is_changed(plan)) {
+        // Do not start a definition that is about to be replaced, or that was while this host was down.
+        if is_cold && (!is_current || plan.is_preparing() || self.releases.is_changed(plan)) {
             return Ok(());
         }
 
@@ -223,11 +225,18 @@ impl Runner {
         published: Option<Report>,
     ) -> Result<(), RecordError> {
         let now = self.app.now();
-        let is_due = self.stored.reports.len() > 1 && now >= self.next_heartbeat;
+        // A registry that has lost this host's last report may have lost the others' too.
+        let is_forgotten = published.as_ref().is_none_or(|found| found.heartbeat < self.heartbeat);
+        if is_forgotten && plan.shares.keys().any(|host| *host != self.host) {
+            self.coordinator.wait_for_reports(now);
+        }
+
+        let is_due = is_forgotten || self.stored.reports.len() > 1 && now >= self.next_heartbeat;
         if is_due || published.as_ref() != Some(&report) {
             report.heartbeat = report.heartbeat.wrapping_add(1);
             let version = self.stored.versions.get(&self.host).copied().unwrap_or(0);
             self.app.store.put_report(&self.host, &report, version).await?;
+            self.heartbeat = report.heartbeat;
             self.next_heartbeat = now + HEARTBEAT_INTERVAL;
         }
 
@@ -243,7 +252,8 @@ async fn first_count(app: &App) -> Result<u32, RecordError> {
     let policy = app.group.bounded_policy();
     let record = GroupRecord::load(app.context(), &app.name).await.map_err(RecordError::Invalid)?;
     let last = record.decisions.iter().find(|decision| decision.outcome == Outcome::Done);
-    Ok(last.map_or(0, |decision| decision.to).min(policy.max).max(policy.min))
+    let size = last.map_or(0, |decision| decision.to).min(policy.max).max(policy.min);
+    Ok(size.saturating_sub(app.unmanaged().await?.len() as u32))
 }
 
 /// A conflict is no fault: the next round reads what the other host wrote.

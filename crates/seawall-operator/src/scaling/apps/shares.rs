@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use super::plan::{Plan, Reports, Share};
 use super::view::{DeployState, InstanceState};
 
+/// After this many failed starts in a row, the cause may be the host: a full disk, or a missing library.
+const FAILED_STARTS_MIN: u32 = 2;
+
 /// Deals the instances out in turn to the hosts that can run their release.
 ///
 /// Each keeps its position when its release changes, so a rollout replaces it on the same host.
@@ -27,7 +30,26 @@ pub(super) fn divide(plan: &Plan, reports: &Reports) -> BTreeMap<String, Share> 
             *shares.entry(host.clone()).or_default().entry(release).or_default() += 1;
         }
     }
+    cover_failing_hosts(&mut shares, plan.release, reports);
     shares
+}
+
+/// Gives the instances that a host fails to start to the others too. It keeps its share, and so keeps trying.
+fn cover_failing_hosts(shares: &mut BTreeMap<String, Share>, release: u32, reports: &Reports) {
+    let mut missing = 0;
+    let mut working = Vec::new();
+    for (host, report) in reports.iter().filter(|(_, report)| report.has(release)) {
+        if report.failed_starts < FAILED_STARTS_MIN {
+            working.push(host);
+        } else if let Some(&wanted) = shares.get(host).and_then(|share| share.get(&release)) {
+            missing += (wanted as usize).saturating_sub(report.healthy(release).count());
+        }
+    }
+
+    // The last hosts have the smallest shares.
+    for host in working.into_iter().rev().cycle().take(missing) {
+        *shares.entry(host.clone()).or_default().entry(release).or_default() += 1;
+    }
 }
 
 /// How many healthy instances beyond its share `host` must keep, by release, because their replacements do not serve yet.
@@ -44,9 +66,9 @@ pub(super) fn spares(plan: &Plan, reports: &Reports, host: &str, is_current: boo
 
     let as_planned: u32 =
         serving.iter().map(|(&(id, release), &count)| count.min(plan.wanted(id, release))).sum();
-    let planned: u32 = plan.shares.values().flat_map(|share| share.values()).sum();
+    let needed = plan.count + u32::from(plan.canary().is_some());
     let is_agreed = is_current && reports.values().all(|report| report.revision == plan.revision);
-    let mut missing = if is_agreed { planned.max(plan.count).saturating_sub(as_planned) } else { u32::MAX };
+    let mut missing = if is_agreed { needed.saturating_sub(as_planned) } else { u32::MAX };
     let has_choice = serving.keys().any(|&(_, release)| plan.may_serve(release));
 
     let mut spares = Share::new();

@@ -216,7 +216,7 @@ impl Supervisor {
         });
     }
 
-    async fn deregister_id(&self, id: &str) -> bool {
+    pub(in crate::scaling) async fn deregister_id(&self, id: &str) -> bool {
         let path = format!("/v1/agent/service/deregister/{}", utf8_percent_encode(id, NON_ALPHANUMERIC));
         let response = self.context.peers.registry(Method::PUT, &path, Bytes::new()).await;
         response.is_ok_and(|response| matches!(response.status(), StatusCode::OK | StatusCode::NOT_FOUND))

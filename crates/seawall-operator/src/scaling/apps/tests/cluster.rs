@@ -151,6 +151,7 @@ impl Host {
             is_changed: self.is_changed,
             instances: reconciler.instances(),
             failure: plan.advancing().and_then(|deploy| reconciler.failure(deploy.to)).cloned(),
+            failed_starts: reconciler.failed_starts(plan.release),
             ..Report::default()
         };
         self.operator.read.reports.insert(self.id.clone(), report);

@@ -3,13 +3,15 @@
 mod cluster;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use seawall_policy::Wall;
+use seawall_policy::{Mono, Wall};
 
 use self::cluster::{Behaviour, Cluster, Host};
 use super::plan::{Failure, Plan, Report, Reports, RequestError};
+use super::process::{Check, Process};
 use super::runner::REPORTED_INSTANCES_MAX;
-use super::view::{AppInstance, DeployState, InstanceState};
+use super::view::{AppInstance, DeployKind, DeployState, InstanceState};
 use crate::records::VALUE_BYTES_MAX;
 
 const BAD: [Behaviour; 4] =
@@ -109,6 +111,65 @@ fn share_of_a_lost_coordinator_moves_within_30_seconds_despite_an_election() {
         cluster.run(30);
         cluster.assert_settled();
         assert_eq!(cluster.serving_min, cluster.plan().count as usize);
+    }
+}
+
+#[test]
+fn others_cover_a_host_that_cannot_start_the_program_until_it_can() {
+    for mut cluster in clusters().filter(|cluster| cluster.hosts.len() > 1) {
+        cluster.hosts[0].snapshots.insert(1, Behaviour::Crashes);
+        afflict(&mut cluster.hosts[0], Behaviour::Crashes);
+        cluster.run(20);
+        cluster.serving_min = cluster.serving();
+
+        let revision = cluster.plan().revision;
+        cluster.run(120);
+        assert_eq!(cluster.plan().revision, revision);
+
+        cluster.hosts[0].snapshots.insert(1, Behaviour::Works);
+        cluster.run(50);
+        cluster.assert_settled();
+        assert_eq!(cluster.serving_min, cluster.plan().count as usize);
+    }
+}
+
+#[test]
+fn program_that_starts_on_no_host_backs_off_on_all() {
+    let mut cluster = Cluster::start(0, 3, 1, Behaviour::Crashes);
+    cluster.run(270);
+    for host in &cluster.hosts {
+        assert!(host.starts <= 20, "{}", host.starts);
+    }
+}
+
+#[test]
+fn rollback_ends_when_the_last_host_with_its_release_is_lost() {
+    let mut cluster = Cluster::start(0, 2, 1, Behaviour::Works);
+    assert!(cluster.deploy(Behaviour::Works));
+    cluster.run(40);
+
+    cluster.hosts[1].snapshots.remove(&1);
+    assert!(cluster.roll_back());
+    cluster.hosts[0].power_off();
+    cluster.run(30);
+    cluster.assert_settled();
+}
+
+#[test]
+fn only_a_canary_waits_before_it_gets_traffic() {
+    let mut plan = Plan::new(1);
+    plan.deploy(DeployKind::Deploy, Wall(0)).unwrap();
+    plan.set_state(DeployState::Canary, String::new());
+
+    let start = Mono::default();
+    for (release, seconds, expected) in [(1, 0, true), (2, 1, false), (2, 2, true), (3, 2, false)] {
+        let mut process = Process::new(start, AppInstance { release, ..AppInstance::default() });
+        process.record(start, Check::Unregistered);
+        assert_eq!(
+            process.may_register(start + Duration::from_secs(seconds), &plan),
+            expected,
+            "{release}, {seconds} s"
+        );
     }
 }
 
