@@ -46,8 +46,8 @@ enum Noun {
     Apps(cmd::apps::AppsArgs),
     /// Replace an application's instances with a new release, or revert if it is worse
     ///
-    /// Each host reads the application from its own configuration again. If a deploy is in progress, follows that
-    /// one. Interrupting the command does not stop the deploy. Exits 3 if it is reverted.
+    /// Each host reads the application from its own configuration again. If a deploy is in progress, waits for its
+    /// end first. Interrupting the command does not stop a deploy that has begun. Exits 3 if it is reverted.
     Deploy(cmd::apps::deploy::DeployArgs),
     /// Return an application to its previous release, or cancel the deploy in progress
     Rollback(cmd::apps::deploy::DeployArgs),

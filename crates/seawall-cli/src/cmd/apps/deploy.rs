@@ -21,6 +21,8 @@ use crate::exit::{Failure, TARGET_MISSED};
 const OUTAGE_MAX: Duration = Duration::from_secs(180);
 /// An operator reads the application's record every second, so it then knows of a deploy that has begun.
 const START_PAUSE: Duration = Duration::from_secs(2);
+/// How long a deploy waits for the changes before it.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(30 * 60);
 /// Enough for a stack trace and the message above it.
 const LOG_LINES: usize = 40;
 
@@ -34,13 +36,22 @@ pub(crate) struct DeployArgs {
 
 /// `kind` is a deploy or a rollback.
 pub(crate) fn run(args: &DeployArgs, kind: DeployKind) -> Result<ExitCode, Failure> {
+    if args.operator.source.set.iter().any(|setting| setting.starts_with("app.")) {
+        return Err(Failure::Usage(
+            "--set does not reach the hosts; change the application in their configuration file".into(),
+        ));
+    }
     if let Some(advice) = kubectl_advice(args, kind) {
         return Err(Failure::Failed(advice));
     }
 
     args.operator.with_client(async |client| {
         let request = Request { client, name: &args.name, kind };
-        let started = request.start().await?;
+        let started = if kind == DeployKind::Rollback {
+            request.start_rollback().await?
+        } else {
+            request.start_deploy().await?
+        };
         let finished = request.follow(started).await?;
         request.report(&finished).await
     })
@@ -67,17 +78,43 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    async fn start(&self) -> Result<Deploy, Failure> {
+    /// Never adopts another deploy, because that may have read the files before the caller changed them.
+    async fn start_deploy(&self) -> Result<Deploy, Failure> {
+        // Fails at once if the address or the name is wrong.
+        self.client.get::<AppStatus>(&path_of(self.name)).await?;
+
+        let path = format!("{}/deploy", path_of(self.name));
+        let clock = SystemClock::new();
+        let started_at = clock.now();
+        let mut backoff = RetryBackoff::new(0);
+        let mut is_wait_reported = false;
+        loop {
+            let may_wait = clock.now().since(started_at) < TURN_WAIT_MAX;
+            let failure = match self.client.send(Method::POST, &path, None, None).await {
+                Ok(response) if response.status() == StatusCode::CONFLICT && may_wait => {
+                    if !std::mem::replace(&mut is_wait_reported, true) {
+                        self.progress("waiting for the change that is in progress")?;
+                    }
+                    sleep(START_PAUSE).await;
+                    continue;
+                }
+                Ok(response) if is_transient(response.status()) => response_error(&response),
+                Ok(response) => return decode(&response),
+                Err(failure) => failure,
+            };
+            sleep(backoff.next_delay().ok_or(failure)?).await;
+        }
+    }
+
+    async fn start_rollback(&self) -> Result<Deploy, Failure> {
         let before: AppStatus = self.client.get(&path_of(self.name)).await?;
-        if let Some(running) = in_progress(&before).filter(|running| has_same_direction(self.kind, running)) {
-            self.progress(
-                "following the change that is in progress; run this again afterwards to start another",
-            )?;
+        if let Some(running) = in_progress(&before).filter(|running| running.kind == DeployKind::Rollback) {
+            self.progress("following the rollback that is in progress")?;
             return Ok(running.clone());
         }
 
         let last_id = before.deploys.first().map(|deploy| deploy.id);
-        let path = format!("{}/{}", path_of(self.name), self.kind.name());
+        let path = format!("{}/rollback", path_of(self.name));
         let mut backoff = RetryBackoff::new(0);
         loop {
             let failure = match self.client.send(Method::POST, &path, None, None).await {
@@ -91,7 +128,7 @@ impl Request<'_> {
             sleep(delay.unwrap_or_default().max(START_PAUSE)).await;
             let status = self.status_with(last_id).await?;
             let added = status.deploys.into_iter().next().filter(|newest| Some(newest.id) > last_id);
-            if let Some(deploy) = added.filter(|deploy| has_same_direction(self.kind, deploy)) {
+            if let Some(deploy) = added.filter(|deploy| deploy.kind == DeployKind::Rollback) {
                 return Ok(deploy);
             }
 
@@ -165,7 +202,7 @@ impl Request<'_> {
         } else {
             format!("{} stays on release {}", self.name, deploy.from)
         };
-        self.client.print(deploy, || escape(summary.trim_end_matches([':', ' '])))?;
+        self.client.print(deploy, || escape(&summary))?;
         if has_succeeded(self.kind, deploy) {
             return Ok(ExitCode::SUCCESS);
         }
@@ -200,14 +237,9 @@ fn is_transient(status: StatusCode) -> bool {
     matches!(status.as_u16(), 429 | 502..=504)
 }
 
-fn has_same_direction(requested: DeployKind, deploy: &Deploy) -> bool {
-    (requested == DeployKind::Rollback) == (deploy.kind == DeployKind::Rollback)
-}
-
 /// A rollback during a deploy cancels that deploy.
 fn has_succeeded(requested: DeployKind, finished: &Deploy) -> bool {
-    let wanted =
-        if has_same_direction(requested, finished) { DeployState::Done } else { DeployState::Reverted };
+    let wanted = if requested == finished.kind { DeployState::Done } else { DeployState::Reverted };
     finished.state == wanted
 }
 
@@ -219,7 +251,7 @@ mod tests {
     fn reverted_deploy_is_a_success_only_for_the_rollback_that_cancelled_it() {
         for (requested, kind, wanted) in [
             (DeployKind::Deploy, DeployKind::Deploy, DeployState::Done),
-            (DeployKind::Deploy, DeployKind::Reload, DeployState::Done),
+            (DeployKind::Rollback, DeployKind::Reload, DeployState::Reverted),
             (DeployKind::Rollback, DeployKind::Rollback, DeployState::Done),
             (DeployKind::Rollback, DeployKind::Deploy, DeployState::Reverted),
         ] {
