@@ -24,6 +24,8 @@ pub(crate) fn init(log: &Log) -> Result<(), Failure> {
         .map_err(|e| Failure::Internal(format!("log.level passed validation but is invalid: {e}")))?;
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
+        // Its report of a failed write would panic, since it goes to standard error too.
+        .log_internal_errors(false)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal());
     let result = match log.format {

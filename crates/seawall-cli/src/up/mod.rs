@@ -24,6 +24,7 @@ mod own_registry;
 mod ports;
 mod reserve;
 mod run;
+mod run_directory;
 mod shortcut;
 mod supervise;
 mod system;
@@ -398,7 +399,14 @@ impl Up {
         if let Some(config) = &self.fixed_config {
             return Ok(Config::clone(config));
         }
-        Config::load_for(self.source.file.as_deref(), &self.source.set, systems)
+
+        let mut config = Config::load_for(self.source.file.as_deref(), &self.source.set, systems)?;
+        if self.foreground.is_some() {
+            // They lead to systems that `seawall run` does not start.
+            let default_routes = seawall_balancer::Config::default().route;
+            config.balancer.route.retain(|route| !default_routes.contains(route));
+        }
+        Ok(config)
     }
 
     /// Reloads the configuration. An invalid one is rejected entirely, and the last valid one stays in

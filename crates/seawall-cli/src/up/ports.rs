@@ -1,4 +1,4 @@
-//! Reports a taken port of the balancer before any system starts, because their log would bury the cause.
+//! Reports a taken port before any system starts, because their log would bury the cause.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -29,6 +29,18 @@ pub(super) fn check_free(config: &Config, exposure: &Exposure) -> Result<(), Fai
         }
     }
     Ok(())
+}
+
+/// Keeps `seawall run` from recording its application in another installation's registry while its own fails to start.
+pub(super) fn check_alone(config: &Config) -> Result<(), Failure> {
+    let addr = config.registry.listen;
+    if !seems_taken(addr) {
+        return Ok(());
+    }
+    Err(Failure::Failed(format!(
+        "registry.listen: {addr} is taken. If Seawall runs already, add an [app.NAME] to its configuration and reload \
+         it; otherwise choose another address with --set registry.listen=ADDR"
+    )))
 }
 
 /// Binds without listening, so that no client connects to a socket that is about to close.

@@ -1,19 +1,18 @@
 //! `seawall run`: the registry, the balancer and the operator with one `[app]` from the command line.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::{env, fs};
 
 use clap::Args;
-use seawall_operator::scaling::stop_applications;
 use toml::Value;
 
 use super::backup::layout::lock_stopped;
+use super::run_directory::RunDirectory;
 use super::shortcut::{Shortcut, listen_address};
-use super::{System, Up, data, own_registry};
+use super::{System, Up, data, own_registry, ports};
 use crate::cli::ConfigSource;
 use crate::config::app::{Instances, name_problem};
-use crate::config::{Config, Log, file_with_routes};
+use crate::config::{Config, Log};
 use crate::exit::Failure;
 
 const SYSTEMS: [System; 3] = [System::Operator, System::Registry, System::Balancer];
@@ -81,14 +80,18 @@ impl Run {
             source.set.push(format!("discovery.registry=[\"{own}\"]"));
         }
 
-        let data = match self.data {
-            Some(data) => data,
-            None => fresh_data_directory(&self.name, &config)?,
+        let own_directory;
+        let data = if let Some(data) = self.data {
+            data
+        } else {
+            own_directory = RunDirectory::claim(&self.name, &config)?;
+            own_directory.path.clone()
         };
         // The end of this command would stop the applications of another process on the directory.
         if data::check(&data).is_ok() {
             lock_stopped(&data).map_err(Failure::Failed)?;
         }
+        ports::check_alone(&config)?;
 
         let up = Up {
             systems: SYSTEMS.into(),
@@ -132,49 +135,8 @@ impl Run {
             settings.push(setting("pass_env", passed.into()));
         }
 
-        // The default routes lead to systems that do not run here.
-        if file_with_routes(self.source.file.as_deref()).is_none() {
-            settings.push("balancer.route=[]".to_owned());
-        }
         settings.extend_from_slice(&self.source.set);
         settings.extend(self.listen.map(|addr| format!("balancer.listen={addr}")));
         Ok(settings)
     }
-}
-
-/// A directory outside the project, where a file watcher or a file server would find it. It is emptied, or the last
-/// run's release would start first. Its path is fixed, so that the instances of a run that was killed are found.
-fn fresh_data_directory(name: &str, config: &Config) -> Result<PathBuf, Failure> {
-    if config.backup.is_enabled() || !config.registry.cluster.join.is_empty() || !config.store.url.is_empty()
-    {
-        return Err(Failure::Usage(
-            "a configuration with backups, a database or a cluster needs its data directory; pass --data DIR, or \
-             --config /dev/null to run without it"
-                .into(),
-        ));
-    }
-
-    let home = directory_in("HOME").map(|home| home.join(".local/state"));
-    let state = directory_in("XDG_STATE_HOME").or(home);
-    let state = state
-        .ok_or_else(|| Failure::Usage("HOME is not set; choose a data directory with --data DIR".into()))?;
-
-    let directory = state.join("seawall/run").join(name);
-    if data::check(&directory).is_ok() {
-        remove_last_run(&directory, name)?;
-    }
-    Ok(directory)
-}
-
-fn directory_in(variable: &str) -> Option<PathBuf> {
-    env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
-}
-
-fn remove_last_run(directory: &Path, name: &str) -> Result<(), Failure> {
-    let _locks = lock_stopped(directory)
-        .map_err(|error| Failure::Failed(format!("{error} (is another `seawall run {name}` running?)")))?;
-
-    stop_applications(directory, None)
-        .map_err(|error| Failure::Failed(format!("cannot stop the instances of the last run: {error}")))?;
-    fs::remove_dir_all(directory).map_err(|error| Failure::cannot_write(directory, error))
 }

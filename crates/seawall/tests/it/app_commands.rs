@@ -2,6 +2,7 @@
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use seawall_rig::fault::process::{Process, Spec};
 use seawall_testkit::{free_ports, needs};
@@ -23,7 +24,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_header("Content-Length", len(body))
         self.end_headers()
         self.wfile.write(body)
-print("opening", flush=True)
+print(word.decode(), "is opening", flush=True)
 socketserver.ThreadingTCPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 "#;
 
@@ -87,6 +88,23 @@ fn run_explains_each_failed_start_and_then_serves() {
     eventually("both show their output", || up.output().matches("opening").count() == 2);
     eventually("both are healthy", || stdout_of(&site.run(&["apps"])).contains("2 of 2"));
 
+    let orphans = pids(&site, "shop");
+    let mut rival = Command::new(binary());
+    rival.args(["run", "shop", "--config", "/dev/null"]).args(site.settings()).args(["--", "true"]);
+    assert_exit(
+        &rival.env("XDG_STATE_HOME", &site.dir).output().unwrap(),
+        1,
+        &["another `seawall run shop`"],
+    );
+    up.process.kill().unwrap();
+    up.wait_exit();
+    assert!(!have_ended(&orphans));
+
+    let mut up = run(&site, &["--env", "WORD=again"]);
+    eventually("the next run serves", || up.output().contains("again is opening"));
+    assert!(have_ended(&orphans));
+    eventually("it is healthy", || stdout_of(&site.run(&["apps"])).contains("1 of 1"));
+
     let instances = pids(&site, "shop");
     up.process.terminate().unwrap();
     assert_eq!(up.wait_exit(), Some(0), "{}", up.log());
@@ -119,10 +137,17 @@ fn reload_adds_and_removes_applications_that_call_each_other() {
         !stdout_of(&site.run(&["config", "show", "--config", file.to_str().unwrap()])).contains("plenty")
     );
 
-    std::fs::write(&file, both).unwrap();
+    std::fs::write(&file, &both).unwrap();
     assert_exit(&site.run(&["deploy", "shop"]), 3, &["was reverted", "KeyError: 'WORD'"]);
     assert_exit(&site.run(&["rollback", "shop"]), 1, &["409"]);
     assert_eq!(get("shop.test", "/").text(), "hello");
+
+    // A deploy that finds another in progress reports on its own version.
+    std::fs::write(&file, format!("{both}env.WORD = 'first'")).unwrap();
+    assert_eq!(request(site.operator, "POST", "/v1/apps/shop/deploy", "127.0.0.1", &[], b"").status, 200);
+    eventually("its canary runs", || stdout_of(&site.run(&["logs", "shop"])).contains("first is opening"));
+    std::fs::write(&file, both).unwrap();
+    assert_exit(&site.run(&["deploy", "shop"]), 3, &["release 4 was reverted"]);
 
     let of_shop = pids(&site, "shop");
     let of_stock = pids(&site, "stock");

@@ -1,6 +1,7 @@
 //! What `seawall run` shows: the application's output, and its URL once it serves.
 
 use std::convert::Infallible;
+use std::io::{self, IsTerminal};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::exit::Failure;
 const HINT_AFTER: Duration = Duration::from_secs(10);
 /// Added to `start_timeout`, for the registry's election and the operator's lease.
 const START_MARGIN: Duration = Duration::from_secs(60);
-/// Instances that start together count as one attempt.
+/// Of each instance.
 const FAILED_STARTS_MAX: u32 = 2;
 
 pub(crate) struct Foreground {
@@ -40,8 +41,10 @@ pub(crate) struct Foreground {
 impl Foreground {
     /// Returns only if the application does not start, or standard output fails.
     pub(crate) async fn follow(self) -> Failure {
-        let Err(failure) = self.try_follow().await;
-        failure
+        tokio::select! {
+            Err(failure) = self.try_follow() => failure,
+            () = terminal_closed() => Failure::Failed("the terminal was closed".into()),
+        }
     }
 
     async fn try_follow(&self) -> Result<Infallible, Failure> {
@@ -144,6 +147,16 @@ impl Foreground {
     }
 }
 
+/// SIGHUP does not tell, because it also requests a reload.
+async fn terminal_closed() {
+    if !io::stdout().is_terminal() {
+        std::future::pending::<()>().await;
+    }
+    while io::stdout().is_terminal() {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// One failed start does not decide: instances may race for a migration, or wait for an application that they call.
 fn has_failed(status: &AppStatus, waited: Duration, start_timeout: Duration) -> bool {
     // The operator limits its time, and its release may be the one that works.
@@ -151,7 +164,8 @@ fn has_failed(status: &AppStatus, waited: Duration, start_timeout: Duration) -> 
         return false;
     }
 
-    let failures_allowed = if waited > start_timeout { 0 } else { FAILED_STARTS_MAX };
+    let failures_allowed =
+        if waited > start_timeout { 0 } else { FAILED_STARTS_MAX.saturating_mul(status.desired) };
     (status.healthy == 0 && status.failed_starts > failures_allowed) || waited > start_timeout + START_MARGIN
 }
 
@@ -162,9 +176,9 @@ mod tests {
     #[test]
     fn start_has_failed_after_two_retries_or_the_timeout() {
         for (failed_starts, seconds, expected) in
-            [(2, 5, false), (3, 5, true), (0, 61, false), (1, 61, true), (0, 121, true)]
+            [(6, 5, false), (7, 5, true), (0, 61, false), (1, 61, true), (0, 121, true)]
         {
-            let status = AppStatus { failed_starts, ..AppStatus::default() };
+            let status = AppStatus { failed_starts, desired: 3, ..AppStatus::default() };
             let found = has_failed(&status, Duration::from_secs(seconds), Duration::from_secs(60));
             assert_eq!(found, expected, "{failed_starts} in {seconds} s");
         }
