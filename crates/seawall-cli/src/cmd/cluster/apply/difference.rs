@@ -70,8 +70,8 @@ impl Line {
         }
 
         let names_secret = |text: &str| SECRET_KEYS.iter().any(|word| text.contains(word));
-        let is_secret =
-            !key.ends_with("_file") && (names_secret(&key) || names_secret(&self.value.to_lowercase()));
+        let is_path = key.ends_with("_file") && !key.contains(".env.");
+        let is_secret = !is_path && (names_secret(&key) || names_secret(&self.value.to_lowercase()));
         // A URL may have a password, and the path of a webhook is one.
         let has_private_url = self.value.split_once("://").is_some_and(|(scheme, rest)| {
             rest.contains(['@', '?']) || (rest.contains('/') && scheme != "\"s3")
