@@ -26,6 +26,8 @@ use super::table::{Entry, Spec};
 use crate::traffic::{self, Activity, Reading};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// For the `health_path` of a scaling group without `http`. It is that of the group's check in the registry.
+const GROUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A check that is faster asks no balancer.
 const SLOW: Duration = Duration::from_millis(250);
 /// Requests of one check, as in the registry.
@@ -54,7 +56,8 @@ impl fmt::Display for Probe {
 
 pub(super) async fn run(supervisor: &Supervisor, entry: &Entry, snapshot: &Snapshot) -> Probe {
     let context = &supervisor.context;
-    let mut checking = pin!(timeout(TIMEOUT, check(&context.host, entry, snapshot)));
+    let limit = if snapshot.http || snapshot.health_path.is_empty() { TIMEOUT } else { GROUP_TIMEOUT };
+    let mut checking = pin!(timeout(limit, check(&context.host, entry, snapshot)));
     let reading = async {
         sleep(SLOW).await;
         traffic::read(context, entry.spec.service_name()).await
@@ -70,12 +73,12 @@ pub(super) async fn run(supervisor: &Supervisor, entry: &Entry, snapshot: &Snaps
     };
     match checked {
         Ok(probe) => probe,
-        Err(_) => judge_timeout(supervisor, &entry.spec, &before).await,
+        Err(_) => judge_timeout(supervisor, &entry.spec, &before, limit).await,
     }
 }
 
 /// Deregisters an instance that has stalled. It is registered again once it passes a check.
-async fn judge_timeout(supervisor: &Supervisor, spec: &Spec, before: &Reading) -> Probe {
+async fn judge_timeout(supervisor: &Supervisor, spec: &Spec, before: &Reading, limit: Duration) -> Probe {
     if before.backend(spec.addr).listed {
         let after = traffic::read(&supervisor.context, spec.service_name()).await;
         let activity = Activity::of(spec.addr, before, &after);
@@ -86,7 +89,7 @@ async fn judge_timeout(supervisor: &Supervisor, spec: &Spec, before: &Reading) -
             tracing::warn!(group = spec.group, id = spec.id, "an instance has stalled and leaves its pool");
         }
     }
-    Probe::NoResponse(format!("no response within {TIMEOUT:?}"))
+    Probe::NoResponse(format!("no response within {limit:?}"))
 }
 
 pub(super) async fn is_reachable(addr: SocketAddr) -> bool {
@@ -154,7 +157,7 @@ async fn get(host: &Host, addr: SocketAddr, url: &Url) -> io::Result<Parts> {
     let client = Client::new(host.clock.clone(), host.tasks.clone());
     let mut payload = Payload::Kept(Bytes::new());
     // The timeout of the whole check must come first.
-    let response = client.send(addr, head, &mut payload, TIMEOUT * 2, TIMEOUT * 2).await;
+    let response = client.send(addr, head, &mut payload, GROUP_TIMEOUT * 2, GROUP_TIMEOUT * 2).await;
     let (head, body) = response.map_err(|error| io::Error::other(chain(&error)))?.into_parts();
 
     drop(timeout(BODY_TIMEOUT, to_bytes(Body::new(body), BODY_BYTES_MAX)).await);
