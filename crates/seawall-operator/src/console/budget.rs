@@ -24,7 +24,10 @@ impl Budget {
     /// `None` without two samples of the service's pool.
     pub(super) fn read(tsdb: &Tsdb, service: &UserService, now: Wall) -> Option<Budget> {
         let increase = |series: String| value(tsdb, &format!("sum(increase({series}[{DAYS}d]))"), now);
-        let objective = format!("max({})", service.series("availability_objective_ratio"));
+
+        // The last known objective applies while the balancers are down.
+        let ratio = service.series("availability_objective_ratio");
+        let objective = format!("max({ratio}) or max(last_over_time({ratio}[{DAYS}d]))");
         Some(Budget {
             since: first_sample(tsdb, &service.name, now)?,
             requests: increase(service.series("requests_total"))?.round(),
@@ -94,6 +97,7 @@ mod tests {
         let tsdb = balancers();
         let services = services(&tsdb);
         assert!(Budget::read(&tsdb, &services[0], NOW).is_none());
+        assert!(Budget::read(&tsdb, &services[1], Wall(NOW.0 + 3_600_000)).is_some());
 
         let budget = Budget::read(&tsdb, &services[1], NOW).unwrap();
         assert_eq!(budget.period(&NOW), "10 min");

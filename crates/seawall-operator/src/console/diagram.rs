@@ -74,7 +74,12 @@ fn leads_to(route: &Value, pool: &str) -> bool {
 
 fn describe(route: &Value) -> String {
     let [host, path, conditions] = ["host", "path_prefix", "conditions"].map(|key| text(&route[key]));
-    format!("{host}{path} {conditions}").trim_end().to_owned()
+    let host = if host == "*" { "" } else { host };
+
+    match format!("{host}{path} {conditions}").trim() {
+        "" => "any host".to_owned(),
+        described => described.to_owned(),
+    }
 }
 
 impl Diagram {
@@ -175,6 +180,6 @@ mod tests {
             {"host": "redirect.test", "pool": ""},
         ]});
         let tables = RouteTables(vec![table.clone(), table]);
-        assert_eq!(Vec::from_iter(tables.routes_to("shop")), ["* listener=app-shop", "shop.test/api"]);
+        assert_eq!(Vec::from_iter(tables.routes_to("shop")), ["listener=app-shop", "shop.test/api"]);
     }
 }

@@ -168,6 +168,20 @@ mod tests {
     }
 
     #[test]
+    fn downtime_stays_a_gap_after_thinning() {
+        let restart = END + 120 * MINUTE;
+        let tsdb = restored(&scraped(10), restart);
+        for second in (0..3 * 3_600).step_by(15) {
+            tsdb.record(&Labels::new([("instance", "x")]), Wall(restart + second * 1000), Some("b 1"));
+        }
+
+        for text in ["b", "max_over_time(b[1m])"] {
+            assert!(query(&tsdb, text, END + 60 * MINUTE).is_empty(), "{text}");
+            assert_eq!(query(&tsdb, text, restart + 30 * MINUTE).len(), 1, "{text}");
+        }
+    }
+
+    #[test]
     fn damage_is_detected_and_spares_the_targets_before_it() {
         let bytes = saved(&scraped(1));
         let second_frame = HEADER.len() + (bytes.len() - HEADER.len()) / 2;
