@@ -84,6 +84,7 @@ impl Releases {
         let mut kept: Vec<u32> = running.iter().map(|instance| instance.release).collect();
         kept.push(plan.release);
         kept.extend(plan.previous);
+        kept.extend(plan.deploys.first().map(|deploy| deploy.from));
         kept.extend(self.snapshots.keys().next_back());
         self.snapshots.retain(|release, _| kept.contains(release));
     }

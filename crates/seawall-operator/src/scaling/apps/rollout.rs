@@ -163,8 +163,6 @@ fn finish(plan: &mut Plan, deploy: &Deploy, reports: &Reports, is_overdue: bool)
     if !is_overdue && instances(reports).any(|instance| instance.release != deploy.to) {
         return plan.set_state(DeployState::Replacing, "draining the old instances".to_owned());
     }
-    plan.previous = Some(deploy.from);
-    plan.release = deploy.to;
 
     let mut progress = format!("all instances run release {}", deploy.to);
     let is_unchanged = |report: &Report| report.are_identical(deploy.from, deploy.to);
@@ -172,6 +170,12 @@ fn finish(plan: &mut Plan, deploy: &Deploy, reports: &Reports, is_overdue: bool)
     if has_changed && let Some(report) = reports.values().find(|report| is_unchanged(report)) {
         progress += &format!("; on {} it is the same as before: are its files up to date?", report.address);
     }
+
+    // Deploying the same version twice must not lose the one to roll back to.
+    if has_changed || plan.previous.is_none() || deploy.kind == DeployKind::Rollback {
+        plan.previous = Some(deploy.from);
+    }
+    plan.release = deploy.to;
     plan.set_state(DeployState::Done, progress);
 }
 

@@ -10,6 +10,7 @@ use seawall_policy::{Mono, Wall};
 use self::cluster::{Behaviour, Cluster, Host};
 use super::plan::{Failure, Plan, Report, Reports, RequestError};
 use super::process::{Check, Process};
+use super::rollout::{Judgement, Rollout};
 use super::runner::REPORTED_INSTANCES_MAX;
 use super::view::{AppInstance, DeployKind, DeployState, InstanceState};
 use crate::records::VALUE_BYTES_MAX;
@@ -310,6 +311,23 @@ fn rollback_needs_a_different_snapshot_on_a_live_host() {
         let mut plan = Plan { release: 2, previous: Some(1), ..Plan::new(1) };
         let report = Report { releases: BTreeMap::from_iter(releases), ..Report::default() };
         assert_eq!(plan.roll_back(&Reports::from([("a".to_owned(), report)]), Wall(0)), expected);
+    }
+}
+
+#[test]
+fn repeated_deploy_keeps_the_release_to_roll_back_to() {
+    let mut plan = Plan::new(0);
+    let mut rollout = Rollout::new(Duration::ZERO);
+    let report = Report { releases: BTreeMap::from([(1, 1), (2, 2), (3, 2), (4, 4)]), ..Report::default() };
+    let reports = Reports::from([("a".to_owned(), report)]);
+
+    for (release, previous) in [(2, 1), (3, 1), (4, 3)] {
+        plan.deploy(DeployKind::Deploy, Wall(0)).unwrap();
+        for _ in 0..2 {
+            rollout.advance(Mono::default(), Wall(0), &mut plan, &reports, Judgement::Pending);
+        }
+        assert_eq!(plan.release, release);
+        assert_eq!(plan.previous, Some(previous));
     }
 }
 
