@@ -115,6 +115,23 @@ fn a_unit_restarts_only_if_a_reload_does_not_suffice() {
 }
 
 #[test]
+fn an_application_changes_by_a_reload_that_shows_no_variable() {
+    let cluster = Cluster::with_backups();
+    cluster.write("shop.env", "KEY=old");
+    cluster.write(
+        settings::FILE,
+        "[app.shop]\ncommand = ['/only/on/hosts']\nhost = 'shop.test'\nenv_file = 'shop.env'\nenv.CA_FILE = 'old'",
+    );
+    let found = installed(&cluster.first_host());
+
+    for file in ["shop.env", settings::FILE] {
+        let host = cluster.with_edit(file, "old", "s3cret");
+        assert_eq!(actions(&host, &found), "reload seawall", "{file}");
+        assert!(!Plan::new(&host, &found, None).describe().concat().contains("s3cret"), "{file}");
+    }
+}
+
+#[test]
 fn only_changes_from_elsewhere_are_conflicts() {
     let cluster = Cluster::with_backups();
     let old = cluster.first_host();
