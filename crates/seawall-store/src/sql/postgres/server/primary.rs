@@ -254,7 +254,8 @@ impl Server {
 
     async fn connect_writable(&self, host: usize) -> Result<Opened, ServerError> {
         let (client, mut connection) = self.connect_host(&self.settings.hosts[host]).await?;
-        let timeline = self.timeline_of(&client, &mut connection).await?;
+        let limit = self.settings.connect_timeout.saturating_add(self.settings.slow_login_grace);
+        let timeline = self.timeline_of(&client, &mut connection, limit).await?;
         Ok((client, connection, timeline.unwrap_or(0)))
     }
 
@@ -263,9 +264,10 @@ impl Server {
         &self,
         client: &Client,
         connection: &mut Connection,
+        limit: Duration,
     ) -> Result<Option<i64>, ServerError> {
         let query = pin!(client.simple_query(TIMELINE));
-        match timeout(self.settings.connect_timeout, select(query, connection)).await {
+        match timeout(limit, select(query, connection)).await {
             Ok(Either::Left((Ok(messages), _))) => {
                 let timeline = messages.iter().find_map(|message| match message {
                     SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
@@ -311,7 +313,9 @@ impl Server {
             // Callers report a host that cannot be used when they need it.
             if let Ok((client, mut connection)) = self.connect_host(&self.settings.hosts[host]).await {
                 let mut mark = None;
-                while let Ok(timeline) = self.timeline_of(&client, &mut connection).await {
+                while let Ok(timeline) =
+                    self.timeline_of(&client, &mut connection, self.settings.connect_timeout).await
+                {
                     mark = timeline
                         .is_none()
                         .then(|| mark.take().unwrap_or_else(|| StandbyMark::new(primary, host)));
