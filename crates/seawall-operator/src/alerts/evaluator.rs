@@ -19,6 +19,7 @@ const ALERTS_MAX: usize = 1000;
 const RESOLVED_KEPT: Duration = Duration::from_secs(15 * 60);
 /// Time for discovery and the first scrapes, in evaluations.
 const WARM_UP: u32 = 4;
+const RELOAD_WARM_UP: u32 = 2;
 /// Only the burn rates look back further, and their short windows confirm them much sooner.
 const HOLD_MAX: Duration = Duration::from_secs(2 * 3600);
 
@@ -54,7 +55,7 @@ pub struct Evaluator {
 #[derive(Clone)]
 struct Entry {
     alert: Alert,
-    /// After a restart, it does not end before this time.
+    /// After a restart or a reload, it does not end before this time.
     held_until: Wall,
     /// The first of the latest evaluations that have not found it.
     missing_since: Option<Wall>,
@@ -105,8 +106,13 @@ impl Evaluator {
         }
     }
 
-    /// Continues the alerts from before a reload, which loses no samples.
-    pub(super) fn resume(&mut self, previous: Evaluator, now: Wall) {
+    /// Continues the alerts from before a reload. It loses no samples, but the operator's own gauges start empty.
+    pub(super) fn resume(&mut self, mut previous: Evaluator, now: Wall) {
+        let warm_at = after(now, self.interval * RELOAD_WARM_UP);
+        for entry in previous.alerts.iter_mut().flat_map(BTreeMap::values_mut) {
+            entry.held_until = entry.held_until.max(warm_at);
+        }
+
         let mut unassigned = previous.orphans;
         for (rule, entries) in previous.rules.alerts.iter().zip(previous.alerts) {
             // An alert's labels alone may fit several rules.

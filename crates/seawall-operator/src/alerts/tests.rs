@@ -128,6 +128,16 @@ fn label_that_cannot_be_expanded_is_sent_as_written_with_a_warning() {
 }
 
 #[test]
+fn series_that_is_missing_just_after_a_reload_resolves_nothing() {
+    let rule = queue_rule("for = '0s'");
+    let mut run = Run::new(&rule);
+    assert_eq!(run.states(1, "queue 1"), "f");
+
+    run.reload(&rule);
+    assert_eq!(run.states(2, ""), "fr");
+}
+
+#[test]
 fn reload_tells_apart_rules_that_differ_only_in_a_computed_label() {
     let rules = "rules = [
         { name = 'Long', expr = 'queue', summary = '', labels = { to = 'a{{ $labels.instance }}' } },
