@@ -58,6 +58,9 @@ const UPDATE_ATTEMPTS_MAX: u32 = 8;
 
 pub(super) type Apps = BTreeMap<String, Arc<App>>;
 
+/// Kept over reloads, or each application would show no instances until its runner's first round.
+type Statuses = Mutex<BTreeMap<String, Arc<Mutex<AppStatus>>>>;
+
 /// One application, as its runner, its scaling controller and the API share it.
 pub(super) struct App {
     name: String,
@@ -65,7 +68,7 @@ pub(super) struct App {
     start_timeout: Duration,
     supervisor: Supervisor,
     store: Store,
-    status: Mutex<AppStatus>,
+    status: Arc<Mutex<AppStatus>>,
     gauges: Gauges,
     /// Wakes the runner.
     plan_changed: Notify,
@@ -87,9 +90,15 @@ pub(super) enum UpdateError {
 pub(super) fn start(config: &Config, supervisor: &Supervisor) -> Apps {
     let context = &supervisor.context;
     let gauges = Gauges::new(&context.host.metrics);
+    let kept = context.lifecycle.kept::<Statuses>();
+    let mut earlier = std::mem::take(&mut *kept.lock());
 
     let mut apps = Apps::new();
     for (name, group) in config.group.iter().filter(|(name, group)| group.is_application(name)) {
+        let unread = || Arc::new(Mutex::new(status::of(name, group, &Stored::default())));
+        let status = earlier.remove(name).unwrap_or_else(unread);
+        kept.lock().insert(name.clone(), status.clone());
+
         let default_timeout = if group.is_from_app { START_TIMEOUT } else { config.timeout };
         let app = Arc::new(App {
             name: name.clone(),
@@ -97,7 +106,7 @@ pub(super) fn start(config: &Config, supervisor: &Supervisor) -> Apps {
             start_timeout: group.start_timeout.unwrap_or(default_timeout),
             supervisor: supervisor.clone(),
             store: Store::new(&context.records, name),
-            status: Mutex::new(status::of(name, group, &Stored::default())),
+            status,
             gauges: gauges.clone(),
             plan_changed: Notify::new(),
         });
