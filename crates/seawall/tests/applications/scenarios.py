@@ -36,7 +36,7 @@ def one_command(site):
     site.start("run", "shop", "-n", "3", "--dir=current", *variables, "--", *site.command)
     seconds = wait_for("three instances serve", site.is_settled)
 
-    wait_for("the console lists it", lambda: "shop" in request(site.ports["operator"], "GET", "/")[1])
+    wait_for("the console lists it", lambda: "shop" in request(site.ports["operator"], "GET", "/console")[1])
     assert site.run("logs", "shop", "-n", "1000").count("starting v0") == 3
     return f"serving after {seconds:.1f} s"
 

@@ -34,12 +34,10 @@ pub(super) struct Coordinator {
 
 impl Coordinator {
     pub(super) fn new(app: &App, host: &str) -> Coordinator {
-        // A drain waits for the requests, and then for the exit.
-        let step_timeout = app.start_timeout + app.group.bounded_policy().drain * 2 + STEP_MARGIN;
         Coordinator {
             host: host.to_owned(),
             liveness: Liveness::default(),
-            rollout: Rollout::new(step_timeout),
+            rollout: Rollout::new(step_timeout(app)),
             canary: Canary::default(),
             resumes_at: Mono::default(),
         }
@@ -70,6 +68,7 @@ impl Coordinator {
 
         let judgement = self.canary.judge(app, plan, &stored.reports).await;
         let mut next = plan.clone();
+        self.rollout.step_timeout = step_timeout(app);
         self.rollout.advance(
             app.now(),
             app.context().host.clock.wall(),
@@ -115,6 +114,11 @@ impl Coordinator {
         }
         Ok(())
     }
+}
+
+/// A drain waits for the requests, and then for the exit.
+fn step_timeout(app: &App) -> Duration {
+    app.start_timeout() + app.group.bounded_policy().drain * 2 + STEP_MARGIN
 }
 
 /// The instances of a host whose Seawall is stopped would go on serving the release that a deploy has removed.

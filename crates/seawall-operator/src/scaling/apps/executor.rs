@@ -45,7 +45,7 @@ pub(super) struct Executor {
 impl Executor {
     pub(super) fn new(app: Arc<App>, host: &str) -> Executor {
         Executor {
-            reconciler: Reconciler::new(host, app.start_timeout),
+            reconciler: Reconciler::new(host, app.start_timeout()),
             app,
             entries: BTreeMap::new(),
             probes: Probes::default(),

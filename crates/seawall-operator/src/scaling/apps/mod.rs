@@ -65,7 +65,9 @@ type Statuses = Mutex<BTreeMap<String, Arc<Mutex<AppStatus>>>>;
 pub(super) struct App {
     name: String,
     group: Group,
-    start_timeout: Duration,
+    /// As last read from the configuration's files, so that raising it and deploying again is enough.
+    start_timeout: Mutex<Option<Duration>>,
+    default_timeout: Duration,
     supervisor: Supervisor,
     store: Store,
     status: Arc<Mutex<AppStatus>>,
@@ -103,7 +105,8 @@ pub(super) fn start(config: &Config, supervisor: &Supervisor) -> Apps {
         let app = Arc::new(App {
             name: name.clone(),
             group: group.clone(),
-            start_timeout: group.start_timeout.unwrap_or(default_timeout),
+            start_timeout: Mutex::new(group.start_timeout),
+            default_timeout,
             supervisor: supervisor.clone(),
             store: Store::new(&context.records, name),
             status,
@@ -127,6 +130,10 @@ impl App {
 
     fn service(&self) -> &str {
         self.group.service(&self.name)
+    }
+
+    fn start_timeout(&self) -> Duration {
+        self.start_timeout.lock().unwrap_or(self.default_timeout)
     }
 
     /// The service's health entries in the registry.

@@ -46,7 +46,7 @@ struct Backoff {
 #[derive(Default)]
 pub(super) struct Reconciler {
     host: String,
-    start_timeout: Duration,
+    pub(super) start_timeout: Duration,
     /// Oldest first.
     processes: Vec<Process>,
     /// By release.

@@ -153,6 +153,8 @@ async fn take_snapshot(app: &App) -> Result<Snapshot, Failure> {
         }
         None => app.group.clone(),
     };
+
+    *app.start_timeout.lock() = group.start_timeout;
     app.supervisor.resolve(&group).await.map_err(|error| Failure::new(&error.to_string()))
 }
 

@@ -32,7 +32,7 @@ struct Step {
 }
 
 pub(super) struct Rollout {
-    step_timeout: Duration,
+    pub(super) step_timeout: Duration,
     step: Option<Step>,
     step_since: Mono,
 }

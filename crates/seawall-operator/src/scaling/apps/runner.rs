@@ -160,6 +160,7 @@ impl Runner {
 
         let report = self.report(plan);
         self.stored.reports.insert(self.host.clone(), report);
+        self.executor.reconciler.start_timeout = self.app.start_timeout();
         let actions = self.executor.reconciler.decide(now, plan, &self.stored.reports, is_current);
         self.executor.execute(actions, &self.releases, plan, &self.stored.reports).await
     }
