@@ -19,6 +19,8 @@ use crate::Context;
 use crate::collect::Health;
 
 const COLD_INTERVAL: Duration = Duration::from_secs(2);
+/// Errors are expected, and not logged, while the registry starts beside the operator.
+const STARTUP: Duration = Duration::from_secs(5);
 
 pub(super) struct Controller {
     pub(super) context: Context,
@@ -84,18 +86,23 @@ impl Controller {
     }
 
     pub(super) async fn run(mut self, board: Arc<Board>) {
+        let started_at = self.context.host.clock.now();
         let mut last_error = String::new();
         while self.context.host.tasks.sleep(self.pause()).await {
             (self.status.actual, self.status.desired, self.status.metrics) = (None, None, Vec::new());
             let error = self.evaluate().await.err().unwrap_or_default();
             self.is_warm = error.is_empty();
             if !error.is_empty() {
-                if error != last_error {
-                    tracing::warn!(group = self.status.name, error, "cannot scale the group");
-                }
                 self.status.reason.clone_from(&error);
             }
-            last_error = error;
+
+            if self.context.host.clock.now().since(started_at) >= STARTUP {
+                if !error.is_empty() && error != last_error {
+                    tracing::warn!(group = self.status.name, error, "cannot scale the group");
+                }
+                last_error = error;
+            }
+
             let observed = matches!(self.driver, Driver::Observe).then_some(&*self.record.decisions);
             board.publish(&self.status, observed.unwrap_or_default());
         }
