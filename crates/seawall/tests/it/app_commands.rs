@@ -78,7 +78,7 @@ fn run_explains_each_failed_start_and_then_serves() {
     let mut crashing = run(&site, &[]);
     assert_eq!(crashing.wait_exit(), Some(1));
     assert_contains(&crashing.output(), &["KeyError: 'WORD'"]);
-    assert_contains(&crashing.log(), &["shop did not start", "exited with status 1"]);
+    assert_contains(&crashing.log(), &["shop did not start", "exited with status 1\n"]);
 
     let mut up = run(&site, &["-n", "2", "--env", "WORD=hello"]);
     eventually("the URL is printed", || {

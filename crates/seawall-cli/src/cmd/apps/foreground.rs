@@ -91,8 +91,9 @@ impl Foreground {
 
             let waited = clock.now().since(started_at);
             if has_failed(&status, waited, start_timeout) {
-                let cause =
-                    if status.error.is_empty() { "no instance serves" } else { status.error.as_str() };
+                // The output is on the terminal, and no operator will be left to ask for it.
+                let error = status.error.replace(&format!("; see `seawall logs {name}`"), "");
+                let cause = if error.is_empty() { "no instance serves" } else { error.as_str() };
                 return Err(Failure::Failed(format!("{name} did not start: {}", escape(cause))));
             }
 
