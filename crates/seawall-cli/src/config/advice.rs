@@ -30,6 +30,14 @@ fn replace_numbers(value: &Value, text: &str) -> Value {
 
 /// The problem `name: error`, with a fix if one is known.
 pub(super) fn problem(name: &str, path: &[String], error: &str) -> String {
+    // serde quotes the value, which may be a secret.
+    let parts = Vec::from_iter(path.iter().map(String::as_str));
+    if (super::app::is_environment(&parts) || parts.last() == Some(&"pass_env"))
+        && let Some((_, expected)) = error.rsplit_once(", expected a ")
+    {
+        return format!("{name}: expected a {expected}");
+    }
+
     if let Some(list) = list_written_as_table(path, error).filter(|_| !name.contains('[')) {
         return format!("{list}: this is a list; start each entry with [[{list}]], in double brackets");
     }

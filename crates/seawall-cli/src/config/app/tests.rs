@@ -95,6 +95,7 @@ fn problems_name_the_users_key_and_no_secret() {
         ("worker = true\nhost = 'a.test'", "app.shop.host: a worker"),
         ("env = 'KEY=hunter2'", "app.shop.env: use a table"),
         ("env.KEY = ['hunter2']", "app.shop.env.KEY: "),
+        ("pass_env = 'KEY=hunter2'", "app.shop.pass_env: "),
         ("[app.stock]", "app.stock.command: "),
         ("[app.chat]", "app.chat: "),
         (
