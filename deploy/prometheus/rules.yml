@@ -85,6 +85,51 @@ groups:
         expr: |
           sum by (job, system) (rate(instance:seawall_failures:total[3d]))
           / sum by (job, system) (rate(instance:seawall_requests:total[3d])) / 0.001
+      - record: pool:seawall_applications:info
+        expr: |
+          max by (job, pool) (seawall_balancer_pool_info{kind="application"})
+      - record: pool:seawall_request_seconds:p95
+        expr: |
+          histogram_quantile(0.95, sum by (job, pool, le) (rate(seawall_balancer_pool_request_seconds_bucket[5m])))
+      - record: pool:seawall_errors:ratio
+        expr: |
+          sum by (job, pool) (rate(seawall_balancer_pool_requests_total{class="5xx"}[5m]))
+          / (sum by (job, pool) (rate(seawall_balancer_pool_requests_total[5m])) > 0.1)
+      - record: pool:seawall_error_budget:ratio
+        expr: |
+          1 - max by (job, pool) (seawall_balancer_pool_availability_objective_ratio)
+      - record: pool:seawall_error_budget:burn_rate5m
+        expr: |
+          sum by (job, pool) (rate(seawall_balancer_pool_requests_total{class="5xx"}[5m]))
+          / (sum by (job, pool) (rate(seawall_balancer_pool_requests_total[5m])) > 0) / pool:seawall_error_budget:ratio
+      - record: pool:seawall_error_budget:burn_rate30m
+        expr: |
+          sum by (job, pool) (rate(seawall_balancer_pool_requests_total{class="5xx"}[30m]))
+          / (sum by (job, pool) (rate(seawall_balancer_pool_requests_total[30m])) > 0) / pool:seawall_error_budget:ratio
+      - record: pool:seawall_error_budget:burn_rate1h
+        expr: |
+          sum by (job, pool) (rate(seawall_balancer_pool_requests_total{class="5xx"}[1h]))
+          / (sum by (job, pool) (rate(seawall_balancer_pool_requests_total[1h])) > 0) / pool:seawall_error_budget:ratio
+      - record: pool:seawall_error_budget:burn_rate2h
+        expr: |
+          sum by (job, pool) (rate(seawall_balancer_pool_requests_total{class="5xx"}[2h]))
+          / (sum by (job, pool) (rate(seawall_balancer_pool_requests_total[2h])) > 0) / pool:seawall_error_budget:ratio
+      - record: pool:seawall_error_budget:burn_rate6h
+        expr: |
+          sum by (job, pool) (rate(seawall_balancer_pool_requests_total{class="5xx"}[6h]))
+          / (sum by (job, pool) (rate(seawall_balancer_pool_requests_total[6h])) > 0) / pool:seawall_error_budget:ratio
+      - record: pool:seawall_error_budget:burn_rate1d
+        expr: |
+          sum by (job, pool) (rate(seawall_balancer_pool_requests_total{class="5xx"}[1d]))
+          / (sum by (job, pool) (rate(seawall_balancer_pool_requests_total[1d])) > 0) / pool:seawall_error_budget:ratio
+      - record: pool:seawall_error_budget:burn_rate3d
+        expr: |
+          sum by (job, pool) (rate(seawall_balancer_pool_requests_total{class="5xx"}[3d]))
+          / (sum by (job, pool) (rate(seawall_balancer_pool_requests_total[3d])) > 0) / pool:seawall_error_budget:ratio
+      - record: pool:seawall_healthy_instances:ratio
+        expr: |
+          max by (job, pool) (label_replace(
+            seawall_operator_app_healthy_instances / (seawall_operator_app_desired_instances > 0), "pool", "$1", "app", "(.+)"))
 
       - alert: SeawallDown
         expr: |
@@ -117,7 +162,7 @@ groups:
       - alert: SeawallHealth
         expr: |
           max by (job, code) (seawall_operator_findings{
-            code!~"instance-(down|degraded)|registry-(unreadable|no-leader|quorum)|backup-failing|certificate-expiry"}) > 0
+            code!~"instance-(down|degraded)|service-.+|registry-(unreadable|no-leader|quorum)|backup-failing|certificate-expiry"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -127,7 +172,7 @@ groups:
       - alert: SeawallHealth
         expr: |
           max by (job, code) (seawall_operator_findings{level=~"failing|data at risk",
-            code!~"instance-(down|degraded)|registry-(unreadable|no-leader|quorum)|backup-failing|certificate-expiry"}) > 0
+            code!~"instance-(down|degraded)|service-.+|registry-(unreadable|no-leader|quorum)|backup-failing|certificate-expiry"}) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -209,7 +254,8 @@ groups:
 
       - alert: SeawallLatency
         expr: |
-          instance:seawall_http_request_seconds:p95 > 0.2 or instance:seawall_resp_command_seconds:p95 > 0.2
+          (instance:seawall_http_request_seconds:p95 > 0.2 or instance:seawall_resp_command_seconds:p95 > 0.2)
+          unless on (job, instance) seawall_balancer_pool_info
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -218,7 +264,8 @@ groups:
 
       - alert: SeawallLatency
         expr: |
-          instance:seawall_http_request_seconds:p95 > 0.5 or instance:seawall_resp_command_seconds:p95 > 0.5
+          (instance:seawall_http_request_seconds:p95 > 0.5 or instance:seawall_resp_command_seconds:p95 > 0.5)
+          unless on (job, instance) seawall_balancer_pool_info
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -319,7 +366,7 @@ groups:
         expr: |
           seawall_links_shards_behind > 0
         for: 2m
-        labels: {severity: critical}
+        labels: {severity: critical, effect: "stale-redirects"}
         annotations:
           summary: "{{ $labels.instance }}: serves stale redirects from a standby that is behind or cut off"
           action: "Check the standby's replication, and that a links process with the API runs on the primary. See docs/troubleshooting.md#reads-are-stale"
@@ -552,6 +599,83 @@ groups:
         annotations:
           summary: "{{ $labels.system }}: requests fail at {{ $value | humanize }} times the rate that an objective of 99.9 % allows"
           action: "Run `seawall status`, find the failing instances, and roll back a recent change. See docs/troubleshooting.md#requests-fail"
+
+      - alert: SeawallServiceDown
+        expr: |
+          (max by (job, pool) (seawall_balancer_pool_healthy_backends) == 0
+            and on (job, pool) seawall_balancer_pool_info{kind!="unused"})
+          or pool:seawall_healthy_instances:ratio == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.pool }} is down: no instance is healthy"
+          action: "Run `seawall status`, and for an application `seawall logs {{ $labels.pool }}`. See docs/troubleshooting.md#a-service-is-down-or-failing"
+
+      - alert: SeawallServiceInstances
+        expr: |
+          pool:seawall_healthy_instances:ratio < 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.pool }}: only {{ $value | humanizePercentage }} of the desired instances are healthy"
+          action: "Run `seawall apps {{ $labels.pool }}` and `seawall logs {{ $labels.pool }}`. See docs/troubleshooting.md#a-service-is-down-or-failing"
+
+      - alert: SeawallServiceErrors
+        expr: |
+          pool:seawall_errors:ratio > 0.01 and pool:seawall_error_budget:burn_rate5m > 1
+          and pool:seawall_applications:info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.pool }}: {{ $value | humanizePercentage }} of requests are failing"
+          action: "Read the service's log, and roll back a recent change. See docs/troubleshooting.md#a-service-is-down-or-failing"
+
+      - alert: SeawallServiceErrors
+        expr: |
+          pool:seawall_errors:ratio > 0.05 and pool:seawall_error_budget:burn_rate5m > 1
+          and pool:seawall_applications:info
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.pool }}: {{ $value | humanizePercentage }} of requests are failing"
+          action: "Read the service's log, and roll back a recent change. See docs/troubleshooting.md#a-service-is-down-or-failing"
+
+      - alert: SeawallServiceErrorBudget
+        expr: |
+          ((pool:seawall_error_budget:burn_rate1h > 14.4 and pool:seawall_error_budget:burn_rate5m > 14.4
+            and sum by (job, pool) (increase(seawall_balancer_pool_requests_total{class="5xx"}[1h])) > 10)
+          or (pool:seawall_error_budget:burn_rate6h > 6 and pool:seawall_error_budget:burn_rate30m > 6
+            and sum by (job, pool) (increase(seawall_balancer_pool_requests_total{class="5xx"}[6h])) > 10))
+          and pool:seawall_applications:info
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.pool }}: requests fail at {{ $value | humanize }} times the rate that its objective allows"
+          action: "Read the service's log, and roll back a recent change. See docs/troubleshooting.md#a-service-is-down-or-failing"
+
+      - alert: SeawallServiceErrorBudget
+        expr: |
+          ((pool:seawall_error_budget:burn_rate1d > 3 and pool:seawall_error_budget:burn_rate2h > 3
+            and sum by (job, pool) (increase(seawall_balancer_pool_requests_total{class="5xx"}[1d])) > 10)
+          or (pool:seawall_error_budget:burn_rate3d > 1 and pool:seawall_error_budget:burn_rate6h > 1
+            and sum by (job, pool) (increase(seawall_balancer_pool_requests_total{class="5xx"}[3d])) > 10))
+          and pool:seawall_applications:info
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.pool }}: requests fail at {{ $value | humanize }} times the rate that its objective allows"
+          action: "Read the service's log, and roll back a recent change. See docs/troubleshooting.md#a-service-is-down-or-failing"
+
+      - alert: SeawallServiceLatency
+        expr: |
+          pool:seawall_request_seconds:p95 > max by (job, pool) (seawall_balancer_pool_latency_objective_seconds)
+          and sum by (job, pool) (rate(seawall_balancer_pool_request_seconds_count[5m])) > 0.1
+          and pool:seawall_applications:info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.pool }}: p95 latency is {{ $value | humanizeDuration }}"
+          action: "Check what the service waits for, run more instances, or raise its pool's latency_objective. See docs/troubleshooting.md#a-service-is-down-or-failing"
 
       - alert: SeawallBackendsDown
         expr: |
