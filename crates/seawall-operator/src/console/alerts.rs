@@ -1,5 +1,7 @@
 //! The alerts that fire, are pending or have recently been resolved.
 
+use std::collections::BTreeSet;
+
 use askama::Template;
 use axum::response::Response;
 
@@ -59,9 +61,17 @@ fn failures(page: &Page) -> Vec<Finding> {
     found
 }
 
+/// Of alerts that differ only in their severity, the most urgent one.
+pub(super) fn distinct(page: &Page) -> Vec<Alert> {
+    let mut seen = BTreeSet::new();
+    let mut alerts = page.console.alerts.list();
+    alerts.retain(|alert| seen.insert(alert.labels.with("severity", "")));
+    alerts
+}
+
 /// The alerts that fire, and what keeps others from firing or being sent.
 pub(super) fn findings(page: &Page) -> impl Iterator<Item = Finding> {
-    let firing = page.console.alerts.list().into_iter().filter(|alert| alert.state == State::Firing);
+    let firing = distinct(page).into_iter().filter(|alert| alert.state == State::Firing);
     firing
         .map(|alert| Finding {
             badge: badge(&alert),

@@ -106,7 +106,9 @@ fn largest(points: &[Option<f64>]) -> f64 {
 /// The smallest round number from `largest` up. The minimum keeps noise from filling the chart.
 fn axis_top(largest: f64, unit: Unit) -> f64 {
     let least = match unit {
-        Unit::Count | Unit::PerSecond => 2.0,
+        // Even, so that the middle of the axis is a whole number.
+        Unit::Count => 2.0 * (largest / 2.0).ceil().max(1.0),
+        Unit::PerSecond => 2.0,
         Unit::Ratio => 0.01,
         Unit::Seconds => 0.001,
     };

@@ -42,7 +42,7 @@ pub(super) fn show(page: &Page) -> Response {
     let content = ServicePage {
         page,
         badges: services::badges(&service),
-        alerts: console.alerts.list().into_iter().filter(|alert| is_about(alert, &service)).collect(),
+        alerts: super::alerts::distinct(page).into_iter().filter(|alert| is_about(alert, &service)).collect(),
         charts: panels(&service).iter().map(chart).collect(),
         budget: Budget::read(&console.context.tsdb, &service, page.now),
         application: service.app,

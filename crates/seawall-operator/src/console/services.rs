@@ -35,10 +35,10 @@ pub(super) fn show(page: &Page) -> Response {
     page.live("Services", &ServiceTable::new(page, &list(page), ROWS_MAX))
 }
 
-/// The worst first.
+/// The worst first, and workers after their equals.
 pub(super) fn list(page: &Page) -> Vec<UserService> {
     let mut services = inventory::list(&page.console.context.tsdb, &page.console.scaling.apps(), page.now);
-    services.sort_by_cached_key(|service| Reverse(health(service).tone));
+    services.sort_by_cached_key(|service| (Reverse(health(service).tone), service.is_worker()));
     services
 }
 

@@ -19,7 +19,7 @@ use crate::{Context, inventory};
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Live {
     pub workload: Workload,
-    /// The services that `workload` lacks, because their load or capacity is unknown.
+    /// The services whose utilization is unknown: they lack a load, a capacity or a healthy instance.
     #[serde(default)]
     pub unsized_services: Vec<Service>,
     /// What could not be measured.

@@ -79,7 +79,7 @@ fn horizons(workload: &Workload) -> Vec<(String, f64)> {
 }
 
 impl Plan {
-    /// Lists services that run, but whose load or capacity is unknown.
+    /// Lists services whose utilization is unknown.
     pub fn add_unsized(&mut self, services: &[Service]) {
         let row = |service: &Service| Sizing {
             name: service.name.clone(),

@@ -12,6 +12,7 @@ use super::measure::Series;
 use super::units::number;
 use super::workload::Service;
 use crate::inventory::UserService;
+use crate::scaling::DeployState;
 
 /// Leaves room for Seawall's systems within a workload's limit.
 const SERVICES_MAX: usize = 50;
@@ -61,6 +62,11 @@ impl Live {
         let drilled = service.app.as_ref().map_or(name, |app| &app.name);
         let remedy = match MeasuredCapacity::read(data_dir, drilled) {
             Ok(capacity) => {
+                if planned.instances.is_none() {
+                    // The plan has no row of its own for what does not run.
+                    self.unsized_services.push(Service { name: name.clone(), ..Service::default() });
+                }
+
                 planned.instance.requests = Some(capacity.requests_per_second);
                 planned.instance.source = Some(source(&capacity, service));
                 self.workload.service.push(planned);
@@ -80,8 +86,9 @@ impl Live {
 }
 
 fn source(capacity: &MeasuredCapacity, service: &UserService) -> String {
-    let last_deploy = service.app.as_ref().and_then(|app| app.deploys.first());
-    let is_older = last_deploy.is_some_and(|deploy| deploy.at > capacity.measured_ms);
+    let mut deploys = service.app.iter().flat_map(|app| &app.deploys);
+    let is_older =
+        deploys.any(|deploy| deploy.state == DeployState::Done && deploy.at > capacity.measured_ms);
     let caveat = if is_older { ", before the last deploy" } else { "" };
     format!("measured by `seawall drill app` at {}{caveat}", Wall(capacity.measured_ms))
 }
@@ -115,6 +122,7 @@ mod tests {
 
         let capacity = MeasuredCapacity { requests_per_second: 50.0, measured_ms: NOW.0 };
         capacity.save(dir.path(), "shop").unwrap();
+        capacity.save(dir.path(), "unix:/run/a.sock").unwrap();
         let live = measured(dir.path());
         let mut plan = plan(&live.workload).unwrap();
         plan.add_unsized(&live.unsized_services);
