@@ -163,6 +163,14 @@ impl Controller {
         let is_known = decision.recommended.is_some() || to != from || self.required_size(from).is_some();
         (self.status.actual, self.status.desired) = (Some(from), is_known.then_some(to));
         self.status.reason.clone_from(&reason);
+
+        let serving = snapshot.members_with(Health::is_serving);
+        if self.is_application() && serving < from {
+            self.status.actual = Some(serving);
+            self.status.reason +=
+                &format!("; {serving} of {from} are healthy, see `seawall apps {}`", self.status.name);
+        }
+
         let (at, group, error) = (self.context.host.clock.wall().0, self.status.name.clone(), String::new());
         let decision = Decision {
             id: record::new_id()?,

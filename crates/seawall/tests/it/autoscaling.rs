@@ -271,6 +271,7 @@ fn command_that_exits_is_reported_with_its_log() {
     let _up = fixture.start(&fixture.site, &["registry", "operator"]);
     let log = log_after_exit(&fixture.site);
     assert_contains(&log, &["no-such-program"]);
+    wait_for_reason(&fixture.site, "0 of 1 are healthy");
 }
 
 #[test]
