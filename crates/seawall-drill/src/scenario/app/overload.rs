@@ -83,15 +83,17 @@ struct Ramp {
     best: f64,
     /// The lowest latency so far. A step lasts this much longer than its schedule even without a queue.
     latency_s: Option<f64>,
+    /// Whether the instance fell behind at this rate. Once may be a pause, such as for garbage collection.
+    fell_behind: bool,
 }
 
 impl Ramp {
     /// Starts well below `usual_rate`, which may already saturate a single instance.
     fn new(usual_rate: f64) -> Ramp {
-        Ramp { rate: (usual_rate / 4.0).ceil(), best: 0.0, latency_s: None }
+        Ramp { rate: (usual_rate / 4.0).ceil(), best: 0.0, latency_s: None, fell_behind: false }
     }
 
-    /// Returns the capacity, or else raises the rate.
+    /// Returns the capacity, or else sets the next rate.
     fn advance(&mut self, step: &Step) -> Option<Value> {
         let latency_s = self.latency_s.map_or(step.latency_s, |lowest| lowest.min(step.latency_s));
         let served = step.ok / (step.lasted_s - latency_s).max(SAMPLE.as_secs_f64());
@@ -104,8 +106,13 @@ impl Ramp {
             return Some(Value::NotMeasured(reason));
         }
 
-        self.rate = (self.rate * 2.0).min(RATE_MAX);
-        is_saturated.then(|| Value::Measured(self.best.round()))
+        if !is_saturated {
+            self.rate = (self.rate * 2.0).min(RATE_MAX);
+        } else if self.fell_behind {
+            return Some(Value::Measured(self.best.round()));
+        }
+        self.fell_behind = is_saturated;
+        None
     }
 
     /// Connections that run out although nothing queues are too few for the application's normal latency.
@@ -169,6 +176,14 @@ mod tests {
     }
 
     #[test]
+    fn single_pauses_do_not_end_the_ramp() {
+        let mut ramp = Ramp::new(20.0);
+        for lasted_s in [4.0, 2.0, 4.0, 2.0] {
+            assert_eq!(ramp.advance(&Step { ok: 2.0 * ramp.rate, lasted_s, ..Step::default() }), None);
+        }
+    }
+
+    #[test]
     fn limit_of_the_generator_is_not_a_capacity() {
         assert!(matches!(measure(1e6, 0.001, true), Value::NotMeasured(_)));
 
@@ -181,7 +196,7 @@ mod tests {
 
     #[test]
     fn queue_that_takes_every_connection_is_a_miss_and_its_remedy_leaves_some() {
-        let ramp = Ramp { rate: 0.0, best: 3_000.0, latency_s: Some(0.002) };
+        let ramp = Ramp { rate: 0.0, best: 3_000.0, latency_s: Some(0.002), fell_behind: true };
         let step = Step { latency_s: 0.2, p99_s: 0.3, ..Step::default() };
         assert_eq!(ramp.p99(&step), Value::Measured(0.3));
         assert_eq!(ramp.p99(&Step { lacks_connections: true, ..step }), Value::Never);
@@ -190,7 +205,7 @@ mod tests {
 
     #[test]
     fn concurrency_limit_keeps_slow_instances_busy_even_after_a_collapse() {
-        let ramp = Ramp { rate: 0.0, best: 20.0, latency_s: Some(1.0) };
+        let ramp = Ramp { rate: 0.0, best: 20.0, latency_s: Some(1.0), fell_behind: true };
         assert_eq!(ramp.concurrency_limit(3, 60.0), 90);
         assert_eq!(ramp.concurrency_limit(3, 0.0), 70);
     }

@@ -128,7 +128,8 @@ impl AppReport {
                 Some(Verdict::NotMeasured) => "<b class=warn>NOT MEASURED</b>",
                 None => "",
             };
-            let bound = measure.at_most.map(|bound| format!("at most {bound}")).unwrap_or_default();
+            let bound =
+                measure.at_most.map(|bound| format!("at most {bound} {}", measure.unit)).unwrap_or_default();
             page += &format!(
                 "<tr><th>{verdict}<th>{}<th>{} {}<th>{bound}<td>{}",
                 measure.name, measure.worst, measure.unit, measure.rationale

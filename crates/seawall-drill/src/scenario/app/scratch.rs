@@ -134,11 +134,7 @@ impl<'a> Scratch<'a> {
             self.process.check_alive()?;
             if status.failed_starts >= FAILED_STARTS_MAX || self.ctx.clock.now() > deadline {
                 self.print_log(&name).await;
-                let cause = if status.error.is_empty() {
-                    "not every instance passes its checks"
-                } else {
-                    &status.error
-                };
+                let cause = status.cause().unwrap_or("not every instance passes its checks");
                 return Err(DrillError::Unexpected(format!("the copy of {name} does not serve: {cause}")));
             }
             sleep(POLL_INTERVAL).await;

@@ -65,6 +65,11 @@ impl Status {
         self.instances.iter().filter(|instance| instance.state == "healthy")
     }
 
+    /// The error without its advice, whose command would ask the real Seawall.
+    pub(super) fn cause(&self) -> Option<&str> {
+        self.error.split("; see `seawall").next().filter(|cause| !cause.is_empty())
+    }
+
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         self.healthy().map(|instance| instance.address).collect()
     }

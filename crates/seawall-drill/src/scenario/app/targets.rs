@@ -95,7 +95,8 @@ pub(super) fn remedy(measure: &str, name: &str, dependencies: &[String], record:
             in_pools(&own, OWN_TIMEOUT),
         ),
         KILL_REPLACED | HANG_REPLACED => (
-            "No setting shortens the application's start. Move builds, installs and migrations out of its command.",
+            "No setting shortens the application's start. Move builds, installs and migrations out of its command, \
+             and drill on an idle machine.",
             Vec::new(),
         ),
         SLOW_TIMEOUTS => (
