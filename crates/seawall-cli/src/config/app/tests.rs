@@ -44,7 +44,9 @@ fn internal_port_does_not_depend_on_other_applications() {
     let alone = load(STOCK).unwrap().balancer.listener;
     let second = load(&format!("{SHOP}{STOCK}")).unwrap().balancer.listener;
     assert_eq!(alone[0], second[1]);
-    assert!(alone[0].internal && alone[0].listen.ip().is_loopback());
+    assert!(alone[0].internal);
+    // Running processes keep the address over an upgrade.
+    assert_eq!(alone[0].listen.to_string(), "127.0.0.1:16637");
 }
 
 #[test]
