@@ -24,6 +24,8 @@ use crate::cli::ConfigSource;
 use crate::config::Config;
 use crate::exit::Failure;
 
+const DEFAULT_DATA: &str = "./seawall-data";
+
 #[derive(Args)]
 pub(crate) struct AppArgs {
     /// The application's name in the configuration
@@ -44,7 +46,7 @@ pub(crate) struct AppArgs {
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
     /// The real Seawall's data directory, where the capacity is stored for `seawall plan`
-    #[arg(long, value_name = "DIR", default_value = "./seawall-data")]
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_DATA)]
     data: PathBuf,
     /// Keep the scratch Seawall's configuration, data and logs in this directory
     #[arg(long, value_name = "DIR")]
@@ -123,6 +125,9 @@ impl AppArgs {
         command.extend(self.source.file.iter().map(|file| format!(" --config {}", file.display())));
         command.extend(self.events.iter().map(|event| format!(" --events {event}")));
         command.extend(self.path.iter().map(|path| format!(" --path '{path}'")));
+        if self.data != Path::new(DEFAULT_DATA) {
+            command += &format!(" --data {}", self.data.display());
+        }
 
         let is_public = |set: &&String| set.starts_with("balancer.pool.") || set.contains(".instances=");
         command.extend(self.source.set.iter().filter(is_public).map(|set| format!(" --set '{set}'")));
