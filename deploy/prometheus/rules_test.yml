@@ -516,10 +516,10 @@ tests:
       - {series: 'seawall_operator_app_desired_instances{instance="c", app="hung"}', values: '3x10'}
       - {series: 'seawall_operator_app_healthy_instances{instance="c", app="off"}', values: '0x10'}
       - {series: 'seawall_operator_app_desired_instances{instance="c", app="off"}', values: '0x10'}
-      # Both fail 10 % of their requests and take 2 s, but their objectives differ.
-      - {series: 'seawall_balancer_pool_info{instance="a", pool="strict", kind="application"}', values: '1x10'}
-      - {series: 'seawall_balancer_pool_availability_objective_ratio{instance="a", pool="strict"}', values: '0.999x10'}
-      - {series: 'seawall_balancer_pool_latency_objective_seconds{instance="a", pool="strict"}', values: '1x10'}
+      # Both fail 10 % of their requests and take 2 s, but their objectives differ. One scrape fails.
+      - {series: 'seawall_balancer_pool_info{instance="a", pool="strict", kind="application"}', values: '1x8 stale 1'}
+      - {series: 'seawall_balancer_pool_availability_objective_ratio{instance="a", pool="strict"}', values: '0.999x8 stale 0.999'}
+      - {series: 'seawall_balancer_pool_latency_objective_seconds{instance="a", pool="strict"}', values: '1x8 stale 1'}
       - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="strict", class="2xx"}', values: '0+540x10'}
       - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="strict", class="5xx"}', values: '0+60x10'}
       - {series: 'seawall_balancer_pool_request_seconds_count{instance="a", pool="strict"}', values: '0+600x10'}
@@ -534,6 +534,8 @@ tests:
       - {series: 'seawall_balancer_pool_request_seconds_bucket{instance="a", pool="lax", le="2.5"}', values: '0+600x10'}
       - {series: 'seawall_balancer_pool_request_seconds_bucket{instance="a", pool="lax", le="+Inf"}', values: '0+600x10'}
       # The balancer is not blamed for that.
+      - {series: 'seawall_balancer_http_requests_total{instance="a", class="2xx"}', values: '0+1080x10'}
+      - {series: 'seawall_balancer_http_requests_total{instance="a", class="5xx"}', values: '0+120x10'}
       - {series: 'seawall_balancer_http_request_seconds_bucket{instance="a", le="5.0"}', values: '0+1200x10'}
       - {series: 'seawall_balancer_http_request_seconds_bucket{instance="a", le="+Inf"}', values: '0+1200x10'}
     promql_expr_test:
@@ -548,6 +550,19 @@ tests:
           - {labels: '{alertname="SeawallServiceErrors", pool="strict", severity="critical"}', value: 1}
           - {labels: '{alertname="SeawallServiceErrorBudget", pool="strict", severity="critical"}', value: 1}
           - {labels: '{alertname="SeawallServiceLatency", pool="strict", severity="warning"}', value: 1}
+
+  - name: errors at a balancer that no application accounts for
+    interval: 1m
+    input_series:
+      - {series: 'seawall_balancer_http_requests_total{instance="a", class="5xx"}', values: '0+60x5'}
+      - {series: 'seawall_balancer_pool_info{instance="a", pool="chat", kind="system"}', values: '1x5'}
+      - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="chat", class="5xx"}', values: '0+60x5'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="SeawallErrors"}', value: 1}
+          - {labels: '{alertname="SeawallErrorBudget"}', value: 1}
 
   - name: chat, graph and feed
     interval: 1m

@@ -143,7 +143,7 @@ def outage(site):
     site.process.send_signal(signal.SIGHUP)
 
     def is_reported():
-        return "shop" in json.dumps(chat("GET", f"/channels/{channel}/messages"))
+        return "shop is down" in json.dumps(chat("GET", f"/channels/{channel}/messages"))
 
     wait_for("the reload has ended", site.is_settled)
     assert not is_reported()
