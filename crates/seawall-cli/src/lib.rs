@@ -21,6 +21,7 @@ mod private;
 mod reference;
 mod up;
 
+use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{Parser, ValueEnum};
@@ -48,7 +49,8 @@ pub fn run() -> ExitCode {
     match cli.run() {
         Ok(code) => code,
         Err(failure) => {
-            eprintln!("seawall: {}", redact(&failure.to_string()));
+            // The terminal may be gone.
+            drop(writeln!(std::io::stderr(), "seawall: {}", redact(&failure.to_string())));
             failure.code()
         }
     }
