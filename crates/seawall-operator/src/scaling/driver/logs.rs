@@ -18,6 +18,8 @@ const KEPT_BYTES: u64 = 8 << 20;
 const ENDED_MAX: usize = 10;
 /// The most that one read of one log returns.
 const READ_BYTES_MAX: u64 = 256 << 10;
+/// Lets a process of another user open its `/dev/stdout`. The directory keeps everyone else out.
+const MODE: u32 = 0o622;
 
 /// The logs in the process table's directory.
 pub(super) struct Logs<'a>(pub(super) &'a Path);
@@ -55,8 +57,7 @@ impl Logs<'_> {
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
 
         let file = File::options().create(true).append(true).open(dir.join(format!("{id}.log")))?;
-        // Lets a process of another user open its `/dev/stdout`. The directory keeps everyone else out.
-        file.set_permissions(Permissions::from_mode(0o622))?;
+        file.set_permissions(Permissions::from_mode(MODE))?;
         Ok(file)
     }
 
@@ -79,8 +80,13 @@ impl Logs<'_> {
 
     /// Applies the limits to a group's logs. `running` has the ids of the instances that have not ended.
     pub(super) fn trim(&self, group: &str, running: &BTreeSet<&str>) -> io::Result<()> {
-        let mut ended = self.of_instances(group);
-        ended.retain(|log| !running.contains(log.id.as_str()));
+        let (open, mut ended): (Vec<Log>, Vec<Log>) =
+            self.of_instances(group).into_iter().partition(|log| running.contains(log.id.as_str()));
+        // Each start of Seawall makes all its files private.
+        for log in open.iter().filter(|log| log.metadata.mode() & MODE != MODE) {
+            fs::set_permissions(&log.path, Permissions::from_mode(MODE))?;
+        }
+
         ended.sort_by_key(|log| log.metadata.modified().ok());
         for log in ended.iter().rev().skip(ENDED_MAX) {
             fs::remove_file(&log.path)?;
@@ -194,6 +200,7 @@ mod tests {
             logs.create("shop", &id.to_string()).unwrap();
         }
 
+        file.set_permissions(Permissions::from_mode(0o600)).unwrap();
         logs.trim("shop", &BTreeSet::from(["running"])).unwrap();
         file.write_all(b"later\n").unwrap();
 
@@ -201,6 +208,7 @@ mod tests {
         assert_eq!(left.len(), ENDED_MAX + 1);
         let log = left.iter().find(|log| log.id == "running").unwrap();
         assert!(log.metadata.blocks() * 512 <= 2 * KEPT_BYTES);
+        assert_eq!(log.metadata.mode() & 0o777, MODE);
         assert_eq!(log.tail(1).unwrap().lines, ["later"]);
     }
 }
