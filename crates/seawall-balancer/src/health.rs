@@ -33,10 +33,10 @@ use tokio::time::timeout;
 use crate::backend::Health;
 use crate::config::{Probe, ProbeKind};
 use crate::exchange::Balancer;
-use crate::own_services;
 use crate::pick::{Mode, PoolHealth};
 use crate::pool::{Pool, PoolId};
 use crate::table::Table;
+use crate::{kubernetes, own_services};
 
 /// Maximum concurrent checks. Even if every backend hangs for the 1 s timeout, 256 are checked per second;
 /// the rest wait.
@@ -55,6 +55,7 @@ enum Degraded {
     Empty,
     Panic,
     AllDown,
+    Outdated,
 }
 
 impl Degraded {
@@ -216,6 +217,7 @@ impl HealthChecker {
             let name = &pool.id;
             let PoolHealth { mode, up, total, .. } = pool.health(now);
             let state = Degraded::of(pool, mode).filter(|_| !self.is_left_out(pool, table, now));
+            let state = state.or(kubernetes::is_outdated(pool).then_some(Degraded::Outdated));
             match (self.degraded.get(name).copied(), state) {
                 (before, _) if before == state => {}
                 (_, Some(Degraded::AllDown)) => {
@@ -228,7 +230,7 @@ impl HealthChecker {
                 (_, Some(Degraded::Empty)) if !is_first => {
                     tracing::warn!(pool = %name, "pool has no backends, responding with 503")
                 }
-                (Some(Degraded::Panic | Degraded::AllDown), None) if up > 0 => {
+                (Some(Degraded::Panic | Degraded::AllDown), None | Some(Degraded::Outdated)) if up > 0 => {
                     tracing::info!(pool = %name, up, total, "pool recovered, routing to healthy backends only");
                 }
                 _ => {}
@@ -258,6 +260,7 @@ impl HealthChecker {
             Degraded::Panic => format!("pool {pool} routes to all backends, too few are healthy"),
             Degraded::AllDown => format!("pool {pool} has no healthy backend"),
             Degraded::Empty => format!("pool {pool} has no backends"),
+            Degraded::Outdated => format!("pool {pool} cannot follow its Kubernetes Service"),
         };
         let mut reasons: Vec<String> = self.degraded.iter().map(describe).collect();
         reasons.sort_unstable();

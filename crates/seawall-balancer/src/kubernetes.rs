@@ -2,12 +2,19 @@
 
 use std::sync::Arc;
 
-use seawall_cluster::Snapshot;
 use seawall_cluster::kubernetes::{self, Access, Api, ApiError, PREFIX, Service};
+use seawall_cluster::{Freshness, Snapshot};
 use seawall_net::host::Host;
 use tokio::sync::watch;
 
 use crate::config::Config;
+use crate::pool::Pool;
+
+/// Whether `pool` has pods that the API server no longer confirms. The next rollout would then leave it without any.
+pub(crate) fn is_outdated(pool: &Pool) -> bool {
+    matches!(pool.freshness, Freshness::Cached { .. })
+        && pool.settings.own.service.as_ref().is_some_and(|service| service.starts_with(PREFIX))
+}
 
 #[derive(Clone, Default)]
 pub(crate) struct Kubernetes {

@@ -76,7 +76,11 @@ impl<'a> Pool<'a> {
             self.warnings.insert("Panic mode: too few backends are up, so their health is ignored.");
         }
         if matches!(text(&pool["freshness"]), "cached" | "expired" | "unknown") {
-            self.warnings.insert("The registry has not confirmed this list of backends.");
+            self.warnings.insert(if pool["source"] == "kubernetes" {
+                "Kubernetes has not confirmed this list of backends."
+            } else {
+                "The registry has not confirmed this list of backends."
+            });
         }
         for backend in items(&pool["backends"]) {
             self.backends.entry(text(&backend["address"])).or_default().add(backend);
