@@ -9,6 +9,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 
+use super::apps::refuse_workload;
 use super::http::{ApiClient, ServerArgs, block_on, encode_segment};
 use super::terminal::{self, escape, print_line};
 use crate::cli::ConfigSource;
@@ -59,6 +60,8 @@ struct Output {
 }
 
 pub(crate) fn run(args: &LogsArgs) -> Result<ExitCode, Failure> {
+    refuse_workload(&args.source, &args.name, "logs WORKLOAD")?;
+
     let server = args.remote.server(&args.source, |config| config.operator.listener.listen)?;
     let mut path =
         format!("/v1/apps/{}/logs?lines={}", utf8_percent_encode(&args.name, NON_ALPHANUMERIC), args.lines);

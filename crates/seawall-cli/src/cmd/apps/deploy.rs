@@ -10,7 +10,7 @@ use seawall_operator::scaling::{AppStatus, Deploy, DeployKind, DeployState};
 use seawall_policy::Clock;
 use tokio::time::sleep;
 
-use super::{OperatorArgs, POLL_INTERVAL, in_progress, path_of};
+use super::{OperatorArgs, POLL_INTERVAL, in_progress, path_of, refuse_workload};
 use crate::cmd::backoff::RetryBackoff;
 use crate::cmd::http::{ApiClient, decode, response_error};
 use crate::cmd::logs;
@@ -41,9 +41,12 @@ pub(crate) fn run(args: &DeployArgs, kind: DeployKind) -> Result<ExitCode, Failu
             "--set does not reach the hosts; change the application in their configuration file".into(),
         ));
     }
-    if let Some(advice) = kubectl_advice(args, kind) {
-        return Err(Failure::Failed(advice));
-    }
+    let kubectl = if kind == DeployKind::Rollback {
+        "rollout undo WORKLOAD"
+    } else {
+        "set image WORKLOAD CONTAINER=IMAGE"
+    };
+    refuse_workload(&args.operator.source, &args.name, kubectl)?;
 
     args.operator.with_client(async |client| {
         let request = Request { client, name: &args.name, kind };
@@ -55,20 +58,6 @@ pub(crate) fn run(args: &DeployArgs, kind: DeployKind) -> Result<ExitCode, Failu
         let finished = request.follow(started).await?;
         request.report(&finished).await
     })
-}
-
-/// What to run instead, if this host's configuration says that Kubernetes runs the application.
-fn kubectl_advice(args: &DeployArgs, kind: DeployKind) -> Option<String> {
-    let app = args.operator.source.load().ok()?.app.remove(&args.name)?;
-    let workload = app.workload?;
-    let namespace = app.namespace.map(|name| format!(" --namespace {name}")).unwrap_or_default();
-
-    let command = if kind == DeployKind::Rollback {
-        format!("rollout undo {workload}")
-    } else {
-        format!("set image {workload} CONTAINER=IMAGE")
-    };
-    Some(format!("Kubernetes runs {}; use `kubectl {command}{namespace}`", args.name))
 }
 
 struct Request<'a> {

@@ -77,6 +77,17 @@ fn path_of(name: &str) -> String {
     format!("/v1/apps/{}", encode_segment(name))
 }
 
+/// Fails if this host's configuration says that Kubernetes runs the application. `kubectl` is the command to advise,
+/// with `WORKLOAD` in place of the workload.
+pub(super) fn refuse_workload(source: &ConfigSource, name: &str, kubectl: &str) -> Result<(), Failure> {
+    let Some(app) = source.load().ok().and_then(|mut config| config.app.remove(name)) else { return Ok(()) };
+    let Some(workload) = app.workload else { return Ok(()) };
+
+    let command = kubectl.replace("WORKLOAD", &workload);
+    let namespace = app.namespace.map(|name| format!(" --namespace {name}")).unwrap_or_default();
+    Err(Failure::Failed(format!("Kubernetes runs {name}; use `kubectl {command}{namespace}`")))
+}
+
 pub(crate) fn run(args: &AppsArgs) -> Result<ExitCode, Failure> {
     let operator = &args.operator;
     if let Some(Verb::Stop { name, data }) = &args.verb {
@@ -85,6 +96,7 @@ pub(crate) fn run(args: &AppsArgs) -> Result<ExitCode, Failure> {
         }
         stop(name.as_deref(), data, operator.json)?;
     } else if let Some(name) = &args.name {
+        refuse_workload(&operator.source, name, "describe WORKLOAD")?;
         let app: AppStatus = operator.with_client(async |client| client.get(&path_of(name)).await)?;
         print(operator.json, &app, || describe(&app) + &describe_deploys(&app.deploys))?;
     } else {
@@ -110,7 +122,8 @@ fn stop(name: Option<&str>, data: &Path, json: bool) -> Result<(), Failure> {
 
 fn describe_all(apps: &[AppStatus]) -> String {
     if apps.is_empty() {
-        return "No application is configured. Add one as [app.NAME], or use `seawall run`.".to_owned();
+        return "Seawall runs no application. Add an [app.NAME] with a command, or use `seawall run`."
+            .to_owned();
     }
     apps.iter().map(describe).collect::<Vec<_>>().join("\n\n")
 }

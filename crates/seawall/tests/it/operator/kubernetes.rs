@@ -46,4 +46,9 @@ fn pods_are_balanced_and_scraped_but_not_deployed() {
     assert!(new.requests().iter().all(|seen| seen.header("authorization").is_empty()));
 
     assert_exit(&site.run(&["deploy", "shop", "--config", file]), 1, &["kubectl set image deployment/shop"]);
+    assert_exit(&site.run(&["logs", "shop", "--config", file]), 1, &["kubectl logs deployment/shop"]);
+
+    api.respond("401 Unauthorized", "");
+    let state = || http_get(site.admin, "/-/ready").into_text();
+    eventually("the balancer reports it", || state().contains("pool shop cannot follow"));
 }
