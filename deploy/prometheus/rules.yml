@@ -87,7 +87,23 @@ groups:
           / sum by (job, system) (rate(instance:seawall_requests:total[3d])) / 0.001
       - record: pool:seawall_applications:info
         expr: |
-          max by (job, pool) (seawall_balancer_pool_info{kind="application"})
+          max by (job, pool) (last_over_time(seawall_balancer_pool_info{kind="application"}[5m]))
+      - record: instance:seawall_application_errors:ratio
+        expr: |
+          sum by (job, instance) (rate(seawall_balancer_pool_requests_total{class="5xx"}[5m]) and on (job, pool) pool:seawall_applications:info)
+          / sum by (job, instance) (rate(seawall_balancer_http_requests_total{class="5xx"}[5m]))
+      - record: system:seawall_application_errors:ratio30m
+        expr: |
+          label_replace(
+          sum by (job) (rate(seawall_balancer_pool_requests_total{class="5xx"}[30m]) and on (job, pool) pool:seawall_applications:info)
+          / sum by (job) (rate(seawall_balancer_http_requests_total{class="5xx"}[30m])),
+          "system", "balancer", "job", ".*")
+      - record: system:seawall_application_errors:ratio6h
+        expr: |
+          label_replace(
+          sum by (job) (rate(seawall_balancer_pool_requests_total{class="5xx"}[6h]) and on (job, pool) pool:seawall_applications:info)
+          / sum by (job) (rate(seawall_balancer_http_requests_total{class="5xx"}[6h])),
+          "system", "balancer", "job", ".*")
       - record: pool:seawall_request_seconds:p95
         expr: |
           histogram_quantile(0.95, sum by (job, pool, le) (rate(seawall_balancer_pool_request_seconds_bucket[5m])))
@@ -97,7 +113,7 @@ groups:
           / (sum by (job, pool) (rate(seawall_balancer_pool_requests_total[5m])) > 0.1)
       - record: pool:seawall_error_budget:ratio
         expr: |
-          1 - max by (job, pool) (seawall_balancer_pool_availability_objective_ratio)
+          1 - max by (job, pool) (last_over_time(seawall_balancer_pool_availability_objective_ratio[5m]))
       - record: pool:seawall_error_budget:burn_rate5m
         expr: |
           sum by (job, pool) (rate(seawall_balancer_pool_requests_total{class="5xx"}[5m]))
@@ -255,7 +271,7 @@ groups:
       - alert: SeawallLatency
         expr: |
           (instance:seawall_http_request_seconds:p95 > 0.2 or instance:seawall_resp_command_seconds:p95 > 0.2)
-          unless on (job, instance) seawall_balancer_pool_info
+          unless on (job, instance) last_over_time(seawall_balancer_pool_info[5m])
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -265,7 +281,7 @@ groups:
       - alert: SeawallLatency
         expr: |
           (instance:seawall_http_request_seconds:p95 > 0.5 or instance:seawall_resp_command_seconds:p95 > 0.5)
-          unless on (job, instance) seawall_balancer_pool_info
+          unless on (job, instance) last_over_time(seawall_balancer_pool_info[5m])
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -274,7 +290,8 @@ groups:
 
       - alert: SeawallErrors
         expr: |
-          instance:seawall_http_errors:ratio > 0.01 or instance:seawall_resp_errors:ratio > 0.01
+          (instance:seawall_http_errors:ratio > 0.01 or instance:seawall_resp_errors:ratio > 0.01)
+          unless instance:seawall_application_errors:ratio > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -283,7 +300,8 @@ groups:
 
       - alert: SeawallErrors
         expr: |
-          instance:seawall_http_errors:ratio > 0.05 or instance:seawall_resp_errors:ratio > 0.05
+          (instance:seawall_http_errors:ratio > 0.05 or instance:seawall_resp_errors:ratio > 0.05)
+          unless instance:seawall_application_errors:ratio > 0.9
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -578,10 +596,11 @@ groups:
 
       - alert: SeawallErrorBudget
         expr: |
-          (system:seawall_error_budget:burn_rate1h > 14.4 and system:seawall_error_budget:burn_rate5m > 14.4
+          ((system:seawall_error_budget:burn_rate1h > 14.4 and system:seawall_error_budget:burn_rate5m > 14.4
             and sum by (job, system) (increase(instance:seawall_failures:total[1h])) > 10)
           or (system:seawall_error_budget:burn_rate6h > 6 and system:seawall_error_budget:burn_rate30m > 6
-            and sum by (job, system) (increase(instance:seawall_failures:total[6h])) > 10)
+            and sum by (job, system) (increase(instance:seawall_failures:total[6h])) > 10))
+          unless system:seawall_application_errors:ratio30m > 0.9
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -590,10 +609,11 @@ groups:
 
       - alert: SeawallErrorBudget
         expr: |
-          (system:seawall_error_budget:burn_rate1d > 3 and system:seawall_error_budget:burn_rate2h > 3
+          ((system:seawall_error_budget:burn_rate1d > 3 and system:seawall_error_budget:burn_rate2h > 3
             and sum by (job, system) (increase(instance:seawall_failures:total[1d])) > 10)
           or (system:seawall_error_budget:burn_rate3d > 1 and system:seawall_error_budget:burn_rate6h > 1
-            and sum by (job, system) (increase(instance:seawall_failures:total[3d])) > 10)
+            and sum by (job, system) (increase(instance:seawall_failures:total[3d])) > 10))
+          unless system:seawall_application_errors:ratio6h > 0.9
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -668,7 +688,7 @@ groups:
 
       - alert: SeawallServiceLatency
         expr: |
-          pool:seawall_request_seconds:p95 > max by (job, pool) (seawall_balancer_pool_latency_objective_seconds)
+          pool:seawall_request_seconds:p95 > max by (job, pool) (last_over_time(seawall_balancer_pool_latency_objective_seconds[5m]))
           and sum by (job, pool) (rate(seawall_balancer_pool_request_seconds_count[5m])) > 0.1
           and pool:seawall_applications:info
         for: 5m
