@@ -212,7 +212,8 @@ fn silence_applies_to_alertmanager_and_outlasts_a_restart_without_the_registry()
 
     drop(operator);
     registry.process.kill().unwrap();
-    let _operator = start_operator(&site, &settings, "0s");
-    eventually("another alert is sent", || !about(&forwarded, "registry", "firing").is_empty());
+    let other = "[[operator.alerts.rules]]\nname = 'Other'\nexpr = 'vector(1)'\nsummary = 'stock is gone'";
+    let _operator = start_operator(&site, &format!("{settings}\n{other}"), "0s");
+    eventually("another alert is sent", || !about(&forwarded, "stock", "firing").is_empty());
     assert!(!is_active());
 }
