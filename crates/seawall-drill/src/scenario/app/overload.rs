@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::run::{CONNECTIONS_MAX, Run, SAMPLE, WAIT_MAX};
 use super::scratch::Backends;
 use super::targets;
-use crate::load;
+use crate::load::{self, Failure};
 use crate::scenario::{DrillError, Value};
 
 const RATE_MAX: f64 = 20_000.0;
@@ -61,10 +61,13 @@ struct Step {
     is_lagging: bool,
     /// Whether more than 1 % of the arrivals found every connection in use.
     lacks_connections: bool,
+    /// Whether a limit was in effect: over a tenth of the arrivals got a 503, and none timed out.
+    is_shedding: bool,
 }
 
 impl Step {
     fn of(load: &load::Report) -> Step {
+        let count = |failure: Failure| load.errors.get(&failure.kind()).copied().unwrap_or(0);
         Step {
             ok: load.ok as f64,
             lasted_s: load.lasted_s,
@@ -73,6 +76,7 @@ impl Step {
             p99_s: (load.latency.p99_ms - load.lag.p99_ms).max(0.0) / 1e3,
             is_lagging: load.lag.p50_ms > LAG_MAX_MS,
             lacks_connections: load.unsent * 100 > load.planned,
+            is_shedding: count(Failure::Status(503)) * 10 > load.planned && count(Failure::Timeout) == 0,
         }
     }
 }
@@ -115,16 +119,19 @@ impl Ramp {
         None
     }
 
-    /// Connections that run out although nothing queues are too few for the application's normal latency.
+    /// Connections that run out although nothing queues are too few for the application's normal latency. If they
+    /// run out although the excess is rejected, the machine is too slow to reject it.
     fn is_limited_by_generator(&self, step: &Step) -> bool {
-        let has_queue = step.latency_s > 2.0 * self.latency_s.unwrap_or_default();
+        let has_queue = step.latency_s > 2.0 * self.latency_s.unwrap_or_default() && !step.is_shedding;
         step.is_lagging || (step.lacks_connections && !has_queue)
     }
 
     /// Counts the unsent arrivals as unanswered. Otherwise the generator's own limit would keep the queue short.
     fn p99(&self, step: &Step) -> Value {
         if self.is_limited_by_generator(step) {
-            Value::NotMeasured("the drill cannot send that many requests".to_owned())
+            Value::NotMeasured(
+                "this machine cannot carry that many requests; choose a slower --path".to_owned(),
+            )
         } else if step.lacks_connections {
             Value::Never
         } else {
@@ -201,6 +208,9 @@ mod tests {
         assert_eq!(ramp.p99(&step), Value::Measured(0.3));
         assert_eq!(ramp.p99(&Step { lacks_connections: true, ..step }), Value::Never);
         assert!(ramp.concurrency_limit(3, 9_000.0) < CONNECTIONS_MAX / 2);
+
+        let shedding = Step { lacks_connections: true, is_shedding: true, ..step };
+        assert!(matches!(ramp.p99(&shedding), Value::NotMeasured(_)));
     }
 
     #[test]
