@@ -111,9 +111,13 @@ def change_user():
 
 
 def remove_package():
-    shell("sh /srv/deploy/debian/prerm remove")
-    assert not processes()
-    assert shell("find /var/lib/seawall ! -user seawall") == ""
+    shell("systemctl stop seawall")
+    assert len(processes()) >= len(COMMANDS)
+
+    output = shell("sh /srv/deploy/debian/prerm remove")
+    assert not processes(), output
+    foreign_files = shell("find /var/lib/seawall ! -user seawall")
+    assert not foreign_files, foreign_files
 
 
 start()
