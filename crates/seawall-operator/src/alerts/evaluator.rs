@@ -20,6 +20,7 @@ const RESOLVED_KEPT: Duration = Duration::from_secs(15 * 60);
 /// Time for discovery and the first scrapes, in evaluations.
 const WARM_UP: u32 = 4;
 const RELOAD_WARM_UP: u32 = 2;
+const NOT_HELD: Wall = Wall(i64::MIN);
 /// Only the burn rates look back further, and their short windows confirm them much sooner.
 const HOLD_MAX: Duration = Duration::from_secs(2 * 3600);
 
@@ -110,7 +111,10 @@ impl Evaluator {
     pub(super) fn resume(&mut self, mut previous: Evaluator, now: Wall) {
         let warm_at = after(now, self.interval * RELOAD_WARM_UP);
         for entry in previous.alerts.iter_mut().flat_map(BTreeMap::values_mut) {
-            entry.held_until = entry.held_until.max(warm_at);
+            // Repeated reloads must not keep an alert whose condition has ended.
+            if entry.held_until == NOT_HELD {
+                entry.held_until = warm_at;
+            }
         }
 
         let mut unassigned = previous.orphans;
@@ -246,7 +250,7 @@ fn update(
             since,
             starts_at: since,
         };
-        alerts.insert(labels, Entry { alert, held_until: Wall(i64::MIN), missing_since: None });
+        alerts.insert(labels, Entry { alert, held_until: NOT_HELD, missing_since: None });
     }
     result
 }

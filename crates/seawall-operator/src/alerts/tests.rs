@@ -133,8 +133,10 @@ fn series_that_is_missing_just_after_a_reload_resolves_nothing() {
     let mut run = Run::new(&rule);
     assert_eq!(run.states(1, "queue 1"), "f");
 
-    run.reload(&rule);
-    assert_eq!(run.states(2, ""), "fr");
+    for state in ["f", "r"] {
+        run.reload(&rule);
+        assert_eq!(run.states(1, ""), state);
+    }
 }
 
 #[test]
