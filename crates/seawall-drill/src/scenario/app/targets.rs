@@ -124,7 +124,7 @@ pub(super) fn remedy(measure: &str, name: &str, dependencies: &[String], record:
             let limit = record.concurrency_limit;
             (
                 "Requests queued in the application. Reject those beyond half a second of work with a 503, and \
-                 raise the limit with the number of instances.",
+                 raise the limit with the number of instances. If the miss stays, enlarge the server's listen backlog.",
                 in_pools(&own, &format!("adaptive={{min={limit},initial={limit},max={limit}}}")),
             )
         }
