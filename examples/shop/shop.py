@@ -30,6 +30,8 @@ class Shop(BaseHTTPRequestHandler):
 
 host = os.environ.get("HOST", "127.0.0.1")
 port = int(os.environ.get("PORT", "3000"))
+# Python queues only 5 connections by default, and a burst then waits for retransmissions.
+ThreadingHTTPServer.request_queue_size = 1024
 server = ThreadingHTTPServer((host, port), Shop)
 print(f"listening on port {port}", flush=True)
 server.serve_forever()
