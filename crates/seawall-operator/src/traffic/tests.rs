@@ -171,7 +171,7 @@ fn quiet_site_differs_from_an_unreadable_balancer() {
 fn failures_count_after_an_early_ejection_or_a_restart_of_the_balancer() {
     let before = reading(0, finished(20, 20), finished(0, 0));
     let after = reading(1, finished(20, 20), finished(0, 60));
-    assert_eq!(compare(&before, &after, &[NEW], &[OLD], Look::Interim), Verdict::TooLittleTraffic);
+    assert_eq!(compare(&before, &after, &[NEW], &[OLD], Look::Interim), Verdict::Suspect);
 
     let changes: [fn(&mut Report); 2] =
         [|report| report.backends[0].ejected = true, |report| report.started_ms = 1];
