@@ -174,10 +174,18 @@ async fn start_engine(config: &Config, host: &Host, balancer: Arc<Balancer>) -> 
     engine.map_err(|error| Fault::because("cannot start the proxy threads", error))
 }
 
+/// An application's public route, or else the first route with a host name.
+fn example_route(config: &Config) -> Option<&config::Route> {
+    let of_application = config.pinned.routes.iter().find(|route| route.listeners.is_empty());
+    let named = config.route.iter().find(|route| !route.host.starts_with('*'));
+    of_application.or(named)
+}
+
 /// The default listener, the admin port, and then the other listeners.
 fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr, admin_scheme: &str) -> Vec<Endpoint> {
-    let route = config.pinned.routes.iter().chain(&config.route).find(|route| !route.host.starts_with('*'));
-    let host = route.map(|route| route.host.as_str());
+    let route = example_route(config);
+    let host = route.filter(|route| route.host != "*").map(|route| route.host.replace('*', "www"));
+    let host = host.as_deref();
     // The shortener has no page at its root.
     let path =
         if route.is_some_and(|route| route.service.as_deref() == Some("links")) { "-/ready" } else { "" };

@@ -38,6 +38,11 @@ pub fn run() -> ExitCode {
                 return exit::Failure::from(error).code();
             }
 
+            if let Some(advice) = advice_for_unknown_command() {
+                eprintln!("seawall: there is no such command; {advice}");
+                return exit::Failure::Usage(advice.to_owned()).code();
+            }
+
             let (text, redacted) = (error.to_string(), redact(&error.to_string()));
             if !error.use_stderr() || redacted == text {
                 error.exit();
@@ -60,4 +65,20 @@ pub fn run() -> ExitCode {
 fn system_of_command() -> Option<up::System> {
     let command = std::env::args_os().nth(1)?;
     up::System::from_str(command.to_str()?, false).ok()
+}
+
+/// What to use if the first argument is a command of other process managers.
+fn advice_for_unknown_command() -> Option<&'static str> {
+    let command = std::env::args_os().nth(1)?;
+    Some(match command.to_str()? {
+        "start" => "use `seawall run NAME -- COMMAND`, or `seawall up` with a configuration file",
+        "restart" => "`seawall deploy NAME` replaces an application's instances without downtime",
+        "reload" => "send SIGHUP to `seawall up`, or roll out new code with `seawall deploy NAME`",
+        "stop" | "down" => {
+            "press Ctrl-C in Seawall's terminal, or remove [app.NAME] and send SIGHUP; \
+             `seawall apps stop` stops the instances that a stopped Seawall has left"
+        }
+        "ps" | "list" => "`seawall apps` lists the applications",
+        _ => return None,
+    })
 }

@@ -14,18 +14,24 @@ use crate::up::System;
 pub(crate) fn check(systems: &[System], source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
     crate::left_out::require(systems)?;
     let systems = if systems.is_empty() { &System::ALL } else { systems };
+    let mut verdict = "the configuration is valid";
     let result = Config::load_to_start(source.file.as_deref(), &source.set, systems).map(|mut config| {
         if systems.contains(&System::Operator) {
             let unusable = config.with_users_keys(&config.operator.scaling.check_commands());
+            if !unusable.is_empty() {
+                verdict = "Seawall can start, but cannot deploy every application on this machine";
+            }
             config.warnings.extend(unusable);
         }
         config
     });
     if !json {
         for warning in &result?.warnings {
-            println!("{warning}");
+            // That of a policy has the label after its line number.
+            let label = if warning.contains("warning: ") { "" } else { "warning: " };
+            println!("{label}{warning}");
         }
-        println!("the configuration is valid");
+        println!("{verdict}");
         return Ok(ExitCode::SUCCESS);
     }
     let (problems, warnings) = match result {

@@ -57,6 +57,7 @@ struct Output {
     id: String,
     host: String,
     lines: Vec<String>,
+    ended: bool,
 }
 
 pub(crate) fn run(args: &LogsArgs) -> Result<ExitCode, Failure> {
@@ -129,7 +130,7 @@ pub(super) async fn last_lines(
     }
 
     let lines = page.instances.iter().flat_map(|output| &output.lines);
-    Ok(lines.map(|line| escape(&line.replace('\t', "    "))).collect())
+    Ok(lines.map(|line| plain_text(line)).collect())
 }
 
 /// Follows an application's output for a caller that has its own loop.
@@ -173,13 +174,13 @@ impl Tail {
 
 /// Returns false if the pipe is closed.
 fn print(page: &Page, as_json: bool) -> Result<bool, Failure> {
-    for Output { id, host, lines } in &page.instances {
+    for Output { id, host, lines, ended } in &page.instances {
+        let mark = if *ended { " (ended)" } else { "" };
         for line in lines {
             let text = if as_json {
-                terminal::json(&json!({ "instance": id, "host": host, "line": line }))
+                terminal::json(&json!({ "instance": id, "host": host, "ended": ended, "line": line }))
             } else {
-                // Stack traces are indented with tabs.
-                escape(&format!("{id} | {}", line.replace('\t', "    ")))
+                plain_text(&format!("{id}{mark} | {line}"))
             };
             if !print_line(&text)? {
                 return Ok(false);
@@ -189,6 +190,35 @@ fn print(page: &Page, as_json: bool) -> Result<bool, Failure> {
     Ok(true)
 }
 
+/// Removes colours, expands the tabs of stack traces, and escapes other control characters.
+fn plain_text(mut line: &str) -> String {
+    let mut text = String::new();
+    while let Some((before, sequence)) = line.split_once("\x1b[") {
+        text.push_str(before);
+        let command = sequence.trim_start_matches(|c: char| matches!(c, '0'..='9' | ':' | ';'));
+        if let Some(rest) = command.strip_prefix('m') {
+            line = rest;
+        } else {
+            text.push_str("\x1b[");
+            line = sequence;
+        }
+    }
+
+    text.push_str(line);
+    escape(&text.replace('\t', "    "))
+}
+
 fn warn(message: &str) {
     drop(writeln!(std::io::stderr(), "warning: {}", escape(message)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn colours_are_removed_and_other_sequences_are_escaped() {
+        assert_eq!(plain_text("\x1b[1;32mlistening\x1b[m\tv1"), "listening    v1");
+        assert_eq!(plain_text("\x1b[2Jmore\x1b\x1b[0m["), r"\u{1b}[2Jmore\u{1b}[");
+    }
 }

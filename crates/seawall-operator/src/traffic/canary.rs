@@ -61,7 +61,7 @@ pub enum Verdict {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Regression {
-    #[error("the new version failed {new} requests, and the old one {old}")]
+    #[error("in a sample, the new version failed {new} requests, and the old one {old}")]
     Errors { new: Share, old: Share },
     #[error(
         "the new version took over {new_ms} ms for {new} requests, and the old one over {old_ms} ms for {old}"

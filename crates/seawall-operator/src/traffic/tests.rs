@@ -182,7 +182,10 @@ fn failures_count_after_an_early_ejection_or_a_restart_of_the_balancer() {
         let Verdict::Worse(why) = compare(&before, &after, &[NEW], &[OLD], Look::Interim) else {
             panic!("passed")
         };
-        assert_eq!(why.to_string(), "the new version failed 20 of 20 requests, and the old one 0 of 60");
+        assert_eq!(
+            why.to_string(),
+            "in a sample, the new version failed 20 of 20 requests, and the old one 0 of 60"
+        );
     }
 }
 

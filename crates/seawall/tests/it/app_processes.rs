@@ -68,6 +68,9 @@ fn server_whose_wrapper_dies_finishes_its_request_and_is_stopped() {
 
     eventually("the server is stopped", || !is_running());
     assert_contains(&logs(), &[" | slow request"]);
+    eventually("its log is marked", || logs().contains(" (ended) | slow request"));
+    assert_exit(&site.run(&["deploy", "shoq"]), 1, &["known: shop"]);
+    assert_exit(&site.run(&["restart", "shop"]), 2, &["seawall deploy NAME"]);
     assert_exit(&site.run(&["logs", "shoq"]), 1, &["no application is named"]);
 }
 

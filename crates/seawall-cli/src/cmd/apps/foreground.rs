@@ -141,7 +141,7 @@ impl Foreground {
         let is_https =
             listeners.any(|own| own.name == DEFAULT_LISTENER && own.protocol == ListenerProtocol::Https);
         let scheme = if is_https { "https" } else { "http" };
-        Ok(match self.config.app[&self.name].host.as_deref() {
+        Ok(match self.config.app[&self.name].host.first().map(String::as_str) {
             None | Some("*") => format!("{scheme}://{address}/"),
             Some(host) => format!("{scheme}://{address}/ for the host {host}"),
         })

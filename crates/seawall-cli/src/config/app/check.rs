@@ -32,7 +32,7 @@ pub(crate) fn name_problem(name: &str) -> Option<&'static str> {
 pub(super) fn problems(app: &App, all: &BTreeMap<String, App>) -> Vec<String> {
     let mut problems = workload::problems(app);
     for (key, is_set) in [
-        ("host", app.host.is_some()),
+        ("host", !app.host.is_empty()),
         ("port", app.port.is_some()),
         ("metrics", app.metrics.is_some()),
         ("availability", app.availability.is_some()),
@@ -40,6 +40,12 @@ pub(super) fn problems(app: &App, all: &BTreeMap<String, App>) -> Vec<String> {
         if app.worker && is_set {
             problems.push(format!("{key}: a worker has no port; remove this key, or worker"));
         }
+    }
+
+    if app.host.iter().any(|host| matches!(host.as_str(), "0.0.0.0" | "::" | "[::]")) {
+        let advice =
+            "use the name in the site's URL, or \"*\" for any; the address to listen on is balancer.listen";
+        problems.push(format!("host: {advice}"));
     }
 
     let mut variables = BTreeSet::new();
@@ -57,4 +63,16 @@ pub(super) fn problems(app: &App, all: &BTreeMap<String, App>) -> Vec<String> {
         }
     }
     problems
+}
+
+/// Not a problem, because some programs expand their arguments themselves. An argument with a space may be a script.
+pub(super) fn warning(app: &App) -> Option<&'static str> {
+    let mut words = app.command.iter().filter(|word| !word.contains(char::is_whitespace));
+    words
+        .any(|word| has_address_variable(word))
+        .then_some("command: no shell expands $HOST or $PORT here; write {host} or {port}")
+}
+
+fn has_address_variable(word: &str) -> bool {
+    ["$HOST", "${HOST", "$PORT", "${PORT"].into_iter().any(|variable| word.contains(variable))
 }

@@ -74,6 +74,7 @@ pub(in crate::config) fn apply(config: &mut Config, written: &Table) -> Expansio
         }
         let problems = check::problems(app, &apps);
         expansion.problems.extend(problems.iter().map(|problem| format!("app.{name}.{problem}")));
+        config.warnings.extend(check::warning(app).map(|warning| format!("app.{name}.{warning}")));
 
         let mut expander = Expander { name, app, written, config: &mut *config, expansion: &mut expansion };
         if app.workload.is_none() {
@@ -88,10 +89,11 @@ pub(in crate::config) fn apply(config: &mut Config, written: &Table) -> Expansio
 
         expander.add_pool();
         expander.add_scrape_job();
-        if let Some(host) = &app.host {
+        for host in &app.host {
             expander.add_route(host, Vec::new());
         }
-        if app.host.is_none() || app.port.is_some() || apps.values().any(|other| other.calls.contains(name)) {
+        if app.host.is_empty() || app.port.is_some() || apps.values().any(|other| other.calls.contains(name))
+        {
             expander.add_internal_listener();
         }
     }

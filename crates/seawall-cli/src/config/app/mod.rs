@@ -40,7 +40,8 @@ pub(crate) struct App {
     pub(crate) pass_env: Vec<String>,
     pub(crate) user: Option<String>,
     /// Without it, only the internal listener reaches the application.
-    pub(crate) host: Option<String>,
+    #[serde(deserialize_with = "super::sections::one_or_more")]
+    pub(crate) host: Vec<String>,
     /// The path of its health check.
     pub(crate) health: Option<String>,
     pub(crate) instances: Option<Instances>,

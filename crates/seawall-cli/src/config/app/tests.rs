@@ -88,6 +88,8 @@ fn problems_name_the_users_key_and_no_secret() {
         ("instances = 300", "app.shop.instances: "),
         ("host = 'shop.test:80'", "app.shop.host: invalid host"),
         ("host = 'links.localhost'", "app.shop.host: an earlier route"),
+        ("host = ['a.test', 'b.test:80']", "app.shop.host: invalid host"),
+        ("host = '0.0.0.0'", "app.shop.host: use the name"),
         ("health = 'health'", "app.shop.health: "),
         ("metrics = 'metrics'", "app.shop.metrics: "),
         ("policy = 'cpu-71'", "app.shop.policy: unknown"),
@@ -151,5 +153,21 @@ fn workload_is_balanced_and_scraped_but_scaled_only_with_instances() {
     ] {
         let error = load(&format!("{app}{keys}")).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn each_host_of_a_list_gets_a_route() {
+    let config = load(&format!("{SHOP}host = ['a.test', 'www.a.test']")).unwrap();
+
+    let routes = config.balancer.route.iter().filter(|route| route.pool.as_deref() == Some("shop"));
+    assert_eq!(Vec::from_iter(routes.map(|route| route.host.as_str())), ["a.test", "www.a.test"]);
+}
+
+#[test]
+fn port_variable_gets_a_warning_outside_a_script() {
+    for (arguments, count) in [("'$PORT'", 1), ("'--bind=:${PORT}'", 1), ("'-c', 'shop $PORT'", 0)] {
+        let config = load(&format!("[app.shop]\ncommand = ['sh', {arguments}]")).unwrap();
+        assert_eq!(config.warnings.len(), count, "{arguments}");
     }
 }

@@ -45,7 +45,13 @@ impl Scaling {
             None if self.config.group.contains_key(name) => {
                 Err(Problem::not_found(format!("{name} is not an application whose processes Seawall runs")))
             }
-            None => Err(Problem::not_found("no such application; a new one needs a reload of `seawall up`")),
+            None => {
+                let names: Vec<&str> = self.apps.keys().map(String::as_str).collect();
+                let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+                Err(Problem::not_found(format!(
+                    "no such application (known: {known}); a new one needs a reload of `seawall up`"
+                )))
+            }
         }
     }
 }

@@ -98,6 +98,10 @@ impl Runner {
         self.app.now().since(self.started) < STARTUP
     }
 
+    fn is_serving(&self) -> bool {
+        self.executor.reconciler.processes().iter().any(|process| process.is(InstanceState::Healthy))
+    }
+
     fn interval(&self) -> Duration {
         let is_starting =
             self.executor.reconciler.processes().iter().any(|process| process.is(InstanceState::Starting));
@@ -116,7 +120,16 @@ impl Runner {
             self.releases.prepare(&self.app, &plan, &self.stored.reports).await;
             self.releases.prune(&plan, &self.executor.reconciler.instances());
         }
+
+        let was_serving = self.is_serving();
         self.executor.check(&self.releases, is_current.then_some(&plan)).await;
+        // The instance gets traffic already, and the rest of the round waits for the disk and the registry.
+        if is_current && !was_serving && self.is_serving() {
+            let report = self.report(&plan);
+            self.stored.reports.insert(self.host.clone(), report);
+            self.app.publish(&self.stored, None);
+        }
+
         let acted = self.act(&plan, is_current).await;
         let saved = self.save(&plan).await;
 

@@ -29,7 +29,7 @@ enum Kind {
 
 /// The variables that `text` sets. A value may refer to earlier ones, and to those in `outer`.
 pub(super) fn parse(text: &str, outer: &Variables) -> Result<Variables, SyntaxError> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
     let mut parser = Parser { rest: text.trim_start(), outer, variables: Variables::new() };
 
     while !parser.rest.is_empty() {
@@ -46,6 +46,11 @@ pub(super) fn is_name(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
+/// Text that is pasted from a web page has no-break spaces.
+fn is_blank(character: char) -> bool {
+    character.is_whitespace() && character != '\n'
+}
+
 struct Parser<'a> {
     rest: &'a str,
     outer: &'a Variables,
@@ -60,13 +65,15 @@ impl<'a> Parser<'a> {
         }
 
         let (name, rest) = self.rest.split_once('=').ok_or(Kind::Assignment)?;
-        let name = name.strip_prefix("export ").unwrap_or(name).trim_matches([' ', '\t']);
+        let name = name.trim_end_matches(is_blank);
+        let exported = name.strip_prefix("export").filter(|rest| rest.starts_with(is_blank));
+        let name = exported.unwrap_or(name).trim_start_matches(is_blank);
         if !is_name(name) {
             return Err(Kind::Assignment);
         }
 
         self.rest = rest;
-        let value = match rest.trim_start_matches([' ', '\t']).chars().next() {
+        let value = match rest.trim_start_matches(is_blank).chars().next() {
             Some(quote @ ('"' | '\'' | '`')) => self.quoted(quote)?,
             _ => self.unquoted()?,
         };
@@ -82,7 +89,7 @@ impl<'a> Parser<'a> {
 
     fn unquoted(&mut self) -> Result<String, Kind> {
         let line = self.take_line();
-        let comment = [" #", "\t#"].into_iter().filter_map(|start| line.find(start)).min();
+        let comment = line.match_indices('#').map(|(at, _)| at).find(|at| line[..*at].ends_with(is_blank));
         self.expand(line[..comment.unwrap_or(line.len())].trim(), false)
     }
 
@@ -162,6 +169,9 @@ mod tests {
             ("A=1\nA=2 # the last one counts", "2"),
             ("A=\nB='x'", ""),
             ("A= # empty", ""),
+            ("B=1\nC=2\rA=3\r", "3"),
+            ("A=Bob's shop\u{a0}#\u{a0}name", "Bob's shop"),
+            ("export\tA\u{a0}=\u{a0}'a\u{a0}#b'", "a\u{a0}#b"),
             ("A=#fff", "#fff"),
             ("A=postgres://u:pä$s#1@db/shop?ssl=on", "postgres://u:pä$s#1@db/shop?ssl=on"),
             (r#"A={"it's": "a\n"}"#, r#"{"it's": "a\n"}"#),

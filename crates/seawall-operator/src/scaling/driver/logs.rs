@@ -20,6 +20,8 @@ const ENDED_MAX: usize = 10;
 const READ_BYTES_MAX: u64 = 256 << 10;
 /// Lets a process of another user open its `/dev/stdout`. The directory keeps everyone else out.
 const MODE: u32 = 0o622;
+/// Starts the id of a log that several processes write.
+const SHARED_PREFIX: &str = "shared-";
 
 /// The logs in the process table's directory.
 pub(super) struct Logs<'a>(pub(super) &'a Path);
@@ -68,7 +70,7 @@ impl Logs<'_> {
 
         if let Some(shared) = Log::at(self.shared_file(group)) {
             // Other hosts have a file of the same name.
-            logs.insert(0, Log { id: format!("shared-{:x}", shared.metadata.ino()), ..shared });
+            logs.insert(0, Log { id: format!("{SHARED_PREFIX}{:x}", shared.metadata.ino()), ..shared });
         }
         logs
     }
@@ -99,6 +101,10 @@ impl Logs<'_> {
 impl Log {
     fn at(path: PathBuf) -> Option<Log> {
         Some(Log { id: path.file_stem()?.to_str()?.to_owned(), metadata: path.metadata().ok()?, path })
+    }
+
+    pub(super) fn is_shared(&self) -> bool {
+        self.id.starts_with(SHARED_PREFIX)
     }
 
     fn trim(&self) -> io::Result<()> {

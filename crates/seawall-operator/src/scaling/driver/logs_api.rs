@@ -45,13 +45,14 @@ struct Page {
     errors: Vec<String>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Output {
     id: String,
     /// The address of its host's operator.
     host: String,
     lines: Vec<String>,
     offset: u64,
+    ended: bool,
 }
 
 pub(in crate::scaling) fn routes() -> Router<Scaling> {
@@ -118,6 +119,7 @@ impl LocalRead {
                 log.tail(self.selection.lines.unwrap_or(LINES_DEFAULT))?
             };
             outputs.push(Output {
+                ended: !log.is_shared() && !running.contains(&log.id),
                 id: log.id,
                 host: self.host.clone(),
                 lines: chunk.lines,
@@ -198,7 +200,7 @@ mod tests {
     #[test]
     fn cursor_keeps_the_offsets_of_a_host_that_cannot_be_read() {
         let earlier = parse_cursor("a:1,b:2").unwrap();
-        let output = Output { id: "a".to_owned(), host: String::new(), lines: Vec::new(), offset: 5 };
+        let output = Output { id: "a".to_owned(), offset: 5, ..Output::default() };
         let mut page = Page { instances: vec![output], ..Page::default() };
         assert_eq!(page.next_cursor(earlier.clone()), "a:5");
 

@@ -1,6 +1,6 @@
 //! What one release of an application runs on this host, fixed when it is deployed. Every function blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -27,6 +27,10 @@ pub(in crate::scaling) struct Snapshot {
     pub(in crate::scaling) dir: PathBuf,
     /// Without the login's variables, so that starting Seawall from another shell makes no new release.
     pub(in crate::scaling) env: BTreeMap<String, String>,
+    /// The variables in which `{host}` and `{port}` are replaced. Only the key `env` is written for Seawall, so a value
+    /// from elsewhere may be a template of the application's own.
+    #[serde(default)]
+    pub(in crate::scaling) templates: BTreeSet<String>,
     pub(in crate::scaling) user: String,
     pub(in crate::scaling) health_path: String,
     pub(in crate::scaling) http: bool,
@@ -51,6 +55,7 @@ impl Snapshot {
         let snapshot = Snapshot {
             command: group.command.iter().map(|word| pin(word, configured, &dir)).collect(),
             env: variables(group)?,
+            templates: templates(&group.env),
             dir,
             user: group.user.clone(),
             health_path: group.health_path.clone(),
@@ -87,7 +92,7 @@ impl Snapshot {
         }
 
         for (name, value) in &self.env {
-            all.push((name.into(), substitute(value, addr)));
+            all.push((name.into(), substitute(value, addr.filter(|_| self.templates.contains(name)))));
         }
         // Many `.env` files have the port that is used in development.
         if let Some(addr) = addr {
@@ -143,6 +148,11 @@ fn pin(word: &str, configured: &Path, resolved: &Path) -> String {
     }
 }
 
+fn templates(env: &Variables) -> BTreeSet<String> {
+    let found = env.iter().filter(|(_, value)| value.contains("{host}") || value.contains("{port}"));
+    found.map(|(name, _)| name.clone()).collect()
+}
+
 fn substitute(text: &str, addr: Option<SocketAddr>) -> OsString {
     let Some(addr) = addr else { return text.into() };
     text.replace("{port}", &addr.port().to_string()).replace("{host}", &addr.ip().to_string()).into()
@@ -177,7 +187,7 @@ fn as_text((name, value): (OsString, OsString)) -> Result<(String, String), Proc
 }
 
 fn read_env_file(file: PathBuf, outer: &Variables) -> Result<Variables, ProcessError> {
-    match fs::read_to_string(&file) {
+    match seawall_input::read_to_string(&file) {
         Ok(text) => dotenv::parse(&text, outer).map_err(|cause| ProcessError::EnvSyntax { file, cause }),
         Err(cause) => Err(ProcessError::EnvFile { file, cause }),
     }
@@ -236,6 +246,25 @@ mod tests {
         ] {
             let message = Snapshot::resolve(&group).unwrap_err().to_string();
             assert!(message.contains(expected), "{message}");
+        }
+    }
+
+    #[test]
+    fn file_is_decoded_and_its_placeholders_are_kept() {
+        let root = tempfile::tempdir().unwrap();
+        let file = root.path().join(".env");
+        let mut group = Group { env_file: Some(file.clone()), ..group(root.path(), &["sh"]) };
+        group.env.insert("BIND".to_owned(), "{host}:{port}".to_owned());
+        let text = "\u{feff}LINK=https://{host}/café\r\n";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+
+        for bytes in [text.as_bytes(), utf16.as_slice(), b"LINK=https://{host}/caf\xe9\n".as_slice()] {
+            fs::write(&file, bytes).unwrap();
+            let program = Snapshot::resolve(&group).unwrap().program("127.0.0.1:61000".parse().ok()).unwrap();
+
+            let env: Variables = program.environment.into_iter().flat_map(as_text).collect();
+            assert_eq!(env["LINK"], "https://{host}/café");
+            assert_eq!(env["BIND"], "127.0.0.1:61000");
         }
     }
 }

@@ -83,10 +83,21 @@ fn includes(own: &Variables, production: &Variables) -> bool {
 /// Only for comparing, so it accepts the syntax of any framework's file.
 fn parse(text: &str) -> Variables {
     let mut variables = Variables::new();
-    for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+    for line in text.split(['\r', '\n']).map(str::trim).filter(|line| !line.starts_with('#')) {
         let Some((name, value)) = line.trim_start_matches("export ").split_once('=') else { continue };
-        let value = value.split(" #").next().unwrap_or_default();
+        let comment = value.match_indices('#').find(|(at, _)| value[..*at].ends_with(char::is_whitespace));
+        let value = comment.map_or(value, |(at, _)| &value[..at]);
         variables.insert(name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned());
     }
     variables
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_ends_and_comments_do_not_hide_a_value() {
+        assert_eq!(parse("A=1\nB=2\rKEY=a#b\u{a0}# live")["KEY"], "a#b");
+    }
 }

@@ -115,7 +115,7 @@ pub(super) fn balancer(config: &Config, apps: &[Application]) -> Result<Table, F
 /// A host name that leads to the application on the default listener.
 pub(super) fn host(config: &Config, name: &str) -> Option<String> {
     let public = routes(config, name).into_iter().find(|route| route.listeners.is_empty());
-    let pattern = config.app.get(name)?.host.clone().or(public.map(|route| route.host))?;
+    let pattern = config.app.get(name)?.host.first().cloned().or(public.map(|route| route.host))?;
     Some(if pattern == "*" { "localhost".to_owned() } else { pattern.replace('*', "www") })
 }
 
