@@ -89,6 +89,6 @@ fn server_whose_checks_time_out_keeps_its_traffic() {
     fs::write(site.dir.join("busy"), "").unwrap();
     eventually("three checks have timed out", || {
         assert_eq!(http_get(site.balancer, "/").status, 200);
-        stdout_of(&site.run(&["logs", "shop"])).matches("seawall-probe").count() > 3
+        stdout_of(&site.run(&["logs", "shop", "-n", "1000"])).matches("seawall-probe").count() > 3
     });
 }

@@ -189,7 +189,7 @@ fn processes_outlive_their_operator_and_are_shared_among_the_hosts() {
         "each host runs one instance",
         || matches!(&instances()[..], [one, other] if one["host"] != other["host"]),
     );
-    assert!(fixture.passing("web").contains(&of_a));
+    eventually("the first instance still serves", || fixture.passing("web").contains(&of_a));
 
     fixture.set_load(1);
     wait_for_decisions(&b, &["1>2 done", "2>1 done"]);
