@@ -158,6 +158,24 @@ impl ConfigSource {
     pub(crate) fn load(&self) -> Result<Config, Failure> {
         Config::load(self.file.as_deref(), &self.set)
     }
+
+    /// For finding a running Seawall. A mistake in `[app]` is only a warning, as it cannot lead to the wrong server.
+    pub(crate) fn load_for_client(&self) -> Result<Config, Failure> {
+        let problems = match self.load() {
+            Err(Failure::Config(problems)) if problems.iter().all(|text| text.starts_with("app.")) => {
+                problems
+            }
+            other => return other,
+        };
+        let Ok(config) = Config::load_without_apps(self.file.as_deref(), &self.set) else {
+            return Err(Failure::Config(problems));
+        };
+
+        for problem in problems {
+            eprintln!("warning: {problem}");
+        }
+        Ok(config)
+    }
 }
 
 #[derive(Subcommand)]

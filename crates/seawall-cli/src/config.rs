@@ -156,6 +156,22 @@ impl Config {
         Config::load_checked(Some(file), &Environment::default(), &[], |config| config.check(&System::ALL))
     }
 
+    /// Like [`Config::load`], as if the file had no `[app]`. Only the shared sections are validated.
+    pub(crate) fn load_without_apps(file: Option<&Path>, set: &[String]) -> Result<Config, Failure> {
+        let environment = Environment::of_process();
+        let mut source = read(file.or(environment.config_file()))?;
+        if let Some(source) = &mut source {
+            let mut table = parse(&source.text, &source.name)?;
+            table.remove("app");
+            source.text = table.to_string();
+        }
+
+        let mut config = Config::build(source.as_ref(), &environment, set)?;
+        config.origin.sets_operator = true;
+        let problems = config.check(&[]);
+        if problems.is_empty() { Ok(config) } else { Err(Failure::Config(problems)) }
+    }
+
     /// The configuration file and the files that it names, for a backup. The keys to the backups are left out.
     pub(crate) fn files(&self) -> Vec<PathBuf> {
         let mut table = Table::try_from(self).unwrap_or_default();

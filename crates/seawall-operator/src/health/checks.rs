@@ -118,7 +118,7 @@ checks! {
         "Compare `seawall config explain KEY` on those hosts. Set the key in `settings.toml`, and run `seawall \
          cluster apply`.";
     SETTINGS_NOT_APPLIED = "settings-not-applied", IfDataAtRisk,
-        "Run `seawall config check` there, then restart the process.";
+        "Run `seawall config check` there, then send SIGHUP. If this remains, restart the process.";
 }
 
 /// Why `entry`, which should be `CODE` or `CODE:SUBJECT`, cannot be ignored.

@@ -47,6 +47,10 @@ pub(crate) fn run(args: &DeployArgs, kind: DeployKind) -> Result<ExitCode, Failu
         "set image WORKLOAD CONTAINER=IMAGE"
     };
     refuse_workload(&args.operator.source, &args.name, kubectl)?;
+    if kind == DeployKind::Deploy && args.operator.server.addr.is_none() {
+        // The operator would reject the file too.
+        args.operator.source.load()?;
+    }
 
     args.operator.with_client(async |client| {
         let request = Request { client, name: &args.name, kind };
@@ -192,6 +196,10 @@ impl Request<'_> {
             format!("{} stays on release {}", self.name, deploy.from)
         };
         self.client.print(deploy, || escape(&summary))?;
+        if (deploy.kind == DeployKind::Rollback) == (deploy.state == DeployState::Done) {
+            eprintln!("Seawall has not changed your files or links: the next deploy uses them as they are.");
+        }
+
         if has_succeeded(self.kind, deploy) {
             return Ok(ExitCode::SUCCESS);
         }

@@ -132,6 +132,7 @@ fn describe(app: &AppStatus) -> String {
     let AppStatus { name, release, healthy, desired, error, .. } = app;
     let mut lines =
         vec![escape(&format!("{name}: release {release}, {healthy} of {desired} instances healthy"))];
+    lines.extend(app.dirs.iter().map(|dir| format!("directory: {}", escape(dir))));
     if let Some(deploy) = in_progress(app) {
         lines.push(escape(&format!("{} to release {}: {}", deploy.kind.name(), deploy.to, deploy.progress)));
     }

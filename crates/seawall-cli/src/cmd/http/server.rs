@@ -51,7 +51,9 @@ impl ServerArgs {
         let ca_file = self.ca_file.as_deref();
         match &self.addr {
             Some(address) => Server::at(address.clone(), ca_file),
-            None => source.load().and_then(|config| Server::configured(&config, listen(&config), ca_file)),
+            None => source
+                .load_for_client()
+                .and_then(|config| Server::configured(&config, listen(&config), ca_file)),
         }
     }
 

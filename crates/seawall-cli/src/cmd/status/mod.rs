@@ -50,7 +50,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
 
 impl StatusArgs {
     fn report(&self, is_good: fn(&Report) -> bool) -> Result<Report, Failure> {
-        let mut config = self.source.load()?;
+        let mut config = self.source.load_for_client()?;
         if self.systems == [System::Agent] && config.agent.plain_http {
             config.tls = Default::default();
         }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use seawall_balancer::config::{Algorithm, ProbeKind};
 
+use crate::cli::ConfigSource;
 use crate::config::Config;
 use crate::config::compare::Settings;
 use crate::exit::Failure;
@@ -170,4 +171,16 @@ fn port_variable_gets_a_warning_outside_a_script() {
         let config = load(&format!("[app.shop]\ncommand = ['sh', {arguments}]")).unwrap();
         assert_eq!(config.warnings.len(), count, "{arguments}");
     }
+}
+
+#[test]
+fn client_finds_the_operator_despite_a_mistake_in_an_application() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let source = ConfigSource { file: Some(file.path().to_owned()), set: Vec::new() };
+
+    std::fs::write(&file, format!("operator.listen = '127.0.0.1:7999'\n{SHOP}instance = 3")).unwrap();
+    assert_eq!(source.load_for_client().unwrap().operator.listener.listen.port(), 7999);
+
+    std::fs::write(&file, format!("operator.lisen = '127.0.0.1:7999'\n{SHOP}instance = 3")).unwrap();
+    assert!(matches!(source.load_for_client(), Err(Failure::Config(_))));
 }

@@ -50,6 +50,8 @@ pub(super) struct Report {
     pub(super) deploy: u32,
     /// Each release of which it has a snapshot, with the oldest release whose snapshot is identical.
     pub(super) releases: BTreeMap<u32, u32>,
+    /// The current release's directory. Only for display.
+    pub(super) dir: Option<String>,
     /// Whether its configuration holds a definition that no deploy has tried.
     pub(super) is_changed: bool,
     pub(super) instances: Vec<AppInstance>,

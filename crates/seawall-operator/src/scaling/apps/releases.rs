@@ -10,6 +10,7 @@ use super::App;
 use super::plan::{Failure, Plan, Reports};
 use super::view::AppInstance;
 use crate::scaling::driver::snapshot::Snapshot;
+use crate::scaling::record::shorten;
 
 /// Between attempts to take a snapshot of the same release.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
@@ -97,9 +98,11 @@ impl Releases {
 
     pub(super) fn is_changed(&self, plan: &Plan) -> bool {
         let Some(loaded) = self.other_definition(plan) else { return false };
+        let Some(current) = self.snapshots.get(&plan.release) else { return false };
+
         let newest = self.snapshots.values().next_back();
         let rolled_back = plan.rolled_back().and_then(|release| self.snapshots.get(&release));
-        ![newest, rolled_back].contains(&Some(loaded))
+        ![newest, rolled_back].into_iter().flatten().any(|rejected| repeats(loaded, rejected, current))
     }
 
     /// Why there is no snapshot of `release`.
@@ -118,10 +121,14 @@ impl Releases {
         if let Some(Err(failure)) = &self.loaded {
             return Some(format!("the configured version cannot be deployed: {}", failure.cause));
         }
-        if plan.in_progress().is_none() && self.other_definition(plan).is_some() && !self.is_changed(plan) {
-            return Some(
-                "the configured version was reverted or rolled back; deploy it to try again".to_owned(),
-            );
+        if plan.in_progress().is_none()
+            && let Some(loaded) = self.other_definition(plan)
+            && !self.is_changed(plan)
+        {
+            return Some(shorten(&format!(
+                "the configured version was reverted or rolled back; deploy it to try again, from {}",
+                loaded.dir.display()
+            )));
         }
 
         let remedy = if self.has_outdated_files() { "its files are updated" } else { "the next deploy" };
@@ -140,6 +147,12 @@ impl Releases {
         }
         summary
     }
+}
+
+/// Whether `loaded` would bring back the code of a rejected release. An edit of a variable is no request for that.
+fn repeats(loaded: &Snapshot, rejected: &Snapshot, current: &Snapshot) -> bool {
+    let has_its_command = loaded.command == rejected.command && loaded.command != current.command;
+    loaded == rejected || (loaded.dir == rejected.dir && (loaded.dir != current.dir || has_its_command))
 }
 
 /// Always reads the files: the configuration in memory is older than the last `seawall deploy`.
@@ -207,5 +220,24 @@ mod tests {
         let snapshots = (1..).zip(["good", "bad", "worse"].map(snapshot)).collect();
         let releases = Releases { snapshots, loaded: Some(Ok(snapshot("bad"))), ..Releases::default() };
         assert!(!releases.is_changed(&plan));
+    }
+
+    #[test]
+    fn changed_variable_does_not_bring_back_reverted_code() {
+        let in_dir = |dir: &str| Snapshot { dir: dir.into(), ..snapshot("shop") };
+        for ([current, reverted, mut loaded], is_changed) in [
+            (["v1", "v2", "v2"].map(in_dir), false),
+            (["v1", "v2", "v1"].map(in_dir), true),
+            (["v1", "v2", "v3"].map(in_dir), true),
+            (["v1", "v1", "v1"].map(in_dir), true),
+            (["good", "bad", "bad"].map(snapshot), false),
+        ] {
+            loaded.env.insert("MODE".to_owned(), "live".to_owned());
+            let snapshots = BTreeMap::from([(1, current), (2, reverted)]);
+            let releases = Releases { snapshots, loaded: Some(Ok(loaded)), failed: None };
+
+            assert_eq!(releases.is_changed(&Plan::new(1)), is_changed, "{:?}", releases.loaded);
+            assert_eq!(releases.error(&Plan::new(1)).is_none(), is_changed);
+        }
     }
 }

@@ -107,6 +107,10 @@ impl Rollout {
             }
             (DeployState::Preparing, _) => begin(plan, deploy, reports),
             (DeployState::Canary, Judgement::Passed(evidence)) if serving > 0 => {
+                if let Some(newest) = plan.deploys.first_mut() {
+                    evidence.clone_into(&mut newest.evidence);
+                }
+
                 let progress = replace_more(plan, serving);
                 plan.set_state(
                     DeployState::Replacing,
@@ -165,6 +169,10 @@ fn finish(plan: &mut Plan, deploy: &Deploy, reports: &Reports, is_overdue: bool)
     }
 
     let mut progress = format!("all instances run release {}", deploy.to);
+    if !deploy.evidence.is_empty() {
+        progress += &format!("; the canary passed {}", deploy.evidence);
+    }
+
     let is_unchanged = |report: &Report| report.are_identical(deploy.from, deploy.to);
     let has_changed = reports.values().any(|report| report.has(deploy.from) && !is_unchanged(report));
     if has_changed && let Some(report) = reports.values().find(|report| is_unchanged(report)) {

@@ -219,6 +219,11 @@ impl Runner {
             revision: plan.revision,
             deploy: plan.last_id(),
             releases: self.releases.summary(),
+            dir: self
+                .releases
+                .snapshots
+                .get(&plan.release)
+                .map(|snapshot| snapshot.dir.display().to_string()),
             is_changed: self.releases.is_changed(plan),
             instances,
             failure: failure.cloned(),

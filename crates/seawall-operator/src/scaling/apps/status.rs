@@ -50,6 +50,7 @@ pub(super) fn of(name: &str, group: &Group, stored: &Stored) -> AppStatus {
         service: group.service(name).to_owned(),
         worker: group.worker,
         release: plan.release,
+        dirs: stored.reports.values().filter_map(|report| report.dir.clone()).collect(),
         previous: plan.previous,
         desired: if stored.plan.is_some() { plan.count } else { group.bounded_policy().min },
         healthy: instances.iter().filter(|instance| instance.state == InstanceState::Healthy).count() as u32,

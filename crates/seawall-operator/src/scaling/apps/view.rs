@@ -1,5 +1,6 @@
 //! What the API, the console and the CLI show of an application. Times are milliseconds since 1970.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,8 @@ pub struct AppStatus {
     pub worker: bool,
     /// The first release, or the last one that was rolled out completely. 0 while unknown.
     pub release: u32,
+    /// The directory of `release`, with its links resolved. Several if the hosts differ.
+    pub dirs: BTreeSet<String>,
     /// The release that a rollback returns to.
     pub previous: Option<u32>,
     pub desired: u32,
@@ -81,6 +84,8 @@ pub struct Deploy {
     pub state: DeployState,
     /// What it waits for, or how it ended.
     pub progress: String,
+    /// How its canary passed, such as "by health alone"; otherwise empty.
+    pub evidence: String,
     /// Why it is reverted; otherwise empty.
     pub error: String,
     /// The address of the operator on whose host it failed; otherwise empty.
