@@ -190,16 +190,16 @@ impl Request<'_> {
     }
 
     async fn report(&self, deploy: &Deploy) -> Result<ExitCode, Failure> {
+        if deploy.kind == DeployKind::Rollback || deploy.state == DeployState::Reverted {
+            self.progress("  note       your files and links are unchanged, and the next deploy uses them")?;
+        }
+
         let summary = if deploy.state == DeployState::Done {
             format!("{} runs release {}: {}", self.name, deploy.to, deploy.progress)
         } else {
             format!("{} stays on release {}", self.name, deploy.from)
         };
         self.client.print(deploy, || escape(&summary))?;
-        if (deploy.kind == DeployKind::Rollback) == (deploy.state == DeployState::Done) {
-            eprintln!("Seawall has not changed your files or links: the next deploy uses them as they are.");
-        }
-
         if has_succeeded(self.kind, deploy) {
             return Ok(ExitCode::SUCCESS);
         }
