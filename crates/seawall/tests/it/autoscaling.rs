@@ -282,7 +282,7 @@ fn application_gets_only_the_variables_that_its_group_names() {
     let site = &fixture.site;
     let secrets = ["SEAWALL_LINKS__REDIS__URL", "PGPASSWORD", "AWS_SECRET_ACCESS_KEY", "MODE_KEY"];
     let mut env = secrets.map(|name| (name, "redis://:hunter2@127.0.0.1")).to_vec();
-    env.extend([("SHOP_NAME", "corner"), ("MODE", "live"), ("SEAWALL_OPERATOR__SHED__STEPS", "[{}]")]);
+    env.extend([("SHOP_NAME", "corner"), ("MODE", "live")]);
 
     let mut up = site.up_in(
         &env,

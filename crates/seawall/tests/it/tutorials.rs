@@ -55,8 +55,6 @@ fn follow(name: &str) {
     session.args([SESSION_TIMEOUT, "bash", "-euo", "pipefail", "-c", &script]);
     session.current_dir(&site.dir).env_clear().env("PATH", path);
     session.env("SEAWALL_LINKS__PUBLIC_URL", format!("http://links.localhost:{}", site.balancer.port()));
-    // A busy machine must not decide the responses.
-    session.env("SEAWALL_OPERATOR__SHED__STEPS", "[{}]");
     for (key, value) in site.settings().iter().filter_map(|setting| setting.split_once('=')) {
         session.env(format!("SEAWALL_{}", key.to_uppercase().replace('.', "__")), value);
     }
