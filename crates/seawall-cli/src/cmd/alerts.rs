@@ -171,7 +171,13 @@ fn silence_row(silence: &Value) -> [String; 4] {
 fn describe_added(silence: &Value) -> String {
     let [id, matchers, ends_at, _] = silence_row(silence);
     let count = &silence["matching_alerts"];
-    escape(&format!("silence {id}: {matchers} until {ends_at}; it matches {count} of the current alerts"))
+    let added = escape(&format!(
+        "silence {id}: {matchers} until {ends_at}; it matches {count} of the current alerts"
+    ));
+    if count.as_u64() != Some(0) {
+        return added;
+    }
+    format!("{added}\nFor an application, use pool=NAME. `seawall alerts --json` shows each alert's labels.")
 }
 
 fn describe_test(report: &Value) -> String {
@@ -213,4 +219,15 @@ fn write_dashboards(dir: &Path) -> Result<(), Failure> {
         print_line(&file.display().to_string())?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_that_matches_nothing_names_the_label_of_applications() {
+        assert!(describe_added(&json!({ "matching_alerts": 0 })).contains("pool=NAME"));
+        assert!(!describe_added(&json!({ "matching_alerts": 1 })).contains("pool=NAME"));
+    }
 }

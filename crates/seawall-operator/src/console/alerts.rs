@@ -72,14 +72,13 @@ pub(super) fn distinct(page: &Page) -> Vec<Alert> {
 /// The alerts that fire, and what keeps others from firing or being sent.
 pub(super) fn findings(page: &Page) -> impl Iterator<Item = Finding> {
     let firing = distinct(page).into_iter().filter(|alert| alert.state == State::Firing);
-    firing
-        .map(|alert| Finding {
-            badge: badge(&alert),
-            subject: alert.name,
-            detail: alert.summary,
-            path: "alerts".into(),
-        })
-        .chain(failures(page))
+    let silences = page.console.alerts.silences();
+    firing.map(move |alert| finding(alert, &silences)).chain(failures(page))
+}
+
+fn finding(alert: Alert, silences: &[Silence]) -> Finding {
+    let mark = if silences.iter().any(|silence| silence.matches(&alert)) { " (silenced)" } else { "" };
+    Finding { badge: badge(&alert), subject: alert.name, detail: alert.summary + mark, path: "alerts".into() }
 }
 
 pub(super) fn badge(alert: &Alert) -> Badge {
