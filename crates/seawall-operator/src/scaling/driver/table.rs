@@ -163,7 +163,12 @@ impl Table {
 
     /// Returns whether it was running until now.
     pub(super) fn mark_draining(&self, entry: &Entry) -> io::Result<bool> {
-        self.advance(entry, RUNNING, DRAINING)
+        let was_running = self.advance(entry, RUNNING, DRAINING)?;
+        if was_running {
+            // A stopped process would hold its requests for the whole drain. `terminate` reports a signal that fails.
+            drop(entry.identity.signal(Signal::CONT));
+        }
+        Ok(was_running)
     }
 
     fn mark_stopping(&self, entry: &Entry) -> io::Result<bool> {
@@ -210,10 +215,28 @@ fn read(file: &Path) -> Option<Entry> {
 
 #[cfg(test)]
 mod tests {
+    use seawall_testkit::wait::eventually_blocking;
     use serde_json::json;
 
     use super::super::procfs::{self, Stat};
     use super::*;
+
+    #[test]
+    fn stopped_process_continues_when_its_drain_starts() {
+        let dir = tempfile::tempdir().unwrap();
+        let table = Table(dir.path().to_owned());
+        let addr = SocketAddr::from(([127, 0, 0, 1], 40_000));
+        let spec = Spec::system("a1".to_owned(), "web".to_owned(), addr, Duration::ZERO);
+        let command = vec!["sh".into(), "-c".into(), "kill -STOP $$; exit 3".into()];
+        let program = Program { command, ..Program::default() };
+
+        let entry = table.start(spec, program, tempfile::tempfile().unwrap()).unwrap();
+        eventually_blocking("it stops", || entry.identity.leader().unwrap().is_stopped);
+
+        assert!(table.mark_draining(&entry).unwrap());
+        eventually_blocking("it exits", || entry.identity.is_gone());
+        assert_eq!(process::describe_exit(entry.identity.reap()), "exited with status 3");
+    }
 
     #[test]
     fn entry_of_release_0_2_0_is_adopted() {
