@@ -136,6 +136,9 @@ fn describe(app: &AppStatus) -> String {
     if let Some(deploy) = in_progress(app) {
         lines.push(escape(&format!("{} to release {}: {}", deploy.kind.name(), deploy.to, deploy.progress)));
     }
+    if app.recent_crashes > 0 {
+        lines.push(format!("crashes in the last 10 minutes: {}", app.recent_crashes));
+    }
     if !error.is_empty() {
         lines.push(format!("last error: {}", escape(error)));
     }

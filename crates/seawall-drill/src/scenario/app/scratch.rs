@@ -135,7 +135,9 @@ impl<'a> Scratch<'a> {
             if status.failed_starts >= FAILED_STARTS_MAX || self.ctx.clock.now() > deadline {
                 self.print_log(&name).await;
                 let cause = status.cause().unwrap_or("not every instance passes its checks");
-                return Err(DrillError::Unexpected(format!("the copy of {name} does not serve: {cause}")));
+                return Err(DrillError::Unexpected(format!(
+                    "the copy of {name} does not serve: {cause}; only its `dir` is copied, so check that it needs no file beside it"
+                )));
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -59,6 +59,8 @@ pub(super) struct Report {
     pub(super) failure: Option<Failure>,
     /// Failed attempts in a row to start the current release.
     pub(super) failed_starts: u32,
+    /// Of the current release.
+    pub(super) recent_crashes: u32,
     /// Any other problem.
     pub(super) error: Option<String>,
 }

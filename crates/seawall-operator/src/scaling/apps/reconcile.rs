@@ -28,6 +28,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// A host whose failing instances are taken from it counts as failing for this long, or it would get them back at once.
 const BACKOFF_KEPT: Duration = Duration::from_secs(60);
+/// How long a crash is counted.
+const CRASH_WINDOW: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Action {
@@ -53,6 +55,8 @@ pub(super) struct Reconciler {
     backoffs: BTreeMap<u32, Backoff>,
     /// The last failure of each release.
     failures: BTreeMap<u32, Failure>,
+    /// By release: when processes that had been healthy exited unasked, within [`CRASH_WINDOW`].
+    crashes: BTreeMap<u32, Vec<Mono>>,
     /// When failing processes got their replacements, within [`REPLACEMENT_WINDOW`].
     replacements: Vec<Mono>,
     /// When no instance was healthy on any host.
@@ -79,6 +83,10 @@ impl Reconciler {
 
     pub(super) fn failed_starts(&self, release: u32) -> u32 {
         self.backoffs.get(&release).map_or(0, |backoff| backoff.attempts)
+    }
+
+    pub(super) fn recent_crashes(&self, release: u32) -> u32 {
+        self.crashes.get(&release).map_or(0, |times| times.len() as u32)
     }
 
     fn find(&mut self, id: &str) -> Option<&mut Process> {
@@ -113,6 +121,10 @@ impl Reconciler {
         }
 
         let release = process.instance.release;
+        if process.has_passed() {
+            self.crashes.entry(release).or_default().push(now);
+        }
+
         if process.has_passed() && now.since(process.since) >= STABLE_AFTER {
             self.failures.insert(release, failure_of(id, cause));
         } else {
@@ -142,6 +154,7 @@ impl Reconciler {
         is_current: bool,
     ) -> Vec<Action> {
         self.forget_failures(now, plan);
+        self.forget_crashes(now);
         if !plan::instances(reports).any(|instance| instance.state == InstanceState::Healthy) {
             self.last_outage = now;
         }
@@ -183,6 +196,13 @@ impl Reconciler {
         if stable.iter().any(|since| *since >= until) || now >= until + BACKOFF_KEPT {
             self.backoffs.remove(&plan.release);
         }
+    }
+
+    fn forget_crashes(&mut self, now: Mono) {
+        for times in self.crashes.values_mut() {
+            times.retain(|at| now.since(*at) < CRASH_WINDOW);
+        }
+        self.crashes.retain(|_, times| !times.is_empty());
     }
 
     fn choose_replacements(&mut self, now: Mono, share: u32) {
@@ -247,4 +267,26 @@ impl Reconciler {
 
 fn failure_of(id: &str, cause: &str) -> Failure {
     Failure { instance: id.to_owned(), ..Failure::new(&format!("instance {id} {cause}")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_exits_of_serving_processes_count_as_crashes_and_only_for_a_time() {
+        let now = Mono::default();
+        let mut reconciler = Reconciler::default();
+        for state in [InstanceState::Starting, InstanceState::Healthy, InstanceState::Draining] {
+            reconciler
+                .add(now, AppInstance { id: "a".to_owned(), release: 1, state, ..AppInstance::default() });
+            reconciler.ended(now, "a", "exited");
+        }
+
+        for (later, expected) in [(CRASH_WINDOW / 2, 1), (CRASH_WINDOW, 0)] {
+            reconciler.decide(now + later, &Plan::new(1), &Reports::new(), true);
+            assert_eq!(reconciler.recent_crashes(1), expected);
+            assert_eq!(reconciler.recent_crashes(2), 0);
+        }
+    }
 }

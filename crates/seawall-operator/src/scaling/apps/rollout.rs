@@ -168,7 +168,7 @@ fn finish(plan: &mut Plan, deploy: &Deploy, reports: &Reports, is_overdue: bool)
         return plan.set_state(DeployState::Replacing, "draining the old instances".to_owned());
     }
 
-    let mut progress = format!("all instances run release {}", deploy.to);
+    let mut progress = "all instances are replaced".to_owned();
     if !deploy.evidence.is_empty() {
         progress += &format!("; the canary passed {}", deploy.evidence);
     }

@@ -230,6 +230,7 @@ impl Runner {
             failed_starts: reconciler
                 .failed_starts(plan.release)
                 .max(self.releases.failed_attempts(plan.release).saturating_mul(plan.count)),
+            recent_crashes: reconciler.recent_crashes(plan.release),
             error: error
                 .or_else(|| self.executor.registration_error.clone())
                 .or_else(|| self.releases.error(plan)),

@@ -12,6 +12,7 @@ type ByApp = Family<[(&'static str, String); 1], Gauge>;
 pub(super) struct Gauges {
     desired: ByApp,
     healthy: ByApp,
+    crashes: ByApp,
 }
 
 impl Gauges {
@@ -21,10 +22,15 @@ impl Gauges {
                 .gauges("app_desired_instances", "Instances that an application should have on all hosts"),
             healthy: metrics
                 .gauges("app_healthy_instances", "Healthy instances of an application on all hosts"),
+            crashes: metrics.gauges(
+                "app_recent_crashes",
+                "Crashes of an application on all hosts in the last 10 minutes",
+            ),
         };
         // A reload may have removed an application.
         gauges.desired.clear();
         gauges.healthy.clear();
+        gauges.crashes.clear();
         gauges
     }
 
@@ -32,6 +38,7 @@ impl Gauges {
         let labels = [("app", status.name.clone())];
         self.desired.get_or_create(&labels).set(status.desired.into());
         self.healthy.get_or_create(&labels).set(status.healthy.into());
+        self.crashes.get_or_create(&labels).set(status.recent_crashes.into());
     }
 }
 
@@ -55,6 +62,11 @@ pub(super) fn of(name: &str, group: &Group, stored: &Stored) -> AppStatus {
         desired: if stored.plan.is_some() { plan.count } else { group.bounded_policy().min },
         healthy: instances.iter().filter(|instance| instance.state == InstanceState::Healthy).count() as u32,
         failed_starts: stored.reports.values().map(|report| report.failed_starts).max().unwrap_or(0),
+        recent_crashes: stored
+            .reports
+            .values()
+            .map(|report| report.recent_crashes)
+            .fold(0, u32::saturating_add),
         instances,
         deploys: plan.deploys,
         error: error(stored),

@@ -23,6 +23,8 @@ pub struct AppStatus {
     pub healthy: u32,
     /// Instances of `release` that have failed to start in a row, on the host with the most.
     pub failed_starts: u32,
+    /// Instances of `release` that had been healthy and have exited unasked in the last 10 minutes.
+    pub recent_crashes: u32,
     pub instances: Vec<AppInstance>,
     /// Newest first.
     pub deploys: Vec<Deploy>,
