@@ -631,6 +631,15 @@ groups:
           summary: "{{ $labels.pool }} is down: no instance is healthy"
           action: "Run `seawall status`, and for an application `seawall logs {{ $labels.pool }}`. See docs/troubleshooting.md#a-service-is-down-or-failing"
 
+      - alert: SeawallServiceCrashes
+        expr: |
+          max by (job, pool) (label_replace(seawall_operator_app_recent_crashes, "pool", "$1", "app", "(.+)")) >= 5
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.pool }}: instances have crashed {{ $value | humanize }} times in 10 minutes"
+          action: "Run `seawall apps {{ $labels.pool }}` and `seawall logs {{ $labels.pool }}`. See docs/troubleshooting.md#a-service-is-down-or-failing"
+
       - alert: SeawallServiceInstances
         expr: |
           pool:seawall_healthy_instances:ratio < 1

@@ -516,6 +516,8 @@ tests:
       - {series: 'seawall_operator_app_desired_instances{instance="c", app="hung"}', values: '3x10'}
       - {series: 'seawall_operator_app_healthy_instances{instance="c", app="off"}', values: '0x10'}
       - {series: 'seawall_operator_app_desired_instances{instance="c", app="off"}', values: '0x10'}
+      - {series: 'seawall_operator_app_recent_crashes{instance="c", app="looping"}', values: '0+1x10'}
+      - {series: 'seawall_operator_app_recent_crashes{instance="c", app="hung"}', values: '4x10'}
       # Both fail 10 % of their requests and take 2 s, but their objectives differ. One scrape fails.
       - {series: 'seawall_balancer_pool_info{instance="a", pool="strict", kind="application"}', values: '1x8 stale 1'}
       - {series: 'seawall_balancer_pool_availability_objective_ratio{instance="a", pool="strict"}', values: '0.999x8 stale 0.999'}
@@ -544,6 +546,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="SeawallServiceDown", pool="down", severity="critical"}', value: 1}
           - {labels: '{alertname="SeawallServiceDown", pool="worker", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallServiceCrashes", pool="looping", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallServiceInstances", pool="worker", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallServiceInstances", pool="hung", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallServiceErrors", pool="strict", severity="warning"}', value: 1}

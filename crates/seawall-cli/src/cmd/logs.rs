@@ -61,7 +61,7 @@ struct Output {
 }
 
 pub(crate) fn run(args: &LogsArgs) -> Result<ExitCode, Failure> {
-    refuse_workload(&args.source, &args.name, "logs WORKLOAD")?;
+    refuse_workload(&args.remote, &args.source, &args.name, "logs WORKLOAD")?;
 
     let server = args.remote.server(&args.source, |config| config.operator.listener.listen)?;
     let mut path =

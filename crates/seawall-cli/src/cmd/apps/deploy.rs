@@ -46,7 +46,7 @@ pub(crate) fn run(args: &DeployArgs, kind: DeployKind) -> Result<ExitCode, Failu
     } else {
         "set image WORKLOAD CONTAINER=IMAGE"
     };
-    refuse_workload(&args.operator.source, &args.name, kubectl)?;
+    refuse_workload(&args.operator.server, &args.operator.source, &args.name, kubectl)?;
     if kind == DeployKind::Deploy && args.operator.server.addr.is_none() {
         // The operator would reject the file too.
         args.operator.source.load()?;

@@ -79,7 +79,17 @@ fn path_of(name: &str) -> String {
 
 /// Fails if this host's configuration says that Kubernetes runs the application. `kubectl` is the command to advise,
 /// with `WORKLOAD` in place of the workload.
-pub(super) fn refuse_workload(source: &ConfigSource, name: &str, kubectl: &str) -> Result<(), Failure> {
+pub(super) fn refuse_workload(
+    server: &ServerArgs,
+    source: &ConfigSource,
+    name: &str,
+    kubectl: &str,
+) -> Result<(), Failure> {
+    // That operator may have another application of this name.
+    if server.addr.is_some() {
+        return Ok(());
+    }
+
     let Some(app) = source.load().ok().and_then(|mut config| config.app.remove(name)) else { return Ok(()) };
     let Some(workload) = app.workload else { return Ok(()) };
 
@@ -96,7 +106,7 @@ pub(crate) fn run(args: &AppsArgs) -> Result<ExitCode, Failure> {
         }
         stop(name.as_deref(), data, operator.json)?;
     } else if let Some(name) = &args.name {
-        refuse_workload(&operator.source, name, "describe WORKLOAD")?;
+        refuse_workload(&operator.server, &operator.source, name, "describe WORKLOAD")?;
         let app: AppStatus = operator.with_client(async |client| client.get(&path_of(name)).await)?;
         print(operator.json, &app, || describe(&app) + &describe_deploys(&app.deploys))?;
     } else {

@@ -81,20 +81,26 @@ impl Logs<'_> {
     }
 
     /// Applies the limits to a group's logs. `running` has the ids of the instances that have not ended.
+    /// A file that fails does not keep the others from being trimmed.
     pub(super) fn trim(&self, group: &str, running: &BTreeSet<&str>) -> io::Result<()> {
         let (open, mut ended): (Vec<Log>, Vec<Log>) =
             self.of_instances(group).into_iter().partition(|log| running.contains(log.id.as_str()));
+
+        let mut result = Ok(());
         // Each start of Seawall makes all its files private.
         for log in open.iter().filter(|log| log.metadata.mode() & MODE != MODE) {
-            fs::set_permissions(&log.path, Permissions::from_mode(MODE))?;
+            result = result.and(fs::set_permissions(&log.path, Permissions::from_mode(MODE)));
         }
 
         ended.sort_by_key(|log| log.metadata.modified().ok());
         for log in ended.iter().rev().skip(ENDED_MAX) {
-            fs::remove_file(&log.path)?;
+            result = result.and(fs::remove_file(&log.path));
         }
 
-        self.list(group).iter().try_for_each(Log::trim)
+        for log in self.list(group) {
+            result = result.and(log.trim());
+        }
+        result
     }
 }
 
@@ -216,5 +222,19 @@ mod tests {
         assert!(log.metadata.blocks() * 512 <= 2 * KEPT_BYTES);
         assert_eq!(log.metadata.mode() & 0o777, MODE);
         assert_eq!(log.tail(1).unwrap().lines, ["later"]);
+    }
+
+    #[test]
+    fn file_that_cannot_be_removed_does_not_stop_the_trimming() {
+        let dir = tempfile::tempdir().unwrap();
+        let logs = Logs(dir.path());
+        let mut file = logs.create("shop", "running").unwrap();
+        file.write_all(&b"ab\n".repeat(KEPT_BYTES as usize)).unwrap();
+        for id in 0..=ENDED_MAX {
+            fs::create_dir(logs.dir("shop").join(format!("{id}.log"))).unwrap();
+        }
+
+        assert!(logs.trim("shop", &BTreeSet::from(["running"])).is_err());
+        assert!(file.metadata().unwrap().blocks() * 512 <= 2 * KEPT_BYTES);
     }
 }

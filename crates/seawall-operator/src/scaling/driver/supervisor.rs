@@ -356,7 +356,12 @@ fn list_and_reap(table: &Table, shared: &Shared) -> io::Result<Vec<Entry>> {
 fn trim_logs(table: &Table, groups: &[String]) -> io::Result<()> {
     let entries = table.list()?;
     let running: BTreeSet<&str> = entries.iter().map(|entry| entry.spec.id.as_str()).collect();
-    groups.iter().try_for_each(|group| table.logs().trim(group, &running))
+
+    let mut result = Ok(());
+    for group in groups {
+        result = result.and(table.logs().trim(group, &running));
+    }
+    result
 }
 
 fn log_event(entry: &Entry, event: &str) {

@@ -73,7 +73,7 @@ pub(super) fn check(config: &Config, env_file: &Path) -> Result<Vec<String>, Fai
 fn gives_access(name: &str, value: &str) -> bool {
     let last_word = name.rsplit('_').next().unwrap_or_default();
     let is_private_url = value.contains("://") && (value.contains('@') || !value.starts_with("http"));
-    is_private_url || SECRET_WORDS.contains(&last_word)
+    is_private_url || SECRET_WORDS.iter().any(|word| word.eq_ignore_ascii_case(last_word))
 }
 
 fn includes(own: &Variables, production: &Variables) -> bool {
@@ -99,5 +99,11 @@ mod tests {
     #[test]
     fn line_ends_and_comments_do_not_hide_a_value() {
         assert_eq!(parse("A=1\nB=2\rKEY=a#b\u{a0}# live")["KEY"], "a#b");
+    }
+
+    #[test]
+    fn secret_is_recognised_in_any_case() {
+        assert!(gives_access("db_password", "a") && gives_access("Api_Key", "a"));
+        assert!(!gives_access("monkey", "a"));
     }
 }
