@@ -675,6 +675,8 @@ groups:
             and sum by (job, pool) (increase(seawall_balancer_pool_requests_total{class="5xx"}[1h])) > 10)
           or (pool:seawall_error_budget:burn_rate6h > 6 and pool:seawall_error_budget:burn_rate30m > 6
             and sum by (job, pool) (increase(seawall_balancer_pool_requests_total{class="5xx"}[6h])) > 10))
+          and (sum by (job, pool) (seawall_balancer_pool_requests_total offset 1h)
+            or sum by (job, pool) (rate(seawall_balancer_pool_requests_total{class="5xx"}[90s])) > 0)
           and pool:seawall_applications:info
         for: 2m
         labels: {severity: critical}

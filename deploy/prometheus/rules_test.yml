@@ -554,6 +554,23 @@ tests:
           - {labels: '{alertname="SeawallServiceErrorBudget", pool="strict", severity="critical"}', value: 1}
           - {labels: '{alertname="SeawallServiceLatency", pool="strict", severity="warning"}', value: 1}
 
+  - name: a burst of errors in a service's first hour pages only if it continues
+    interval: 1m
+    input_series:
+      - {series: 'seawall_balancer_pool_info{instance="a", pool="reverted", kind="application"}', values: '1x10'}
+      - {series: 'seawall_balancer_pool_availability_objective_ratio{instance="a", pool="reverted"}', values: '0.999x10'}
+      - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="reverted", class="2xx"}', values: '0+600x10'}
+      - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="reverted", class="5xx"}', values: '0 0 40x8'}
+      - {series: 'seawall_balancer_pool_info{instance="a", pool="failing", kind="application"}', values: '1x10'}
+      - {series: 'seawall_balancer_pool_availability_objective_ratio{instance="a", pool="failing"}', values: '0.999x10'}
+      - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="failing", class="2xx"}', values: '0+600x10'}
+      - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="failing", class="5xx"}', values: '0+20x10'}
+    promql_expr_test:
+      - expr: count by (pool) (ALERTS{alertstate="firing", alertname="SeawallServiceErrorBudget"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{pool="failing"}', value: 1}
+
   - name: errors at a balancer that no application accounts for
     interval: 1m
     input_series:
