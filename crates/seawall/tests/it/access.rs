@@ -135,6 +135,7 @@ fn config_keys_in_messages_and_docs_exist() {
         config[system]["files"]["cdn_purge"] = Value::Array(Vec::new());
     }
     config["chat"]["push"]["webhooks"] = Value::Array(Vec::new());
+    config["balancer"]["kubernetes"] = Value::Array(Vec::new());
     config["operator"]["scrape"] = Value::Array(Vec::new());
     for section in ["rules", "alertmanagers", "webhooks"] {
         config["operator"]["alerts"][section] = Value::Array(Vec::new());
