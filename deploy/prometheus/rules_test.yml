@@ -560,14 +560,14 @@ tests:
       - {series: 'seawall_balancer_pool_info{instance="a", pool="reverted", kind="application"}', values: '1x10'}
       - {series: 'seawall_balancer_pool_availability_objective_ratio{instance="a", pool="reverted"}', values: '0.999x10'}
       - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="reverted", class="2xx"}', values: '0+600x10'}
-      - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="reverted", class="5xx"}', values: '0 0 40x8'}
+      - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="reverted", class="5xx"}', values: '0x5 200x4'}
       - {series: 'seawall_balancer_pool_info{instance="a", pool="failing", kind="application"}', values: '1x10'}
       - {series: 'seawall_balancer_pool_availability_objective_ratio{instance="a", pool="failing"}', values: '0.999x10'}
       - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="failing", class="2xx"}', values: '0+600x10'}
       - {series: 'seawall_balancer_pool_requests_total{instance="a", pool="failing", class="5xx"}', values: '0+20x10'}
     promql_expr_test:
       - expr: count by (pool) (ALERTS{alertstate="firing", alertname="SeawallServiceErrorBudget"})
-        eval_time: 6m
+        eval_time: 10m
         exp_samples:
           - {labels: '{pool="failing"}', value: 1}
 
