@@ -53,10 +53,15 @@ impl Identity {
         self.boot == procfs::boot_id()
     }
 
+    /// In a container, a unit with a `/proc` of its own sees the host's boot id, and `apps stop` the container's.
+    fn has_boot_of(&self, process: &Stat) -> bool {
+        self.is_from_this_boot() || procfs::boot_id_seen_by(process.pid).as_ref() == Some(&self.boot)
+    }
+
     /// `None` once it has exited.
     pub(super) fn leader(&self) -> Option<Stat> {
         Stat::of(self.pid)
-            .filter(|stat| stat.started == self.started && !stat.is_zombie && self.is_from_this_boot())
+            .filter(|stat| stat.started == self.started && !stat.is_zombie && self.has_boot_of(stat))
     }
 
     /// The group's processes, zombies included.
@@ -72,7 +77,11 @@ impl Identity {
             Some(leader) => leader.started == self.started,
             None => members.iter().all(|member| Some(member.session) == self.session),
         };
-        if is_same_group && self.is_from_this_boot() { members } else { Vec::new() }
+        if is_same_group && members.iter().any(|member| self.has_boot_of(member)) {
+            members
+        } else {
+            Vec::new()
+        }
     }
 
     /// Whether the leader and all other members have exited.

@@ -67,6 +67,11 @@ pub(super) fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
 
+pub(super) fn boot_id_seen_by(pid: u32) -> Option<String> {
+    let text = fs::read_to_string(format!("/proc/{pid}/root/proc/sys/kernel/random/boot_id")).ok()?;
+    Some(text.trim().to_owned())
+}
+
 /// The TCP addresses on which `processes` listen.
 pub(super) fn listening(processes: &[Stat]) -> Vec<SocketAddr> {
     let open: Vec<PathBuf> = processes.iter().flat_map(Stat::open_files).collect();
