@@ -7,7 +7,7 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from fixture import COMMANDS, TIMEOUT, request, wait_for
+from fixture import COMMANDS, TIMEOUT, Load, request, wait_for
 
 BALANCER_PORT = 8080
 
@@ -16,6 +16,14 @@ def shell(script, code=0):
     result = subprocess.run(["sh", "-ec", script], capture_output=True, text=True, timeout=TIMEOUT, check=False)
     assert result.returncode == code, f"{script} exited {result.returncode}:\n{result.stdout}{result.stderr}"
     return result.stdout + result.stderr
+
+
+class Client:
+    def __init__(self, name):
+        self.headers = {"Host": f"{name}.test", "Content-Type": "text/plain"}
+
+    def request(self, method="GET", path="/", body=None):
+        return request(BALANCER_PORT, method, path, body, self.headers)
 
 
 def configure(extra=""):
@@ -39,7 +47,7 @@ def processes():
 
 
 def is_serving(name, version):
-    if request(BALANCER_PORT, "GET", "/", headers={"Host": f"{name}.test"}) != (200, version):
+    if Client(name).request() != (200, version):
         return False
     app = json.loads(shell(f"seawall apps {name} --json 2>/dev/null || echo null"))
     is_deployed = app and all(deploy["state"] in ("done", "reverted") for deploy in app["deploys"])
@@ -84,11 +92,34 @@ def outlive_restarts(version, user):
     assert_confined(user)
 
 
-def deploy(version):
-    before = processes()
+def deploy_under_load(version, code=0):
+    """Returns the distinct responses of the requests that failed."""
+
+    def deploy_one(name):
+        with Load(Client(name)) as load:
+            shell(f"seawall deploy {name}", code)
+        return load.failures()
+
     install(version)
     with ThreadPoolExecutor() as pool:
-        list(pool.map(shell, [f"seawall deploy {name}" for name in COMMANDS]))
+        return set().union(*pool.map(deploy_one, COMMANDS))
+
+
+def survive_faults(version):
+    before = processes()
+    assert deploy_under_load("crash", code=3) == set()
+    assert deploy_under_load("errors", code=3) == {(500, "errors")}
+    assert processes() == before
+
+    shell("kill -STOP " + " ".join(process.name for process in before))
+    wait_for("the hung processes have ended", lambda: not before & processes())
+    wait_until_served(version)
+
+
+def deploy(version):
+    before = processes()
+    failures = deploy_under_load(version)
+    assert not failures, failures
 
     wait_until_served(version)
     wait_for("the old processes have ended", lambda: not before & processes())
@@ -122,6 +153,7 @@ def remove_package():
 
 start()
 outlive_restarts("v1", "seawall")
+survive_faults("v1")
 deploy("v2")
 change_user()
 outlive_restarts("v3", "shop")
