@@ -15,7 +15,7 @@ use super::watcher::{usable, watch_with_period};
 use super::{Access, Api, ApiError, Service};
 use crate::{Freshness, Instance, Snapshot};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn slice(name: &str, ports: &[(&str, u16)], ips: &[&str]) -> Value {
     let ports: Vec<Value> = ports.iter().map(|(name, port)| json!({ "name": name, "port": port })).collect();
@@ -103,7 +103,7 @@ impl Fixture {
 
     /// Responds to the next request, which must contain `expected`. Dropping the stream ends the response.
     async fn respond(&self, expected: &str, status: u16, body: &str) -> TcpStream {
-        let (mut stream, _) = timeout(PATIENCE, self.listener.accept()).await.unwrap().unwrap();
+        let (mut stream, _) = timeout(WAIT_MAX, self.listener.accept()).await.unwrap().unwrap();
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
             head.push(stream.read_u8().await.unwrap().into());
@@ -121,7 +121,7 @@ impl Fixture {
 
     async fn wait_for(&mut self, expected: &str) {
         let found = self.snapshots.wait_for(|snapshot| addresses(&snapshot.instances) == expected);
-        drop(timeout(PATIENCE, found).await.unwrap().unwrap());
+        drop(timeout(WAIT_MAX, found).await.unwrap().unwrap());
     }
 }
 
@@ -131,7 +131,7 @@ fn event(kind: &str, object: &Value) -> String {
 
 #[tokio::test]
 async fn watch_resumes_from_its_last_version_and_lists_again_when_that_is_gone() {
-    let mut fixture = Fixture::start(PATIENCE).await;
+    let mut fixture = Fixture::start(WAIT_MAX).await;
     fixture.respond_to_list("127.0.0.1").await;
 
     let added = event("ADDED", &slice("b", &[("", 80)], &["127.0.0.2"]));
