@@ -23,12 +23,16 @@ pub struct ErrorPages {
 }
 
 impl ErrorPages {
-    /// Reads the pages that `config` names, and adds an error for each that cannot be used. Blocks.
-    pub(crate) fn load(config: &Config, errors: &mut Vec<String>) -> ErrorPages {
+    /// Reads the pages that `config` names, and blocks meanwhile. One that cannot be used adds an error, and
+    /// stays as in `previous`.
+    pub(crate) fn load(config: &Config, previous: &ErrorPages, errors: &mut Vec<String>) -> ErrorPages {
         let mut by_path = HashMap::new();
         for (pool, path) in paths(config) {
             if by_path.contains_key(path) {
                 continue;
+            }
+            if let Some(page) = previous.by_path.get(path) {
+                by_path.insert(path.clone(), page.clone());
             }
             match read(path) {
                 Ok(page) => drop(by_path.insert(path.clone(), page)),

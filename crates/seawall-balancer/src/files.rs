@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use rustls::{ClientConfig, ServerConfig};
 use seawall_net::host::chain;
+use seawall_net::key_ring::KeyRing;
 use seawall_net::tls::{
     self, Certificate, Certificates, ClientAuth, ClientOptions, ServerOptions, TicketKeys, TlsError,
 };
@@ -14,7 +15,7 @@ use seawall_policy::Clock;
 
 use crate::config::{self, Config, ListenerProtocol, PoolProtocol};
 use crate::error_page::{self, ErrorPages};
-use crate::{geodns, resumption};
+use crate::{auth, geodns, resumption};
 
 /// A file's inode, size and change time, which differ after it is edited or replaced.
 type Stamp = Option<(u64, u64, i64, i64)>;
@@ -52,7 +53,12 @@ pub struct Files {
     clients: HashMap<String, (ClientOptions, Arc<ClientConfig>)>,
     /// For connections to the ACME directory, and for its TLS-ALPN-01 validation.
     acme: Option<(Arc<ClientConfig>, Arc<ServerConfig>)>,
+    pub(crate) acme_key: Option<KeyRing>,
+    pub(crate) passwords: auth::PasswordFiles,
+    tickets: Option<Arc<TicketKeys>>,
     stamps: HashMap<PathBuf, Stamp>,
+    /// The files that could not be loaded, each with its key.
+    pub(crate) errors: Vec<String>,
 }
 
 impl Files {
@@ -62,77 +68,126 @@ impl Files {
     /// # Errors
     /// Every file that is missing or invalid, each with its key.
     pub fn load(config: &Config, state: &TlsState, previous: &Files) -> Result<Files, Vec<String>> {
+        let files = Files::reload(config, state, previous)?;
+        if files.errors.is_empty() { Ok(files) } else { Err(files.errors) }
+    }
+
+    /// Like [`Files::load`], for the configuration of `previous`. A missing or invalid file keeps its previous
+    /// contents and is listed in `errors`, so that it does not hold back the changes of other files.
+    pub(crate) fn reload(config: &Config, state: &TlsState, previous: &Files) -> Result<Files, Vec<String>> {
         // Opening a named pipe would block for ever.
         if let Some(path) = paths(config).find(|path| path.metadata().is_ok_and(|file| !file.is_file())) {
             return Err(vec![format!("balancer: {} is not a regular file; check its path", path.display())]);
         }
+
         // Before reading, so that a file that changes meanwhile is loaded again.
         let stamps = paths(config).map(|path| (path.clone(), stamp(path))).collect();
-        let (mut files, mut errors) = (Files { stamps, ..Files::default() }, Vec::new());
-        let mut report =
-            |key: String, error: TlsError| errors.push(format!("balancer.{key}: {}", chain(&error)));
+        let mut files = Files { stamps, ..Files::default() };
+
+        files.load_certificates(config, previous);
+        files.load_listeners(config, state, previous);
+        files.load_pools(config, previous);
+        files.load_acme(config, state, previous);
+        files.error_pages = Arc::new(ErrorPages::load(config, &previous.error_pages, &mut files.errors));
+        files.passwords = auth::PasswordFiles::load(config, &mut files.errors);
+        files.load_geodns(config, previous);
+        Ok(files)
+    }
+
+    fn load_certificates(&mut self, config: &Config, previous: &Files) {
         for (i, config::Certificate { cert_file, key_file }) in config.certificate.iter().enumerate() {
-            match Certificate::load(cert_file, key_file.as_ref().unwrap_or(cert_file)) {
-                Ok(certificate) => files.certificates.push(certificate),
-                Err(error) => report(format!("certificate[{i}]"), error),
-            }
+            let loaded = Certificate::load(cert_file, key_file.as_ref().unwrap_or(cert_file));
+            let certificate = self.accept(&format!("certificate[{i}]"), loaded, previous.certificates.get(i));
+            self.certificates.extend(certificate);
         }
-        let mut tickets = state.random_tickets.clone();
+    }
+
+    fn load_listeners(&mut self, config: &Config, state: &TlsState, previous: &Files) {
         if !config.ticket_key_file.as_os_str().is_empty() {
-            match TicketKeys::load(&config.ticket_key_file, state.clock.clone()) {
-                Ok(loaded) => tickets = loaded,
-                Err(error) => report("ticket_key_file".to_owned(), error),
+            let loaded = TicketKeys::load(&config.ticket_key_file, state.clock.clone());
+            self.tickets = self.accept("ticket_key_file", loaded, previous.tickets.as_ref());
+        }
+        let tickets = self.tickets.as_ref().unwrap_or(&state.random_tickets).clone();
+
+        for (i, listener) in config.listener.iter().enumerate() {
+            if listener.protocol != ListenerProtocol::Https {
+                continue;
+            }
+
+            let key = format!("listener[{i}].client_ca_file");
+            let loaded = server_config(listener, state, &tickets);
+            if let Some(server) = self.accept(&key, loaded, previous.servers.get(&listener.name)) {
+                self.servers.insert(listener.name.clone(), server);
             }
         }
-        let https = config
-            .listener
-            .iter()
-            .enumerate()
-            .filter(|(_, listener)| listener.protocol == ListenerProtocol::Https);
-        for (i, listener) in https {
-            let required = listener.client_auth != Some(config::ClientAuth::Optional);
-            let options = ServerOptions {
-                certificates: state.certificates.clone(),
-                tickets: tickets.clone(),
-                client_auth: listener.client_ca_file.clone().map(|ca_file| ClientAuth { ca_file, required }),
-                alpn: vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()],
-            };
-            match tls::server_config(&options) {
-                Ok(mut server) => {
-                    if options.client_auth.is_some() {
-                        resumption::limit_to_certificate_lifetime(&mut server, state.clock.clone());
-                    }
-                    files.servers.insert(listener.name.clone(), server);
-                }
-                Err(error) => report(format!("listener[{i}].client_ca_file"), error),
-            }
-        }
+    }
+
+    fn load_pools(&mut self, config: &Config, previous: &Files) {
         for (name, pool) in &config.pool {
             let Some(tls) = &pool.tls else { continue };
+            let key = format!("pool.{name}.tls");
             let options = client_options(tls, pool.protocol);
-            let is_unchanged =
-                pool_paths(tls).all(|path| previous.stamps.get(path) == files.stamps.get(path));
-            let kept = previous.clients.get(name).filter(|(before, _)| is_unchanged && *before == options);
-            match kept.map_or_else(|| tls::client_config(&options), |(_, client)| Ok(client.clone())) {
-                Ok(client) => drop(files.clients.insert(name.clone(), (options, client))),
-                Err(error) => report(format!("pool.{name}.tls"), error),
+            let before = previous.clients.get(name).filter(|(before, _)| *before == options);
+            let before = before.map(|(_, client)| client);
+
+            let kept = before.filter(|_| self.may_reuse(previous, &key, pool_paths(tls)));
+            let loaded = kept.map_or_else(|| tls::client_config(&options), |client| Ok(client.clone()));
+            if let Some(client) = self.accept(&key, loaded, before) {
+                self.clients.insert(name.clone(), (options, client));
             }
         }
-        match config.acme.as_ref().map(|acme| acme_tls(acme, state)).transpose() {
-            Ok(acme) => files.acme = acme,
-            Err(error) => report("acme.ca_file".to_owned(), error),
+    }
+
+    fn load_acme(&mut self, config: &Config, state: &TlsState, previous: &Files) {
+        let Some(acme) = &config.acme else { return };
+        self.acme = self.accept("acme.ca_file", acme_tls(acme, state), previous.acme.as_ref());
+
+        if let Some(file) = &acme.shared_key_file {
+            let loaded = crate::acme::read_shared_key(file);
+            self.acme_key = self.accept("acme.shared_key_file", loaded, previous.acme_key.as_ref());
         }
-        files.error_pages = Arc::new(ErrorPages::load(config, &mut errors));
-        if let Some(config) = &config.geodns {
-            let is_unchanged = config.paths().all(|path| previous.stamps.get(path) == files.stamps.get(path));
-            match geodns::Loaded::new(config, previous.geodns.as_deref().filter(|_| is_unchanged)) {
-                Ok(loaded) => files.geodns = Some(Arc::new(loaded)),
-                Err(problems) => {
-                    errors.extend(problems.iter().map(|problem| format!("balancer.geodns.{problem}")))
-                }
+    }
+
+    fn load_geodns(&mut self, config: &Config, previous: &Files) {
+        let Some(config) = &config.geodns else { return };
+        let kept = previous.geodns.as_deref().filter(|_| self.may_reuse(previous, "geodns", config.paths()));
+        self.geodns = match geodns::Loaded::new(config, kept) {
+            Ok(loaded) => Some(Arc::new(loaded)),
+            Err(problems) => {
+                self.errors.extend(problems.iter().map(|problem| format!("balancer.geodns.{problem}")));
+                previous.geodns.clone()
             }
+        };
+    }
+
+    /// Returns the loaded value, or records the error under `key` and returns the previous value.
+    fn accept<T: Clone, E: std::error::Error + 'static>(
+        &mut self,
+        key: &str,
+        loaded: Result<T, E>,
+        previous: Option<&T>,
+    ) -> Option<T> {
+        if let Err(error) = &loaded {
+            self.errors.push(format!("balancer.{key}: {}", chain(error)));
         }
-        if errors.is_empty() { Ok(files) } else { Err(errors) }
+        loaded.ok().or_else(|| previous.cloned())
+    }
+
+    /// Whether `previous` holds the current contents of `paths`, which are the files of `key`.
+    fn may_reuse<'a>(
+        &self,
+        previous: &Files,
+        key: &str,
+        mut paths: impl Iterator<Item = &'a PathBuf>,
+    ) -> bool {
+        let prefix = format!("balancer.{key}");
+        let was_rejected = previous.errors.iter().any(|error| error.starts_with(&prefix));
+        !was_rejected && paths.all(|path| previous.stamps.get(path) == self.stamps.get(path))
+    }
+
+    /// Whether two loads of one configuration saw the same files and had the same errors.
+    pub(crate) fn is_same_as(&self, other: &Files) -> bool {
+        self.stamps == other.stamps && self.errors == other.errors
     }
 
     /// Whether any file has changed since it was loaded.
@@ -158,6 +213,26 @@ impl Files {
     pub(crate) fn acme_challenge_tls(&self) -> Option<&Arc<ServerConfig>> {
         self.acme.as_ref().map(|(_, server)| server)
     }
+}
+
+fn server_config(
+    listener: &config::Listener,
+    state: &TlsState,
+    tickets: &Arc<TicketKeys>,
+) -> Result<Arc<ServerConfig>, TlsError> {
+    let required = listener.client_auth != Some(config::ClientAuth::Optional);
+    let options = ServerOptions {
+        certificates: state.certificates.clone(),
+        tickets: tickets.clone(),
+        client_auth: listener.client_ca_file.clone().map(|ca_file| ClientAuth { ca_file, required }),
+        alpn: vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()],
+    };
+
+    let mut server = tls::server_config(&options)?;
+    if options.client_auth.is_some() {
+        resumption::limit_to_certificate_lifetime(&mut server, state.clock.clone());
+    }
+    Ok(server)
 }
 
 fn acme_tls(
@@ -194,8 +269,13 @@ fn paths(config: &Config) -> impl Iterator<Item = &PathBuf> {
     let certificates = config.certificate.iter().flat_map(|c| c.key_file.iter().chain([&c.cert_file]));
     let authorities = config.listener.iter().filter_map(|listener| listener.client_ca_file.as_ref());
     let pools = config.pool.values().filter_map(|pool| pool.tls.as_ref()).flat_map(pool_paths);
-    let acme = config.acme.iter().flat_map(|acme| &acme.ca_file);
+    let acme = config.acme.iter().flat_map(|acme| acme.ca_file.iter().chain(&acme.shared_key_file));
     let pools = pools.chain(error_page::paths(config).map(|(_, path)| path));
     let pools = pools.chain(config.geodns.iter().flat_map(|geodns| geodns.paths()));
-    certificates.chain(authorities).chain(pools).chain(acme).chain([&config.ticket_key_file])
+    certificates
+        .chain(authorities)
+        .chain(pools)
+        .chain(acme)
+        .chain(auth::paths(config))
+        .chain([&config.ticket_key_file])
 }

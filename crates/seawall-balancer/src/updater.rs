@@ -78,10 +78,12 @@ impl Updater {
     ) -> Updater {
         let tls = TlsState::new(host.clock.clone());
         let geodns = Steering::start(balancer.clone(), host);
+        let responder =
+            acme::Responder::new(balancer.acme_tokens.clone(), tls.certificates.clone(), geodns.clone());
         Updater {
             dns_sockets: geodns::Sockets::new(host, geodns.clone(), frontends.workers()),
             geodns,
-            acme: acme::Manager::new(host, acme_dir, balancer.acme_tokens.clone(), tls.certificates.clone()),
+            acme: acme::Manager::new(host, acme_dir, responder, discovery.registries().clone()),
             host: host.clone(),
             config: balancer.table().config.clone(),
             balancer,
@@ -107,6 +109,12 @@ impl Updater {
         let (own_config, tls, previous) = (config.clone(), self.tls.clone(), self.files.clone());
         let loading = self.host.tasks.blocking(move || Files::load(&own_config, &tls, &previous));
         let files = loading.await.map_err(|panic| vec![panic.to_string()])??;
+        self.install(config, files).await?;
+        self.set_file_errors(Vec::new());
+        Ok(())
+    }
+
+    async fn install(&mut self, config: Arc<Config>, files: Files) -> Result<(), Vec<String>> {
         if config.kernel_l4 != self.config.kernel_l4 {
             kernel_l4::check(&config).await.map_err(|error| vec![error])?;
         }
@@ -126,13 +134,12 @@ impl Updater {
             }
         };
         (self.config, self.files) = (config, Arc::new(files));
-        self.set_file_errors(Vec::new());
         if kubernetes.access != self.kubernetes.access {
             self.services.retain(|name, _| !name.starts_with(PREFIX));
         }
         self.kubernetes = kubernetes;
         self.discover().await;
-        self.acme.configure(&self.config, self.files.acme_client_tls().cloned()).await;
+        self.acme.configure(&self.config, &self.files).await;
         self.install_certificates();
         self.rebuild();
         self.frontends.commit(&self.config, &self.files, bound).await;
@@ -225,18 +232,29 @@ impl Updater {
 
     /// Applies the current configuration again if one of its files has changed.
     async fn reload_files(&mut self) {
-        let files = self.files.clone();
-        if !self.host.tasks.blocking(move || files.are_outdated()).await.unwrap_or(false) {
-            // A rejected file may have been moved back.
-            return self.set_file_errors(Vec::new());
-        }
-        let errors = self.apply(self.config.clone()).await.err().unwrap_or_default();
-        if errors.is_empty() {
-            tracing::info!("changed files reloaded");
-        } else if errors != self.file_errors {
+        let errors = self.install_changed_files().await.err().unwrap_or_else(|| self.files.errors.clone());
+        if !errors.is_empty() && errors != self.file_errors {
             tracing::error!(problems = errors.join("; "), "changed files rejected, keeping the loaded ones");
         }
         self.set_file_errors(errors);
+    }
+
+    async fn install_changed_files(&mut self) -> Result<(), Vec<String>> {
+        let config = self.config.clone();
+        let tls = self.tls.clone();
+        let previous = self.files.clone();
+        let loading = self.host.tasks.blocking(move || {
+            // An error can end without a change of the file, as a lack of file descriptors does.
+            let is_needed = previous.are_outdated() || !previous.errors.is_empty();
+            is_needed.then(|| Files::reload(&config, &tls, &previous)).transpose()
+        });
+
+        let loaded = loading.await.map_err(|panic| vec![panic.to_string()])??;
+        if let Some(files) = loaded.filter(|files| !files.is_same_as(&self.files)) {
+            self.install(self.config.clone(), files).await?;
+            tracing::info!(rejected = self.files.errors.len(), "changed files reloaded");
+        }
+        Ok(())
     }
 
     fn set_file_errors(&mut self, errors: Vec<String>) {
