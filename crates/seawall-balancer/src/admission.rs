@@ -9,9 +9,10 @@
 use seawall_policy::Mono;
 use seawall_policy::inflight::{self, Bulkhead, OwnedPermit};
 use seawall_policy::priority::Priority;
-use seawall_policy::rate::{self, Exhausted, Keyed};
+use seawall_policy::rate::{self, Exhausted};
 
 use crate::config::Route;
+use crate::shared_rate::SharedRate;
 
 /// Admission state of one route. It survives table rebuilds, so an unrelated change does not reset the
 /// limits.
@@ -20,7 +21,7 @@ pub struct RouteAdmission {
     policies: (Option<inflight::Policy>, Option<rate::Policy>),
     pub priority: Priority,
     bulkhead: Option<Bulkhead>,
-    rate: Option<Keyed>,
+    pub(crate) rate: Option<SharedRate>,
 }
 
 /// A call permit and a connection permit.
@@ -42,7 +43,7 @@ impl RouteAdmission {
             policies: (route.bulkhead.clone(), route.rate.clone()),
             priority: route.priority,
             bulkhead: route.bulkhead.as_ref().map(Bulkhead::new),
-            rate: route.rate.as_ref().map(|rate| Keyed::new(rate, seed)),
+            rate: route.rate.as_ref().map(|rate| SharedRate::new(rate, seed)),
         }
     }
 

@@ -18,6 +18,7 @@ mod admin_port;
 pub mod admission;
 pub mod anycast;
 pub mod api;
+mod auth;
 pub mod backend;
 mod backend_metrics;
 pub mod config;
@@ -106,14 +107,14 @@ async fn start_system(
     let overlap = Arc::new(Overlap::join(admin.addr));
     kernel_l4::check(&config).await.map_err(Fault::new)?;
     anycast::prepare(&config)?;
-    let admission = config.main.admission(&host);
+    let admission = config.main.limits().admission(&host);
     let metrics = Metrics::new(&host.metrics);
     let log = AccessLog::start(&config, &host, &metrics).await?;
     // No listener is open until the updater has replaced this table.
     let empty = Arc::new(Config { route: Vec::new(), ..Config::default() });
     let table = TableBuilder::default().build(&empty, &Files::default(), host.clock.now());
     let mut balancer = Balancer::new(table, admission.clone(), metrics, Some(log.clone()));
-    balancer.listeners = Some(host.listeners.clone());
+    balancer.host = Some(host.clone());
     let balancer = Arc::new(balancer.with_tracer(host.node().tracer.clone()));
 
     let frontends = Frontends::new(start_engine(&config, &host, balancer.clone()).await?, &host);
@@ -177,14 +178,15 @@ async fn start_engine(config: &Config, host: &Host, balancer: Arc<Balancer>) -> 
 /// An application's public route, or else the first route with a host name.
 fn example_route(config: &Config) -> Option<&config::Route> {
     let of_application = config.pinned.routes.iter().find(|route| route.listeners.is_empty());
-    let named = config.route.iter().find(|route| !route.host.starts_with('*'));
+    let named = config.route.iter().find(|route| !route.hosts()[0].starts_with('*'));
     of_application.or(named)
 }
 
 /// The default listener, the admin port, and then the other listeners.
 fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr, admin_scheme: &str) -> Vec<Endpoint> {
     let route = example_route(config);
-    let host = route.filter(|route| route.host != "*").map(|route| route.host.replace('*', "www"));
+    let host =
+        route.filter(|route| route.hosts()[0] != "*").map(|route| route.hosts()[0].replace('*', "www"));
     let host = host.as_deref();
     // The shortener has no page at its root.
     let path =
@@ -210,7 +212,7 @@ fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr, admin_sc
     };
     let mut all: Vec<Endpoint> = frontends.addresses().map(endpoint).collect();
     all.insert(
-        1,
+        all.len().min(1),
         Endpoint { what: "admin", addr: admin, try_it: format!("curl {admin_scheme}://{admin}/backends") },
     );
     all

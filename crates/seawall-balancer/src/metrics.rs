@@ -23,6 +23,10 @@ pub enum RequestOutcome {
     Refused,
     /// A redirect or another response that the configuration asks for.
     Responded,
+    /// An access rule or authentication refused the client.
+    Denied,
+    /// 5xx: the client could not be authenticated because of a failure or overload.
+    AuthUnavailable,
     /// 429: the client exceeded the route's rate limit.
     RateLimited,
     /// 503: the route's bulkhead is full.

@@ -6,6 +6,7 @@ mod kernel_l4;
 mod listener;
 mod pool;
 mod route;
+mod rules;
 
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ impl Config {
     #[must_use]
     pub fn check(&self) -> Vec<String> {
         let deadline = if self.main.deadline.is_zero() { Duration::MAX } else { self.main.deadline };
-        let mut errors = ListenerConfig { deadline, ..self.main.clone() }.check("balancer");
+        let mut errors = ListenerConfig { deadline, ..self.main.limits() }.check("balancer");
         let report = &mut Report::new("balancer", &mut errors);
         report.require(
             self.workers <= WORKERS_MAX,

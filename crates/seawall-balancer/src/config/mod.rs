@@ -2,8 +2,10 @@
 //!
 //! Everything can change at run time except `workers`, `admin.listen`, `in_flight_max`, `shed`, `config_key` and `anycast`.
 
+mod access;
 mod acme;
 mod anycast;
+mod auth;
 mod breaker_policy;
 mod check;
 mod geodns;
@@ -11,10 +13,12 @@ mod host;
 mod kernel_l4;
 mod l4;
 mod listener;
+mod main_settings;
 mod pinned;
 mod pool;
 mod probe;
 mod report;
+mod rewrite;
 mod route;
 mod spike;
 mod template;
@@ -28,25 +32,28 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use seawall_cluster::kubernetes::Access;
-use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::retry::Class;
 use seawall_policy::{breaker, duration, retry};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
+pub use self::access::AccessRules;
 pub use self::acme::{Acme, Challenge};
 pub(crate) use self::anycast::parse_community;
 pub use self::anycast::{Anycast, Neighbor, WhenUnhealthy};
+pub use self::auth::{BasicAuth, ForwardAuth, Satisfy};
 use self::breaker_policy::{default_breaker, deserialize_breaker};
 pub use self::host::HostPattern;
 pub use self::kernel_l4::{Forwarding, KernelL4, Transport};
 pub(crate) use self::listener::overlap;
 pub use self::listener::{Certificate, ClientAuth, DEFAULT_LISTENER, Listener, ListenerProtocol};
+pub use self::main_settings::MainSettings;
 pub use self::pinned::Pinned;
 pub use self::pool::{
     Algorithm, Backend, HashKey, Location, Pool, PoolProtocol, PoolTls, ProxyProtocol, WEIGHT_MAX,
 };
 pub use self::probe::{Probe, ProbeKind, ProbeOverrides};
-pub use self::route::{HeaderChanges, Redirect, Route, Split};
+pub use self::rewrite::{LocationRewrite, Pattern, Rewrite};
+pub use self::route::{HeaderChanges, Redirect, Respond, Route, Split};
 pub use self::spike::Spike;
 pub use self::template::{Template, Variable};
 pub use self::units::{Size, Timeout};
@@ -63,8 +70,8 @@ pub(crate) const PANIC_THRESHOLD: f64 = 0.5;
 pub struct Config {
     /// The default listener's address, and the limits on requests of all listeners. A zero `deadline` means
     /// none.
-    #[serde(flatten, deserialize_with = "listener")]
-    pub main: ListenerConfig,
+    #[serde(flatten)]
+    pub main: MainSettings,
     /// A registry key with a `[balancer]` section whose keys replace these. Empty means none.
     pub config_key: String,
     /// Proxy threads; 0 means one per core.
@@ -184,12 +191,7 @@ impl AccessLog {
 impl Default for Config {
     fn default() -> Config {
         Config {
-            main: ListenerConfig {
-                // About as many as there can be connections, so that a hung pool does not exhaust this much sooner.
-                in_flight_max: 8192,
-                deadline: Duration::ZERO,
-                ..ListenerConfig::loopback(8080)
-            },
+            main: MainSettings::default(),
             config_key: String::new(),
             workers: 0,
             connections_max: 0,
@@ -303,13 +305,12 @@ impl Config {
             configured.map(|(i, l)| (format!("balancer.listener[{i}].listen"), l.clone())).collect();
         match all.iter().position(|(_, listener)| listener.name == DEFAULT_LISTENER) {
             Some(at) => all[..=at].rotate_right(1),
-            None => all
-                .insert(0, ("balancer.listen".to_owned(), Listener::new(DEFAULT_LISTENER, self.main.listen))),
+            None => {
+                if let Some(addr) = self.main.listen {
+                    all.insert(0, ("balancer.listen".to_owned(), Listener::new(DEFAULT_LISTENER, addr)));
+                }
+            }
         }
         all
     }
-}
-
-fn listener<'de, D: Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
-    Config::default().main.overlay(input)
 }

@@ -7,19 +7,32 @@ use seawall_policy::{inflight, rate};
 use serde::{Deserialize, Serialize};
 
 use super::units::{Size, Timeout};
-use super::{Backend, Template};
+use super::{
+    AccessRules, Backend, BasicAuth, ForwardAuth, LocationRewrite, Pattern, Rewrite, Satisfy, Template,
+};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Route {
     /// `links.localhost`, `*.example.org` (all subdomains) or `*` (any other host).
     pub host: String,
+    /// Several hosts, instead of `host`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<String>,
     /// Path prefix, matched by whole segments: `/api` matches `/api` and `/api/x`, not `/apix`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path_prefix: Option<String>,
     /// An exact path, instead of `path_prefix`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
+    /// A prefix that may end inside a segment: `/api` also matches `/apix`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub path_starts_with: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub path_regex: Option<Pattern>,
+    /// If this route has the longest prefix, regular expressions are not tried.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub before_regex: bool,
     /// Names of listeners. Empty, like the next three, matches all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub listeners: Vec<String>,
@@ -32,7 +45,17 @@ pub struct Route {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub query: BTreeMap<String, String>,
 
-    /// The destination is exactly one of this and the next four.
+    #[serde(skip_serializing_if = "AccessRules::is_empty")]
+    pub access: AccessRules,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub basic_auth: Option<BasicAuth>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forward_auth: Option<ForwardAuth>,
+    /// `all` unless set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub satisfy: Option<Satisfy>,
+
+    /// The destination is exactly one of this and the next five.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -43,10 +66,23 @@ pub struct Route {
     pub split: Vec<Split>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub redirect: Option<Redirect>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub respond: Option<Respond>,
 
     /// Remove `path_prefix` from the path.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub strip_prefix: bool,
+    /// What replaces the matched start of the path.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replace_prefix: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rewrite: Option<Rewrite>,
+    /// Forward dot segments as sent. Unless set, only a route for all paths does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preserve_path: Option<bool>,
+    /// The first rule that matches applies.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rewrite_location: Vec<LocationRewrite>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_headers: Option<HeaderChanges>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -97,6 +133,21 @@ fn found() -> u16 {
     302
 }
 
+/// A fixed response.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Respond {
+    pub status: u16,
+    pub body: String,
+    pub content_type: String,
+}
+
+impl Default for Respond {
+    fn default() -> Respond {
+        Respond { status: 200, body: String::new(), content_type: "text/plain; charset=utf-8".to_owned() }
+    }
+}
+
 /// Applied in this order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -104,6 +155,13 @@ pub struct HeaderChanges {
     pub remove: Vec<String>,
     pub set: BTreeMap<String, Template>,
     pub add: BTreeMap<String, Template>,
+}
+
+impl HeaderChanges {
+    /// The values of `set`, and then those of `add`.
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Template> {
+        self.set.values().chain(self.add.values())
+    }
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the value by reference")]
@@ -116,18 +174,31 @@ impl Default for Route {
     fn default() -> Route {
         Route {
             host: "*".to_owned(),
+            hosts: Vec::new(),
             path_prefix: None,
             path: None,
+            path_starts_with: None,
+            path_regex: None,
+            before_regex: false,
             listeners: Vec::new(),
             methods: Vec::new(),
             headers: BTreeMap::new(),
             query: BTreeMap::new(),
+            access: AccessRules::default(),
+            basic_auth: None,
+            forward_auth: None,
+            satisfy: None,
             service: None,
             backends: Vec::new(),
             pool: None,
             split: Vec::new(),
             redirect: None,
+            respond: None,
             strip_prefix: false,
+            replace_prefix: None,
+            rewrite: None,
+            preserve_path: None,
+            rewrite_location: Vec::new(),
             request_headers: None,
             response_headers: None,
             idle_timeout: None,
@@ -148,16 +219,59 @@ impl Route {
         Route { host: format!("{name}.localhost"), service: Some(name.to_owned()), ..Route::default() }
     }
 
-    /// The exact path or the prefix. Empty matches all paths.
+    /// The patterns in `hosts`, or else the one in `host`. Never empty.
     #[must_use]
-    pub fn path_pattern(&self) -> &str {
-        self.path.as_deref().or(self.path_prefix.as_deref()).unwrap_or_default()
+    pub fn hosts(&self) -> &[String] {
+        if self.hosts.is_empty() { std::slice::from_ref(&self.host) } else { &self.hosts }
     }
 
-    /// Whether both routes match the same requests.
+    /// The exact path, the prefix or the regular expression. Empty matches all paths.
+    #[must_use]
+    pub fn path_pattern(&self) -> &str {
+        let path = self.path.as_deref().or(self.path_prefix.as_deref()).or(self.path_starts_with.as_deref());
+        path.or_else(|| self.path_regex.as_ref().map(Pattern::as_str)).unwrap_or_default()
+    }
+
+    pub(crate) fn authenticates(&self) -> bool {
+        self.basic_auth.is_some() || self.forward_auth.is_some()
+    }
+
+    /// Whether the route refuses some or all clients.
+    pub(crate) fn is_restricted(&self) -> bool {
+        !self.access.is_empty()
+            || self.authenticates()
+            || self.respond.as_ref().is_some_and(|respond| respond.status >= 400)
+    }
+
+    pub(crate) fn has_same_restrictions(&self, other: &Route) -> bool {
+        self.access == other.access
+            && self.basic_auth == other.basic_auth
+            && self.forward_auth == other.forward_auth
+            && self.satisfy == other.satisfy
+            && self.respond == other.respond
+    }
+
+    pub(crate) fn rewrites_path(&self) -> bool {
+        self.strip_prefix || self.replace_prefix.is_some() || self.rewrite.is_some()
+    }
+
+    /// Whether the route does more with a path than to match and forward it.
+    pub(super) fn interprets_path(&self) -> bool {
+        self.rewrites_path()
+            || self.path_regex.is_some()
+            || self.redirect.is_some()
+            || self.forward_auth.is_some()
+    }
+
+    pub(crate) fn preserves_path(&self) -> bool {
+        !self.interprets_path() && self.preserve_path.unwrap_or(matches!(self.path_pattern(), "" | "/"))
+    }
+
+    /// Whether both routes match the same requests for some host.
     #[must_use]
     pub fn has_same_match(&self, other: &Route) -> bool {
-        self.host.eq_ignore_ascii_case(&other.host)
+        let is_shared = |host: &String| other.hosts().iter().any(|other| other.eq_ignore_ascii_case(host));
+        self.hosts().iter().any(is_shared)
             && self.path_pattern() == other.path_pattern()
             && self.conditions() == other.conditions()
     }
@@ -165,7 +279,12 @@ impl Route {
     /// What the route matches beyond its host and path, such as `method=POST header:x-beta=1`.
     #[must_use]
     pub fn conditions(&self) -> String {
-        let exact = self.path.iter().map(|_| "exact".to_owned());
+        let kinds = [
+            ("exact", self.path.is_some()),
+            ("starts-with", self.path_starts_with.is_some()),
+            ("regex", self.path_regex.is_some()),
+        ];
+        let kind = kinds.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name.to_owned());
         let lists = [("listener", &self.listeners), ("method", &self.methods)];
         let lists = lists
             .iter()
@@ -174,6 +293,6 @@ impl Route {
         let headers =
             self.headers.iter().map(|(name, value)| format!("header:{}={value}", name.to_ascii_lowercase()));
         let query = self.query.iter().map(|(name, value)| format!("query:{name}={value}"));
-        exact.chain(lists).chain(headers).chain(query).collect::<Vec<_>>().join(" ")
+        kind.chain(lists).chain(headers).chain(query).collect::<Vec<_>>().join(" ")
     }
 }

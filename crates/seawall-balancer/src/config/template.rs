@@ -1,35 +1,78 @@
-//! Text with placeholders, for redirects and request headers.
+//! Text with placeholders, for redirects, rewriting and request headers.
 
 use seawall_proxy::fields;
 use serde::{Deserialize, Serialize};
 
 /// A value of the current request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Variable {
     Scheme,
     /// Without the port.
     Host,
-    /// After `strip_prefix`.
+    /// With the port, if the client sent one.
+    Authority,
+    /// The port that the client connected to.
+    Port,
+    Method,
+    /// After rewriting.
     Path,
     /// With its `?`, or empty.
     Query,
     /// The client's address, behind trusted proxies.
     ClientIp,
+    /// The path and query before rewriting.
+    Uri,
+    /// The whole URL before rewriting, escaped as a query parameter's value.
+    EscapedUrl,
+    /// The user that `basic_auth` has verified.
+    User,
+    /// The client's certificate as percent-encoded PEM.
+    ClientCertificate,
+    /// The `Location` in the authentication service's response.
+    AuthLocation,
+    /// `{header.NAME}`.
+    Header(String),
+    /// `{re.1}` or `{re.NAME}`: a group of the regular expression.
+    Group(String),
 }
 
-const VARIABLES: [(&str, Variable); 5] = [
+impl Variable {
+    fn parse(name: &str) -> Option<Variable> {
+        match name.split_once('.') {
+            Some(("header", header)) => Some(Variable::Header(header.to_owned())),
+            Some(("re", group)) => Some(Variable::Group(group.to_owned())),
+            _ => VARIABLES.into_iter().find(|(known, _)| *known == name).map(|(_, variable)| variable),
+        }
+    }
+}
+
+/// Whether text in braces is meant as a placeholder.
+fn is_name(name: &str) -> bool {
+    let is_word = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+    is_word || matches!(name.split_once('.'), Some(("header" | "re", _)))
+}
+
+const VARIABLES: [(&str, Variable); 13] = [
     ("scheme", Variable::Scheme),
     ("host", Variable::Host),
     ("path", Variable::Path),
     ("query", Variable::Query),
     ("client_ip", Variable::ClientIp),
+    ("authority", Variable::Authority),
+    ("port", Variable::Port),
+    ("method", Variable::Method),
+    ("uri", Variable::Uri),
+    ("escaped_url", Variable::EscapedUrl),
+    ("user", Variable::User),
+    ("client_cert", Variable::ClientCertificate),
+    ("auth_location", Variable::AuthLocation),
 ];
 
 /// Variables of nginx, which would otherwise be sent as text, each with what to write instead.
 const NGINX_VARIABLES: [(&str, &str); 10] = [
     ("scheme", "{scheme}"),
     ("host", "{host}"),
-    ("http_host", "{host}"),
+    ("http_host", "{authority}"),
     ("server_name", "{host}"),
     ("request_uri", "{path}{query}"),
     ("uri", "{path}"),
@@ -47,7 +90,7 @@ fn nginx_variable(source: &str) -> Option<String> {
         let fix = match NGINX_VARIABLES.iter().find(|(known, _)| *known == name) {
             Some((_, ours)) => format!("use {ours}"),
             None if name.starts_with("http_") => {
-                "request headers are forwarded as they are, and have no placeholder".to_owned()
+                "request headers are forwarded as they are; to copy one, use {header.NAME}".to_owned()
             }
             None => return None,
         };
@@ -77,13 +120,17 @@ impl Template {
         &self.source
     }
 
+    pub fn variables(&self) -> impl Iterator<Item = &Variable> {
+        self.parts.iter().map(|(_, variable)| variable)
+    }
+
     /// Fills in the placeholders. `append` adds a variable's value to the string.
     #[must_use]
-    pub fn render(&self, append: impl Fn(Variable, &mut String)) -> String {
+    pub fn render(&self, append: impl Fn(&Variable, &mut String)) -> String {
         let mut out = String::new();
         for (text, variable) in &self.parts {
             out.push_str(text);
-            append(*variable, &mut out);
+            append(variable, &mut out);
         }
         out + &self.tail
     }
@@ -104,17 +151,17 @@ impl TryFrom<String> for Template {
         let mut pieces = source.split('{');
         let (mut parts, mut tail) = (Vec::new(), pieces.next().unwrap_or_default().to_owned());
         for piece in pieces {
-            let is_name =
-                |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
             let Some((name, rest)) = piece.split_once('}').filter(|(name, _)| is_name(name)) else {
                 tail.extend(["{", piece]);
                 continue;
             };
-            let Some((_, variable)) = VARIABLES.iter().find(|(known, _)| *known == name) else {
+            let Some(variable) = Variable::parse(name) else {
                 let known = VARIABLES.map(|(known, _)| format!("{{{known}}}")).join(", ");
-                return Err(format!("unknown placeholder {{{name}}} in {source:?}; use {known}"));
+                return Err(format!(
+                    "unknown placeholder {{{name}}} in {source:?}; use {known}, {{header.NAME}} or {{re.GROUP}}"
+                ));
             };
-            parts.push((std::mem::replace(&mut tail, rest.to_owned()), *variable));
+            parts.push((std::mem::replace(&mut tail, rest.to_owned()), variable));
         }
         Ok(Template { source, parts, tail })
     }
@@ -138,7 +185,7 @@ mod tests {
         };
         assert_eq!(render("https://{host}{path}{query}#x").unwrap(), "https://<Host><Path><Query>#x");
         assert_eq!(render(r#"{"a":{"b":"{client_ip}"}}{}{"#).unwrap(), r#"{"a":{"b":"<ClientIp>"}}{}{"#);
-        assert!(render("{uri}").unwrap_err().contains("unknown placeholder {uri}"));
+        assert!(render("{url}").unwrap_err().contains("unknown placeholder {url}"));
         assert!(render("a\r\nb: c").is_err());
     }
 
@@ -148,7 +195,7 @@ mod tests {
             ("https://$host$request_uri", "use {host}"),
             ("https://a.test$request_uri", "use {path}{query}"),
             ("${scheme}", "use {scheme}"),
-            ("$http_upgrade", "no placeholder"),
+            ("$http_upgrade", "use {header.NAME}"),
         ] {
             assert!(Template::try_from(text.to_owned()).unwrap_err().ends_with(fix), "{text}");
         }

@@ -12,17 +12,24 @@ use crate::config::host::HostPattern;
 use crate::config::listener::DEFAULT_LISTENER;
 use crate::config::pool::WEIGHT_MAX;
 use crate::config::report::Report;
-use crate::config::route::{Redirect, Route};
+use crate::config::route::{HeaderChanges, Redirect, Route};
 
-/// Maximum number of routes. Building a table visits all of them; a request visits only a few.
+/// Maximum number of routes, each counted once per host. Building a table visits all of them; a request visits only a few.
 const ROUTES_MAX: usize = 10_000;
 const BUFFERED_BODY_MAX: u64 = 64 << 20;
 
 impl Route {
-    fn check_match(&self, config: &Config, report: &mut Report<'_>) {
-        for (key, path) in [("path_prefix", &self.path_prefix), ("path", &self.path)] {
+    fn check_path(&self, report: &mut Report<'_>) {
+        let paths = [
+            ("path_prefix", &self.path_prefix),
+            ("path", &self.path),
+            ("path_starts_with", &self.path_starts_with),
+        ];
+        for (key, path) in paths {
             let Some(path) = path else { continue };
-            let is_normal = path::resolve(path).is_ok_and(|resolved| resolved == *path);
+            // The last segment of such a prefix is incomplete, so `/.` is no dot segment.
+            let sample = if key == "path_starts_with" { format!("{path}x") } else { path.clone() };
+            let is_normal = path::resolve(&sample).is_ok_and(|resolved| resolved == sample);
             report.require(
                 path.starts_with('/')
                     && !path.contains(['?', '#', ' '])
@@ -33,16 +40,42 @@ impl Route {
                 ),
             );
         }
+
+        let count = paths.iter().filter(|(_, path)| path.is_some()).count();
         report.require(
-            self.path.is_none() || self.path_prefix.is_none(),
-            "path: set either path or path_prefix, not both",
+            count + usize::from(self.path_regex.is_some()) <= 1,
+            "path: set either path or path_prefix or path_starts_with or path_regex, not several",
         );
+        report.require(
+            !self.before_regex || self.path_regex.is_none(),
+            "before_regex: regular expressions are tried in the order of the file; remove the key",
+        );
+
+        // Released versions accept such a prefix, so on other routes it is only a warning.
+        if let Some(problem) = self.wildcard_problem().filter(|_| self.is_restricted()) {
+            report.error(problem);
+        }
         if let Some(path) = self.path.as_ref().filter(|path| path.contains('*')) {
             report.error(format!("path: {path:?} has no wildcards; use path_prefix, or %2A for an asterisk"));
         }
+    }
+
+    fn wildcard_problem(&self) -> Option<String> {
+        let prefixes = [("path_prefix", &self.path_prefix), ("path_starts_with", &self.path_starts_with)];
+        prefixes.into_iter().find_map(|(key, prefix)| {
+            let prefix = prefix.as_ref().filter(|prefix| prefix.contains('*'))?;
+            Some(format!("{key}: the * in {prefix:?} is no wildcard; remove it, or use path_regex, or %2A for an asterisk"))
+        })
+    }
+
+    fn check_match(&self, config: &Config, report: &mut Report<'_>) {
+        report
+            .require(self.hosts.is_empty() || self.host == "*", "hosts: set either host or hosts, not both");
+        self.check_path(report);
         for name in &self.listeners {
             report.require(
-                name == DEFAULT_LISTENER || config.listener.iter().any(|listener| listener.name == *name),
+                (name == DEFAULT_LISTENER && config.main.listen.is_some())
+                    || config.listener.iter().any(|listener| listener.name == *name),
                 format_args!("listeners: no listener is named {name:?}; add it as a [[balancer.listener]]"),
             );
         }
@@ -52,17 +85,26 @@ impl Route {
                 format_args!("methods: invalid method {method:?}; use upper case, such as \"GET\""),
             );
         }
-        self.headers.keys().for_each(|name| check_header_name("headers", name, report));
+        for name in self.headers.keys().filter(|name| !name.eq_ignore_ascii_case("upgrade")) {
+            check_header_name("headers", name, report);
+        }
     }
 
     fn check_destination(&self, config: &Config, listening: &[SocketAddr], report: &mut Report<'_>) {
         let is_inline = self.service.is_some() || !self.backends.is_empty();
-        match [is_inline, self.pool.is_some(), !self.split.is_empty(), self.redirect.is_some()] {
-            [true, false, false, false] => {
+        match [
+            is_inline,
+            self.pool.is_some(),
+            !self.split.is_empty(),
+            self.redirect.is_some(),
+            self.respond.is_some(),
+        ] {
+            [true, false, false, false, false] => {
                 check_source(self.service.as_deref(), &self.backends, listening, report)
             }
             set if set.iter().filter(|is_set| **is_set).count() == 1 => {}
-            _ => report.error("service: set exactly one of service, backends, pool, split and redirect"),
+            _ => report
+                .error("service: set exactly one of service, backends, pool, split, redirect and respond"),
         }
         let named = self
             .pool
@@ -86,8 +128,7 @@ impl Route {
                 format_args!("redirect.status: use 301, 302, 303, 307 or 308; got {status}"),
             );
             report.require(
-                to.as_str().starts_with('/')
-                    || to.as_str().starts_with("{path}")
+                ["/", "{path}", "{uri}", "{re."].iter().any(|start| to.as_str().starts_with(start))
                     || to.as_str().contains("://"),
                 "redirect.to: start with a scheme or a slash, such as \"https://{host}{path}{query}\"",
             );
@@ -100,17 +141,8 @@ impl Route {
         for (key, changes) in
             [("request_headers", &self.request_headers), ("response_headers", &self.response_headers)]
         {
-            let Some(changes) = changes else { continue };
-            let is_request = key == "request_headers";
-            let set = changes.set.keys().filter(|name| !(is_request && name.eq_ignore_ascii_case("host")));
-            set.chain(changes.add.keys())
-                .chain(&changes.remove)
-                .for_each(|name| check_header_name(key, name, report));
-            for (name, value) in changes.set.iter().chain(&changes.add) {
-                report.require(
-                    is_request || value.literal().is_some(),
-                    format_args!("{key}: {name} has a placeholder; only request headers and redirects may"),
-                );
+            if let Some(changes) = changes {
+                check_header_changes(key, changes, report);
             }
         }
         report.require(
@@ -123,7 +155,21 @@ impl Route {
     }
 }
 
-fn check_header_name(key: &str, name: &str, report: &mut Report<'_>) {
+pub(super) fn check_header_changes(key: &str, changes: &HeaderChanges, report: &mut Report<'_>) {
+    let is_request = key == "request_headers";
+    let set = changes.set.keys().filter(|name| !(is_request && name.eq_ignore_ascii_case("host")));
+    set.chain(changes.add.keys())
+        .chain(&changes.remove)
+        .for_each(|name| check_header_name(key, name, report));
+    for (name, value) in changes.set.iter().chain(&changes.add) {
+        report.require(
+            is_request || value.literal().is_some(),
+            format_args!("{key}: {name} has a placeholder; only request headers and redirects may"),
+        );
+    }
+}
+
+pub(super) fn check_header_name(key: &str, name: &str, report: &mut Report<'_>) {
     if !fields::is_token(name.as_bytes()) {
         report.error(format!("{key}: invalid header name {name:?}; use letters, digits and '-'"));
     } else if fields::is_managed(name) {
@@ -132,30 +178,40 @@ fn check_header_name(key: &str, name: &str, report: &mut Report<'_>) {
 }
 
 impl Config {
+    /// Describes the routes that are valid but probably do not match what was meant.
+    #[must_use]
+    pub fn route_warnings(&self) -> Vec<String> {
+        let problems = self.route.iter().map(Route::wildcard_problem).enumerate();
+        problems.filter_map(|(i, problem)| Some(format!("balancer.route[{i}].{}", problem?))).collect()
+    }
+
     pub(super) fn check_routes(&self, listening: &[SocketAddr], report: &mut Report<'_>) {
-        if self.route.len() > ROUTES_MAX {
-            return report.error(format!("route: use at most {ROUTES_MAX}; there are {}", self.route.len()));
+        let count: usize = self.route.iter().map(|route| route.hosts().len()).sum();
+        if count > ROUTES_MAX {
+            return report.error(format!("route: use at most {ROUTES_MAX}; there are {count}"));
         }
+
         let mut seen = HashSet::new();
         for (i, route) in self.route.iter().enumerate() {
             let mut report = report.within(&format!("route[{i}]"));
-            match HostPattern::parse(&route.host) {
-                Some(host) => report.require(
-                    seen.insert((host, path::match_key(route.path_pattern()), route.conditions())),
-                    format_args!(
-                        "host: an earlier route also matches {}{}; remove one of them",
-                        route.host,
-                        route.path_pattern()
+            let key = if route.hosts.is_empty() { "host" } else { "hosts" };
+            let path = route.path_pattern();
+            for host in route.hosts() {
+                match HostPattern::parse(host) {
+                    Some(pattern) => report.require(
+                        seen.insert((pattern, path::match_key(path), route.conditions())),
+                        format_args!("{key}: an earlier route also matches {host}{path}; remove one of them"),
                     ),
-                ),
-                None => report.error(format!(
-                    "host: invalid host {:?}; use a form like \"links.localhost\", \"*.example.org\" or \"*\", without a port",
-                    route.host
-                )),
+                    None => report.error(format!(
+                        "{key}: invalid host {host:?}; use a form like \"links.localhost\", \"*.example.org\" or \"*\", without a port"
+                    )),
+                }
             }
+
             route.check_match(self, &mut report);
             route.check_destination(self, listening, &mut report);
             route.check_options(&mut report);
+            route.check_rules(self, &mut report);
         }
     }
 }
