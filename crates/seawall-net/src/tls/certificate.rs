@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 use seawall_policy::{Clock, Wall};
 use x509_parser::extensions::GeneralName;
 
 use super::renewal::{Period, Renewer};
-use super::{PROVIDER, TlsError, pem};
+use super::{PROVIDER, TlsError, ecdsa, pem};
 use crate::clock::SystemClock;
 
 /// A certificate chain, leaf first, and the leaf's private key. Cheap to clone.
@@ -70,13 +70,8 @@ impl Certificate {
         key: &[u8],
         key_origin: &str,
     ) -> Result<Certificate, TlsError> {
-        let key =
-            PROVIDER.key_provider.load_private_key(pem::private_key(key, key_origin)?).map_err(|_| {
-                let problem =
-                    "unsupported private key; use RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519";
-                TlsError::new(key_origin, problem)
-            })?;
-        let chain = pem::certificates(chain, chain_origin)?;
+        let key = signing_key(key, key_origin)?;
+        let chain = pem::chain(chain, chain_origin)?;
         let invalid = |error: &dyn fmt::Display| {
             TlsError::new(chain_origin, format!("the first certificate is invalid: {error}; reissue it"))
         };
@@ -129,6 +124,14 @@ impl Certificate {
         &self.names
     }
 
+    /// The leaf's common name in lower case, if it has no DNS names.
+    pub(super) fn common_name(&self) -> Option<String> {
+        let der = self.certified.cert.first().filter(|_| self.names.is_empty())?;
+        let (_, leaf) = x509_parser::parse_x509_certificate(der).ok()?;
+        let name = leaf.subject().iter_common_name().next()?.as_str().ok()?;
+        Some(name.to_ascii_lowercase())
+    }
+
     /// When the leaf becomes valid.
     #[must_use]
     pub fn not_before(&self) -> Wall {
@@ -140,6 +143,17 @@ impl Certificate {
     pub fn not_after(&self) -> Wall {
         self.not_after
     }
+}
+
+fn signing_key(text: &[u8], origin: &str) -> Result<Arc<dyn SigningKey>, TlsError> {
+    let der = pem::private_key(text, origin)?;
+    let key = PROVIDER.key_provider.load_private_key(der.clone_key()).ok();
+
+    key.or_else(|| ecdsa::load_key(der.secret_der())).ok_or_else(|| {
+        let problem = "unsupported private key; use RSA of 2048 to 4096 bits, Ed25519, \
+                       or ECDSA on the named curve P-256, P-384 or P-521";
+        TlsError::new(origin, problem)
+    })
 }
 
 impl fmt::Debug for Certificate {

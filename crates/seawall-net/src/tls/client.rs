@@ -1,19 +1,17 @@
 //! The configuration of outbound TLS connections.
 
 mod database;
+mod verifier;
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, WantsClientCert};
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
-use rustls::{
-    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, WantsVerifier,
-};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, SignatureScheme, WantsVerifier};
 
+use self::verifier::{NameCheck, Verifier};
+use super::private_ca::Role;
 use super::{Certificate, PROVIDER, TlsError, pem};
 
 pub use database::{database_client_config, handshake_advice, install_default_provider, server_end_point};
@@ -38,13 +36,29 @@ pub struct ClientOptions {
 pub fn client_config(options: &ClientOptions) -> Result<Arc<ClientConfig>, TlsError> {
     let builder = builder()?;
     let builder = if options.insecure_skip_verify {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate))
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier::any_certificate()))
     } else if let Some(file) = &options.ca_file {
         builder.with_root_certificates(pem::roots(file)?)
     } else {
         builder.with_root_certificates(system_roots()?)
     };
     finish(builder, options).map(Arc::new)
+}
+
+/// Like [`client_config`], for a proxy's backend. Under a CA file it also accepts what OpenSSL's usual commands write:
+/// X.509 version 1, a leaf marked as a CA, and a host name in the common name only.
+///
+/// # Errors
+/// A file is unreadable or invalid, or the system's roots are needed and there are none.
+pub fn backend_config(options: &ClientOptions) -> Result<Arc<ClientConfig>, TlsError> {
+    let Some(file) = options.ca_file.as_ref().filter(|_| !options.insecure_skip_verify) else {
+        return client_config(options);
+    };
+
+    let ca_file = pem::authorities(file, Role::Server)?;
+    let roots = Some(Arc::new(pem::root_store(&ca_file, file)?));
+    let verifier = Arc::new(Verifier { roots, ca_file, names: NameCheck::Backend });
+    finish(builder()?.dangerous().with_custom_certificate_verifier(verifier), options).map(Arc::new)
 }
 
 fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, TlsError> {
@@ -99,43 +113,4 @@ fn system_roots() -> Result<Arc<RootCertStore>, TlsError> {
         return Err(TlsError::new("system root certificates", problem));
     }
     Ok(ROOTS.get_or_init(|| Arc::new(roots)).clone())
-}
-
-/// Checks only that the server holds the key of the certificate it presents.
-#[derive(Debug)]
-struct AnyCertificate;
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _leaf: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, leaf, signature, &PROVIDER.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, leaf, signature, &PROVIDER.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        PROVIDER.signature_verification_algorithms.supported_schemes()
-    }
 }

@@ -35,14 +35,17 @@ pub(super) fn provider() -> CryptoProvider {
 
 /// Resolves certificates, and notes which group the client prefers.
 #[derive(Debug)]
-pub(super) struct GroupObserver(pub(super) Arc<Certificates>);
+pub(super) struct GroupObserver {
+    pub(super) certificates: Arc<Certificates>,
+    pub(super) strict_sni: bool,
+}
 
 impl ResolvesServerCert for GroupObserver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let is_supported = |name: &&NamedGroup| PROVIDER.kx_groups.iter().any(|group| group.name() == **name);
         let preferred = hello.named_groups().unwrap_or_default().iter().find(is_supported);
         PREFERS_P384.set(preferred == Some(&NamedGroup::secp384r1));
-        self.0.resolve(hello)
+        self.certificates.select(&hello, self.strict_sni)
     }
 }
 

@@ -6,10 +6,13 @@
 
 mod certificate;
 mod client;
+mod client_auth;
+mod ecdsa;
 mod error;
 mod groups;
 mod node;
 mod pem;
+mod private_ca;
 // Shared with `seawall cluster`, and no part of the stable API.
 #[doc(hidden)]
 pub mod renewal;
@@ -27,13 +30,13 @@ use rustls::crypto::CryptoProvider;
 use rustls::{CipherSuite, NamedGroup};
 
 pub use certificate::Certificate;
-pub use client::{ClientOptions, client_config};
+pub use client::{ClientOptions, backend_config, client_config};
 pub use client::{database_client_config, handshake_advice, install_default_provider, server_end_point};
 pub use error::TlsError;
 pub use node::{NodeFiles, NodeTls, PEER_NAME};
 pub use resolver::{ACME_ALPN, Certificates};
-pub use server::{ClientAuth, ServerOptions, server_config};
-pub use subject::subject;
+pub use server::{ClientAuth, HandshakePolicy, ServerOptions, Version, frontend_config, server_config};
+pub use subject::{escaped_pem, subject};
 pub use tickets::TicketKeys;
 pub use validity::Validity;
 pub use verify::explain;

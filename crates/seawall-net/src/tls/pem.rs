@@ -7,11 +7,22 @@ use std::path::Path;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{Error, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use x509_parser::asn1_rs::{Any, FromDer};
 
 use super::TlsError;
+use super::private_ca::Role;
 
 /// A bundle of all public roots takes about 220 KiB.
 const FILE_BYTES_MAX: u64 = 8 << 20;
+
+// The object identifiers of extended key usages, as DER encodes them.
+const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
+const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
+const ANY_USAGE: &[u8] = &[0x55, 0x1d, 0x25, 0];
+
+// The tags of the two lists of usages in OpenSSL's trust settings: SEQUENCE and [0].
+const TRUSTED_USAGES: u32 = 16;
+const REJECTED_USAGES: u32 = 0;
 
 pub(super) fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
     let fail = |problem: String| TlsError::new(file.display(), problem);
@@ -37,6 +48,74 @@ pub(super) fn certificates(pem: &[u8], origin: &str) -> Result<Vec<CertificateDe
     Ok(found)
 }
 
+/// Like [`certificates`], but includes OpenSSL's `TRUSTED CERTIFICATE` sections, in which trust settings follow the
+/// certificate. `keep` gets these settings, which may be empty.
+fn with_trusted(
+    pem: &[u8],
+    origin: &str,
+    keep: impl Fn(&[u8]) -> bool,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let text = String::from_utf8_lossy(pem).replace(" TRUSTED CERTIFICATE-----", " CERTIFICATE-----");
+    let mut kept = Vec::new();
+    for section in certificates(text.as_bytes(), origin)? {
+        let bytes: &[u8] = &section;
+        let settings = Any::from_der(bytes).map(|(rest, _)| rest).unwrap_or_default();
+        if keep(settings) {
+            kept.push(CertificateDer::from(bytes[..bytes.len() - settings.len()].to_vec()));
+        }
+    }
+    Ok(kept)
+}
+
+/// A chain to present, of at least one certificate.
+pub(super) fn chain(pem: &[u8], origin: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    with_trusted(pem, origin, |_| true)
+}
+
+/// The certificates of a CA file whose trust settings, if any, allow `role`.
+pub(super) fn authorities(file: &Path, role: Role) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let origin = file.display().to_string();
+    let found = with_trusted(&read(file)?, &origin, |settings| allows(settings, role) == Some(true))?;
+    if found.is_empty() {
+        let problem =
+            "the trust settings of every certificate exclude this use; see `openssl x509 -addtrust`";
+        return Err(TlsError::new(origin, problem));
+    }
+    Ok(found)
+}
+
+/// `None` if the settings are malformed.
+fn allows(settings: &[u8], role: Role) -> Option<bool> {
+    let usage = match role {
+        Role::Server => SERVER_AUTH,
+        Role::Client => CLIENT_AUTH,
+    };
+    let is_listed =
+        |list: &[u8]| Some(elements(list)?.iter().any(|id| id.data == usage || id.data == ANY_USAGE));
+
+    let mut is_allowed = true;
+    for sequence in elements(settings)? {
+        for field in elements(sequence.data)? {
+            match field.tag().0 {
+                TRUSTED_USAGES => is_allowed &= is_listed(field.data)?,
+                REJECTED_USAGES => is_allowed &= !is_listed(field.data)?,
+                _ => {}
+            }
+        }
+    }
+    Some(is_allowed)
+}
+
+fn elements(mut der: &[u8]) -> Option<Vec<Any<'_>>> {
+    let mut all = Vec::new();
+    while !der.is_empty() {
+        let (rest, element) = Any::from_der(der).ok()?;
+        all.push(element);
+        der = rest;
+    }
+    Some(all)
+}
+
 pub(super) fn private_key(pem: &[u8], origin: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(pem).map_err(|error| {
         let text = String::from_utf8_lossy(pem);
@@ -54,10 +133,17 @@ pub(super) fn private_key(pem: &[u8], origin: &str) -> Result<PrivateKeyDer<'sta
 }
 
 pub(super) fn roots(file: &Path) -> Result<RootCertStore, TlsError> {
+    root_store(&certificates(&read(file)?, &file.display().to_string())?, file)
+}
+
+pub(super) fn root_store(
+    certificates: &[CertificateDer<'_>],
+    file: &Path,
+) -> Result<RootCertStore, TlsError> {
     let origin = file.display().to_string();
     let mut roots = RootCertStore::empty();
-    for (number, certificate) in (1..).zip(certificates(&read(file)?, &origin)?) {
-        roots.add(certificate).map_err(|error| {
+    for (number, certificate) in (1..).zip(certificates) {
+        roots.add(certificate.clone()).map_err(|error| {
             TlsError::new(&origin, format!("certificate {number} is not usable as a CA: {error}; remove it"))
         })?;
     }

@@ -16,6 +16,7 @@ pub const ACME_ALPN: &[u8] = b"acme-tls/1";
 /// A listener's certificates, replaceable while it serves.
 ///
 /// A handshake gets the certificate for its exact server name, else for a one-label wildcard, else the first.
+/// Common names are tried after all alternative names, because browsers ignore them.
 /// Among several for one name it gets the first whose key suits the client's signature schemes.
 #[derive(Debug, Default)]
 pub struct Certificates {
@@ -26,11 +27,17 @@ pub struct Certificates {
 #[derive(Debug, Default)]
 struct Index {
     all: Vec<Certificate>,
+    alternative: Names,
+    common: Names,
+    /// The first certificate and any others with the same names, such as an RSA one beside an ECDSA one.
+    fallback: Vec<Certificate>,
+}
+
+#[derive(Debug, Default)]
+struct Names {
     exact: HashMap<String, Vec<Certificate>>,
     /// Keyed by what follows `*.`.
     wildcard: HashMap<String, Vec<Certificate>>,
-    /// The first certificate and any others with the same names, such as an RSA one beside an ECDSA one.
-    fallback: Vec<Certificate>,
 }
 
 impl Certificates {
@@ -39,11 +46,10 @@ impl Certificates {
         let mut index = Index::default();
         for certificate in &certificates {
             for name in certificate.names() {
-                let entry = match name.strip_prefix("*.") {
-                    Some(parent) => index.wildcard.entry(parent.to_owned()),
-                    None => index.exact.entry(name.clone()),
-                };
-                entry.or_default().push(certificate.clone());
+                index.alternative.insert(name, certificate);
+            }
+            if let Some(name) = certificate.common_name() {
+                index.common.insert(&name, certificate);
             }
             if certificate.names() == certificates[0].names() {
                 index.fallback.push(certificate.clone());
@@ -72,9 +78,34 @@ impl Certificates {
             next
         });
     }
+
+    /// With `strict_sni`, only a certificate for the server name is chosen.
+    pub(super) fn select(&self, hello: &ClientHello<'_>, strict_sni: bool) -> Option<Arc<CertifiedKey>> {
+        // rustls has lower-cased the name.
+        let name = hello.server_name().map(|name| name.trim_end_matches('.'));
+        if hello.alpn().is_some_and(|protocols| protocols.eq([ACME_ALPN])) {
+            return self.challenges.load().get(name?).map(Certificate::certified);
+        }
+
+        let index = self.index.load();
+        let named =
+            name.and_then(|name| index.alternative.matching(name).or_else(|| index.common.matching(name)));
+        let candidates = if strict_sni { named? } else { named.unwrap_or(&index.fallback) };
+        let suits = |c: &&Certificate| c.certified().key.choose_scheme(hello.signature_schemes()).is_some();
+        // If none suits, rustls reports the signature schemes as the cause instead of a missing certificate.
+        candidates.iter().find(suits).or(candidates.first()).map(Certificate::certified)
+    }
 }
 
-impl Index {
+impl Names {
+    fn insert(&mut self, name: &str, certificate: &Certificate) {
+        let entry = match name.strip_prefix("*.") {
+            Some(parent) => self.wildcard.entry(parent.to_owned()),
+            None => self.exact.entry(name.to_owned()),
+        };
+        entry.or_default().push(certificate.clone());
+    }
+
     fn matching(&self, name: &str) -> Option<&Vec<Certificate>> {
         self.exact.get(name).or_else(|| self.wildcard.get(name.split_once('.')?.1))
     }
@@ -82,15 +113,6 @@ impl Index {
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        // rustls has lower-cased the name.
-        let name = hello.server_name().map(|name| name.trim_end_matches('.'));
-        if hello.alpn().is_some_and(|protocols| protocols.eq([ACME_ALPN])) {
-            return self.challenges.load().get(name?).map(Certificate::certified);
-        }
-        let index = self.index.load();
-        let candidates = name.and_then(|name| index.matching(name)).unwrap_or(&index.fallback);
-        let suits = |c: &&Certificate| c.certified().key.choose_scheme(hello.signature_schemes()).is_some();
-        // If none suits, rustls reports the signature schemes as the cause instead of a missing certificate.
-        candidates.iter().find(suits).or(candidates.first()).map(Certificate::certified)
+        self.select(&hello, false)
     }
 }

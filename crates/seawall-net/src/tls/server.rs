@@ -4,10 +4,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use ring::digest::{Context, SHA256};
+use rustls::crypto::CryptoProvider;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ProducesTickets, WebPkiClientVerifier};
+use rustls::version::{TLS12, TLS13};
 use rustls::{RootCertStore, ServerConfig};
+use serde::{Deserialize, Serialize};
 
+use super::client_auth::ClientVerifier;
+use super::ecdsa::ALGORITHMS;
 use super::groups::{self, GroupObserver};
+use super::private_ca::Role;
 use super::tickets::{Scope, ScopedTickets};
 use super::{Certificates, PROVIDER, TicketKeys, TlsError, pem};
 
@@ -33,27 +40,103 @@ pub struct ClientAuth {
     pub required: bool,
 }
 
+/// A version of TLS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Version {
+    /// TLS 1.2.
+    #[serde(rename = "1.2")]
+    Tls12,
+    /// TLS 1.3.
+    #[serde(rename = "1.3")]
+    Tls13,
+}
+
+/// Which handshakes a listener accepts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HandshakePolicy {
+    /// `None` accepts all.
+    pub versions: Option<Vec<Version>>,
+    /// Refuses a client that sends no server name, or one that no certificate covers.
+    pub strict_sni: bool,
+}
+
 /// Builds a listener's configuration.
 ///
 /// # Errors
 /// The client CA file is unreadable or invalid.
 pub fn server_config(options: &ServerOptions) -> Result<Arc<ServerConfig>, TlsError> {
+    let load = |auth: &ClientAuth| Clients::web_pki(auth, pem::roots(&auth.ca_file)?, PROVIDER.clone());
+    build(options, &HandshakePolicy::default(), options.client_auth.as_ref().map(load).transpose()?)
+}
+
+/// Like [`server_config`], for a proxy's listener. It also accepts the client certificates that OpenSSL's usual
+/// commands write: X.509 version 1, and a leaf marked as a CA.
+///
+/// # Errors
+/// The client CA file is unreadable or invalid, or the policy allows no version.
+pub fn frontend_config(
+    options: &ServerOptions,
+    policy: &HandshakePolicy,
+) -> Result<Arc<ServerConfig>, TlsError> {
+    build(options, policy, options.client_auth.as_ref().map(Clients::private_ca).transpose()?)
+}
+
+/// How clients are verified, and which tickets they may resume.
+struct Clients {
+    verifier: Arc<dyn ClientCertVerifier>,
+    scope: Scope,
+}
+
+impl Clients {
+    fn web_pki(
+        auth: &ClientAuth,
+        roots: RootCertStore,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Clients, TlsError> {
+        let scope = scope(&roots, auth.required);
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+        let verifier = if auth.required { verifier } else { verifier.allow_unauthenticated() };
+        let verifier = verifier.build().map_err(|error| TlsError::new(auth.ca_file.display(), error))?;
+        Ok(Clients { verifier, scope })
+    }
+
+    fn private_ca(auth: &ClientAuth) -> Result<Clients, TlsError> {
+        let ca_file = pem::authorities(&auth.ca_file, Role::Client)?;
+        let roots = pem::root_store(&ca_file, &auth.ca_file)?;
+        let mut provider = PROVIDER.as_ref().clone();
+        provider.signature_verification_algorithms = *ALGORITHMS;
+
+        let Clients { verifier, scope } = Clients::web_pki(auth, roots, Arc::new(provider))?;
+        Ok(Clients { verifier: Arc::new(ClientVerifier { web_pki: verifier, ca_file }), scope })
+    }
+}
+
+fn build(
+    options: &ServerOptions,
+    policy: &HandshakePolicy,
+    clients: Option<Clients>,
+) -> Result<Arc<ServerConfig>, TlsError> {
+    let versions: Vec<_> = [(Version::Tls13, &TLS13), (Version::Tls12, &TLS12)]
+        .into_iter()
+        .filter(|(version, _)| policy.versions.as_ref().is_none_or(|allowed| allowed.contains(version)))
+        .map(|(_, supported)| supported)
+        .collect();
     let builder = ServerConfig::builder_with_provider(Arc::new(groups::provider()))
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(&versions)
         .map_err(|error| TlsError::new("TLS versions", error))?;
+
     let keys = options.tickets.clone();
-    let (builder, ticketer): (_, Arc<dyn ProducesTickets>) = match &options.client_auth {
+    let (builder, ticketer): (_, Arc<dyn ProducesTickets>) = match clients {
         None => (builder.with_no_client_auth(), keys),
-        Some(auth) => {
-            let roots = pem::roots(&auth.ca_file)?;
-            let scope = scope(&roots, auth.required);
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), PROVIDER.clone());
-            let verifier = if auth.required { verifier } else { verifier.allow_unauthenticated() };
-            let verifier = verifier.build().map_err(|error| TlsError::new(auth.ca_file.display(), error))?;
+        Some(Clients { verifier, scope }) => {
             (builder.with_client_cert_verifier(verifier), Arc::new(ScopedTickets { keys, scope }))
         }
     };
-    let mut config = builder.with_cert_resolver(Arc::new(GroupObserver(options.certificates.clone())));
+
+    let resolver =
+        GroupObserver { certificates: options.certificates.clone(), strict_sni: policy.strict_sni };
+    let mut config = builder.with_cert_resolver(Arc::new(resolver));
     config.alpn_protocols.clone_from(&options.alpn);
     // OpenSSL clients list AES-256 first.
     config.ignore_client_order = true;

@@ -1,5 +1,8 @@
-//! Formats a certificate's subject for a header or a log line.
+//! Formats a certificate or its subject for a header or a log line.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::x509::AttributeTypeAndValue;
 
@@ -18,6 +21,17 @@ pub fn subject(der: &[u8]) -> Option<String> {
         .collect();
     parts.reverse();
     Some(parts.join(","))
+}
+
+/// Returns a DER certificate as percent-encoded PEM, like nginx's `$ssl_client_escaped_cert`.
+#[must_use]
+pub fn escaped_pem(der: &[u8]) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
+    const BYTES_PER_LINE: usize = 48;
+
+    let lines: Vec<String> = der.chunks(BYTES_PER_LINE).map(|line| STANDARD.encode(line)).collect();
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"));
+    utf8_percent_encode(&pem, ESCAPED).to_string()
 }
 
 fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {

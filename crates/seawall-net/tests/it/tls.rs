@@ -1,3 +1,5 @@
+mod openssl_made;
+
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;

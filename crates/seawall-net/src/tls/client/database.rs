@@ -7,22 +7,13 @@
 use std::sync::Arc;
 
 use ring::digest;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{
-    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
-    SignatureScheme,
-};
-use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
+use rustls::pki_types::CertificateDer;
+use rustls::{AlertDescription, CertificateError, ClientConfig, Error, RootCertStore};
 use x509_parser::signature_algorithm::SignatureAlgorithm;
-use x509_parser::x509::X509Version;
 
+use super::verifier::{NameCheck, Verifier};
 use super::{ClientOptions, PROVIDER, TlsError, builder, finish, pem, system_roots};
-use crate::tls::renewal::is_host_issuer;
+use crate::tls::private_ca::parse;
 
 /// Like [`client_config`](super::client_config), for a database server. Without `checks_name`, any certificate from a
 /// trusted CA is accepted.
@@ -40,7 +31,8 @@ pub fn database_client_config(options: &ClientOptions, checks_name: bool) -> Res
         }
         None => (Some(system_roots()?), Vec::new()),
     };
-    let verifier = Arc::new(Verifier { roots, ca_file, checks_name });
+    let names = if checks_name { NameCheck::Database } else { NameCheck::Skip };
+    let verifier = Arc::new(Verifier { roots, ca_file, names });
     finish(builder()?.dangerous().with_custom_certificate_verifier(verifier), options)
 }
 
@@ -96,132 +88,4 @@ pub fn server_end_point(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
         _ => return None,
     };
     Some(digest::digest(algorithm, certificate).as_ref().to_vec())
-}
-
-#[derive(Debug)]
-struct Verifier {
-    /// `None` accepts any certificate.
-    roots: Option<Arc<RootCertStore>>,
-    /// The certificates of the CA file; empty with the system's roots.
-    ca_file: Vec<CertificateDer<'static>>,
-    checks_name: bool,
-}
-
-impl Verifier {
-    /// Checks a certificate that is in the CA file or directly below one of its certificates.
-    fn verify_without_chain(&self, leaf: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
-        let has_signed = |ca: X509Certificate<'_>| {
-            let (key, signature) = (&ca.public_key().subject_public_key.data, &leaf.signature_value.data);
-            let mut algorithms = PROVIDER.signature_verification_algorithms.all.iter();
-            ca.subject().as_raw() == leaf.issuer().as_raw()
-                // Nothing here would enforce them.
-                && matches!(ca.name_constraints(), Ok(None))
-                && algorithms.any(|a| a.verify_signature(key, leaf.tbs_certificate.as_ref(), signature).is_ok())
-        };
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if !self.ca_file.iter().filter_map(|ca| parse(ca).ok()).any(has_signed) {
-            Err(CertificateError::UnknownIssuer.into())
-        } else if now < leaf.validity().not_before.timestamp() {
-            Err(CertificateError::NotValidYet.into())
-        } else if now > leaf.validity().not_after.timestamp() {
-            Err(CertificateError::Expired.into())
-        } else {
-            Ok(())
-        }
-    }
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        der: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
-        let leaf = parse(der)?;
-        let is_own_ca = leaf.is_ca() && leaf.subject().as_raw() == leaf.issuer().as_raw();
-        if is_own_ca || leaf.version() == X509Version::V1 {
-            self.verify_without_chain(&leaf, now)?;
-        } else {
-            let (leaf, algorithms) = (der.try_into()?, PROVIDER.signature_verification_algorithms.all);
-            verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, algorithms)?;
-        }
-        // Name constraints do not cover the common name.
-        let is_from_host = intermediates.iter().flat_map(parse).any(|issuer| is_host_issuer(&issuer));
-        if self.checks_name && (self.ca_file.is_empty() || is_from_host || !matches_common_name(&leaf, name))
-        {
-            let leaf = ParsedCertificate::try_from(der).map_err(|_| CertificateError::NotValidForName)?;
-            verify_server_name(&leaf, name)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        der: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let (leaf, supported) = (parse(der)?, &PROVIDER.signature_verification_algorithms);
-        if leaf.version() != X509Version::V1 {
-            return verify_tls12_signature(message, der, signed, supported);
-        }
-        let key = &leaf.public_key().subject_public_key.data;
-        let of_scheme = supported.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-        let mut algorithms = of_scheme.flat_map(|(_, algorithms)| *algorithms);
-        match algorithms.any(|algorithm| algorithm.verify_signature(key, message, signed.signature()).is_ok())
-        {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
-        }
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        der: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let key = parse(der)?.tbs_certificate.subject_pki.raw.into();
-        verify_tls13_signature_with_raw_key(
-            message,
-            &key,
-            signed,
-            &PROVIDER.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        PROVIDER.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
-    let parsed = x509_parser::parse_x509_certificate(der).map_err(|_| CertificateError::BadEncoding)?;
-    Ok(parsed.1)
-}
-
-/// libpq's rule: the common name counts only if no alternative name is of the host's kind, DNS name or IP address.
-fn matches_common_name(leaf: &X509Certificate<'_>, name: &ServerName<'_>) -> bool {
-    let Ok(alternatives) = leaf.subject_alternative_name() else { return false };
-    let is_address = matches!(name, ServerName::IpAddress(_));
-    let is_same_kind = |alternative: &GeneralName<'_>| match alternative {
-        GeneralName::DNSName(_) => !is_address,
-        GeneralName::IPAddress(_) => is_address,
-        _ => false,
-    };
-    if alternatives.iter().flat_map(|extension| &extension.value.general_names).any(is_same_kind) {
-        return false;
-    }
-    let Some(Ok(common)) = leaf.subject().iter_common_name().next().map(|name| name.as_str()) else {
-        return false;
-    };
-    let host = name.to_str();
-    match (common.strip_prefix("*."), host.split_once('.')) {
-        (Some(domain), Some((_, parent))) => !is_address && domain.eq_ignore_ascii_case(parent),
-        _ => common.eq_ignore_ascii_case(&host),
-    }
 }
