@@ -5,7 +5,8 @@
 //! milliseconds in another, and a timeout that is off by a factor of 1,000 does not fail at start-up.
 //! Negative durations are rejected too.
 //!
-//! In a config struct, use `#[serde(with = "seawall_policy::duration")]`, or [`list`] for several.
+//! In a config struct, use `#[serde(with = "seawall_policy::duration")]`, or [`list`] for several. These also
+//! accept `d` for 24 hours. [`parse`] does not, because it reads requests that must mean the same as in Consul.
 
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ const UNITS: [(&str, u128); 7] = [
     ("µs", 1_000),
     ("ns", 1),
 ];
+
+const DAYS: (&str, u128) = ("d", period::DAY.as_nanos());
 
 /// Fraction digits considered: finer than a nanosecond for every unit up to the hour.
 const FRACTION_DIGITS_MAX: usize = 13;
@@ -38,6 +41,10 @@ pub struct ParseError {
 /// Parses a duration, exact to the nanosecond. `"0"` needs no unit. The maximum is 584 years, the range of
 /// [`Mono`](crate::Mono).
 pub fn parse(text: &str) -> Result<Duration, ParseError> {
+    parse_with(text, &[])
+}
+
+fn parse_with(text: &str, further_units: &[(&'static str, u128)]) -> Result<Duration, ParseError> {
     let fail = |reason| ParseError { text: text.to_owned(), reason };
     let mut rest = text.trim();
     match rest {
@@ -60,8 +67,8 @@ pub fn parse(text: &str) -> Result<Duration, ParseError> {
         }
         // Accept the Greek letter mu as well as the micro sign, as Go does.
         let unit = if unit == "μs" { "µs" } else { unit };
-        let scale =
-            UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(|| fail("the unit is unknown"))?.1;
+        let mut units = UNITS.iter().chain(further_units);
+        let scale = units.find(|(name, _)| *name == unit).ok_or_else(|| fail("the unit is unknown"))?.1;
         let part = scaled(number, scale).ok_or_else(|| fail("the number is malformed or too large"))?;
         nanos = nanos.saturating_add(part);
         rest = after;
@@ -111,25 +118,25 @@ pub fn serialize<S: Serializer>(duration: &Duration, serializer: S) -> Result<S:
 /// # Errors
 /// [`ParseError`]'s message, located at the key in the file.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    parse(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    parse_with(&String::deserialize(deserializer)?, &[DAYS]).map_err(serde::de::Error::custom)
 }
 
 /// Lists of durations such as `["100ms", "2s"]`, with `#[serde(with = "seawall_policy::duration::list")]`.
 pub mod list {
-    use super::{Deserialize, Deserializer, Duration, Serializer, format, parse};
+    use super::{DAYS, Deserialize, Deserializer, Duration, Serializer, format, parse_with};
 
     /// Serializes each duration with [`format()`].
     pub fn serialize<S: Serializer>(durations: &[Duration], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(durations.iter().map(|d| format(*d)))
     }
 
-    /// Deserializes each duration with [`parse`].
+    /// Deserializes each duration like [`deserialize`](super::deserialize).
     ///
     /// # Errors
     /// [`ParseError`](super::ParseError)'s message for the first invalid one.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Duration>, D::Error> {
         let texts = Vec::<String>::deserialize(deserializer)?;
-        texts.iter().map(|text| parse(text).map_err(serde::de::Error::custom)).collect()
+        texts.iter().map(|text| parse_with(text, &[DAYS]).map_err(serde::de::Error::custom)).collect()
     }
 }
 
@@ -241,6 +248,8 @@ mod tests {
         }
         let ok: Section = toml::from_str("wait = '2s'\nschedule = ['100ms', '2s']").unwrap();
         assert_eq!((ok.wait, ok.schedule[0]), (Duration::from_secs(2), Duration::from_millis(100)));
+        let days: Section = toml::from_str("wait = '7d'\nschedule = ['1d12h']").unwrap();
+        assert_eq!([days.wait, days.schedule[0]].map(format), ["168h", "36h"]);
         let error = toml::from_str::<Section>("wait = '2'\nschedule = []").unwrap_err().to_string();
         assert!(error.contains("wait = '2'") && error.contains("no unit"), "{error}");
     }
