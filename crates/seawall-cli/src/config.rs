@@ -14,6 +14,7 @@ mod node;
 pub(crate) mod paths;
 pub(crate) mod policies;
 mod preflight;
+mod remainder;
 pub(crate) mod renamed;
 mod sections;
 pub(crate) mod sharded;
@@ -166,7 +167,7 @@ impl Config {
             source.text = table.to_string();
         }
 
-        let mut config = Config::build(source.as_ref(), &environment, set)?;
+        let mut config = Config::build(source.as_ref(), &environment, set, &|config| config.check(&[]))?;
         config.origin.sets_operator = true;
         let problems = config.check(&[]);
         if problems.is_empty() { Ok(config) } else { Err(Failure::Config(problems)) }
@@ -199,7 +200,7 @@ impl Config {
         check: impl Fn(&Config) -> Vec<String>,
     ) -> Result<Config, Failure> {
         let source = read(file.or(environment.config_file()))?;
-        let mut problems = match Config::build(source.as_ref(), environment, set) {
+        let mut problems = match Config::build(source.as_ref(), environment, set, &check) {
             Ok(config) => {
                 let problems = check(&config);
                 if problems.is_empty() {
@@ -220,8 +221,14 @@ impl Config {
         Err(Failure::Config(problems.iter().map(|problem| seawall_net::auth::redact(problem)).collect()))
     }
 
-    /// Deserializes the file and the overrides, without validating the values.
-    fn build(source: Option<&Source>, environment: &Environment, set: &[String]) -> Result<Config, Failure> {
+    /// Deserializes the file and the overrides, without validating the values. If some keys cannot be read, the error
+    /// also has what `check` finds in the others.
+    fn build(
+        source: Option<&Source>,
+        environment: &Environment,
+        set: &[String],
+        check: &dyn Fn(&Config) -> Vec<String>,
+    ) -> Result<Config, Failure> {
         let mut problems = Vec::new();
         let (mut table, loaded) = match source {
             Some(Source { name, text, .. }) => {
@@ -253,7 +260,13 @@ impl Config {
         problems.extend(policies::resolve(&mut table, &loaded.set, &policy));
         let config = from_table(table.clone());
         if config.is_err() {
-            problems.extend(key_errors(&table));
+            let errors = key_errors(&table);
+            // After an earlier problem, the table may not be what the user wrote.
+            let has_only_key_errors = problems.is_empty() && !errors.is_empty();
+            problems.extend(errors);
+            if has_only_key_errors {
+                problems.extend(remainder::problems(&table, check));
+            }
         }
         if !problems.is_empty() {
             return Err(Failure::Config(problems));
