@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use seawall_net::listeners::Purpose;
+use seawall_net::tls::{HandshakePolicy, Version};
 use serde::{Deserialize, Serialize};
 
 use super::units::Timeout;
@@ -35,6 +36,12 @@ pub struct Listener {
     pub client_ca_file: Option<PathBuf>,
     /// `required` unless set.
     pub client_auth: Option<ClientAuth>,
+    /// All unless set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_versions: Option<Vec<Version>>,
+    /// Refuse a handshake unless a certificate covers its server name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict_sni: bool,
     /// Where a layer 4 listener sends its traffic. With `sni`, the pool for all other names.
     pub pool: Option<String>,
     /// Pools by the server name that the client asks for: `a.example.org` or `*.example.org`.
@@ -99,11 +106,17 @@ impl Listener {
             internal: false,
             client_ca_file: None,
             client_auth: None,
+            tls_versions: None,
+            strict_sni: false,
             pool: None,
             sni: BTreeMap::new(),
             idle_timeout: None,
             proxy_protocol: false,
         }
+    }
+
+    pub(crate) fn handshake_policy(&self) -> HandshakePolicy {
+        HandshakePolicy { versions: self.tls_versions.clone(), strict_sni: self.strict_sni }
     }
 
     /// UDP and TCP have separate ports.

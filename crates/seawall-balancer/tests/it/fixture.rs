@@ -43,8 +43,8 @@ fn ephemeral_addr() -> SocketAddr {
 fn for_test(mut config: Config) -> Config {
     // One worker has one set of backend connections, which tests count.
     config.workers = config.workers.max(1);
-    (config.main.listen, config.admin) =
-        (ephemeral_addr(), Admin { listen: ephemeral_addr(), ..Admin::default() });
+    config.main.listen = Some(ephemeral_addr());
+    config.admin = Admin { listen: ephemeral_addr(), ..Admin::default() };
     config
 }
 

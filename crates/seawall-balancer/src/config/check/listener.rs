@@ -57,14 +57,7 @@ impl Config {
                 !listener.redirect_to_https || (*protocol == ListenerProtocol::Http && has_https),
                 "redirect_to_https: set it on an \"http\" listener, and add an \"https\" listener to redirect to",
             );
-            report.require(
-                is_https || listener.client_ca_file.is_none(),
-                "client_ca_file: client certificates need protocol = \"https\"",
-            );
-            report.require(
-                listener.client_auth.is_none() || listener.client_ca_file.is_some(),
-                "client_auth: also set client_ca_file, the authorities to verify clients against",
-            );
+            listener.check_tls(&mut report);
             report.require(
                 !listener.internal || protocol.is_http(),
                 "internal: a layer 4 listener has no routes; remove it",
@@ -76,5 +69,25 @@ impl Config {
 
     fn has_certificates(&self) -> bool {
         !self.certificate.is_empty() || self.acme.is_some()
+    }
+}
+
+impl Listener {
+    fn check_tls(&self, report: &mut Report<'_>) {
+        let is_https = self.protocol == ListenerProtocol::Https;
+        report.require(
+            is_https || self.client_ca_file.is_none(),
+            "client_ca_file: client certificates need protocol = \"https\"",
+        );
+        report.require(
+            self.client_auth.is_none() || self.client_ca_file.is_some(),
+            "client_auth: also set client_ca_file, the authorities to verify clients against",
+        );
+
+        report.require(is_https || !self.strict_sni, "strict_sni: needs protocol = \"https\"");
+        if let Some(versions) = &self.tls_versions {
+            report.require(is_https, "tls_versions: needs protocol = \"https\"");
+            report.require(!versions.is_empty(), "tls_versions: list \"1.2\", \"1.3\" or both");
+        }
     }
 }

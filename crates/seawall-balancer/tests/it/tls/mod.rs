@@ -3,6 +3,7 @@
 mod backends;
 mod certificates;
 mod clients;
+mod handshakes;
 pub(crate) mod tools;
 mod traffic;
 

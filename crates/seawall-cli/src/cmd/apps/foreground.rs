@@ -132,7 +132,9 @@ impl Foreground {
     }
 
     fn url(&self) -> Result<String, Failure> {
-        let mut address = self.address("traffic")?;
+        // With `balancer.listen = ""` there is no default listener.
+        let what = ["traffic", "https"].into_iter().find(|what| self.address(what).is_ok()).unwrap_or("http");
+        let mut address = self.address(what)?;
         if address.ip() == Ipv4Addr::UNSPECIFIED {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
@@ -140,7 +142,7 @@ impl Foreground {
         let mut listeners = self.config.balancer.listener.iter();
         let is_https =
             listeners.any(|own| own.name == DEFAULT_LISTENER && own.protocol == ListenerProtocol::Https);
-        let scheme = if is_https { "https" } else { "http" };
+        let scheme = if is_https || what == "https" { "https" } else { "http" };
         Ok(match self.config.app[&self.name].host.first().map(String::as_str) {
             None | Some("*") => format!("{scheme}://{address}/"),
             Some(host) => format!("{scheme}://{address}/ for the host {host}"),
