@@ -131,7 +131,7 @@ impl Files {
             let before = before.map(|(_, client)| client);
 
             let kept = before.filter(|_| self.may_reuse(previous, &key, pool_paths(tls)));
-            let loaded = kept.map_or_else(|| tls::client_config(&options), |client| Ok(client.clone()));
+            let loaded = kept.map_or_else(|| tls::backend_config(&options), |client| Ok(client.clone()));
             if let Some(client) = self.accept(&key, loaded, before) {
                 self.clients.insert(name.clone(), (options, client));
             }
@@ -228,7 +228,7 @@ fn server_config(
         alpn: vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()],
     };
 
-    let mut server = tls::server_config(&options)?;
+    let mut server = tls::frontend_config(&options, &listener.handshake_policy())?;
     if options.client_auth.is_some() {
         resumption::limit_to_certificate_lifetime(&mut server, state.clock.clone());
     }
