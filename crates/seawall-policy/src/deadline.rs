@@ -73,6 +73,16 @@ impl Deadline {
     /// # Errors
     /// If the value is not one to eight digits followed by a gRPC unit.
     pub fn parse_grpc(value: &str, now: Mono) -> Result<Deadline, ParseError> {
+        let latest = Deadline::after(now, Duration::from_millis(REMAINING_MS_MAX));
+        Ok(Deadline::parse_grpc_unclamped(value, now)?.min(latest))
+    }
+
+    /// Like [`Deadline::parse_grpc`] without the limit of one hour, for a proxy, which must not shorten the calls of
+    /// other applications.
+    ///
+    /// # Errors
+    /// If the value is not one to eight digits followed by a gRPC unit.
+    pub fn parse_grpc_unclamped(value: &str, now: Mono) -> Result<Deadline, ParseError> {
         const DIGITS_MAX: usize = 8;
         let value = value.trim();
         let (digits, unit) =
@@ -91,7 +101,7 @@ impl Deadline {
         };
         let count: u64 = digits.parse().map_err(|_| ParseError::NotGrpc)?;
         let remaining = Duration::from_nanos(count.saturating_mul(unit_ns));
-        Ok(Deadline::after(now, remaining.min(Duration::from_millis(REMAINING_MS_MAX))))
+        Ok(Deadline::after(now, remaining))
     }
 
     /// The header value to send at `now`: milliseconds remaining, rounded down so that no hop has more time
@@ -119,6 +129,12 @@ mod tests {
     use super::*;
 
     const SECOND: Mono = Mono(1_000_000_000);
+
+    #[test]
+    fn unclamped_grpc_timeout_may_exceed_an_hour() {
+        let deadline = Deadline::parse_grpc_unclamped("24H", SECOND).unwrap();
+        assert_eq!(deadline.remaining(SECOND), Duration::from_secs(86_400));
+    }
 
     #[test]
     fn remaining_time_survives_header_round_trip() {
