@@ -1,5 +1,7 @@
 //! The GCRA arithmetic and a single-threaded rate limiter.
 
+use std::time::Duration;
+
 use super::policy::Policy;
 use crate::Mono;
 
@@ -34,6 +36,13 @@ impl Gcra {
     pub(super) fn new(policy: &Policy) -> Gcra {
         let interval = policy.rate.interval_ns();
         Gcra { interval, tolerance: interval.saturating_mul(u64::from(policy.burst())) }
+    }
+
+    /// The same rate, with a TAT that may run further ahead by `debt`.
+    pub(super) fn with_debt(self, debt: Duration) -> Gcra {
+        // The cap keeps a TAT below `u64::MAX`, which `Keyed` reserves.
+        let tolerance = (u128::from(self.tolerance) + debt.as_nanos()).min(u128::from(u64::MAX / 2));
+        Gcra { tolerance: tolerance as u64, ..self }
     }
 
     /// The TAT after admitting `n` requests; always later than `tat` if `n` is not 0. A clock that appears to

@@ -28,6 +28,8 @@
 //! sees the old TAT, its compare-and-swap fails once reassignment has started. There is no ABA problem,
 //! because a slot's TAT only grows, across all of its keys.
 
+use std::time::Duration;
+
 use super::core::{Exhausted, Gcra, Quota};
 use super::policy::{KEYS_MAX, Policy};
 use crate::sync::{AtomicU64, Mutex, Ordering, lock};
@@ -101,13 +103,21 @@ impl Keyed {
         if n == 0 {
             return Ok(());
         }
-        self.charge(key_hash, n, now).map(|_| ())
+        self.charge(self.gcra, key_hash, n, now).map(|_| ())
     }
 
     /// Admits one request for this key and returns the remaining quota.
     #[inline]
     pub fn take(&self, key_hash: u64, now: Mono) -> Result<Quota, Exhausted> {
-        self.charge(key_hash, 1, now).map(|tat| self.gcra.quota_after_admission(tat, now))
+        self.charge(self.gcra, key_hash, 1, now).map(|tat| self.gcra.quota_after_admission(tat, now))
+    }
+
+    /// Charges `n` requests that another process has admitted, even beyond the burst: the key is then rejected until it
+    /// has repaid them. Charges nothing if that would take longer than `debt_max`.
+    pub fn debit(&self, key_hash: u64, n: u32, debt_max: Duration, now: Mono) {
+        if n > 0 {
+            let _ = self.charge(self.gcra.with_debt(debt_max), key_hash, n, now);
+        }
     }
 
     /// This key's remaining quota, without consuming any.
@@ -118,10 +128,10 @@ impl Keyed {
 
     /// Charges `n` requests and returns the key's new TAT.
     #[inline]
-    fn charge(&self, key_hash: u64, n: u32, now: Mono) -> Result<u64, Exhausted> {
+    fn charge(&self, gcra: Gcra, key_hash: u64, n: u32, now: Mono) -> Result<u64, Exhausted> {
         let key = self.key(key_hash);
         let (index, set) = self.set(key);
-        set.charge(self.gcra, key, n, now).unwrap_or_else(|| self.insert(index, key, n, now))
+        set.charge(gcra, key, n, now).unwrap_or_else(|| self.insert(gcra, index, key, n, now))
     }
 
     /// How many requests for this key would be admitted immediately: the `r` of a `RateLimit` header.
@@ -165,17 +175,17 @@ impl Keyed {
 
     /// Inserts a missing key into the slot with the oldest TAT and charges it.
     #[cold]
-    fn insert(&self, index: usize, key: u64, n: u32, now: Mono) -> Result<u64, Exhausted> {
+    fn insert(&self, gcra: Gcra, index: usize, key: u64, n: u32, now: Mono) -> Result<u64, Exhausted> {
         let set = &self.sets[index];
         let _guard = lock(&self.locks[index % self.locks.len()]);
         // Another thread may have inserted it while we waited for the lock.
-        if let Some(result) = set.charge(self.gcra, key, n, now) {
+        if let Some(result) = set.charge(gcra, key, n, now) {
             return result;
         }
         // Repeats if the slot's current key was charged concurrently, since it may no longer be the oldest.
         loop {
             let (way, tat) = set.oldest();
-            let next = self.gcra.next(tat, now, n)?;
+            let next = gcra.next(tat, now, n)?;
             if set.tats[way].compare_exchange(tat, MOVING, Ordering::Relaxed, Ordering::Relaxed).is_err() {
                 continue;
             }

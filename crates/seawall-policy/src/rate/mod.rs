@@ -22,7 +22,7 @@
 //! ## Limits
 //!
 //! The limiter never waits: a rejection carries the retry time ([`Exhausted`]). Limits are per process, so
-//! three processes with the same policy admit three times as much.
+//! three processes with the same policy admit three times as much, unless they [debit](Keyed::debit) each other.
 
 mod core;
 mod keyed;
