@@ -70,7 +70,7 @@ impl Exchange for Endpoints {
             "/anycast/withdraw" | "/anycast/announce" => Requirement::Operator(Level::Admin),
             "/backends/drain" | "/backends/weight" => Requirement::Operator(Level::Write),
             "/geodns" if method.is_safe() => Requirement::Level(Level::Read),
-            "/geodns/drain" => Requirement::Operator(Level::Write),
+            "/geodns/drain" | "/rates" => Requirement::Operator(Level::Write),
             // The configuration can hold secrets, such as a header that a route adds.
             _ if path == "/config" || path.starts_with("/config/") => Requirement::Operator(Level::Admin),
             _ => Requirement::Unlisted,

@@ -9,7 +9,7 @@
 //! ## Invariants
 //!
 //! The traffic ports serve no endpoints of their own, because a backend may use paths such as `/-/ready` too. A
-//! request waits only for a backend: there are no remote lookups, long-held locks or queues. Changing the
+//! request meets no long-held lock, and no remote lookup or queue that its route does not configure. Changing the
 //! configuration does not affect open connections.
 
 pub mod access_log;
@@ -22,6 +22,7 @@ mod auth;
 pub mod backend;
 mod backend_metrics;
 pub mod config;
+mod dialogue;
 pub mod error_page;
 pub mod exchange;
 mod file_check;
@@ -40,9 +41,11 @@ mod own_services;
 mod owner_hints;
 pub mod pick;
 pub mod pool;
+mod queue;
 mod resolver;
 mod resumption;
 mod service;
+mod shared_rate;
 mod spike;
 mod stack;
 mod stale;
@@ -146,6 +149,7 @@ async fn start_system(
         anycast::start(&config, balancer.clone(), kernel_l4.clone(), controller.directory(), &host).await?;
     let edge = anycast::routes::router(anycast.clone()).merge(kernel_l4::api::router(kernel_l4));
     let edge = edge.merge(geodns::api::router(updater.geodns.clone()));
+    let edge = edge.merge(shared_rate::start(balancer.clone(), &host)?);
     let service = Arc::new(Service::new(balancer, host.clock.clone()).with_overlap(overlap.clone()));
     let api = stack::admin(service, controller.operations(), edge, host.clock.clone());
     let running = Running::new(endpoints, state_rx.clone(), &host.tasks);

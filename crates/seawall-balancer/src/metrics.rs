@@ -31,7 +31,7 @@ pub enum RequestOutcome {
     RateLimited,
     /// 503: the route's bulkhead is full.
     RouteFull,
-    /// 503: the pool is at its adaptive concurrency limit.
+    /// 503: the pool is at its adaptive concurrency limit, or its queue is full or too slow.
     PoolFull,
     /// 503: no eligible backend.
     NoBackends,
@@ -60,6 +60,12 @@ pub enum FlowOutcome {
     NoBackends,
     /// No backend was reached, or a UDP session lost its backend.
     Unreachable,
+    /// The listener's access rules refuse the client.
+    Denied,
+    /// The queue was full, or its timeout passed.
+    PoolFull,
+    /// Closed by `close_on_down`.
+    BackendDown,
     UntrustedProxy,
     BadProxyHeader,
     BadClientHello,

@@ -79,6 +79,7 @@ impl Config {
         report.retries([&self.retry, &self.retry_connect, &self.retry_timeout].map(Some), self);
         report.policy("retry_budget", self.retry_budget.check());
         self.spike.check(report);
+        pool::check_rate_peers(&self.rate_peers, report);
         self.probe.check(report);
         report.policy("breaker", self.breaker.check());
         if let Some(anycast) = &self.anycast {

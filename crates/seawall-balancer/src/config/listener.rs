@@ -9,6 +9,7 @@ use seawall_net::listeners::Purpose;
 use seawall_net::tls::{HandshakePolicy, Version};
 use serde::{Deserialize, Serialize};
 
+use super::AccessRules;
 use super::units::Timeout;
 
 /// The name of the listener at `balancer.listen`.
@@ -49,6 +50,9 @@ pub struct Listener {
     pub sni: BTreeMap<String, String>,
     /// How long a layer 4 connection or a UDP session lasts without data.
     pub idle_timeout: Option<Timeout>,
+    /// Which clients a layer 4 listener serves.
+    #[serde(default, skip_serializing_if = "AccessRules::is_empty")]
+    pub access: AccessRules,
     /// Require a PROXY header, from one of `trusted_proxies`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxy_protocol: bool,
@@ -111,6 +115,7 @@ impl Listener {
             pool: None,
             sni: BTreeMap::new(),
             idle_timeout: None,
+            access: AccessRules::default(),
             proxy_protocol: false,
         }
     }

@@ -110,6 +110,9 @@ pub struct Config {
     pub gateway_upgrades_per_second: u32,
     /// Peers whose `X-Forwarded-*` headers and PROXY headers are believed.
     pub trusted_proxies: Vec<Network>,
+    /// The admin addresses of the balancers across which each route's `rate` holds. This one may be among them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rate_peers: Vec<String>,
     /// This balancer's zone, whose backends it prefers. Empty means no preference.
     pub zone: String,
     /// The secret that TLS session tickets derive from. Empty means a random one for this process.
@@ -205,6 +208,7 @@ impl Default for Config {
             panic_threshold: PANIC_THRESHOLD,
             gateway_upgrades_per_second: 40,
             trusted_proxies: Vec::new(),
+            rate_peers: Vec::new(),
             zone: String::new(),
             ticket_key_file: PathBuf::new(),
             error_page: PathBuf::new(),

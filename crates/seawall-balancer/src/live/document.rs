@@ -21,8 +21,8 @@ const DIFF_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// The keys of `[balancer]` that a reload leaves as they are.
 pub const NEEDS_RESTART: [&str; 6] = ["workers", "admin", "in_flight_max", "shed", "config_key", "anycast"];
 /// The access log would append to any file, and ticket keys from a file of known content protect nothing. A kernel
-/// L4 service could divert any port of the machine, and another Kubernetes URL would receive the token.
-const FILE_ONLY: [&str; 4] = ["access_log", "ticket_key_file", "kernel_l4", "kubernetes"];
+/// L4 service could divert any port of the machine, and another Kubernetes URL or rate peer would receive a token.
+const FILE_ONLY: [&str; 5] = ["access_log", "ticket_key_file", "kernel_l4", "kubernetes", "rate_peers"];
 const PEM_KEYS: [&str; 4] = ["cert_file", "key_file", "ca_file", "client_ca_file"];
 /// The keys of `[balancer]`, a pool or a route that may name a policy, with its kind.
 const POLICY_KEYS: [(&str, &str); 10] = [
