@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{HOST, RETRY_AFTER};
+use http::header::{HOST, RETRY_AFTER, USER_AGENT};
 use http::uri::PathAndQuery;
 use http::{Request, Uri};
 use http_body_util::{BodyExt, Limited};
@@ -41,6 +41,16 @@ impl Client {
     /// The `Retry-After` of the last response, or zero.
     pub(super) fn retry_after(&self) -> Duration {
         Duration::from_secs(self.retry_after.load(Ordering::Relaxed))
+    }
+
+    /// Reads a resource that needs no account.
+    pub(super) async fn get_json(&self, url: &str) -> Result<serde_json::Value, BoxError> {
+        let request = Request::get(url).header(USER_AGENT, "seawall").body(BodyWrapper::default())?;
+        let BytesResponse { parts, mut body } = self.request(request).await?;
+        if !parts.status.is_success() {
+            return Err(format!("{url}: status {}", parts.status).into());
+        }
+        Ok(serde_json::from_slice(&body.into_bytes().await?)?)
     }
 
     async fn send(self, mut request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, BoxError> {

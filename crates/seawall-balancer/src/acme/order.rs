@@ -1,177 +1,194 @@
-//! Obtains one certificate: opens the account, answers the challenge, and stores the result.
+//! The steps of an order. Each starts from the state that the CA reports, so an interrupted order can be resumed.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use instant_acme::{
-    Account, AccountCredentials, AuthorizationStatus, ChallengeType, Error, Identifier, NewAccount, NewOrder,
-    Order, OrderStatus, RetryPolicy,
+    Account, ChallengeStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use rustls::ClientConfig;
-use seawall_net::tls::Certificate;
+use seawall_net::telemetry::Counter;
+use seawall_policy::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
-use super::challenge::{Published, Responder};
+use super::challenge::{Proof, Responder};
 use super::client::{BoxError, Client};
+use super::domain::{Domain, Issued};
+use super::shared::Shared;
 use super::store::Store;
+use super::{hook, renewal};
 use crate::config::{Acme, Challenge};
 
 /// Validation and issuance each take seconds, unless the CA waits for a domain that does not respond.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
-const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
-const ACCOUNT_FILE: &str = "account.json";
-const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
+/// For a challenge to reach all balancers. A watch takes milliseconds, or 2.5 s if its registry has just been lost.
+const SHARING_DELAY: Duration = Duration::from_secs(3);
 
-/// One configuration's CA.
+/// One configuration's CA, and what its jobs have in common.
 pub(super) struct Issuer {
     pub(super) config: Acme,
+    /// The fingerprint of the settings that a failure may depend on.
+    pub(super) settings: u64,
+    pub(super) listener_challenges: Vec<Challenge>,
     pub(super) tls: Arc<ClientConfig>,
     pub(super) store: Store,
+    pub(super) shared: Option<Shared>,
     pub(super) responder: Responder,
     /// One permit, so that concurrent first orders register one account.
     pub(super) registration: Arc<Semaphore>,
+    /// A job holds one while it talks to the CA.
+    pub(super) permits: Arc<Semaphore>,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) failures: Counter,
 }
 
-pub(super) struct Failure {
-    pub(super) reason: String,
-    /// How long the CA asked to wait, or zero.
-    pub(super) retry_after: Duration,
-}
-
-impl Failure {
-    pub(super) fn new(reason: impl ToString) -> Failure {
-        Failure { reason: reason.to_string(), retry_after: Duration::ZERO }
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-struct StoredAccount {
-    /// The address that the CA has.
-    email: String,
-    credentials: AccountCredentials,
+/// What it takes to resume an order.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct PendingOrder {
+    pub(super) url: String,
+    /// The new certificate's private key in PEM.
+    pub(super) key: String,
+    pub(super) challenge: Challenge,
 }
 
 impl Issuer {
-    /// The stored certificate of `domain`. An unusable one counts as missing, so an order replaces it.
-    pub(super) async fn stored(&self, domain: &str) -> Option<Certificate> {
-        let read = self.store.read(&format!("{domain}.pem")).await.transpose()?;
-        read.and_then(|pem| parse(domain, &pem).map_err(|error| error.to_string()))
-            .inspect_err(|error| tracing::warn!(domain, error, "stored certificate is unusable"))
-            .ok()
-    }
-
-    pub(super) async fn obtain(&self, domain: &str, challenge: Challenge) -> Result<Certificate, Failure> {
-        let client = Client::new(self.tls.clone());
-        let error = match timeout(ORDER_TIMEOUT, self.order(&client, domain, challenge)).await {
-            Ok(Ok(certificate)) => return Ok(certificate),
-            Ok(Err(error)) => error,
-            Err(_) => format!("the order did not finish within {ORDER_TIMEOUT:?}").into(),
-        };
-        // A CA that was reset has forgotten the account. Without the file, the next order registers again.
-        if let Some(Error::Api(problem)) = error.downcast_ref::<Error>()
-            && problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT)
-        {
-            drop(self.store.remove(ACCOUNT_FILE).await);
-        }
-        Err(Failure { reason: error.to_string(), retry_after: client.retry_after() })
-    }
-
-    async fn order(
+    /// Resumes the domain's unfinished order, or places one.
+    pub(super) async fn open_order(
         &self,
         client: &Client,
-        domain: &str,
+        domain: &Domain,
         challenge: Challenge,
-    ) -> Result<Certificate, BoxError> {
+    ) -> Result<(Order, PendingOrder), BoxError> {
         let account = self.account(client).await?;
-        let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(domain.to_owned())])).await?;
-        let published = self.answer(&mut order, domain, challenge).await?;
-        let status = order.poll_ready(&POLLING).await?;
-        drop(published);
-        if status != OrderStatus::Ready {
-            return Err(rejection(&mut order).await?.into());
+        if let Some(pending) = domain.unfinished_order() {
+            match account.order(pending.url.clone()).await {
+                Ok(mut order) => {
+                    // The interruption may be what made it invalid, so that is no reason to back off.
+                    if order.state().status != OrderStatus::Invalid {
+                        return Ok((order, pending.clone()));
+                    }
+                }
+                // The CA has deleted it, or it belongs to a former account.
+                Err(Error::Api(_)) if client.retry_after().is_zero() => {}
+                Err(error) => return Err(error.into()),
+            }
         }
+
         // `Order::finalize` would choose P-384, which makes every handshake many times as expensive.
-        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-        let mut params = rcgen::CertificateParams::new([domain.to_owned()])?;
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        order.finalize_csr(params.serialize_request(&key)?.der()).await?;
-        let pem = (key.serialize_pem() + order.poll_certificate(&POLLING).await?.as_str()).into_bytes();
-        let certificate = parse(domain, &pem)?;
-        // Not a failure of the order: repeating it would only use up the CA's limit of certificates.
-        if let Err(error) = self.store.write(&format!("{domain}.pem"), pem).await {
-            tracing::error!(domain, error, "certificate is served but not stored; a restart orders another");
-        }
-        Ok(certificate)
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();
+        let order = place(&account, client, domain).await?;
+        let pending = PendingOrder { url: order.url().to_owned(), key, challenge };
+        Ok((order, pending))
     }
 
-    /// Publishes the response and asks the CA to validate, unless it remembers an earlier validation.
-    async fn answer(
+    /// Publishes the proof and asks the CA to validate, unless it has done so already.
+    pub(super) async fn answer(
         &self,
         order: &mut Order,
         domain: &str,
         challenge: Challenge,
-    ) -> Result<Option<Published>, BoxError> {
-        let mut authorizations = order.authorizations();
-        let mut authorization = authorizations.next().await.ok_or("the order has no authorization")??;
-        if authorization.status != AuthorizationStatus::Pending {
-            return Ok(None);
-        }
+        published: &mut Option<Proof>,
+    ) -> Result<(), BoxError> {
+        let is_pending = order.state().status == OrderStatus::Pending;
         let kind = match challenge {
             Challenge::Http01 => ChallengeType::Http01,
             Challenge::TlsAlpn01 => ChallengeType::TlsAlpn01,
+            Challenge::Dns01 => ChallengeType::Dns01,
         };
-        let mut offer = authorization
-            .challenge(kind)
-            .ok_or_else(|| format!("the CA does not offer the {challenge} challenge"))?;
-        let published =
-            self.responder.publish(challenge, domain, &offer.token, &offer.key_authorization())?;
-        offer.set_ready().await?;
-        Ok(Some(published))
+
+        let mut authorizations = order.authorizations();
+        let mut authorization = authorizations.next().await.ok_or("the order has no authorization")??;
+        let mut offer = match authorization.challenge(kind) {
+            Some(offer) => offer,
+            None if is_pending => {
+                return Err(format!("the CA does not offer the {challenge} challenge").into());
+            }
+            None => return Ok(()),
+        };
+
+        // Also after the validation, because the process that placed the order may have left its proof behind.
+        let proof = published.insert(Proof::new(challenge, domain, &offer.token, &offer.key_authorization()));
+        if is_pending {
+            self.publish(proof).await?;
+            if offer.status == ChallengeStatus::Pending {
+                offer.set_ready().await?;
+            }
+        }
+        Ok(())
     }
 
-    /// Opens the stored account, or registers one.
-    async fn account(&self, client: &Client) -> Result<Account, BoxError> {
-        let _permit = self.registration.acquire().await?;
-        self.store.create().await?;
-        let Acme { email, directory, accept_terms, .. } = &self.config;
-        let address = format!("mailto:{email}");
-        let contact = if email.is_empty() { Vec::new() } else { vec![address.as_str()] };
-        let builder = Account::builder_with_http(Box::new(client.clone()));
-        let (account, credentials) = if let Some(bytes) = self.store.read(ACCOUNT_FILE).await? {
-            // Without the parser's message, which can quote the key.
-            let decode = || {
-                serde_json::from_slice::<StoredAccount>(&bytes).map_err(|_| {
-                    let file = self.store.path(ACCOUNT_FILE);
-                    format!("{} is invalid; restore it, or delete it to register again", file.display())
-                })
-            };
-            let stored = decode()?;
-            let account = builder.from_credentials(stored.credentials).await?;
-            if stored.email == *email {
-                return Ok(account);
-            }
-            account.update_contacts(&contact).await?;
-            (account, decode()?.credentials)
+    /// Returns once the CA can find the proof.
+    async fn publish(&self, proof: &Proof) -> Result<(), BoxError> {
+        if let Some((program, record)) = self.hook_call(proof) {
+            hook::run(program, "present", record).await?;
+            sleep(self.config.propagation_delay()).await;
+        } else if let Some(shared) = &self.shared {
+            shared.publish(proof).await?;
+            sleep(SHARING_DELAY).await;
         } else {
-            let terms_of_service_agreed = *accept_terms;
-            let new = NewAccount { contact: &contact, terms_of_service_agreed, only_return_existing: false };
-            builder.create(&new, directory.clone(), None).await?
+            self.responder.insert(proof.clone());
+        }
+        Ok(())
+    }
+
+    /// A failure is only logged: a proof that stays is of use to no other account.
+    pub(super) async fn withdraw(&self, proof: &Proof) {
+        let result = if let Some((program, record)) = self.hook_call(proof) {
+            hook::run(program, "cleanup", record).await.map_err(BoxError::from)
+        } else if let Some(shared) = &self.shared {
+            shared.withdraw(&proof.domain).await.map_err(BoxError::from)
+        } else {
+            self.responder.remove(&proof.domain);
+            Ok(())
         };
-        let stored = serde_json::to_vec(&StoredAccount { email: email.clone(), credentials })?;
-        self.store.write(ACCOUNT_FILE, stored).await?;
-        Ok(account)
+
+        if let Err(error) = result {
+            tracing::warn!(domain = proof.domain, %error, "cannot remove a finished challenge");
+        }
+    }
+
+    fn hook_call(&self, proof: &Proof) -> Option<(&Path, (String, String))> {
+        self.config.dns_hook.as_deref().zip(proof.txt_record())
     }
 }
 
-/// Parses a key and its chain, which must be for `domain`.
-fn parse(domain: &str, pem: &[u8]) -> Result<Certificate, BoxError> {
-    let certificate = Certificate::from_pem(pem, pem)?;
-    if !certificate.names().iter().any(|name| name == domain) {
-        return Err(format!("the certificate is for {:?}", certificate.names()).into());
+impl PendingOrder {
+    /// Waits for the validation, and then for the certificate.
+    pub(super) async fn complete(&self, order: &mut Order, domain: &str) -> Result<Issued, BoxError> {
+        let mut status = order.state().status;
+        if status == OrderStatus::Pending {
+            status = order.poll_ready(&POLLING).await?;
+        }
+        if status == OrderStatus::Invalid {
+            return Err(rejection(order).await?.into());
+        }
+
+        if status == OrderStatus::Ready {
+            let mut params = rcgen::CertificateParams::new([domain.to_owned()])?;
+            params.distinguished_name = rcgen::DistinguishedName::new();
+            let request = params.serialize_request(&rcgen::KeyPair::from_pem(&self.key)?)?;
+            order.finalize_csr(request.der()).await?;
+        }
+
+        let chain = order.poll_certificate(&POLLING).await?;
+        Issued::parse(domain, &format!("{}{chain}", self.key))
     }
-    Ok(certificate)
+}
+
+/// A renewal names the certificate that it replaces (RFC 9773 §5), which a CA may exempt from its rate limits.
+async fn place(account: &Account, client: &Client, domain: &Domain) -> Result<Order, Error> {
+    let identifiers = [Identifier::Dns(domain.name.clone())];
+    if let Some(replaced) = domain.pem().and_then(renewal::identifier) {
+        // This fails if the CA lacks ARI, or the certificate has been replaced before or is another account's.
+        let result = account.new_order(&NewOrder::new(&identifiers).replaces(replaced)).await;
+        if result.is_ok() || !client.retry_after().is_zero() {
+            return result;
+        }
+    }
+    account.new_order(&NewOrder::new(&identifiers)).await
 }
 
 /// Why the CA declared `order` invalid.

@@ -1,5 +1,5 @@
-//! The files of one CA: `account.json`, and `DOMAIN.pem` with a certificate's key and chain. Both are in one file
-//! so that a crash cannot leave a key that does not match.
+//! The files of one CA: `account.json`, `DOMAIN.dat` with the open order and the backoff, and `DOMAIN.pem` with a
+//! certificate's key and chain. Those are in one file so that a crash cannot leave a key that does not match.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
@@ -19,13 +19,25 @@ pub(super) struct Store {
     tasks: Tasks,
 }
 
+/// Each directory URL has its own files, so that a staging certificate is never served in production.
+pub(super) fn ca_name(directory: &str) -> String {
+    let url: Uri = directory.parse().unwrap_or_default();
+    format!("{}-{:016x}", url.host().unwrap_or_default(), short_hash(directory))
+}
+
+/// A domain's name in paths, without a character that a shell expands.
+pub(super) fn file_stem(domain: &str) -> String {
+    domain.replace('*', "_")
+}
+
+/// The start of the SHA-256 digest, which is the same on every machine and in every release.
+pub(super) fn short_hash(text: &str) -> u64 {
+    digest(&SHA256, text.as_bytes()).as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes)
+}
+
 impl Store {
-    /// Each directory URL has its own files, so that a staging certificate is never served in production.
-    pub(super) fn new(root: &Path, directory: &str, tasks: Tasks) -> Store {
-        let url: Uri = directory.parse().unwrap_or_default();
-        let hash = digest(&SHA256, directory.as_bytes());
-        let hash: String = hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-        Store { dir: root.join(format!("{}-{hash}", url.host().unwrap_or_default())), tasks }
+    pub(super) fn new(dir: PathBuf, tasks: Tasks) -> Store {
+        Store { dir, tasks }
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
@@ -52,6 +64,7 @@ impl Store {
 
     /// Replaces a file atomically and durably. Only the owner may read it.
     pub(super) async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
+        self.create().await?;
         self.run("write", name, move |path| {
             // Unique, because two processes share the directory during an upgrade.
             let new = Replacement::private(unique_temporary(path)?)?;

@@ -11,6 +11,7 @@
 //! format is handled here and not by hickory, which builds owned names and records for every message.
 
 pub mod api;
+mod challenges;
 pub mod config;
 mod database;
 #[cfg(test)]

@@ -11,7 +11,7 @@ pub(super) const CNAME: u16 = 5;
 pub(super) const SOA: u16 = 6;
 pub(super) const HINFO: u16 = 13;
 const MX: u16 = 15;
-const TXT: u16 = 16;
+pub(super) const TXT: u16 = 16;
 pub(super) const AAAA: u16 = 28;
 const SRV: u16 = 33;
 pub(super) const IXFR: u16 = 251;
@@ -114,7 +114,7 @@ fn numbers_and_target(value: &str, count: usize) -> Option<Vec<u8>> {
 }
 
 /// Splits the text into strings of at most 255 bytes, which SPF and DKIM clients join again.
-fn text(value: &str) -> Vec<u8> {
+pub(super) fn text(value: &str) -> Vec<u8> {
     let with_length = |chunk: &[u8]| [&[chunk.len() as u8], chunk].concat();
     if value.is_empty() { vec![0] } else { value.as_bytes().chunks(255).flat_map(with_length).collect() }
 }

@@ -7,6 +7,7 @@ use seawall_net::telemetry::Counter;
 use seawall_policy::{Mono, Rng};
 
 use super::Loaded;
+use super::challenges::Challenges;
 use super::limiter::{Limiter, Verdict};
 use super::locations::members;
 use super::metrics::Metrics;
@@ -28,6 +29,7 @@ pub(super) struct Snapshot {
     /// For each location, by address family.
     pub choices: Vec<[Choice; 2]>,
     pub ttl: u32,
+    pub challenges: Arc<Challenges>,
     pub limiter: Arc<Limiter>,
     pub metrics: Arc<Metrics>,
 }
@@ -105,7 +107,7 @@ impl Snapshot {
             Some(_) if matches!(kind, AXFR | IXFR) => return (Response::error(Rcode::NotImp), 0),
             Some(found) => found,
         };
-        let Some(node) = node else {
+        let Some(node) = self.challenges.overlay(lower, kind, node) else {
             return (
                 Response { rcode: Rcode::NxDomain, body: Body::Negative(zone), scope: 0 },
                 zone.id.into(),

@@ -12,6 +12,7 @@ use seawall_policy::Mono;
 use tokio::sync::Notify;
 
 use super::Loaded;
+use super::challenges::Challenges;
 use super::config::GeoDns;
 use super::limiter::Limiter;
 use super::locations::{RegionSet, set_of};
@@ -42,6 +43,7 @@ pub(crate) struct Steering {
 pub(super) struct State {
     pub drained: BTreeSet<String>,
     pub file_errors: Vec<String>,
+    challenges: Arc<Challenges>,
     /// By name. A reload keeps a region's state.
     pub regions: HashMap<String, RegionState>,
     /// By the nearest regions, and then by address family.
@@ -76,6 +78,12 @@ impl Steering {
     /// Takes effect before it returns.
     pub(crate) fn set_drained(&self, regions: BTreeSet<String>) {
         self.state().drained = regions;
+        self.refresh();
+    }
+
+    /// Replaces the TXT records of ACME challenges, given by name and value. Takes effect before it returns.
+    pub(crate) fn set_challenges(&self, records: &[(String, String)]) {
+        self.state().challenges = Arc::new(Challenges::new(records));
         self.refresh();
     }
 
@@ -130,7 +138,8 @@ impl Steering {
             Some(old) => old.limiter.clone(),
             None => Arc::new(Limiter::new(&config.rate_limit, self.host.seed)),
         };
-        Snapshot { loaded: loaded.clone(), regions, choices, ttl, limiter, metrics }
+        let challenges = state.challenges.clone();
+        Snapshot { loaded: loaded.clone(), regions, choices, ttl, challenges, limiter, metrics }
     }
 }
 

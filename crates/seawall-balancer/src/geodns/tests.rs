@@ -36,6 +36,7 @@ fn snapshot() -> Snapshot {
         regions: vec![target(0), target(1)],
         choices: vec![[Choice { regions: loaded.locations.nearest[0], is_healthy: true }; 2]],
         ttl: 30,
+        challenges: Arc::default(),
         limiter: Arc::new(Limiter::new(&loaded.config.rate_limit, 1)),
         metrics: Arc::new(Metrics::new(&Scope::new("test"))),
         loaded,

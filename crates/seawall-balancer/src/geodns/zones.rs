@@ -75,7 +75,7 @@ impl Node {
         self.sets.iter().find(|set| set.kind == kind)
     }
 
-    fn add(&mut self, kind: u16, ttl: u32, data: Vec<u8>) -> Result<(), String> {
+    pub(super) fn add(&mut self, kind: u16, ttl: u32, data: Vec<u8>) -> Result<(), String> {
         if self.set(CNAME).is_some() || (kind == CNAME && (self.is_geo || !self.sets.is_empty())) {
             return Err("a name with a CNAME record can have no other record; remove one of them".to_owned());
         }
@@ -100,7 +100,7 @@ impl Node {
 }
 
 /// `name` and each name above it, without the root.
-fn ancestors(name: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn ancestors(name: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::successors(Some(name), |name| name.get(1 + usize::from(*name.first()?)..))
         .take_while(|name| name.len() > 1)
 }

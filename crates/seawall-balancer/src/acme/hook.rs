@@ -1,0 +1,67 @@
+//! Runs `dns_hook`, with the arguments that lego passes to its `exec` provider.
+
+use std::io;
+use std::path::Path;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use tokio::io::AsyncReadExt;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Bytes of the program's standard error that are reported.
+const EXCERPT_MAX: u64 = 1024;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HookError {
+    #[error("cannot run dns_hook: {0}")]
+    Io(#[from] io::Error),
+    #[error("dns_hook did not finish within {} s", TIMEOUT.as_secs())]
+    Timeout,
+    #[error("dns_hook failed ({status}): {stderr}")]
+    Failed { status: ExitStatus, stderr: String },
+}
+
+/// Adds or removes a TXT record.
+pub(super) async fn run(
+    program: &Path,
+    action: &str,
+    (name, value): (String, String),
+) -> Result<(), HookError> {
+    let mut command = Command::new(program);
+    command.arg(action).arg(format!("{name}.")).arg(value);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+    let mut child = command.spawn()?;
+
+    let mut excerpt = Vec::new();
+    let finishing = async {
+        if let Some(mut stderr) = child.stderr.take() {
+            (&mut stderr).take(EXCERPT_MAX).read_to_end(&mut excerpt).await?;
+            tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
+        }
+        child.wait().await
+    };
+    let status = timeout(TIMEOUT, finishing).await.map_err(|_| HookError::Timeout)??;
+
+    if status.success() {
+        return Ok(());
+    }
+    Err(HookError::Failed { status, stderr: String::from_utf8_lossy(&excerpt).trim().replace('\n', " ") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn failure_has_the_status_and_the_start_of_a_long_output() {
+        let script = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(script.path(), "echo no zone for $1 $2 >&2; seq 100000 >&2; exit 3").unwrap();
+
+        let record = ("a.test".to_owned(), "value".to_owned());
+        let error = run(Path::new("/bin/sh"), script.path().to_str().unwrap(), record).await.unwrap_err();
+        let error = error.to_string();
+        assert!(error.contains("3): no zone for a.test. value") && error.len() < 1100, "{error}");
+    }
+}
