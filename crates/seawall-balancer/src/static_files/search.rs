@@ -1,0 +1,119 @@
+//! Finds the file for a request, as nginx's `try_files`, `index` and `gzip_static` do.
+
+use std::fs::{File, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+
+use super::conditions::Validators;
+use super::open::{Body, Root};
+use super::{Found, Query};
+use crate::config::{Encoding, StaticFiles};
+
+/// A file that is ready to be sent.
+pub(crate) struct Asset {
+    pub(super) body: Body,
+    pub(super) validators: Validators,
+    pub(super) content_type: &'static str,
+    /// Set for a precompressed copy.
+    pub(super) encoding: Option<Encoding>,
+    /// Whether another client may get another copy.
+    pub(super) varies: bool,
+}
+
+pub(super) struct Search<'a> {
+    pub(super) root: Root<'a>,
+    pub(super) config: &'a StaticFiles,
+    pub(super) query: &'a Query,
+}
+
+impl Search<'_> {
+    pub(super) fn run(&self) -> io::Result<Found> {
+        for candidate in &self.config.candidates {
+            let around = candidate.split_once(StaticFiles::PATH);
+            let path = match around {
+                Some((before, after)) => {
+                    [before.as_bytes(), self.query.path.as_slice(), after.as_bytes()].concat()
+                }
+                None => candidate.as_bytes().to_vec(),
+            };
+
+            let found = if candidate.ends_with('/') {
+                self.directory(&path, around.is_some() && self.query.lacks_slash)?
+            } else {
+                self.file(&path)?
+            };
+            if !found.is_missing() {
+                return Ok(found);
+            }
+        }
+        Ok(Found::Missing)
+    }
+
+    /// `path` ends with a slash.
+    fn directory(&self, path: &[u8], redirects: bool) -> io::Result<Found> {
+        if !redirects {
+            for name in &self.config.index {
+                let found = self.file(&[path, name.as_bytes()].concat())?;
+                if !found.is_missing() {
+                    return Ok(found);
+                }
+            }
+        }
+
+        Ok(match self.root.open(path)?.filter(|(_, metadata)| metadata.is_dir()) {
+            Some(_) if redirects => Found::Directory,
+            Some(_) => Found::Forbidden,
+            None => Found::Missing,
+        })
+    }
+
+    fn file(&self, path: &[u8]) -> io::Result<Found> {
+        if path.ends_with(b"/") {
+            return Ok(Found::Missing);
+        }
+        let Some(original) = self.open_regular(path)? else { return Ok(Found::Missing) };
+
+        for &encoding in &self.config.precompressed {
+            if self.query.accepted.contains(encoding)
+                && let Some(copy) = self.open_regular(&[path, encoding.file_suffix().as_bytes()].concat())?
+            {
+                return self.load(path, copy, Some(encoding));
+            }
+        }
+        self.load(path, original, None)
+    }
+
+    fn open_regular(&self, path: &[u8]) -> io::Result<Option<(File, Metadata)>> {
+        Ok(self.root.open(path)?.filter(|(_, metadata)| metadata.is_file()))
+    }
+
+    fn load(
+        &self,
+        path: &[u8],
+        (file, metadata): (File, Metadata),
+        encoding: Option<Encoding>,
+    ) -> io::Result<Found> {
+        let body = self.root.body(file, metadata.len())?;
+        Ok(Found::File(Arc::new(Asset {
+            validators: Validators::new(metadata.mtime(), body.length(), encoding),
+            body,
+            content_type: content_type(path),
+            encoding,
+            varies: !self.config.precompressed.is_empty(),
+        })))
+    }
+}
+
+fn content_type(path: &[u8]) -> &'static str {
+    let extension = path.rsplit(|byte| *byte == b'.').next().unwrap_or_default();
+    match str::from_utf8(extension).unwrap_or_default() {
+        // The crate has obsolete types for these.
+        "m3u8" => "application/vnd.apple.mpegurl",
+        "ts" => "video/mp2t",
+        "mjs" => "text/javascript",
+        "otf" => "font/otf",
+        "woff" => "font/woff",
+        other => mime_guess::from_ext(other).first_raw().unwrap_or("application/octet-stream"),
+    }
+}
