@@ -1,5 +1,6 @@
 //! Formats one access log line.
 
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,8 +10,9 @@ use seawall_proxy::Address;
 use serde::Serialize;
 
 use super::flow::FlowLine;
-use super::{Completion, RequestInfo};
+use super::{Completion, RequestInfo, combined};
 use crate::backend::Backend;
+use crate::config::LogFormat;
 
 /// The logged outcome of a request rejected before any attempt.
 pub(super) const REFUSED: &str = "refused";
@@ -31,23 +33,24 @@ impl Line {
         }
     }
 
-    /// Appends the JSON and a newline to `out`.
-    pub(super) fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
+    /// Appends the line and a newline to `out`.
+    pub(super) fn write(&self, out: &mut Vec<u8>) -> io::Result<()> {
         match self {
             Line::Request(line) => line.write(out),
-            Line::Flow(line) => line.write(out),
+            Line::Flow(line) => Ok(line.write(out)?),
         }
     }
 }
 
 pub(super) struct RequestLine {
-    request: RequestInfo,
+    request: Box<RequestInfo>,
     /// When the request arrived.
     time: Wall,
     status: Option<u16>,
     outcome: &'static str,
     latency: Duration,
     attempts: u32,
+    bytes: u64,
     backend: Option<Address>,
     trace: Option<TraceParent>,
 }
@@ -66,6 +69,13 @@ struct JsonFields<'a> {
     latency_ms: f64,
     tries: u32,
     backend: Option<String>,
+    sent_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    referer: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user_agent: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_id: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     trace_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -82,7 +92,8 @@ impl RequestLine {
         // Derive the arrival time from the latency, so the wall clock is read only once, at the end.
         let latency_ms = i64::try_from(completion.latency.as_millis()).unwrap_or(i64::MAX);
         RequestLine {
-            request,
+            bytes: if request.method == "HEAD" { 0 } else { completion.bytes },
+            request: Box::new(request),
             time: Wall(wall.0.saturating_sub(latency_ms)),
             status: completion.status.map(|status| status.as_u16()),
             outcome: completion.outcome.map_or(REFUSED, Outcome::as_str),
@@ -97,8 +108,15 @@ impl RequestLine {
         &self.request.config.access_log.path
     }
 
-    fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
-        let RequestInfo { client, method, host, path, route, .. } = &self.request;
+    fn write(&self, out: &mut Vec<u8>) -> io::Result<()> {
+        match self.request.config.access_log.format {
+            LogFormat::Json => self.write_json(out),
+            LogFormat::Combined => combined::write(out, &self.request, self.time, self.status, self.bytes),
+        }
+    }
+
+    fn write_json(&self, out: &mut Vec<u8>) -> io::Result<()> {
+        let RequestInfo { client, method, host, path, route, referer, user_agent, id, .. } = &*self.request;
         let fields = JsonFields {
             time: self.time.to_string(),
             client: *client,
@@ -112,6 +130,10 @@ impl RequestLine {
             latency_ms: self.latency.as_micros() as f64 / 1e3,
             tries: self.attempts,
             backend: self.backend.as_ref().map(Address::to_string),
+            sent_bytes: self.bytes,
+            referer: referer.as_deref(),
+            user_agent: user_agent.as_deref(),
+            request_id: id.as_deref(),
             trace_id: self.trace.map(|ids| format!("{:032x}", ids.trace_id())),
             span_id: self.trace.map(|ids| format!("{:016x}", ids.span_id())),
         };

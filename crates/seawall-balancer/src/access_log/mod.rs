@@ -1,4 +1,4 @@
-//! Access log: one JSON line per request or layer 4 connection, written when it ends.
+//! Access log: one line per request or layer 4 connection, written when it ends.
 //!
 //! ```text
 //! request ends ─── bounded queue ──▶ writer: formats, batches, appends
@@ -13,18 +13,20 @@
 //!
 //! ## What is not logged
 //!
-//! The query string: it carries users' search terms, addresses and tokens, which a log would keep for years.
-//! Headers and bodies are not logged either. Client-controlled fields are truncated.
+//! JSON lines have no query strings: they carry users' search terms, addresses and tokens, which a log would keep for
+//! years. The combined format has them by definition. Client-controlled fields are truncated.
 //!
 //! ## Rotation
 //!
 //! Rename the file. Before each write the writer checks that the path still refers to its open file, and
 //! creates a new file if not. No signal or configuration is needed.
 //!
-//! The log can be used as a trace for `seawall policy replay`.
+//! A JSON log can be used as a trace for `seawall policy replay`.
 
+mod combined;
 mod flow;
 mod line;
+mod request;
 mod writer;
 
 use std::net::IpAddr;
@@ -38,27 +40,25 @@ use seawall_net::telemetry::Counter;
 use seawall_net::trace::TraceParent;
 use seawall_policy::{Clock, Outcome};
 use seawall_proxy::Request;
+use seawall_proxy::handler::Client;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 pub(crate) use self::flow::FlowRecord;
-use self::line::{Line, RequestLine, truncate};
+use self::line::{Line, RequestLine};
+pub(crate) use self::request::RequestInfo;
 use self::writer::Writer;
 use crate::backend::Backend;
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::table::RouteEntry;
 
-/// Maximum queued lines: about 8 MiB if every field has its maximum length.
+/// Maximum queued lines: about 32 MiB if every field has its maximum length.
 pub(crate) const QUEUE_MAX: usize = 8_192;
 /// Maximum lines per write.
 const BATCH_MAX: usize = 1_024;
 /// How long shutdown waits for the last lines to be written.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum logged length of the path, host and method, in bytes.
-const PATH_MAX: usize = 512;
-const HOST_MAX: usize = 255;
-const METHOD_MAX: usize = 32;
 
 /// Handle for logging requests. Cheap to clone.
 #[derive(Clone)]
@@ -74,16 +74,6 @@ enum Entry {
     Flush(oneshot::Sender<()>),
 }
 
-/// The request fields kept until its line is logged.
-pub(crate) struct RequestInfo {
-    config: Arc<Config>,
-    client: IpAddr,
-    method: String,
-    host: String,
-    path: String,
-    route: Option<String>,
-}
-
 /// How a request ended.
 pub(crate) struct Completion {
     /// The status sent to the client; `None` if it got no response.
@@ -92,6 +82,8 @@ pub(crate) struct Completion {
     pub(crate) outcome: Option<Outcome>,
     pub(crate) attempts: u32,
     pub(crate) latency: Duration,
+    /// Bytes of the response body, after compression.
+    pub(crate) bytes: u64,
     /// The request's server span; `None` while tracing is off.
     pub(crate) trace: Option<TraceParent>,
 }
@@ -119,24 +111,20 @@ impl AccessLog {
         Ok(log)
     }
 
-    /// Captures the fields to log; `None` if the log is disabled.
+    /// Assigns the request id, and captures the fields to log; `None` if the log is disabled. `ip` is the client's
+    /// address behind trusted proxies.
+    #[inline]
     pub(crate) fn capture(
         config: &Arc<Config>,
-        request: &Request,
-        client: IpAddr,
+        request: &mut Request,
+        client: &Client,
+        ip: IpAddr,
         route: Option<&RouteEntry>,
     ) -> Option<Box<RequestInfo>> {
-        if !config.access_log.is_on() {
-            return None;
+        if config.access_log.request_id {
+            request::assign_id(config, request, client);
         }
-        Some(Box::new(RequestInfo {
-            config: config.clone(),
-            client,
-            method: truncate(request.method.as_str(), METHOD_MAX),
-            host: truncate(request.host(), HOST_MAX),
-            path: truncate(request.path(), PATH_MAX),
-            route: route.map(ToString::to_string),
-        }))
+        config.access_log.is_on().then(|| Box::new(RequestInfo::new(config, request, ip, route)))
     }
 
     /// Queues a line. Never blocks.

@@ -12,18 +12,17 @@ fn host() -> Host {
 }
 
 fn config(path: PathBuf) -> Arc<Config> {
-    Arc::new(Config { access_log: config::AccessLog { path }, ..Config::default() })
+    Arc::new(Config { access_log: config::AccessLog { path, ..Default::default() }, ..Config::default() })
 }
 
 fn log_request(log: &AccessLog, config: &Arc<Config>, path: &str) {
     let request = Request { target: format!("{path}?token=secret"), ..Request::default() };
-    let request =
-        AccessLog::capture(config, &request, [127, 0, 0, 1].into(), None).expect("logging is enabled");
+    let request = RequestInfo::new(config, &request, [127, 0, 0, 1].into(), None);
     let status = Some(StatusCode::OK);
     let latency = Duration::from_micros(12_345);
     log.record(
-        *request,
-        &Completion { status, outcome: Some(Outcome::Success), attempts: 1, latency, trace: None },
+        request,
+        &Completion { status, outcome: Some(Outcome::Success), attempts: 1, latency, bytes: 0, trace: None },
         None,
     );
 }

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::backend::{Backend, Behavior};
 use crate::fixture::{Fixture, route, wait_until};
+use crate::script::Script;
 
 fn log_file() -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
@@ -58,7 +59,7 @@ fn request_is_logged_with_all_fields_except_query() {
     assert!((30.0..observed_ms).contains(&line["latency_ms"].as_f64().unwrap()), "{line}");
     let time = line["time"].as_str().unwrap();
     assert!(time.len() == 24 && time.starts_with("20") && time.ends_with('Z'), "{time}");
-    assert_eq!(line.as_object().unwrap().len(), keys.len() + 2, "{line}");
+    assert_eq!(line.as_object().unwrap().len(), keys.len() + 3, "{line}");
     assert!(!std::fs::read_to_string(&file).unwrap().contains("secret"));
 }
 
@@ -174,4 +175,52 @@ fn log_can_be_enabled_moved_and_disabled_by_reload() {
         std::thread::sleep(Duration::from_millis(20));
         lines(&two).len() == before
     });
+}
+
+#[test]
+fn combined_line_escapes_client_text_and_ends_with_the_backends_request_id() {
+    let (_dir, file) = log_file();
+    let script =
+        Script::start(&format!("access_log = {{ path = {file:?}, format = 'combined', request_id = true }}"));
+    // The credentials are "a b:pw".
+    let fields = "user-agent: \"é\"\r\nauthorization: Basic YSBiOnB3\r\nx-request-id: forged\r\nx_request_id: forged\r\n";
+    let mut client = script.request("GET /a?b=1", fields);
+
+    let mut backend = script.accept();
+    let head = backend.head();
+    let id = head.lines().find_map(|line| line.strip_prefix("x-request-id: ")).unwrap();
+    assert!(id.len() == 32 && !head.contains("forged"), "{head}");
+    backend.respond("hello");
+    client.read_to("hello");
+
+    wait_until("the line is written", || std::fs::read_to_string(&file).unwrap().ends_with('\n'));
+    let line = std::fs::read_to_string(&file).unwrap();
+    let (time, rest) = line.strip_prefix(r"127.0.0.1 - a\x20b [").unwrap().split_once("] ").unwrap();
+    assert!(jiff::Timestamp::strptime("%d/%b/%Y:%H:%M:%S %z", time).is_ok(), "{time}");
+    assert_eq!(rest.trim_end(), format!(r#""GET /a?b=1 HTTP/1.1" 200 5 "-" "\x22\xC3\xA9\x22" "{id}""#));
+}
+
+#[test]
+fn json_line_has_the_bytes_sent_and_a_trusted_proxys_request_id() {
+    let (dir, file) = log_file();
+    std::fs::write(dir.path().join("a.txt"), "x".repeat(50_000)).unwrap();
+    let fixture = Fixture::from_toml(&format!(
+        "trusted_proxies = ['127.0.0.1/32']
+         access_log = {{ path = {file:?}, request_id = true }}
+         route = [{{ files = {{ root_dir = {:?} }}, compress = {{}} }}]",
+        dir.path()
+    ));
+    let common = "X-Request-ID: edge-1\r\nUser-Agent: curl\r\nReferer: http://a.test/?token=secret\r\n";
+
+    let requests =
+        [("GET", ""), ("HEAD", ""), ("GET", "Accept-Encoding: gzip\r\n"), ("GET", "Range: bytes=0-9\r\n")];
+    let mut client = fixture.client();
+    for (i, (method, header)) in requests.into_iter().enumerate() {
+        let response = client.call(method, "/a.txt", &format!("{common}{header}"), b"").unwrap();
+        let line = wait_for_lines(&file, i + 1).remove(i);
+        assert_eq!(
+            fields(&line, &["outcome", "sent_bytes", "request_id", "user_agent", "referer"]),
+            json!(["success", response.body.len(), "edge-1", "curl", "http://a.test/"])
+        );
+    }
 }
