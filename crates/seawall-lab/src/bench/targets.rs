@@ -53,6 +53,11 @@ pub struct BalancerTargets {
     pub idle: CountTarget,
     /// A large route table against a small one.
     pub routes: Target,
+    /// Against nginx, like the next two.
+    #[serde(rename = "static")]
+    pub static_small: Target,
+    pub static_large: Target,
+    pub gzip: Target,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -324,11 +329,26 @@ mod tests {
         assert!(fan_out.measure == Measure::RelativePerCpuSecond && fan_out.limit >= 2.0, "{fan_out:?}");
         assert!(idle.at_most <= 1536, "{idle:?}");
         assert!(links.redirects.goal.is_some_and(|goal| goal >= 1.1) && links.memory.at_most <= 200_000_000);
-        let BalancerTargets { http1, tls, large, http2, websocket, tcp, tcp_large, handshake, idle, routes } =
-            balancer;
+        let BalancerTargets {
+            http1,
+            tls,
+            large,
+            http2,
+            websocket,
+            tcp,
+            tcp_large,
+            handshake,
+            idle,
+            routes,
+            static_small,
+            static_large,
+            gzip,
+        } = balancer;
         assert!(http1.goal.is_some_and(|goal| goal <= 0.80), "{http1:?}");
         assert!(idle.at_most <= 2048, "{idle:?}");
-        let at_parity = [http1, tls, large, http2, websocket, tcp, tcp_large].map(|target| (target, 1.0));
+        let at_parity =
+            [http1, tls, large, http2, websocket, tcp, tcp_large, static_small, static_large, gzip]
+                .map(|target| (target, 1.0));
         for (target, threshold) in at_parity.into_iter().chain([(handshake, 1.1), (routes, 1.1)]) {
             assert!(target.measure == Measure::CpuPerOperation && target.limit <= threshold, "{target:?}");
         }

@@ -35,6 +35,10 @@ pub enum Role<'a> {
     Files { root: &'a Path },
     /// Proxies everything to one upstream over keep-alive connections.
     Proxy { to: SocketAddr },
+    /// Like `Files`, but keeps them open. For small files, one write with the head is cheaper than `sendfile`.
+    CachedFiles { root: &'a Path, sendfile: bool },
+    /// Like `Proxy`, and compresses at nginx's default level, its fastest.
+    Gzip { to: SocketAddr },
     /// A shared cache in front of one upstream, like a CDN. It honours `Cache-Control` and marks hits with
     /// `X-Cache: HIT`.
     Cdn { to: SocketAddr },
@@ -62,8 +66,11 @@ fn configuration(role: Role<'_>, address: SocketAddr, dir: &Path) -> String {
         Role::Redirect { to } => (String::new(), format!("return 301 {to};")),
         Role::Map { links } => (map(links), "return 302 $target;".to_owned()),
         Role::Origin => (String::new(), format!("return 200 \"{ORIGIN_BODY}\";")),
-        Role::Files { root } => ("sendfile on;".to_owned(), format!("root {};", root.display())),
-        Role::Proxy { to } => (
+        Role::CachedFiles { root, sendfile: false } => (String::new(), format!("root {};", root.display())),
+        Role::Files { root } | Role::CachedFiles { root, sendfile: true } => {
+            ("sendfile on;".to_owned(), format!("root {};", root.display()))
+        }
+        Role::Proxy { to } | Role::Gzip { to } => (
             format!(
                 "upstream backend {{ server {to}; keepalive {UPSTREAM_KEEPALIVE}; keepalive_requests 1000000000; }}"
             ),
@@ -86,6 +93,13 @@ fn configuration(role: Role<'_>, address: SocketAddr, dir: &Path) -> String {
                 .to_owned(),
         ),
     };
+    let tuning = match role {
+        Role::CachedFiles { .. } => "open_file_cache max=1000; tcp_nopush on;",
+        Role::Gzip { .. } => {
+            "gzip on; gzip_types *; gzip_vary on; proxy_buffer_size 64k; proxy_buffers 4 64k;"
+        }
+        _ => "",
+    };
     format!(
         "daemon off;
 master_process off;
@@ -101,6 +115,7 @@ http {{
   uwsgi_temp_path {dir}/uwsgi;
   scgi_temp_path {dir}/scgi;
   {http}
+  {tuning}
   server {{
     listen {address};
     location = /-/ready {{ return 200; }}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::client::{self, closed_loop};
 use super::h2load::{self, Version};
-use super::{Context, HOST, PATH, Workload, routes, websocket};
+use super::{Context, HOST, PATH, Workload, routes, serving, websocket};
 use crate::LabError;
 use crate::bench::comparison::{Side, VERIFY_INTERVAL, VERIFY_TIMEOUT};
 use crate::bench::wrk::{CONNECTIONS, Summary, Wrk};
@@ -18,6 +18,7 @@ const SAMPLES_MAX: usize = 10;
 
 enum Generator {
     Wrk(Wrk),
+    Gzip(Wrk),
     H2load(Version),
     Handshakes,
     WebSocket,
@@ -44,13 +45,21 @@ impl<'a> Load<'a> {
         let core = context.cores.load;
         let mut requests = vec![(HOST.to_owned(), PATH.to_owned())];
         let generator = match workload {
-            Workload::Http1 | Workload::Large | Workload::Tcp | Workload::TcpLarge | Workload::Idle => {
-                Generator::Wrk(Wrk::new(HOST, &[PATH.to_owned()], core)?)
-            }
+            Workload::Http1
+            | Workload::Large
+            | Workload::Tcp
+            | Workload::TcpLarge
+            | Workload::Idle
+            | Workload::Static
+            | Workload::StaticLarge => Generator::Wrk(Wrk::new(HOST, &[PATH.to_owned()], core)?),
             Workload::Routes => {
                 requests = routes::requests(routes::SIDES[side].1);
                 let lines: Vec<_> = requests.iter().map(|(host, path)| format!("{path} {host}")).collect();
                 Generator::Wrk(Wrk::new(HOST, &lines, core)?)
+            }
+            Workload::Gzip => {
+                let headers = ["Accept: */*", serving::ACCEPT_GZIP].map(|line| vec![line.to_owned()]);
+                Generator::Gzip(Wrk::with_headers(HOST, &[PATH.to_owned()], &headers, core)?)
             }
             Workload::Tls => Generator::H2load(Version::Http1),
             Workload::Http2 => Generator::H2load(Version::Http2),
@@ -81,6 +90,9 @@ impl<'a> Load<'a> {
                     client::get(&mut stream, host, path, self.body).await?;
                 }
             }
+            Generator::Gzip(_) => {
+                serving::get_gzip(address, self.body)?;
+            }
             Generator::H2load(_) | Generator::Handshakes => {
                 self.context.tls.handshake_and_get(address, self.body).await?;
             }
@@ -97,7 +109,7 @@ impl<'a> Load<'a> {
         let duration = Duration::from_secs(seconds.into());
         let failed = |error: io::Error| LabError::requests_failed(side.name, 1, error.to_string());
         let summary = match &mut self.generator {
-            Generator::Wrk(wrk) => wrk.run(address, seconds).await?,
+            Generator::Wrk(wrk) | Generator::Gzip(wrk) => wrk.run(address, seconds).await?,
             Generator::H2load(version) => h2load::run(*version, side, seconds, context.cores.load).await?,
             Generator::Handshakes => {
                 let operation = async |(): &mut ()| context.tls.handshake_and_get(address, body).await;
@@ -110,7 +122,18 @@ impl<'a> Load<'a> {
         };
         // wrk and h2load do not compare bodies.
         let expected = summary.requests * body.len() as u64;
-        if summary.bytes < expected {
+        if matches!(self.generator, Generator::Gzip(_)) {
+            // The body compresses to about a fifth.
+            if !(expected / 10..=expected / 3).contains(&summary.bytes) {
+                let actual = format!("{} bytes for {expected}", summary.bytes);
+                return Err(LabError::wrong_response(
+                    side.name,
+                    "a round's requests",
+                    actual,
+                    "compressed bodies",
+                ));
+            }
+        } else if summary.bytes < expected {
             let (actual, expected) = (format!("{} bytes", summary.bytes), format!("at least {expected}"));
             return Err(LabError::wrong_response(side.name, "a round's requests", actual, &expected));
         }

@@ -6,6 +6,7 @@
 //! load.rs                    chooses a workload's load generator and checks its results
 //! h2load.rs, tls.rs          TLS keep-alive and HTTP/2; full handshakes
 //! websocket.rs, client.rs    WebSocket echo; the HTTP/1.1 client and closed loop of the built-in generators
+//! serving.rs                 static files and gzip
 //! idle.rs                    memory per idle connection
 //! report.rs                  compares the sides and prints the results
 //! ```
@@ -18,6 +19,7 @@ mod idle;
 mod load;
 mod report;
 mod routes;
+mod serving;
 mod sides;
 mod tls;
 mod websocket;
@@ -76,6 +78,9 @@ pub(super) async fn run(
 
 impl Context<'_> {
     async fn run_with_origin(&self, workload: Workload, print: Print<'_>) -> Result<Finding, LabError> {
+        if matches!(workload, Workload::Static | Workload::StaticLarge | Workload::Gzip) {
+            return serving::run(self, workload, print).await;
+        }
         if workload == Workload::Websocket {
             let echo = websocket::Echo::bind().await?;
             return tokio::select! {
@@ -104,6 +109,16 @@ impl Context<'_> {
         print: Print<'_>,
     ) -> Result<Finding, LabError> {
         let sides = sides::start(self, workload, origin).await?;
+        self.measure(workload, &sides, body, print).await
+    }
+
+    async fn measure(
+        &self,
+        workload: Workload,
+        sides: &[Side],
+        body: &[u8],
+        print: Print<'_>,
+    ) -> Result<Finding, LabError> {
         let mut loads = Vec::new();
         for (i, side) in sides.iter().enumerate() {
             let load = Load::new(self, workload, i, body)?;
@@ -111,10 +126,10 @@ impl Context<'_> {
             loads.push(load);
         }
         let Some(target) = workload.cpu_target(self.targets) else {
-            return idle::compare(&self.targets.idle, &sides, self.options, print).await;
+            return idle::compare(&self.targets.idle, sides, self.options, print).await;
         };
-        let rounds = run_rounds(&sides, &mut loads, self.options).await?;
-        report::compare(workload, target, &sides, &rounds, self.options, print)
+        let rounds = run_rounds(sides, &mut loads, self.options).await?;
+        report::compare(workload, target, sides, &rounds, self.options, print)
     }
 }
 

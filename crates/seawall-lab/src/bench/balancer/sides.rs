@@ -19,10 +19,10 @@ pub(super) async fn start(
     origin: SocketAddr,
 ) -> Result<Vec<Side>, LabError> {
     let protocol = match workload {
-        Workload::Http1 | Workload::Large | Workload::Idle | Workload::Routes => Protocol::Http,
         Workload::Tls | Workload::Http2 | Workload::Handshake => Protocol::Https(&context.tls.certificate),
         Workload::Websocket => Protocol::WebSocket,
         Workload::Tcp | Workload::TcpLarge => Protocol::Tcp,
+        _ => Protocol::Http,
     };
     let proxy = Proxy { protocol, backend: origin, bulk: workload.is_bulk(), core: context.cores.server };
     let mut sides = Vec::new();
@@ -43,17 +43,21 @@ pub(super) async fn start(
         sides.push(Side::new("HAProxy", proxy.start_haproxy().await?));
     }
     if context.options.injects(InjectedFault::SlowServer) {
-        // A TCP proxy can stand in front of every protocol.
-        let ours = &mut sides[0];
-        let hop = Proxy { protocol: Protocol::Tcp, backend: ours.address, ..proxy }.start_nginx().await?;
-        ours.address = hop.address();
-        ours.servers.push(hop);
+        add_hop(&mut sides[0], proxy).await?;
     }
     Ok(sides)
 }
 
+/// Puts a TCP proxy, which suits every protocol, in front of `ours`.
+pub(super) async fn add_hop(ours: &mut Side, proxy: Proxy<'_>) -> Result<(), LabError> {
+    let hop = Proxy { protocol: Protocol::Tcp, backend: ours.address, ..proxy }.start_nginx().await?;
+    ours.address = hop.address();
+    ours.servers.push(hop);
+    Ok(())
+}
+
 /// Configures only what has no default: the listener, its certificate, the pool `origin` and `routes`.
-async fn start_seawall(
+pub(super) async fn start_seawall(
     context: &Context<'_>,
     name: &'static str,
     proxy: &Proxy<'_>,

@@ -29,6 +29,12 @@ pub enum Workload {
     Idle,
     /// Seawall with 10,000 routes against Seawall with 10.
     Routes,
+    /// A file of 4 KiB.
+    Static,
+    /// A file of 1 MiB.
+    StaticLarge,
+    /// A backend's response of 32 KiB, compressed with gzip.
+    Gzip,
 }
 
 impl Workload {
@@ -44,6 +50,9 @@ impl Workload {
             Workload::TcpLarge => &targets.tcp_large,
             Workload::Handshake => &targets.handshake,
             Workload::Routes => &targets.routes,
+            Workload::Static => &targets.static_small,
+            Workload::StaticLarge => &targets.static_large,
+            Workload::Gzip => &targets.gzip,
             Workload::Idle => return None,
         })
     }
