@@ -17,7 +17,7 @@ use seawall_policy::retry::Attempt;
 use seawall_policy::{Mono, Outcome};
 use tokio::net::TcpStream;
 
-use crate::access::{ClientAddr, Denial, Requirement};
+use crate::access::{ClientAddr, Denial, Grant, Requirement};
 use crate::problem::Problem;
 use crate::server::Connected;
 
@@ -67,6 +67,12 @@ pub trait Exchange: Send + Sync + 'static {
         false
     }
 
+    /// Whether a request without a token reaches this [`Requirement::Part`] route even though the
+    /// [anonymous token](crate::access::Token::anonymous) has no rules.
+    fn admits_anonymous(&self, _method: &Method, _path: &str) -> bool {
+        false
+    }
+
     /// Whether a POST to `path` only logs in or out. An [isolated](crate::node::Node::is_isolated) process refuses all
     /// other writes.
     fn is_login(&self, _path: &str) -> bool {
@@ -98,6 +104,16 @@ pub trait Exchange: Send + Sync + 'static {
         out: &mut InlineResponse,
     ) -> Next<Self::Held> {
         self.on_head(head, now, out)
+    }
+
+    /// Called in place of [`Exchange::on_request`] if the caller may use only a part of the system.
+    fn on_partial_head(
+        &self,
+        _head: &Head<'_>,
+        _grant: &Grant,
+        _out: &mut InlineResponse,
+    ) -> Next<Self::Held> {
+        Next::General
     }
 
     /// Called when a backend responds or fails.

@@ -6,6 +6,7 @@
 mod client;
 mod network;
 mod requirement;
+mod rules;
 mod scope;
 mod token;
 mod tokens;
@@ -14,7 +15,9 @@ pub use client::ClientAddr;
 pub(crate) use client::Hop;
 pub use network::Network;
 pub use requirement::{Denial, Grant, Requirement};
+pub use rules::{Right, Rule, RuleKind, Rules};
 pub use scope::{Level, Resource, SYSTEMS, Scope};
 pub(crate) use token::mask_token;
 pub use token::{Token, TokenFile};
+pub(crate) use tokens::presents_token;
 pub use tokens::{SYNC_HEADER, Suspension, TokenError, Tokens};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 
-use super::{Level, Token, TokenError, Tokens};
+use super::{Level, Right, Token, TokenError, Tokens};
 use crate::problem::Problem;
 
 /// What a route requires of its caller. A level means a token with that level on the port's system, except where the
@@ -24,7 +24,7 @@ pub enum Requirement {
     /// This level.
     Level(Level),
     /// This level on any part of the system. The handler must check the rest against the request's [`Grant`]. Unless
-    /// the caller may use the whole system, the request bypasses [`crate::exchange::Exchange::on_head`].
+    /// the caller may use the whole system, the request goes to [`crate::exchange::Exchange::on_partial_head`].
     Part(Level),
     /// This level, even if anonymous reads are open. Without any tokens, a direct call from this machine.
     Operator(Level),
@@ -54,6 +54,8 @@ pub struct Grant {
     pub(crate) tokens: Arc<Tokens>,
     /// See [`Tokens::is_sync_request`].
     pub(crate) is_sync: bool,
+    /// What the caller would have without a token, if rules restrict that.
+    pub(crate) default: Option<Right>,
 }
 
 impl Grant {
@@ -61,6 +63,12 @@ impl Grant {
     #[must_use]
     pub fn token(&self) -> Option<&Token> {
         self.token.as_deref()
+    }
+
+    /// Whether the request runs on what the configuration allows without a token, which rules may restrict.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.token.is_none() || self.default.is_some()
     }
 
     /// Whether the server has any tokens.
@@ -91,7 +99,10 @@ impl Grant {
         if self.is_sync {
             return Ok(self.token.clone());
         }
-        self.token.as_ref().map(|token| self.tokens.refresh(token)).transpose()
+        let current = self.token.as_ref().map(|token| self.tokens.refresh(token)).transpose()?;
+        // A suspension hides the anonymous token's rules, which must not leave only the default.
+        let default = self.default.filter(|_| self.tokens.suspension().is_none());
+        Ok(current.map(|token| token.with_default(default)))
     }
 }
 

@@ -62,6 +62,10 @@ pub enum Resource<'a> {
     Acl,
     /// The membership and health of the registry's own cluster.
     Operator,
+    /// The registry's sessions on this node. Only a rule can name them.
+    Session(&'a str),
+    /// The registry's server or agent with this node name. Only a rule can name it.
+    Agent(&'a str),
 }
 
 /// The kinds of name to which a scope can be limited.
@@ -134,7 +138,7 @@ impl Scope {
     pub fn allows(&self, system: &str, level: Level, resource: Resource<'_>) -> bool {
         self.allows_some(system, level)
             && match resource {
-                Resource::Whole => self.limit == Limit::None,
+                Resource::Whole | Resource::Session(_) | Resource::Agent(_) => self.limit == Limit::None,
                 Resource::Key(name) => self.limit.covers("key", name, true),
                 Resource::Tree(prefix) => self.limit.covers("key", prefix, false),
                 Resource::Service(name) => self.limit.covers("service", name, true),

@@ -1,6 +1,6 @@
 //! The stored form of a token, and the file that lists tokens.
 
-use std::fmt::Write as _;
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -8,12 +8,16 @@ use ring::digest::{SHA256, digest};
 use seawall_policy::{Clock, Wall};
 use serde::{Deserialize, Serialize};
 
-use super::{Level, Resource, Scope};
+use super::{Level, Resource, Right, Rules, Scope, rules};
 use crate::clock::SystemClock;
 use crate::host::Fault;
 
 /// Starts every generated token, so that secret scanners can recognise one.
 const PREFIX: &str = "sw_";
+/// Consul's accessor id of the anonymous token.
+const ANONYMOUS_NAME: &str = "00000000-0000-0000-0000-000000000002";
+/// No secret has this hash, so the anonymous token authenticates nowhere.
+pub(super) const ANONYMOUS_HASH: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
 /// A token without its secret. Stored as one line of JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +37,10 @@ pub struct Token {
     /// accepts the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<i64>,
+    /// What its ACL policies allow in the registry. Release 0.2.0 cannot read such a record either, so it never grants
+    /// what a rule denies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules: Option<Rules>,
 }
 
 impl Token {
@@ -45,7 +53,24 @@ impl Token {
             scopes,
             revoked: false,
             expires_ms: None,
+            rules: None,
         }
+    }
+
+    /// The token of the registry's requests that have none, before it is given any rule.
+    #[must_use]
+    pub fn anonymous() -> Token {
+        Token {
+            sha256: ANONYMOUS_HASH.to_owned(),
+            rules: Some(Rules::default()),
+            ..Token::new(ANONYMOUS_NAME, "", Vec::new())
+        }
+    }
+
+    /// Whether this is the [anonymous](Token::anonymous) token.
+    #[must_use]
+    pub fn is_anonymous(&self) -> bool {
+        self.sha256 == ANONYMOUS_HASH
     }
 
     /// Creates a random secret and returns it with its stored form.
@@ -58,10 +83,43 @@ impl Token {
         Ok((secret, token))
     }
 
-    /// Whether one of the scopes grants `level` on all of `resource`.
+    /// Whether the rules or one of the scopes grant `level` on all of `resource`.
     #[must_use]
     pub fn allows(&self, system: &str, level: Level, resource: Resource<'_>) -> bool {
         self.scopes.iter().any(|scope| scope.allows(system, level, resource))
+            || self.rules_in(system).is_some_and(|rules| rules.allows(level, resource))
+    }
+
+    /// Whether the token has `level` on any part of `system`.
+    #[must_use]
+    pub fn allows_some(&self, system: &str, level: Level) -> bool {
+        self.scopes.iter().any(|scope| scope.allows_some(system, level))
+            || self.rules_in(system).is_some_and(|rules| rules.allows_some(level))
+    }
+
+    /// Whether the token is certain to allow everything that `other` does.
+    #[must_use]
+    pub fn includes(&self, other: &Token) -> bool {
+        let has_scope = |scope: &Scope| self.scopes.iter().any(|own| own.includes(scope));
+        let has_rules = |theirs: &Rules| match &self.rules {
+            Some(own) => own.includes(theirs),
+            None => self.allows(rules::SYSTEM, Level::Admin, Resource::Whole),
+        };
+        (self.scopes == other.scopes || other.scopes.iter().all(has_scope))
+            && other.rules.as_ref().is_none_or(has_rules)
+    }
+
+    fn rules_in(&self, system: &str) -> Option<&Rules> {
+        self.rules.as_ref().filter(|_| system == rules::SYSTEM)
+    }
+
+    /// See [`Rules::with_default`].
+    pub(crate) fn with_default(mut self: Arc<Self>, default: Option<Right>) -> Arc<Token> {
+        if let Some(right) = default {
+            let token = Arc::make_mut(&mut self);
+            token.rules = token.rules.as_ref().map(|rules| rules.with_default(right));
+        }
+        self
     }
 
     /// When the token expired, if it has by this machine's clock.
@@ -92,11 +150,14 @@ pub(crate) fn mask_token(word: &str) -> String {
 }
 
 pub(super) fn hash(secret: &[u8]) -> String {
-    digest(&SHA256, secret).as_ref().iter().fold(String::with_capacity(64), |mut text, byte| {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    // Every request with a token gets here, so this avoids the formatting machinery.
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let mut text = String::with_capacity(64);
+    for byte in digest(&SHA256, secret).as_ref() {
+        text.push(char::from(DIGITS[usize::from(byte >> 4)]));
+        text.push(char::from(DIGITS[usize::from(byte & 15)]));
+    }
+    text
 }
 
 /// The contents of a token file. A line is a [`Token`] in JSON, or a secret in clear, which has every scope.

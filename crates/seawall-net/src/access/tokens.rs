@@ -8,7 +8,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use seawall_policy::Wall;
 
-use super::token::hash;
+use super::token::{ANONYMOUS_HASH, hash};
 use super::{Token, TokenFile};
 use crate::auth;
 
@@ -180,7 +180,19 @@ impl Tokens {
     /// # Errors
     /// The token has been removed or revoked, or has expired.
     pub fn refresh(&self, token: &Token) -> Result<Arc<Token>, TokenError> {
+        if token.is_anonymous() {
+            let stored = self.find(ANONYMOUS_HASH);
+            return Ok(stored.unwrap_or_else(|_| Arc::new(Token::anonymous())));
+        }
         self.find(&token.sha256)
+    }
+
+    /// The [anonymous](Token::anonymous) token, once it has been given a rule.
+    #[must_use]
+    pub fn anonymous(&self) -> Option<Arc<Token>> {
+        let stored = self.find_known(ANONYMOUS_HASH).ok()?;
+        let has_rules = !stored.rules.as_ref()?.as_slice().is_empty();
+        has_rules.then_some(stored)
     }
 
     fn find(&self, sha256: &str) -> Result<Arc<Token>, TokenError> {
@@ -229,6 +241,14 @@ impl Tokens {
             || sources.file.clear.iter().find(|secret| self.find_known(&hash(secret.as_bytes())).is_ok());
         sources.configured.as_ref().or_else(in_clear).or(process).cloned()
     }
+}
+
+/// Whether a request has a token, valid or not. Consul's clients may send an empty one, or `anonymous`, for none.
+pub(crate) fn presents_token(headers: &HeaderMap, uri: &Uri) -> bool {
+    let is_token = |secret: &[u8]| !matches!(secret, b"" | b"anonymous");
+    let mut in_headers = [AUTHORIZATION, CONSUL_TOKEN].into_iter().filter_map(|name| headers.get(name));
+    in_headers.any(|value| is_token(auth::parse(value.as_bytes()).1))
+        || query_token(uri).is_some_and(|secret| is_token(&secret))
 }
 
 /// The password of Basic credentials, or the user name if there is none. Clients that only take a URL send these.

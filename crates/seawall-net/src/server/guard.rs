@@ -7,7 +7,9 @@
 //! | open | some | read; write if it calls a loopback port directly |
 //! | open | none | read; write from this machine, even through a proxy |
 //!
-//! Operator routes are stricter: see [`crate::operator`].
+//! Operator routes are stricter: see [`crate::operator`]. In the registry, ACL rules can change the table: see [`part`].
+
+mod part;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -149,27 +151,6 @@ impl<E: Exchange> Check<'_, E> {
             || self.allows_anonymous(Level::Metrics)
             || self.token_for(Level::Metrics).is_ok();
         if is_detailed { Verdict::Allowed } else { Verdict::Summary }
-    }
-
-    fn part(&self, level: Level) -> Result<Verdict, Box<Denial>> {
-        let granted = |token, is_partial| {
-            let tokens = self.guard.tokens.clone();
-            let is_sync = tokens.is_sync_request(self.request.headers());
-            Ok(Verdict::Granted { grant: Grant { token, tokens, is_sync }, is_partial })
-        };
-        let is_anonymous_allowed = self.allows_anonymous(level);
-        // A token can add nothing to a read, but some writes need more than an anonymous caller has.
-        if is_anonymous_allowed && self.request.method().is_safe() {
-            return granted(None, false);
-        }
-        let denial = match self.token_for(level) {
-            Ok(token) => return granted(Some(token), false),
-            Err(_) if is_anonymous_allowed => return granted(None, false),
-            Err(denial) => denial,
-        };
-        let system = self.exchange.system();
-        let covers_part = |token: &Arc<Token>| token.scopes.iter().any(|s| s.allows_some(system, level));
-        self.presented().flatten().find(covers_part).map_or(Err(denial), |token| granted(Some(token), true))
     }
 
     fn operator(&self, level: Level) -> Result<Verdict, Box<Denial>> {

@@ -396,7 +396,9 @@ impl<E: Exchange> Port<E> {
         let hop = Hop { ip: peer.ip(), is_tls: self.node.tls.is_some(), is_peer: remote.is_peer };
         let client = ClientAddr::resolve(hop, request.headers(), &self.node.trusted_proxies);
         let next = match verdict {
-            Verdict::Granted { is_partial: true, .. } => Next::General,
+            Verdict::Granted { is_partial: true, ref grant } => {
+                exchange.on_partial_head(&head, grant, &mut out)
+            }
             _ => exchange.on_request(&head, client, now, &mut out),
         };
         match next {
