@@ -26,6 +26,8 @@ use seawall_policy::probe::{self, CheckResult, HealthChange};
 use seawall_policy::retry::Class;
 use seawall_policy::{Mono, Outcome};
 use seawall_proxy::{Abort, Address};
+use tokio::sync::Notify;
+use tokio::sync::futures::OwnedNotified;
 
 use crate::latency::Latency;
 use crate::traffic::BackendTraffic;
@@ -69,10 +71,22 @@ impl Health {
     }
 }
 
+/// How an attempt occupies its backend.
+#[derive(Clone, Copy)]
+pub(crate) enum Stage {
+    /// A request, or a layer 4 flow.
+    Active,
+    /// A tunnel or a streamed response, which may be idle for hours.
+    Stream,
+    /// Not at all: it is queued, or the rest of its response is buffered.
+    Detached,
+}
+
 /// One backend's state; see the module documentation.
 pub struct Backend {
     address: Address,
-    in_flight: AtomicUsize,
+    /// The attempts in each [`Stage`].
+    stages: [AtomicUsize; 3],
     requests: AtomicU64,
     failures: AtomicU64,
     /// Attempts whose connection broke since the last success.
@@ -93,6 +107,7 @@ pub struct Backend {
     /// [`RESPONSIVE_FOR`] after the last success, in monotonic nanoseconds.
     responsive_until: AtomicU64,
     pub(crate) abort: Arc<Abort>,
+    closing: Arc<Notify>,
     pub(crate) latency: Latency,
     pub(crate) traffic: BackendTraffic,
     breaker: ArcSwap<Breaker>,
@@ -128,7 +143,7 @@ impl Backend {
     pub fn new(address: Address, policy: &Arc<breaker::Policy>) -> Backend {
         Backend {
             address,
-            in_flight: AtomicUsize::new(0),
+            stages: Default::default(),
             requests: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             broken: AtomicU32::new(0),
@@ -142,6 +157,7 @@ impl Backend {
             has_responded: AtomicBool::new(false),
             responsive_until: AtomicU64::new(0),
             abort: Arc::default(),
+            closing: Arc::default(),
             latency: Latency::default(),
             traffic: BackendTraffic::default(),
             breaker: ArcSwap::from_pointee(Breaker::new(policy.clone())),
@@ -202,7 +218,22 @@ impl Backend {
 
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.in_flight.load(Ordering::Relaxed)
+        self.count(Stage::Active) + self.count(Stage::Stream)
+    }
+
+    pub(crate) fn count(&self, stage: Stage) -> usize {
+        self.stages[stage as usize].load(Ordering::Acquire)
+    }
+
+    /// Ends its requests and connections, in a pool with `close_on_down`.
+    pub(crate) fn close_sessions(&self) {
+        self.closing.notify_waiters();
+        self.abort.abort_all();
+    }
+
+    /// Resolves at the next [`Backend::close_sessions`], even if it is first polled later.
+    pub(crate) fn sessions_closed(&self) -> OwnedNotified {
+        self.closing.clone().notified_owned()
     }
 
     /// Attempts started.
@@ -330,9 +361,21 @@ impl Backend {
         permit: Option<(Arc<Breaker>, Permit)>,
         now: Mono,
     ) -> InFlightAttempt {
-        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        self.stages[Stage::Active as usize].fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
-        InFlightAttempt { backend: self.clone(), permit, started: now, outcome: None }
+        InFlightAttempt { backend: self.clone(), permit, started: now, outcome: None, stage: Stage::Active }
+    }
+
+    /// Stands in for an attempt that is queued.
+    pub(crate) fn detached(self: &Arc<Self>, now: Mono) -> InFlightAttempt {
+        self.stages[Stage::Detached as usize].fetch_add(1, Ordering::Relaxed);
+        InFlightAttempt {
+            backend: self.clone(),
+            permit: None,
+            started: now,
+            outcome: None,
+            stage: Stage::Detached,
+        }
     }
 
     /// Until when its last success shows that it is alive.
@@ -380,11 +423,23 @@ pub(crate) struct InFlightAttempt {
     started: Mono,
     /// The last one reported.
     outcome: Option<Outcome>,
+    stage: Stage,
 }
 
 impl InFlightAttempt {
     pub(crate) fn started(&self) -> Mono {
         self.started
+    }
+
+    /// Moves on to `stage`. A detached attempt stays detached.
+    pub(crate) fn set_stage(&mut self, stage: Stage) {
+        if matches!(self.stage, Stage::Detached) {
+            return;
+        }
+        // In this order, so that a drain never sees a busy backend as idle.
+        self.backend.stages[stage as usize].fetch_add(1, Ordering::Relaxed);
+        self.backend.stages[self.stage as usize].fetch_sub(1, Ordering::Release);
+        self.stage = stage;
     }
 
     #[cfg(test)]
@@ -422,7 +477,7 @@ impl InFlightAttempt {
 
 impl Drop for InFlightAttempt {
     fn drop(&mut self) {
-        self.backend.in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.backend.stages[self.stage as usize].fetch_sub(1, Ordering::Relaxed);
         // Only now, since a stream that starts well may still break.
         if self.outcome == Some(Outcome::Success) && self.backend.broken.load(Ordering::Relaxed) != 0 {
             self.backend.broken.store(0, Ordering::Relaxed);

@@ -32,6 +32,7 @@ pub(crate) struct BackendMetrics {
     requests: Family<Labels, Counter>,
     failures: Family<Labels, Counter>,
     omitted: Gauge,
+    queued: Gauge,
     exported: HashSet<Labels>,
 }
 
@@ -45,6 +46,7 @@ impl BackendMetrics {
             requests: scope.counters("pool_backend_requests", "Attempts started at the backend"),
             failures: scope.counters("pool_backend_failures", "Failed attempts at the backend"),
             omitted: scope.gauge("pool_backends_omitted", "Backends without series, because of the limit"),
+            queued: scope.gauge("queued", "Requests and connections that wait for a slot at a backend"),
             exported: HashSet::new(),
         };
         // The scope outlives a restart of the balancer.
@@ -99,6 +101,9 @@ impl BackendMetrics {
         }
         self.omitted.set(omitted.try_into().unwrap_or(i64::MAX));
         self.exported = current;
+
+        let queues = table.pools.iter().filter_map(|pool| pool.queue.as_ref());
+        self.queued.set(queues.map(|queue| queue.waiting()).sum::<usize>().try_into().unwrap_or(i64::MAX));
     }
 }
 

@@ -36,7 +36,7 @@ use crate::exchange::Balancer;
 use crate::pick::{Mode, PoolHealth};
 use crate::pool::{Pool, PoolId};
 use crate::table::Table;
-use crate::{kubernetes, own_services};
+use crate::{dialogue, kubernetes, own_services};
 
 /// Maximum concurrent checks. Even if every backend hangs for the 1 s timeout, 256 are checked per second;
 /// the rest wait.
@@ -193,11 +193,19 @@ impl HealthChecker {
                 Err(_) if is_default_probe && pool.is_backlogged(index, clock.now()) => {
                     Err((CheckResult::Unknown, "its listen queue is full".to_owned()))
                 }
+                Err(_) if probe.kind == ProbeKind::Expect => Err((
+                    CheckResult::Fail,
+                    format!("no response with probe.expect within {:?}", probe.timeout),
+                )),
                 Err(_) => Err((CheckResult::Fail, format!("no response within {:?}", probe.timeout))),
             };
             let reason = result.as_ref().err().map(|(_, reason)| reason.clone());
             let backend = member.backend.address();
-            match member.backend.record_check(&policy, result) {
+            let change = member.backend.record_check(&policy, result);
+            if should_close_sessions(&pool, index, change.is_some(), clock.now()) {
+                member.backend.close_sessions();
+            }
+            match change {
                 Some(HealthChange::Up) => {
                     member.backend.set_up_since(clock.now());
                     tracing::info!(pool = %pool.id, %backend, "backend is up");
@@ -268,6 +276,14 @@ impl HealthChecker {
     }
 }
 
+/// Whether `close_on_down` applies after a check. Later checks catch a session that began as the backend went down,
+/// except in panic mode, which sends sessions there on purpose.
+fn should_close_sessions(pool: &Pool, member: usize, has_changed: bool, now: Mono) -> bool {
+    pool.settings.own.close_on_down
+        && pool.members[member].backend.health() == Health::Down
+        && (has_changed || pool.health(now).mode != Mode::Panic)
+}
+
 /// Whether a check found no process at the backend's address. A router or the kernel reports a lost host at once, so
 /// such a check does not time out.
 fn is_unreachable(result: &Result<(), probe::Failure>) -> bool {
@@ -292,6 +308,9 @@ async fn check(endpoint: &Endpoint, probe: &Probe) -> Result<(), probe::Failure>
     let limit = probe.timeout * 4;
     let check = match (probe.kind, endpoint.protocol) {
         (ProbeKind::None, _) => return Ok(()),
+        (ProbeKind::Postgres | ProbeKind::Mysql | ProbeKind::Redis | ProbeKind::Expect, _) => {
+            return check_by_dialogue(endpoint, probe, limit).await;
+        }
         (ProbeKind::Tcp | ProbeKind::Auto, _) if !tls => {
             return endpoint.probe(limit).await.map_err(connect_failure);
         }
@@ -302,6 +321,24 @@ async fn check(endpoint: &Endpoint, probe: &Probe) -> Result<(), probe::Failure>
     };
     let stream = endpoint.connect(limit).await.map_err(connect_failure)?;
     probe::run(Box::new(stream), check).await
+}
+
+async fn check_by_dialogue(
+    endpoint: &Endpoint,
+    probe: &Probe,
+    limit: Duration,
+) -> Result<(), probe::Failure> {
+    let mut stream = endpoint.connect(limit).await.map_err(connect_failure)?;
+    let result = match probe.kind {
+        ProbeKind::Postgres => dialogue::postgres(&mut stream, &probe.user).await,
+        ProbeKind::Mysql => dialogue::mysql(&mut stream, &probe.user).await,
+        ProbeKind::Redis => dialogue::redis(&mut stream).await,
+        _ => dialogue::expect(&mut stream, &probe.send, &probe.expect).await,
+    };
+    result.map_err(|error| probe::Failure { result: CheckResult::Fail, reason: error.to_string() })?;
+
+    // Closes without a reset, which the server would log.
+    probe::run(Box::new(stream), Check::Connect).await
 }
 
 fn connect_failure(failure: Failure) -> probe::Failure {

@@ -1,6 +1,7 @@
 //! A pool at run time: its members, its settings, and the state of its policies.
 
 use std::fmt;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,6 +19,7 @@ use crate::config::{self, Config, Probe, ProbeKind, Timeout};
 use crate::latency;
 use crate::owner_hints::OwnerHints;
 use crate::pick::{PoolHealth, Selector};
+use crate::queue::Queue;
 use crate::traffic::PoolTraffic;
 use crate::upgrade_pacer::UpgradePacer;
 
@@ -126,6 +128,8 @@ pub struct Member {
     pub zone: Option<String>,
     /// Used only while no other member works.
     pub is_backup: bool,
+    /// Its own limit, or else the pool's.
+    pub in_flight_max: Option<NonZeroU32>,
     /// The value of the sticky cookie: the same on every balancer, without spelling out the address. Chat
     /// computes the same value for its resume URL.
     pub sticky_id: String,
@@ -153,6 +157,7 @@ impl Member {
             weight,
             zone,
             is_backup,
+            in_flight_max: None,
             sticky_id,
             address_hash,
             latency_factor: AtomicU32::new(1_f32.to_bits()),
@@ -178,7 +183,7 @@ impl Member {
             factor *=
                 now.since(self.backend.up_since()).div_duration_f32(slow_start).clamp(SLOW_START_MIN, 1.0);
         }
-        u64::from(self.base_weight()) * (factor * WEIGHT_UNIT as f32) as u64
+        u64::from(self.base_weight()) * u64::from((factor * WEIGHT_UNIT as f32) as u32)
     }
 
     pub(crate) fn is_same(&self, other: &Member) -> bool {
@@ -204,6 +209,10 @@ pub struct Pool {
     pub(crate) selector: Selector,
     pub(crate) traffic: Arc<PoolTraffic>,
     pub(crate) has_backups: bool,
+    /// `None` unless its backends have a limit.
+    pub(crate) queue: Option<Arc<Queue>>,
+    /// Whether it has a queue or `close_on_down`.
+    pub(crate) is_protected: bool,
     /// Whether it has had a member since the balancer started.
     pub(crate) has_had_members: bool,
     /// Until when traffic may wait for first checks.
@@ -232,7 +241,10 @@ impl Pool {
         let hints = || {
             previous.and_then(|pool| pool.owner_hints.clone()).unwrap_or_else(|| Arc::new(OwnerHints::new()))
         };
+        let is_limited = settings.own.limits_backends();
         Pool {
+            queue: is_limited.then(|| previous.and_then(|pool| pool.queue.clone()).unwrap_or_default()),
+            is_protected: is_limited || settings.own.close_on_down,
             owner_hints: (settings.has_owners && members.len() > 1).then(hints),
             upgrades: previous.map(|pool| pool.upgrades.clone()).unwrap_or_default(),
             budget: budget.unwrap_or_else(|| Arc::new(Budget::new(settings.retry_budget))),
@@ -272,6 +284,12 @@ impl Pool {
     /// Whether a connection to `member` that has timed out met a full listen queue rather than a lost host.
     pub(crate) fn is_backlogged(&self, member: usize, now: Mono) -> bool {
         self.settings.waits_for_backlog && now < self.members[member].backend.responsive_until()
+    }
+
+    /// The index of this pool in a later table, if attempts that are queued here can continue there.
+    pub(crate) fn successor(&self, pools: &[Arc<Pool>]) -> Option<usize> {
+        let header = self.settings.own.proxy_protocol;
+        pools.iter().position(|pool| pool.id == self.id && pool.settings.own.proxy_protocol == header)
     }
 
     /// Recomputes how much weight slow members lose.

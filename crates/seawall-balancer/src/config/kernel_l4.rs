@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::AccessRules;
 use super::anycast::is_routable;
 
 /// An address and port whose packets the kernel forwards to a pool.
@@ -16,6 +17,9 @@ pub struct KernelL4 {
     pub protocol: Transport,
     pub mode: Forwarding,
     pub pool: String,
+    /// Which clients may connect.
+    #[serde(default, skip_serializing_if = "AccessRules::is_empty")]
+    pub access: AccessRules,
     /// For NAT: whether backends see this node's address in place of the client's. True unless set.
     pub snat: Option<bool>,
     /// For direct server return: where packets arrive.

@@ -20,15 +20,18 @@ impl Listener {
     pub(super) fn check_l4(&self, config: &Config, report: &mut Report<'_>) {
         let protocol = self.protocol;
         if protocol.is_http() {
-            for (key, is_set) in
-                [("pool", self.pool.is_some()), ("idle_timeout", self.idle_timeout.is_some())]
-            {
+            for (key, is_set) in [
+                ("pool", self.pool.is_some()),
+                ("idle_timeout", self.idle_timeout.is_some()),
+                ("access", !self.access.is_empty()),
+            ] {
                 report.require(
                     !is_set,
                     format_args!("{key}: an HTTP listener takes it from its routes; set it there, or set protocol = \"tcp\""),
                 );
             }
         } else {
+            self.access.check(report);
             report.positive("idle_timeout", self.idle_timeout);
             let alternative = if protocol == ListenerProtocol::TlsPassthrough { ", or set sni" } else { "" };
             report.require(
@@ -128,7 +131,7 @@ impl Config {
             return true;
         }
         // A layer 4 pool does not inherit an HTTP or gRPC probe.
-        let suits_l4 = self.probe.kind == ProbeKind::Tcp || self.probe.port.is_some();
+        let suits_l4 = self.probe.kind.suits_l4() || self.probe.port.is_some();
         self.probe.is_configured() && (suits_l4 || !self.pool_use(name).only_l4)
     }
 
@@ -146,7 +149,8 @@ impl Config {
         }
         if used.only_l4 && pool.probe.kind.is_none() && pool.probe.path.is_none() {
             let is_unprobed = used.is_only_udp() || self.probe.kind == ProbeKind::None;
-            pool.probe.kind = Some(if is_unprobed { ProbeKind::None } else { ProbeKind::Tcp });
+            let inherited = if self.probe.kind.suits_l4() { self.probe.kind } else { ProbeKind::Tcp };
+            pool.probe.kind = Some(if is_unprobed { ProbeKind::None } else { inherited });
         }
         pool
     }
@@ -166,6 +170,9 @@ impl Config {
 
         let (is_http2, sends_header) = (pool.protocol == PoolProtocol::Http2, pool.proxy_protocol.is_some());
         let is_unix = |backend: &super::Backend| matches!(backend.location(), Some(Location::Unix(_)));
+        let authenticates = || {
+            self.route.iter().filter_map(|route| route.forward_auth.as_ref()).any(|auth| auth.pool == name)
+        };
         let hashes_request = pool.hash_on.as_ref().is_some_and(|key| *key != HashKey::Client);
         for (is_invalid, message) in [
             (
@@ -195,6 +202,20 @@ impl Config {
             (
                 used.udp && pool.backends.iter().any(is_unix),
                 "backends: a \"udp\" listener cannot use a Unix socket; use \"HOST:PORT\"",
+            ),
+            (
+                used.udp && pool.limits_backends(),
+                "backend_in_flight_max: datagrams cannot be queued; give UDP a pool without limits",
+            ),
+            (
+                pool.limits_backends() && authenticates(),
+                "backend_in_flight_max: calls of forward_auth are not queued; give it a pool without limits",
+            ),
+            (
+                pool.close_on_down
+                    && pool.probe.kind.unwrap_or(self.probe.kind) == ProbeKind::None
+                    && pool.probe.path.is_none(),
+                "close_on_down: without a probe no backend goes down; set probe.kind",
             ),
             (
                 used.is_only_udp() && pool.connect_timeout.is_some(),

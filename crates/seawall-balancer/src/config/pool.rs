@@ -1,6 +1,7 @@
 //! `[balancer.pool.NAME]`: backends, and how to choose, reach and protect them.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +17,10 @@ use super::units::Timeout;
 pub const WEIGHT_MAX: u32 = 1_000;
 /// Longest path of a Unix socket: `sun_path` less its terminator.
 const UNIX_PATH_MAX: usize = 107;
+/// As in Envoy.
+const QUEUE_MAX: u32 = 1_024;
+/// Below the 60 s after which common clients and cloud balancers give up.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A key that is not set takes its value from `[balancer]`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -46,6 +51,13 @@ pub struct Pool {
     pub backend_keepalive: Option<Timeout>,
     pub panic_threshold: Option<f64>,
     pub probe: ProbeOverrides,
+    /// Whether a backend that fails its probe loses its open requests and connections.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub close_on_down: bool,
+    /// Requests, streams and TCP connections at each backend. Further ones are queued.
+    pub backend_in_flight_max: Option<NonZeroU32>,
+    pub queue_max: Option<u32>,
+    pub queue_timeout: Option<Timeout>,
     #[serde(deserialize_with = "some_breaker")]
     pub breaker: Option<breaker::Policy>,
     pub retry: Option<retry::Policy>,
@@ -64,6 +76,21 @@ pub struct Pool {
     /// The p95 latency above which an alert fires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency_objective: Option<Timeout>,
+}
+
+impl Pool {
+    pub(crate) fn limits_backends(&self) -> bool {
+        self.backend_in_flight_max.is_some()
+            || self.backends.iter().any(|backend| backend.in_flight_max.is_some())
+    }
+
+    pub(crate) fn queue_max(&self) -> usize {
+        self.queue_max.unwrap_or(QUEUE_MAX) as usize
+    }
+
+    pub(crate) fn queue_timeout(&self) -> Duration {
+        Timeout::or(self.queue_timeout, QUEUE_TIMEOUT)
+    }
 }
 
 fn some_breaker<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<breaker::Policy>, D::Error> {
@@ -89,6 +116,10 @@ impl Default for Pool {
             backend_keepalive: None,
             panic_threshold: None,
             probe: ProbeOverrides::default(),
+            close_on_down: false,
+            backend_in_flight_max: None,
+            queue_max: None,
+            queue_timeout: None,
             breaker: None,
             retry: None,
             retry_connect: None,
@@ -215,25 +246,37 @@ pub struct Backend {
     pub zone: Option<String>,
     /// Used only while no other backend works.
     pub backup: bool,
+    /// Replaces the pool's `backend_in_flight_max`.
+    pub in_flight_max: Option<NonZeroU32>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
 #[serde(
-    expecting = "invalid backend; use \"HOST:PORT\" or { address = \"HOST:PORT\", weight = 2, zone = \"a\", backup = true }"
+    expecting = "invalid backend; use \"HOST:PORT\" or { address = \"HOST:PORT\", weight = 2, zone = \"a\", backup = true, in_flight_max = 8 }"
 )]
 enum BackendForm {
     Address(String),
-    Table { address: String, weight: Option<u32>, zone: Option<String>, backup: Option<bool> },
+    Table {
+        address: String,
+        weight: Option<u32>,
+        zone: Option<String>,
+        backup: Option<bool>,
+        in_flight_max: Option<NonZeroU32>,
+    },
 }
 
 impl From<BackendForm> for Backend {
     fn from(form: BackendForm) -> Backend {
         match form {
             BackendForm::Address(address) => Backend::at(address),
-            BackendForm::Table { address, weight, zone, backup } => {
-                Backend { address, weight: weight.unwrap_or(1), zone, backup: backup.unwrap_or(false) }
-            }
+            BackendForm::Table { address, weight, zone, backup, in_flight_max } => Backend {
+                address,
+                weight: weight.unwrap_or(1),
+                zone,
+                backup: backup.unwrap_or(false),
+                in_flight_max,
+            },
         }
     }
 }
@@ -241,10 +284,16 @@ impl From<BackendForm> for Backend {
 impl From<Backend> for BackendForm {
     fn from(backend: Backend) -> BackendForm {
         match backend {
-            Backend { address, weight: 1, zone: None, backup: false } => BackendForm::Address(address),
-            Backend { address, weight, zone, backup } => {
-                BackendForm::Table { address, weight: Some(weight), zone, backup: backup.then_some(true) }
+            Backend { address, weight: 1, zone: None, backup: false, in_flight_max: None } => {
+                BackendForm::Address(address)
             }
+            Backend { address, weight, zone, backup, in_flight_max } => BackendForm::Table {
+                address,
+                weight: Some(weight),
+                zone,
+                backup: backup.then_some(true),
+                in_flight_max,
+            },
         }
     }
 }
@@ -260,7 +309,7 @@ pub enum Location<'a> {
 impl Backend {
     /// A backend with weight 1 and no zone.
     pub fn at(address: impl ToString) -> Backend {
-        Backend { address: address.to_string(), weight: 1, zone: None, backup: false }
+        Backend { address: address.to_string(), weight: 1, zone: None, backup: false, in_flight_max: None }
     }
 
     /// `None` if the address is not one that can be connected to.

@@ -12,6 +12,8 @@ use super::units::Timeout;
 
 /// The readiness endpoint of Seawall's own services, and the path of an `http` probe that sets none.
 const READY_PATH: &str = "/-/ready";
+/// The longest `user`, `send` and `expect`.
+const TEXT_BYTES_MAX: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -23,6 +25,15 @@ pub struct Probe {
     pub host: String,
     /// The service that `grpc` checks ask about. Empty means the whole server.
     pub service: String,
+    /// The user that `postgres` and `mysql` checks log in as.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub user: String,
+    /// What an `expect` check sends, if anything.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub send: String,
+    /// What its response must contain.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub expect: String,
     /// Another port of the backend's host to check, without TLS or a PROXY header.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<NonZeroU16>,
@@ -48,8 +59,27 @@ pub enum ProbeKind {
     Tcp,
     /// `grpc.health.v1.Health/Check` must return `SERVING`.
     Grpc,
+    /// PostgreSQL must accept logins.
+    Postgres,
+    /// MySQL or MariaDB must let `user` log in.
+    Mysql,
+    /// Redis must respond to `PING`.
+    Redis,
+    /// The response to `send` must contain `expect`.
+    Expect,
     /// Every backend counts as up.
     None,
+}
+
+impl ProbeKind {
+    fn logs_in(self) -> bool {
+        matches!(self, ProbeKind::Postgres | ProbeKind::Mysql)
+    }
+
+    /// Whether a pool that only layer 4 listeners use inherits it.
+    pub(super) fn suits_l4(self) -> bool {
+        self.logs_in() || matches!(self, ProbeKind::Tcp | ProbeKind::Redis | ProbeKind::Expect)
+    }
 }
 
 /// The keys that a pool sets. The others come from `[balancer.probe]`.
@@ -60,6 +90,9 @@ pub struct ProbeOverrides {
     pub path: Option<String>,
     pub host: Option<String>,
     pub service: Option<String>,
+    pub user: Option<String>,
+    pub send: Option<String>,
+    pub expect: Option<String>,
     pub port: Option<NonZeroU16>,
     pub interval: Option<Timeout>,
     pub timeout: Option<Timeout>,
@@ -91,8 +124,21 @@ impl Probe {
 
     fn from_policy(policy: probe::Policy) -> Probe {
         let probe::Policy { interval, timeout, rise, fall } = policy;
-        let [path, host, service] = Default::default();
-        Probe { kind: ProbeKind::Auto, path, host, service, port: None, interval, timeout, rise, fall }
+        let [path, host, service, user, send, expect] = Default::default();
+        Probe {
+            kind: ProbeKind::Auto,
+            path,
+            host,
+            service,
+            user,
+            send,
+            expect,
+            port: None,
+            interval,
+            timeout,
+            rise,
+            fall,
+        }
     }
 
     /// The timing and thresholds as a policy.
@@ -114,11 +160,18 @@ impl Probe {
             ProbeKind::Auto => ProbeKind::Tcp,
             kind => kind,
         };
+        // These keys mean nothing to a probe of another kind.
+        let of_kind = |own: &Option<String>, inherited: &String| {
+            if kind == self.kind { text(own, inherited) } else { own.clone().unwrap_or_default() }
+        };
         Probe {
             kind,
             path: if path.is_empty() { READY_PATH.to_owned() } else { path },
             host: text(&own.host, &self.host),
             service: text(&own.service, &self.service),
+            user: of_kind(&own.user, &self.user),
+            send: of_kind(&own.send, &self.send),
+            expect: of_kind(&own.expect, &self.expect),
             port: own.port.or(self.port),
             interval: Timeout::or(own.interval, self.interval),
             timeout: Timeout::or(own.timeout, self.timeout),
@@ -148,5 +201,29 @@ impl Probe {
         );
         report.require(is_graphic(host), format_args!("probe.host: invalid host {host:?}; use no spaces"));
         report.policy("probe", self.policy().check());
+
+        for (key, text) in [("user", &self.user), ("send", &self.send), ("expect", &self.expect)] {
+            report.require(
+                text.len() <= TEXT_BYTES_MAX,
+                format_args!("probe.{key}: use at most {TEXT_BYTES_MAX} bytes"),
+            );
+        }
+        report.require(!self.user.contains(char::is_control), "probe.user: use no control characters");
+        report.require(
+            self.kind != ProbeKind::Mysql || !self.user.is_empty(),
+            "probe.user: name a MySQL user that has no password and no privileges",
+        );
+        report.require(
+            self.kind != ProbeKind::Expect || !self.expect.is_empty(),
+            "probe.expect: set the text that the response must contain",
+        );
+        report.require(
+            self.user.is_empty() || self.kind.logs_in(),
+            "probe.user: also set kind = \"postgres\" or \"mysql\"",
+        );
+        report.require(
+            self.kind == ProbeKind::Expect || (self.send.is_empty() && self.expect.is_empty()),
+            "probe.kind: send and expect need kind = \"expect\"",
+        );
     }
 }

@@ -9,6 +9,7 @@
 //! is an ordinary way for a connection to end.
 
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use seawall_policy::placement::hash;
@@ -18,13 +19,14 @@ use seawall_proxy::handler::{Client, Failure, FailureKind, Target};
 use seawall_proxy::l4::{Flow, FlowEnd, Rejection};
 use seawall_proxy::proxy_protocol::Addresses;
 
+use super::assignment::Assignment;
 use super::report::report;
 use super::retry::Attempts;
 use super::{Balancer, View};
 use crate::access_log::FlowRecord;
-use crate::backend::{Health, InFlightAttempt};
+use crate::backend::Health;
 use crate::metrics::{FlowOutcome, RetryReason};
-use crate::pick::{Affinity, Choice, Mode};
+use crate::pick::{Affinity, Mode};
 use crate::pool::Pool;
 
 pub struct FlowSession {
@@ -34,9 +36,7 @@ pub struct FlowSession {
     /// For the PROXY header.
     addresses: Option<Arc<Addresses>>,
     attempts: Attempts,
-    /// The index of the current pool member.
-    member: usize,
-    in_flight: InFlightAttempt,
+    assigned: Assignment,
     started: Mono,
     is_established: bool,
     record: FlowRecord,
@@ -76,6 +76,10 @@ impl FlowSession {
     ) -> Option<(FlowSession, Target)> {
         let (balancer, mut record) = (&view.balancer, FlowRecord::new(client, server_name));
         let route = view.table.l4_routes.get(&*client.listener);
+        if route.is_some_and(|route| !route.access.allows(client.peer.ip())) {
+            finish(balancer, &record, FlowOutcome::Denied);
+            return None;
+        }
         let Some((route, index)) = route.and_then(|route| Some((route, route.pool(server_name)?))) else {
             finish(balancer, &record, FlowOutcome::NoRoute);
             return None;
@@ -86,7 +90,7 @@ impl FlowSession {
         let mut attempts =
             Attempts::new(Affinity { key, ..Affinity::default() }, false, Attempt::FIRST, now, None, rng);
         record.pool = Some(pool.clone());
-        let Some(Choice { index: member, permit }) = attempts.first(pool, now) else {
+        let Some(choice) = attempts.first(pool, now) else {
             if pool.may_warn(now) {
                 tracing::warn!(pool = %pool.id, "connection failed: the pool has no eligible backend");
             }
@@ -98,9 +102,8 @@ impl FlowSession {
             pool: pool.clone(),
             idle_timeout: route.idle_timeout,
             addresses: proxied_addresses(pool, client),
+            assigned: Assignment::new(pool, &mut attempts, choice, now),
             attempts,
-            member,
-            in_flight: pool.members[member].backend.begin(permit, now),
             started: now,
             is_established: false,
             record,
@@ -112,7 +115,7 @@ impl FlowSession {
     fn target(&self, delay: Duration) -> Target {
         Target {
             traceparent: None,
-            endpoint: self.pool.members[self.member].flow_endpoint.clone(),
+            endpoint: self.pool.members[self.assigned.member].flow_endpoint.clone(),
             delay,
             connect_timeout: self.attempts.connect_timeout(&self.pool),
             try_timeout: None,
@@ -123,8 +126,8 @@ impl FlowSession {
 
     fn report(&mut self, outcome: Outcome, refused: bool, now: Mono) {
         self.record.outcome = Some(outcome);
-        let backend = self.pool.members[self.member].backend.address();
-        report(&mut self.in_flight, backend, outcome, refused, &self.balancer.metrics, now);
+        let backend = self.pool.members[self.assigned.member].backend.address();
+        report(&mut self.assigned.in_flight, backend, outcome, refused, &self.balancer.metrics, now);
     }
 }
 
@@ -133,14 +136,37 @@ impl Flow for FlowSession {
         self.idle_timeout
     }
 
+    fn queued_until(&self) -> Option<Mono> {
+        self.assigned.queued_until()
+    }
+
+    fn poll_slot(&mut self, cx: &mut Context<'_>, target: &mut Target, now: Mono) -> Poll<()> {
+        // The backends may have been replaced during the wait.
+        let table = self.balancer.table();
+        if self.attempts.tried().is_empty()
+            && let Some(index) = self.pool.successor(&table.pools)
+        {
+            self.pool = table.pools[index].clone();
+            self.record.pool = Some(self.pool.clone());
+        }
+
+        self.assigned = ready!(self.assigned.poll_slot(cx, &self.pool, &mut self.attempts, now));
+        *target = self.target(target.delay);
+        Poll::Ready(())
+    }
+
+    fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.assigned.poll_closed(cx)
+    }
+
     fn on_failure(&mut self, failure: &Failure, now: Mono) -> Option<Target> {
-        let (outcome, _) = self.attempts.on_failure(&self.pool, self.member, failure, now);
+        let (outcome, _) = self.attempts.on_failure(&self.pool, self.assigned.member, failure, now);
         self.report(outcome, failure.kind == FailureKind::Connect, now);
         if self.is_established {
             return None;
         }
         let (pool, metrics) = (&self.pool, &self.balancer.metrics);
-        let (backend, error) = (pool.members[self.member].backend.address(), &failure.detail);
+        let (backend, error) = (pool.members[self.assigned.member].backend.address(), &failure.detail);
         tracing::debug!(%backend, error, "attempt failed");
         self.record.latency = now.since(self.started);
         let Some((choice, backoff)) = self.attempts.retry(pool, outcome, RetryReason::Connect, metrics, now)
@@ -151,8 +177,7 @@ impl Flow for FlowSession {
             }
             return None;
         };
-        self.member = choice.index;
-        self.in_flight = pool.members[choice.index].backend.begin(choice.permit, now + backoff);
+        self.assigned = Assignment::new(pool, &mut self.attempts, choice, now + backoff);
         Some(self.target(backoff))
     }
 
@@ -175,7 +200,7 @@ impl Flow for FlowSession {
     }
 
     fn should_move(&self, now: Mono) -> bool {
-        let backend = &self.pool.members[self.member].backend;
+        let backend = &self.pool.members[self.assigned.member].backend;
         if backend.is_drained() || backend.is_removed() {
             return true;
         }
@@ -184,13 +209,15 @@ impl Flow for FlowSession {
     }
 
     fn on_end(&mut self, end: FlowEnd, now: Mono) {
-        if end == FlowEnd::BackendReset && self.record.sent == 0 {
+        if end == FlowEnd::BackendReset && self.record.sent == 0 && !self.assigned.is_closed() {
             self.report(Outcome::Unreachable, false, now);
         }
-        self.record.member = Some(self.member);
+        self.record.member = self.attempts.tried().last().copied();
         self.record.attempts = self.attempts.tried().len();
         self.record.duration = now.since(self.started);
         let end = match end {
+            _ if self.assigned.is_closed() => FlowOutcome::BackendDown,
+            FlowEnd::Unreachable if self.assigned.is_queued() => FlowOutcome::PoolFull,
             FlowEnd::Closed => FlowOutcome::Closed,
             FlowEnd::ClientReset => FlowOutcome::ClientReset,
             FlowEnd::BackendReset => FlowOutcome::BackendReset,

@@ -19,6 +19,7 @@
 //! and delay the failover from the second. So the timeout is short, and is followed by one long attempt if the backend
 //! is serving other requests or no retry is left. That attempt only continues to wait, so it needs no policy or budget.
 
+use std::task::Waker;
 use std::time::Duration;
 
 use seawall_policy::retry::{self, Attempt, Next};
@@ -27,8 +28,9 @@ use seawall_proxy::handler::{Failure, FailureKind};
 
 use super::report::classify;
 use crate::metrics::{Metrics, RetryReason};
-use crate::pick::{Affinity, AttemptKind, Choice, pick};
+use crate::pick::{Affinity, AttemptKind, Choice, pick, pick_within};
 use crate::pool::Pool;
+use crate::queue::{Slot, Ticket};
 
 /// The longest wait for a place in a listen queue: nginx's connect timeout.
 const BACKLOG_WAIT: Duration = Duration::from_secs(60);
@@ -41,6 +43,13 @@ enum Tried {
 }
 
 impl Tried {
+    fn pop(&mut self) {
+        match self {
+            Tried::Several(several) if several.len() > 1 => several.truncate(several.len() - 1),
+            _ => *self = Tried::None,
+        }
+    }
+
     fn push(&mut self, index: usize) {
         *self = match &**self {
             [] => Tried::One([index]),
@@ -174,9 +183,52 @@ impl Attempts {
         Some(choice)
     }
 
+    /// Takes back the latest choice, whose backend is full. Returns how to pick its replacement.
+    pub(crate) fn withdraw(&mut self, choice: Choice, now: Mono) -> AttemptKind {
+        self.tried.pop();
+        let kind = if self.tried.is_empty() {
+            AttemptKind::First
+        } else if choice.permit.is_none() || self.tried.contains(&choice.index) {
+            AttemptKind::LastResort
+        } else {
+            AttemptKind::Retry
+        };
+        choice.release(now);
+        kind
+    }
+
+    /// Replaces a withdrawn choice by a backend with a free slot; see [`Ticket::acquire`].
+    pub(crate) fn acquire(
+        &mut self,
+        pool: &Pool,
+        ticket: &Ticket,
+        kind: AttemptKind,
+        waker: &Waker,
+        now: Mono,
+    ) -> Option<(Choice, Slot)> {
+        let (choice, slot) = ticket.acquire(&pool.members, waker, |free| {
+            pick_within(pool, self.affinity, &self.tried, kind, free, &mut self.rng, now)
+        })?;
+        // The wait must not use up the time for retries.
+        if kind == AttemptKind::First {
+            self.started = now;
+        }
+        self.tried.push(choice.index);
+        Some((choice, slot))
+    }
+
+    /// For a request that moves to a later version of its pool before its first attempt.
+    pub(crate) fn set_affinity(&mut self, affinity: Affinity) {
+        self.affinity = affinity;
+    }
+
     /// Another backend for a copy of the request, if the budget allows one.
     pub(crate) fn hedge(&mut self, pool: &Pool, metrics: &Metrics, now: Mono) -> Option<Choice> {
         let choice = self.pick(pool, AttemptKind::Retry, now)?;
+        if pool.queue.as_ref().is_some_and(|queue| !queue.has_room(&pool.members[choice.index])) {
+            choice.release(now);
+            return None;
+        }
         let choice = self.pay(pool, choice, retry::COST, metrics, now)?;
         metrics.hedges.inc();
         Some(choice)

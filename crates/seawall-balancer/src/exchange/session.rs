@@ -8,6 +8,8 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http::StatusCode;
@@ -16,17 +18,21 @@ use seawall_net::admission::AdmissionPermit;
 use seawall_net::trace::{Kind, Span};
 use seawall_policy::inflight::OwnedPermit;
 use seawall_policy::{Mono, Outcome, Rng, retry};
+use seawall_proxy::encoding::Encoder;
 use seawall_proxy::handler::{Decision, End, Error, Failure, FailureKind, Limits, Target};
 use seawall_proxy::proxy_protocol::Addresses;
 use seawall_proxy::{Reply, Response, Session};
 
+use super::assignment::Assignment;
+use super::edits::ResponseEdits;
 use super::outcome::Refusal;
 use super::report::{report, report_transition};
 use super::retry::Attempts;
 use super::{Records, View, context, fallback, record_refusal, rewrite};
 use crate::access_log::Completion;
 use crate::admission::RoutePermits;
-use crate::backend::InFlightAttempt;
+use crate::backend::Stage;
+use crate::compress::{self, Accepted};
 use crate::config::Timeout;
 use crate::metrics::{RequestOutcome, RetryReason};
 use crate::pick::{Affinity, Choice};
@@ -36,6 +42,8 @@ use crate::table::RouteEntry;
 
 /// A response with this header is never retried.
 const NO_RETRY: &str = "x-seawall-no-retry";
+/// How much of one response `buffer_response` holds: a quarter of what all responses may use.
+const BUFFER_BYTES_MAX: u64 = 256 << 20;
 
 /// What routing decided.
 pub(super) struct Start {
@@ -56,6 +64,9 @@ pub(super) struct Start {
     pub(super) stale: Option<Box<StaleRequest>>,
     /// Whether an error should be an HTML page.
     pub(super) wants_page: bool,
+    pub(super) edits: Option<Box<ResponseEdits>>,
+    /// The encodings that the client takes, if the route compresses.
+    pub(super) accepted: Accepted,
 }
 
 /// The permits of a request.
@@ -94,14 +105,14 @@ pub struct RequestSession {
     last_outcome: Outcome,
     /// The status that the client received.
     status: Option<StatusCode>,
+    /// The size of the body that it received.
+    sent_bytes: u64,
     records: Records,
 }
 
 pub struct Attempt {
     target: Target,
-    /// The index of the pool member.
-    member: usize,
-    in_flight: InFlightAttempt,
+    assigned: Assignment,
     /// What the response head says about the backend.
     outcome: Outcome,
     /// `None` unless the request is sampled.
@@ -124,6 +135,7 @@ impl RequestSession {
         records: Records,
     ) -> Decision<RequestSession> {
         let (pool, now) = (&view.table.pools[start.pool_index], start.at);
+        start.affinity.is_long_lived = start.is_upgrade;
         let mut attempts =
             Attempts::new(start.affinity, start.idempotent, start.attempt, now, start.deadline, rng);
         let Some(choice) = attempts.first(pool, now) else {
@@ -145,6 +157,7 @@ impl RequestSession {
             suspects: Vec::new(),
             last_outcome,
             status,
+            sent_bytes: 0,
             records,
         };
         session.schedule_hedge(now);
@@ -168,7 +181,7 @@ impl RequestSession {
 
     fn record_upgrade(&self, attempt: &Attempt, now: Mono) {
         if self.start.is_upgrade {
-            self.pool().upgrades.record(now.since(attempt.in_flight.started()));
+            self.pool().upgrades.record(now.since(attempt.assigned.in_flight.started()));
         }
     }
 
@@ -188,12 +201,22 @@ impl RequestSession {
         &self.view.table.routes[self.start.route_index]
     }
 
-    fn attempt(&self, choice: Choice, delay: Duration, now: Mono) -> Attempt {
+    fn attempt(&mut self, choice: Choice, delay: Duration, now: Mono) -> Attempt {
+        let pool = &self.view.table.pools[self.start.pool_index];
+        let assigned = Assignment::new(pool, &mut self.attempts, choice, now + delay);
+        self.attempt_at(assigned, delay)
+    }
+
+    #[inline]
+    fn attempt_at(&self, assigned: Assignment, delay: Duration) -> Attempt {
         let pool = self.pool();
-        let member = &pool.members[choice.index];
+        let member = &pool.members[assigned.member];
         let first_timeout = Timeout::or(self.route().config.try_timeout, pool.settings.try_timeout);
-        let (span, traceparent) =
-            self.records.trace.attempt(&member.endpoint.address, self.attempts.tried().len() - 1);
+        let (span, traceparent) = if assigned.is_queued() {
+            (None, None)
+        } else {
+            self.records.trace.attempt(&member.endpoint.address, self.attempts.tried().len() - 1)
+        };
         let target = Target {
             endpoint: member.endpoint.clone(),
             delay,
@@ -203,8 +226,31 @@ impl RequestSession {
             traceparent,
             client: self.start.addresses.clone(),
         };
-        let in_flight = member.backend.begin(choice.permit, now + delay);
-        Attempt { target, member: choice.index, in_flight, outcome: Outcome::Abandoned, span }
+        Attempt { target, assigned, outcome: Outcome::Abandoned, span }
+    }
+
+    /// Moves a request that is queued for its first attempt to the current table, if that still has its route and pool.
+    /// Otherwise it would wait for backends that a deployment has replaced.
+    fn follow_table(&mut self) {
+        let balancer = &self.view.balancer;
+        if !self.attempts.tried().is_empty()
+            || self.view.generation == balancer.generation.load(Ordering::Acquire)
+        {
+            return;
+        }
+        let view = View::new(balancer.clone());
+        let is_same =
+            |route: &RouteEntry| route.host == self.route().host && route.config == self.route().config;
+        let Some(route_index) = view.table.routes.iter().position(is_same) else { return };
+        let Some(pool_index) = self.pool().successor(&view.table.pools) else { return };
+
+        let sticky = self.start.affinity.sticky.map(|index| self.pool().members[index].address_hash);
+        let members = &view.table.pools[pool_index].members;
+        self.start.affinity.sticky = members.iter().position(|member| Some(member.address_hash) == sticky);
+        self.attempts.set_affinity(self.start.affinity);
+        self.start.route_index = route_index;
+        self.start.pool_index = pool_index;
+        self.view = view;
     }
 
     fn retry(&mut self, outcome: Outcome, reason: RetryReason, now: Mono) -> Option<Attempt> {
@@ -228,7 +274,7 @@ impl RequestSession {
             span.fail(outcome.as_str());
         }
         let (metrics, backend) = (&self.view.balancer.metrics, &attempt.target.endpoint.address);
-        report(&mut attempt.in_flight, backend, outcome, refused, metrics, now);
+        report(&mut attempt.assigned.in_flight, backend, outcome, refused, metrics, now);
     }
 
     /// `member` has served the request. A backup proves nothing, since it may serve one page for every path.
@@ -274,7 +320,11 @@ impl RequestSession {
             let (outcome, attempts, latency) =
                 (Some(self.last_outcome), tried.len() as u32, now.since(self.start.at));
             let (status, trace) = (self.status, self.records.trace.ids());
-            log.record(*log_info, &Completion { status, outcome, attempts, latency, trace }, backend);
+            log.record(
+                *log_info,
+                &Completion { status, outcome, attempts, latency, bytes: self.sent_bytes, trace },
+                backend,
+            );
         }
     }
 
@@ -293,6 +343,7 @@ impl RequestSession {
 
 impl Session for RequestSession {
     type Attempt = Attempt;
+    type State = super::Resumed;
 
     fn limits(&self) -> Limits {
         Limits {
@@ -305,6 +356,25 @@ impl Session for RequestSession {
         }
     }
 
+    fn queued_until(&self, attempt: &Attempt) -> Option<Mono> {
+        attempt.assigned.queued_until()
+    }
+
+    fn poll_slot(&mut self, cx: &mut Context<'_>, attempt: &mut Attempt, now: Mono) -> Poll<()> {
+        // A pool with a queue has no capacity for hedges.
+        self.hedge_at = None;
+        self.follow_table();
+
+        let pool = &self.view.table.pools[self.start.pool_index];
+        let assigned = ready!(attempt.assigned.poll_slot(cx, pool, &mut self.attempts, now));
+        *attempt = self.attempt_at(assigned, attempt.target.delay);
+        Poll::Ready(())
+    }
+
+    fn poll_shutdown(&mut self, cx: &mut Context<'_>, attempt: &mut Attempt) -> Poll<()> {
+        attempt.assigned.poll_closed(cx)
+    }
+
     fn on_response(
         &mut self,
         attempt: &mut Attempt,
@@ -312,9 +382,9 @@ impl Session for RequestSession {
         replayable: bool,
         now: Mono,
     ) -> Option<Attempt> {
-        let latency = now.since(attempt.in_flight.started());
+        let latency = now.since(attempt.assigned.in_flight.started());
         self.view.balancer.metrics.upstream_seconds.observe(latency.as_secs_f64());
-        self.pool().members[attempt.member].backend.traffic.record(response.status, latency);
+        self.pool().members[attempt.assigned.member].backend.traffic.record(response.status, latency);
         self.record_upgrade(attempt, now);
         if let Some(span) = &attempt.span {
             span.set_http_status(Kind::Client, response.status);
@@ -326,8 +396,8 @@ impl Session for RequestSession {
         };
         // Not failures, which are often fast and would make a failing backend the standard for the others.
         if attempt.outcome == Outcome::Success && self.pool().members.len() > 1 {
-            self.pool().members[attempt.member].backend.latency.record(latency);
-            self.confirm_failures(attempt.member, now);
+            self.pool().members[attempt.assigned.member].backend.latency.record(latency);
+            self.confirm_failures(attempt.assigned.member, now);
         }
         self.no_retry = response.fields.contains(NO_RETRY);
         // The response may yet be held back, but it has arrived.
@@ -338,7 +408,7 @@ impl Session for RequestSession {
         let may_retry = replayable && !self.no_retry;
         let retry = may_retry.then(|| self.retry(attempt.outcome, RetryReason::Status, now)).flatten();
         if retry.is_some() && attempt.outcome == Outcome::Failed {
-            self.suspects.push(attempt.member);
+            self.suspects.push(attempt.assigned.member);
         }
         // Without a retry or a stale copy, the backend's own error is more useful to the client than a generated one.
         if retry.is_some() || self.start.stale.as_mut().is_some_and(|stale| stale.find(now)) {
@@ -359,7 +429,7 @@ impl Session for RequestSession {
         now: Mono,
     ) -> Option<Attempt> {
         let pool = &self.view.table.pools[self.start.pool_index];
-        let (outcome, reason) = self.attempts.on_failure(pool, attempt.member, failure, now);
+        let (outcome, reason) = self.attempts.on_failure(pool, attempt.assigned.member, failure, now);
         self.record_upgrade(attempt, now);
         let _entered = self.records.trace.enter();
         tracing::debug!(backend = %attempt.target.endpoint.address, error = failure.detail, "attempt failed");
@@ -381,18 +451,25 @@ impl Session for RequestSession {
         let pool = &table.pools[self.start.pool_index];
         let choice = replayable.then(|| self.attempts.hedge(pool, &balancer.metrics, now))??;
         self.schedule_hedge(now);
-        Some(self.attempt(choice, Duration::ZERO, now))
+        Some(self.attempt(choice, Duration::ZERO, now)).filter(|attempt| !attempt.assigned.is_queued())
     }
 
     fn on_relay(&mut self, attempt: &Attempt, response: &mut Response, now: Mono) {
         self.record_response(response.status, attempt.outcome, now);
+        if let Some(edits) = &self.start.edits {
+            edits.apply(&mut response.fields);
+        }
         if let Some(stale) = &mut self.start.stale {
             let route = &self.view.table.routes[self.start.route_index];
             stale.on_relay(response, |fields| rewrite::response(route, fields), now);
         }
-        self.set_sticky_cookie(attempt.member, response);
+        self.set_sticky_cookie(attempt.assigned.member, response);
         self.learn_owner(response);
         rewrite::response(self.route(), &mut response.fields);
+    }
+
+    fn encoder(&mut self, response: &mut Response) -> Option<Box<dyn Encoder>> {
+        compress::response(self.route().config.compress.as_ref()?, self.start.accepted, response)
     }
 
     fn on_data(&mut self, data: &[u8]) {
@@ -401,24 +478,44 @@ impl Session for RequestSession {
         }
     }
 
+    fn buffer_max(&self) -> u64 {
+        if self.route().config.buffer_response { BUFFER_BYTES_MAX } else { 0 }
+    }
+
+    fn on_received(&mut self, attempt: &mut Attempt, _: Mono) {
+        attempt.assigned.release();
+    }
+
+    fn on_sent(&mut self, bytes: u64) {
+        self.sent_bytes = bytes;
+    }
+
     fn on_stream(&mut self, relayed: Option<&mut Attempt>, now: Mono) {
         (self.admitted.in_flight, self.admitted.adaptive) = (None, None);
-        if let Some(attempt) = relayed.filter(|attempt| attempt.outcome == Outcome::Success) {
+        let Some(attempt) = relayed else { return };
+
+        attempt.assigned.in_flight.set_stage(Stage::Stream);
+        if attempt.outcome == Outcome::Success {
             self.report(attempt, Outcome::Success, false, now);
         }
     }
 
     fn give_up(mut self, error: &Error, now: Mono) -> Reply {
-        let (refusal, _entered) = (Refusal::after(error), self.records.trace.enter());
+        let _entered = self.records.trace.enter();
+        let refusal = Refusal::after(error);
         if refusal.reply.status.is_server_error() && self.pool().may_warn(now) {
             let (pool, tried, status) = (self.pool(), self.attempts.tried(), refusal.reply.status.as_u16());
             let backend = tried.last().map(|index| pool.members[*index].backend.address().to_string());
-            let error =
-                if let Error::Upstream(failure) = error { &failure.detail } else { "the deadline passed" };
+            let error = match error {
+                Error::Upstream(failure) => failure.detail.as_str(),
+                Error::QueueTimeout => "the queue is full, or queue_timeout passed",
+                _ => "the deadline passed",
+            };
             tracing::warn!(route = %self.route(), pool = %pool.id, backend, attempts = tried.len(), status, error, "request failed");
         }
         let Refusal { outcome, reply } = fallback::choose(&self.view.table, &mut self.start, refusal, now);
         self.record_response(reply.status, self.last_outcome, now);
+        self.sent_bytes = reply.body.len() as u64;
         self.finish(outcome.unwrap_or(RequestOutcome::BadGateway), None, now);
         reply
     }
@@ -443,6 +540,6 @@ impl Session for RequestSession {
         if let Some(attempt) = &mut relayed {
             self.report(attempt, outcome, false, now);
         }
-        self.finish(result, relayed.map(|attempt| attempt.member), now);
+        self.finish(result, relayed.map(|attempt| attempt.assigned.member), now);
     }
 }

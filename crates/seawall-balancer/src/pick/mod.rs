@@ -36,7 +36,8 @@ use seawall_policy::{Mono, Outcome, Rng};
 
 use self::algorithm::Candidate;
 pub(crate) use self::algorithm::{Selector, weighted};
-use crate::backend::{Backend, Health};
+use crate::backend::{Backend, Health, Stage};
+use crate::config::Algorithm;
 use crate::pool::{Member, Pool, Settings};
 
 /// How a pool uses its backends' health.
@@ -185,6 +186,29 @@ pub(crate) struct Affinity {
     pub(crate) key: Option<u64>,
     /// The key under which to remember the owner that the response names.
     pub(crate) hint_key: Option<u64>,
+    /// Whether it opens a tunnel, so that the backends' streams count as load. For other requests they do not, or a
+    /// backend with idle WebSockets would get none.
+    pub(crate) is_long_lived: bool,
+}
+
+/// Which members can take another attempt.
+pub(crate) trait Capacity {
+    fn has_room(&self, member: &Member) -> bool;
+
+    /// Whether [`Capacity::has_room`] has returned false.
+    fn has_refused(&self) -> bool;
+}
+
+struct Unlimited;
+
+impl Capacity for Unlimited {
+    fn has_room(&self, _: &Member) -> bool {
+        true
+    }
+
+    fn has_refused(&self) -> bool {
+        false
+    }
 }
 
 thread_local! {
@@ -201,7 +225,29 @@ pub(crate) fn pick(
     rng: &mut Rng,
     now: Mono,
 ) -> Option<Choice> {
-    let (members, health) = (&pool.members, pool.health(now));
+    // A healthy backend that is alone leaves nothing to choose.
+    if let ([only], [], AttemptKind::First) = (pool.members.as_slice(), tried, kind)
+        && only.backend.health() == Health::Up
+        && only.is_in_service()
+    {
+        return Some(Choice { index: 0, permit: only.backend.admit(now) });
+    }
+    pick_within(pool, affinity, tried, kind, &Unlimited, rng, now)
+}
+
+/// Like [`pick`], among the members that have room. Returns `None` rather than leave a full backend for a backup or
+/// one with an open breaker, or break a sticky session.
+pub(crate) fn pick_within(
+    pool: &Pool,
+    affinity: Affinity,
+    tried: &[usize],
+    kind: AttemptKind,
+    capacity: &impl Capacity,
+    rng: &mut Rng,
+    now: Mono,
+) -> Option<Choice> {
+    let members = &pool.members;
+    let health = pool.health(now);
     let untried = |i: usize| !tried.contains(&i);
     // With backups, the first tier that has a working member serves alone, whatever the panic threshold.
     let works = |i: usize| untried(i) && is_working(&members[i], pool, now);
@@ -215,11 +261,15 @@ pub(crate) fn pick(
     let admitted =
         |index: usize| members[index].backend.admit(now).map(|permit| Choice { index, permit: Some(permit) });
     // Before weights are considered: a backend of weight 0 keeps its sessions.
-    if let Some(choice) =
-        affinity.sticky.filter(|i| kind != AttemptKind::LastResort && eligible(*i)).and_then(admitted)
-    {
-        return Some(choice);
+    if let Some(index) = affinity.sticky.filter(|i| kind != AttemptKind::LastResort && eligible(*i)) {
+        if !capacity.has_room(&members[index]) {
+            return None;
+        }
+        if let Some(choice) = admitted(index) {
+            return Some(choice);
+        }
     }
+
     let is_local = |i: usize| members[i].zone.as_deref() == Some(&pool.settings.zone);
     let prefers_zone = !pool.settings.zone.is_empty() && {
         let local = (0..members.len()).filter(|i| is_local(*i));
@@ -239,6 +289,9 @@ pub(crate) fn pick(
     let skipped = usize::from(kind != AttemptKind::LastResort && !prefers_zone);
     CANDIDATES.with_borrow_mut(|candidates| {
         steps[skipped..].iter().find_map(|(includes, asks_breaker)| {
+            if !*asks_breaker && capacity.has_refused() {
+                return None;
+            }
             // Open breakers must not scatter a session or a login over the pool.
             if kind == AttemptKind::First
                 && !*asks_breaker
@@ -247,16 +300,13 @@ pub(crate) fn pick(
                 return Some(Choice { index, permit: None });
             }
 
-            let candidate = |index: usize| {
-                let weight = members[index].effective_weight(pool.settings.own.slow_start, now);
-                (weight > 0).then(|| Candidate {
-                    index,
-                    weight,
-                    in_flight: members[index].backend.in_flight() as u64,
-                })
-            };
             candidates.clear();
-            candidates.extend((0..members.len()).filter(|i| includes(*i)).filter_map(candidate));
+            for (index, member) in members.iter().enumerate().filter(|(index, _)| includes(*index)) {
+                let weight = member.effective_weight(pool.settings.own.slow_start, now);
+                if weight > 0 && capacity.has_room(member) {
+                    candidates.push(Candidate { index, weight, in_flight: load(member, pool, affinity) });
+                }
+            }
             while !candidates.is_empty() {
                 let position = pool.selector.choose(candidates, affinity.key, rng);
                 let index = candidates[position].index;
@@ -269,6 +319,14 @@ pub(crate) fn pick(
             None
         })
     })
+}
+
+/// What the algorithms compare.
+fn load(member: &Member, pool: &Pool, affinity: Affinity) -> u64 {
+    if affinity.is_long_lived || pool.settings.own.algorithm == Algorithm::LeastConnections {
+        return member.backend.in_flight() as u64;
+    }
+    member.backend.count(Stage::Active) as u64
 }
 
 /// Whether nothing is known against `member`.

@@ -164,6 +164,19 @@ fn picks_backend_with_fewer_requests_in_flight() {
 }
 
 #[test]
+fn streams_count_only_for_tunnels_and_least_connections() {
+    for (keys, expected) in [("", [50, 50]), ("algorithm = 'least-connections'", [0, 100])] {
+        let pool = weighted_pool(keys, &[1, 1]);
+        let mut streams: Vec<_> = (0..30).map(|_| pool.members[0].backend.begin(None, NOW)).collect();
+        streams.iter_mut().for_each(|stream| stream.set_stage(Stage::Stream));
+        assert_near(&shares(&pool, NOW), &expected);
+
+        let tunnel = Affinity { is_long_lived: true, ..Affinity::default() };
+        assert!((0..20).all(|seed| first(&pool, tunnel, &mut Rng::new(seed), NOW) == 1));
+    }
+}
+
+#[test]
 fn zero_threshold_disables_panic_mode() {
     let pool = pool_in_states("panic_threshold = 0.0", "dd");
     let health = pool.health(NOW);

@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::config::Config;
+use crate::config::{AccessRules, Config};
 
 /// A listener's pools, as indices into [`Table::pools`](super::Table::pools).
 pub(crate) struct L4Route {
     pub(crate) idle_timeout: Duration,
+    pub(crate) access: AccessRules,
     default: Option<usize>,
     /// By lower-case name. A wildcard's key is its suffix, with the dot.
     by_name: HashMap<String, usize>,
@@ -25,7 +26,10 @@ impl L4Route {
             let key = |name: &str| name.trim_start_matches('*').to_ascii_lowercase();
             let by_name = listener.sni.iter().map(|(name, pool)| (key(name), position(pool))).collect();
             let idle_timeout = listener.flow_idle_timeout();
-            routes.insert(listener.name.clone(), L4Route { idle_timeout, default, by_name });
+            routes.insert(
+                listener.name.clone(),
+                L4Route { idle_timeout, access: listener.access.clone(), default, by_name },
+            );
         }
         routes
     }

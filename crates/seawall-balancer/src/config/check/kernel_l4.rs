@@ -42,6 +42,7 @@ impl KernelL4 {
                 ),
             );
         }
+        self.access.check(report);
         let Some(pool) = config.pool.get(name) else {
             return report
                 .error(format!("pool: no pool is named {name:?}; add a [balancer.pool.{name}] section"));
@@ -54,6 +55,10 @@ impl KernelL4 {
         report.require(
             pool.backends.is_empty() || pool.backends.iter().any(is_usable),
             format_args!("pool: {name} needs a backend on another host, in the address family of listen"),
+        );
+        report.require(
+            !pool.limits_backends() && !pool.close_on_down,
+            "pool: the kernel neither queues nor closes connections; use a pool without limits and close_on_down",
         );
         report.require(
             pool.proxy_protocol.is_none(),

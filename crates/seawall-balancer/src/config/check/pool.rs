@@ -1,10 +1,11 @@
-//! Validation of pools and their backends.
+//! Validation of pools, their backends, and the peers of this balancer.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use rustls::pki_types::ServerName;
 use seawall_cluster::kubernetes::{self, Service};
+use seawall_net::resolve::is_host_and_port;
 use seawall_policy::placement::ring::Bound;
 use seawall_policy::retry::hedge;
 use seawall_policy::{adaptive, breaker, retry};
@@ -15,6 +16,7 @@ use crate::config::listener::overlap;
 use crate::config::pool::{Backend, Location, Pool, PoolProtocol, WEIGHT_MAX};
 use crate::config::probe::{ProbeKind, ProbeOverrides};
 use crate::config::report::Report;
+use crate::shared_rate::PEERS_MAX;
 
 /// Maximum backends in a static list. Larger pools belong in the registry.
 const BACKENDS_MAX: usize = 1_000;
@@ -49,6 +51,11 @@ impl Pool {
         );
         report.positive("latency_objective", self.latency_objective);
         report.positive("connect_timeout", self.connect_timeout);
+        report.positive("queue_timeout", self.queue_timeout);
+        report.require(
+            self.limits_backends() || (self.queue_max.is_none() && self.queue_timeout.is_none()),
+            "backend_in_flight_max: nothing is queued without it; set it, or remove queue_max and queue_timeout",
+        );
         if let Some(tls) = &self.tls {
             if let Some(name) = tls.server_name.as_deref().filter(|name| ServerName::try_from(*name).is_err())
             {
@@ -80,6 +87,18 @@ impl Pool {
         report.policy("breaker", self.breaker.iter().flat_map(breaker::Policy::check));
         report.policy("hedge", self.hedge.iter().flat_map(hedge::Policy::check));
         report.policy("adaptive", self.adaptive.iter().flat_map(adaptive::Policy::check));
+    }
+}
+
+pub(super) fn check_rate_peers(peers: &[String], report: &mut Report<'_>) {
+    report.require(peers.len() <= PEERS_MAX, format_args!("rate_peers: use at most {PEERS_MAX}"));
+    for peer in peers {
+        report.require(
+            peer.parse::<SocketAddr>().is_ok() || is_host_and_port(peer),
+            format_args!(
+                "rate_peers: invalid address {peer:?}; use the \"HOST:PORT\" of a balancer's admin API"
+            ),
+        );
     }
 }
 

@@ -17,6 +17,7 @@ pub(super) fn write(out: &mut Writer<'_>) {
     let forward = |to: &str| format!("fwd {ip} to {to} device \"{device}\"");
     out.add("chain", "pick");
     out.add("chain", "service");
+    out.filter_clients("service");
     let flow = (*protocol == Transport::Tcp).then(|| track_flows(out, &forward));
     for (index, backend) in out.maglev.members().iter().map(|addr| addr.ip().to_string()).enumerate() {
         out.add("chain", &format!("backend{index}"));

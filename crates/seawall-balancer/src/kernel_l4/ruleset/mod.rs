@@ -106,6 +106,26 @@ impl Writer<'_> {
         rules.iter().for_each(|rule| self.add("rule", &format!("{chain} {rule}")));
     }
 
+    /// Makes `chain` drop the service's packets from denied clients. Call it before the chain gets other rules.
+    fn filter_clients(&mut self, chain: &str) {
+        let service = self.service;
+        if service.access.is_empty() {
+            return;
+        }
+
+        self.add("chain", "clients");
+        for (is_allowed, network) in service.access.iter() {
+            let source = match network.map(|network| network.parts()) {
+                Some((ip, _)) if ip.is_ipv4() != service.listen.is_ipv4() => continue,
+                Some((ip, len)) => format!("{} saddr {ip}/{len} ", self.ip),
+                None => String::new(),
+            };
+            let verdict = if is_allowed { "return" } else { "drop" };
+            self.add("rule", &format!("clients {source}{verdict}"));
+        }
+        self.add("rule", &format!("{chain} {} jump clients", self.matches));
+    }
+
     /// Fills a map from each entry of the Maglev table to the `value` of its backend.
     fn map(&mut self, name: &str, value_type: &str, value: &dyn Fn(usize, SocketAddr) -> String) {
         self.add("map", &format!("{name} {{ typeof {INTEGER} : {value_type}; }}"));
@@ -123,6 +143,22 @@ impl Writer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn access_rules_of_the_same_family_apply_in_order_before_forwarding() {
+        let keys = "listen = '203.0.113.10:80'\npool = 'a'\n\
+                    access = [{ deny = '10.0.0.9' }, { allow = ['10.0.0.0/8', '::1'] }, { deny = 'all' }]";
+        for (mode, chain) in [("nat", "prerouting"), ("dsr", "service")] {
+            let service: KernelL4 = toml::from_str(&format!("{keys}\nmode = '{mode}'")).unwrap();
+            let script = Ruleset::new(&service, &[]).script;
+            let rules = |chain: &str| -> Vec<String> {
+                let start = format!("add rule {} {chain} ", table_name(&service));
+                script.lines().filter_map(|line| line.strip_prefix(&start)).map(str::to_owned).collect()
+            };
+            assert_eq!(rules("clients"), ["ip saddr 10.0.0.9/32 drop", "ip saddr 10.0.0.0/8 return", "drop"]);
+            assert_eq!(rules(chain)[0], "ip daddr 203.0.113.10 tcp dport 80 jump clients");
+        }
+    }
 
     #[test]
     fn table_depends_on_weights_but_not_on_order_mode_or_release() {

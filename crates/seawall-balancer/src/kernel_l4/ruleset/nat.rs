@@ -14,6 +14,7 @@ pub(super) fn write(out: &mut Writer<'_>) {
         format!("{} . {}", to.ip(), to.port())
     });
     out.add("chain", "prerouting { type nat hook prerouting priority dstnat; }");
+    out.filter_clients("prerouting");
     out.rules(
         "prerouting",
         &[format!("{matches} dnat {ip} to {entry} map @maglev"), format!("{matches} drop")],

@@ -3,6 +3,7 @@
 mod config;
 mod passthrough;
 mod probes;
+mod protection;
 mod proxy_protocol;
 mod tcp;
 mod udp;
