@@ -45,14 +45,17 @@ impl<E: Exchange> Check<'_, E> {
     /// The anonymous token, if the request has no other and may use it.
     fn anonymous(&self, level: Level, default: Option<Right>) -> Option<Arc<Token>> {
         let tokens = &self.guard.tokens;
-        if tokens.is_empty() || presents_token(self.request.headers(), self.request.uri()) {
-            return None;
+        let method = self.request.method();
+        let is_admitted =
+            !tokens.is_empty() && self.exchange.admits_anonymous(method, self.request.uri().path());
+        if presents_token(self.request.headers(), self.request.uri()) {
+            // A client that logs in again may still send the token that has expired.
+            return (is_admitted && !method.is_safe()).then(|| Arc::new(Token::anonymous()));
         }
 
         let may_succeed =
             |token: &Arc<Token>| default.is_some() || token.allows_some(self.exchange.system(), level);
         let stored = tokens.anonymous().filter(may_succeed).filter(|_| tokens.suspension().is_none());
-        let is_admitted = self.exchange.admits_anonymous(self.request.method(), self.request.uri().path());
         stored.or_else(|| (is_admitted && default.is_none()).then(|| Arc::new(Token::anonymous())))
     }
 
