@@ -58,7 +58,12 @@ impl Fields {
     /// Appends a field. The caller must have validated it: see [`is_token`] and [`is_value`].
     pub fn push(&mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         let (name, value) = (name.as_ref(), value.as_ref());
-        debug_assert!(is_token(name) && is_value(value), "{}: {}", name.escape_ascii(), value.escape_ascii());
+        debug_assert!(
+            is_token(name) && memchr::memchr3(0, b'\r', b'\n', value).is_none(),
+            "{}: {}",
+            name.escape_ascii(),
+            value.escape_ascii()
+        );
         let start = self.lines.len();
         self.lines.extend_from_slice(name);
         self.lines.extend_from_slice(b": ");

@@ -107,11 +107,12 @@ impl Decoder {
     }
 }
 
-/// Parses `chunk-size [chunk-ext]`. Extensions are checked and dropped.
+/// Parses `chunk-size [chunk-ext]`. Extensions are checked and dropped. Some servers pad the line with spaces, or end it
+/// with an empty extension.
 fn chunk_size(line: &[u8]) -> Option<u64> {
     let (digits, mut rest) = line.split_at(line.iter().take_while(|byte| byte.is_ascii_hexdigit()).count());
     let size = i64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?;
-    while !rest.is_empty() {
+    while !matches!(skip_spaces(rest), b"" | b";") {
         rest = skip_token(skip_spaces(skip_spaces(rest).strip_prefix(b";")?))?;
         if let Some(value) = skip_spaces(rest).strip_prefix(b"=").map(skip_spaces) {
             rest = skip_token(value).or_else(|| skip_quoted(value))?;

@@ -1,6 +1,7 @@
 //! Parses request and response heads: httparse for the syntax, then a strict pass for framing and routing.
 //!
-//! Where RFC 9112 lets a recipient either repair or reject a request, this rejects it.
+//! Where RFC 9112 lets a recipient either repair or reject a request, this rejects it, unless nginx and HAProxy both
+//! accept it and it leaves no doubt where the message ends.
 
 use std::mem::MaybeUninit;
 
@@ -8,6 +9,7 @@ use http::{Method, StatusCode, Version};
 use httparse::{Header, ParserConfig, Status};
 use seawall_net::problem::Problem;
 
+use super::controls;
 use crate::fields::{self, Fields, Managed};
 use crate::message::{
     self, BodyLength, HEAD_BYTES_MAX, REQUEST_FIELDS_MAX, Request, Response, bad, parse_authority,
@@ -118,7 +120,12 @@ fn version(minor: Option<u8>) -> Version {
 
 /// Whether `input` has a line feed without a carriage return before it.
 pub(super) fn has_bare_lf(input: &[u8]) -> bool {
-    memchr::memchr_iter(b'\n', input).any(|at| at == 0 || input[at - 1] != b'\r')
+    let Some((first, rest)) = input.split_first() else { return false };
+    // Without an early exit, so that the loop is vectorised.
+    input
+        .iter()
+        .zip(rest)
+        .fold(*first == b'\n', |found, (before, byte)| found | ((*byte == b'\n') & (*before != b'\r')))
 }
 
 /// Parses a request head from the start of `input`. Returns `None` if it is incomplete.
@@ -126,9 +133,16 @@ pub(super) fn has_bare_lf(input: &[u8]) -> bool {
 /// # Errors
 /// The response to send before closing the connection.
 pub fn request(input: &[u8]) -> Result<Option<Head<Request>>, Problem> {
+    parse_request(input, None)
+}
+
+/// With `original`, this is the second, lenient try, and `input` is [masked](controls::mask).
+fn parse_request<'a>(input: &'a [u8], original: Option<&'a [u8]>) -> Result<Option<Head<Request>>, Problem> {
     let mut headers = [const { MaybeUninit::uninit() }; REQUEST_FIELDS_MAX];
     let mut parsed = httparse::Request::new(&mut []);
-    let len = match parsed.parse_with_uninit_headers(input, &mut headers) {
+    let mut config = ParserConfig::default();
+    config.allow_multiple_spaces_in_request_line_delimiters(original.is_some());
+    let len = match config.parse_request_with_uninit_headers(&mut parsed, input, &mut headers) {
         Ok(Status::Complete(len)) if !has_bare_lf(&input[..len]) => len,
         Ok(Status::Complete(_)) => return Err(bare_lf()),
         // httparse skips any number of leading line feeds, and each would make the caller parse again.
@@ -143,8 +157,13 @@ pub fn request(input: &[u8]) -> Result<Option<Head<Request>>, Problem> {
             let message = "use HTTP/1.0, HTTP/1.1, or HTTP/2 with its connection preface";
             return Err(Problem::new(StatusCode::HTTP_VERSION_NOT_SUPPORTED, "bad_version", message));
         }
+        Err(_) if original.is_none() => return parse_request(&controls::mask(input), Some(input)),
         Err(error) => return Err(Problem::bad_request(format!("the request head is malformed: {error}"))),
     };
+    if let Some(original) = original {
+        controls::unmask(parsed.headers, input, original);
+    }
+
     let method = Method::from_bytes(parsed.method.unwrap_or_default().as_bytes())
         .map_err(|_| Problem::bad_request("the request head is malformed: invalid method"))?;
     let version = version(parsed.version);
@@ -164,7 +183,7 @@ pub fn request(input: &[u8]) -> Result<Option<Head<Request>>, Problem> {
     let expect = sorted.expect.value.filter(|_| version == Version::HTTP_11);
     expect.map(message::check_expect).transpose()?;
     let has_body = !matches!(body, BodyLength::None | BodyLength::Known(0));
-    let may_upgrade = sorted.upgrading && version == Version::HTTP_11 && !has_body;
+    let may_upgrade = sorted.upgrading && version == Version::HTTP_11;
     let (keep_alive, is_chunked) = (sorted.is_persistent(version), sorted.is_chunked());
     let message = Request {
         method,
@@ -253,6 +272,15 @@ fn upgrade_protocols(value: &[u8]) -> Option<String> {
 /// # Errors
 /// What is wrong with the response.
 pub fn response(input: &[u8], request: &Request) -> Result<Option<Head<Response>>, &'static str> {
+    parse_response(input, None, request)
+}
+
+/// `original` is as for [`parse_request`].
+fn parse_response<'a>(
+    input: &'a [u8],
+    original: Option<&'a [u8]>,
+    request: &Request,
+) -> Result<Option<Head<Response>>, &'static str> {
     let mut headers = [const { MaybeUninit::uninit() }; RESPONSE_FIELDS_MAX];
     let mut parsed = httparse::Response::new(&mut []);
     let mut config = ParserConfig::default();
@@ -265,8 +293,13 @@ pub fn response(input: &[u8], request: &Request) -> Result<Option<Head<Response>
             return Err("the response head is too large");
         }
         Err(httparse::Error::Version) => return Err("the response is not HTTP/1.1"),
+        Err(_) if original.is_none() => return parse_response(&controls::mask(input), Some(input), request),
         Err(_) => return Err("the response head is malformed"),
     };
+    if let Some(original) = original {
+        controls::unmask(parsed.headers, input, original);
+    }
+
     let status = StatusCode::from_u16(parsed.code.unwrap_or(0)).map_err(|_| "the status code is invalid")?;
     let version = version(parsed.version);
     let mut sorted =

@@ -9,7 +9,7 @@ use h2::{RecvStream, SendStream};
 use super::convert;
 use crate::body::{Frame, Sink, Source};
 use crate::buffer::CAPACITY;
-use crate::fields;
+use crate::fields::{self, Managed};
 
 /// Bytes that are queued without waiting for the peer's window, which spares small bodies a wake-up.
 const QUEUED_MAX: usize = 16 * 1024;
@@ -25,10 +25,15 @@ pub(crate) struct Reader {
     current: Bytes,
     /// Data read ahead by [`Reader::poll_buffered`].
     ahead: BytesMut,
+    is_response: bool,
 }
 
 impl Reader {
-    pub(crate) fn new(stream: RecvStream) -> Reader {
+    pub(crate) fn for_response(stream: RecvStream) -> Reader {
+        Reader { stream: Some(stream), is_response: true, ..Reader::default() }
+    }
+
+    pub(crate) fn for_request(stream: RecvStream) -> Reader {
         Reader { stream: Some(stream), ..Reader::default() }
     }
 
@@ -77,8 +82,15 @@ impl Source for Reader {
             }
             None => {
                 let trailers = ready!(stream.poll_trailers(cx)).map_err(into_io)?;
-                let trailers =
-                    trailers.map(|map| Box::new(convert::to_fields(&map, fields::is_allowed_trailer)));
+                // A response's trailers are gRPC's metadata, which may have any name.
+                let is_allowed = |name: &[u8]| {
+                    if self.is_response {
+                        Managed::of(name).is_none()
+                    } else {
+                        fields::is_allowed_trailer(name)
+                    }
+                };
+                let trailers = trailers.map(|map| Box::new(convert::to_fields(&map, is_allowed)));
                 Frame::last(&[], trailers)
             }
         }))

@@ -12,15 +12,15 @@ use crate::body::invalid;
 use crate::fields::{Fields, Managed};
 use crate::message::{self, BodyLength, REQUEST_FIELDS_MAX, Request, Response, bad, parse_authority};
 
-/// Characters that HTTP/1.1 clients send unescaped, but that [`Uri`] refuses.
-const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
+/// Characters that clients send unescaped, but that [`Uri`] refuses.
+pub(super) const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
 
 /// `h2` lets a name contain `"`, which no HTTP version allows.
 fn is_token(name: &HeaderName) -> bool {
     !name.as_str().contains('"')
 }
 
-pub(crate) fn to_fields(map: &HeaderMap, keep: impl Fn(&[u8]) -> bool) -> Fields {
+pub(crate) fn to_fields(map: &HeaderMap, mut keep: impl FnMut(&[u8]) -> bool) -> Fields {
     let bytes = map.iter().map(|(name, value)| name.as_str().len() + value.len() + 4).sum();
     let mut fields = Fields::with_capacity(map.len(), bytes);
     for (name, value) in map.iter().filter(|(name, _)| is_token(name) && keep(name.as_ref())) {
@@ -36,11 +36,19 @@ pub(crate) fn to_map(fields: &Fields) -> io::Result<HeaderMap> {
     for (name, value) in fields.iter() {
         let at = start + name.len() + 2;
         start = at + value.len() + 2;
-        let value =
-            HeaderValue::from_maybe_shared(lines.slice(at..at + value.len())).map_err(io::Error::other)?;
+        let value = HeaderValue::from_maybe_shared(lines.slice(at..at + value.len()))
+            .or_else(|_| without_controls(value))?;
         map.append(HeaderName::from_bytes(name).map_err(io::Error::other)?, value);
     }
     Ok(map)
+}
+
+/// `h2` cannot carry the control characters that an HTTP/1.1 peer may send, so they become spaces.
+#[cold]
+fn without_controls(value: &[u8]) -> io::Result<HeaderValue> {
+    let value: Vec<u8> =
+        value.iter().map(|byte| if byte.is_ascii_control() { b' ' } else { *byte }).collect();
+    HeaderValue::from_bytes(value.trim_ascii()).map_err(io::Error::other)
 }
 
 /// `Ok(None)` if there is no `Content-Length`.
@@ -55,12 +63,12 @@ fn body_length(map: &HeaderMap, declared: Option<u64>) -> BodyLength {
     declared.filter(|_| !map.contains_key(TRAILER)).map_or(BodyLength::Unknown, BodyLength::Known)
 }
 
-/// Whether a request is malformed in a way that `h2` does not check (RFC 9113 §8.2.1, §8.3.1).
+/// Whether a request is malformed in a way that `h2` does not check (RFC 9113 §8.2.1, §8.3.1). Whitespace around a
+/// value is removed instead, since nginx and HAProxy accept it.
 pub(crate) fn is_malformed(head: &http::request::Parts) -> bool {
-    let is_padded = |value: &HeaderValue| value.as_bytes().trim_ascii().len() != value.len();
     let mut hosts = hosts(head);
     let first = hosts.next().unwrap_or_default();
-    head.headers.iter().any(|(name, value)| !is_token(name) || is_padded(value))
+    !head.headers.keys().all(is_token)
         || hosts.any(|host| !host.eq_ignore_ascii_case(first))
         || (head.uri.path().is_empty() && head.method != Method::CONNECT)
 }
@@ -87,10 +95,20 @@ pub(crate) fn decode_request(head: &http::request::Parts, is_end: bool) -> Resul
         true => BodyLength::None,
         false => body_length(headers, declared),
     };
-    let expect = headers.get(EXPECT).filter(|value| !value.is_empty());
+
+    // Few requests have managed fields, and each look-up costs a hash.
+    let mut has_managed = false;
+    let mut has_cookie = false;
+    let mut fields = to_fields(headers, |name| {
+        let is_managed = Managed::of(name).is_some();
+        let is_cookie = name == b"cookie";
+        has_managed |= is_managed;
+        has_cookie |= is_cookie;
+        !is_managed && !is_cookie
+    });
+    let expect = if has_managed { headers.get(EXPECT).filter(|value| !value.is_empty()) } else { None };
     let expect = expect.map(|value| message::check_expect(value.as_bytes())).transpose()?;
-    let mut fields = to_fields(headers, |name| Managed::of(name).is_none() && name != b"cookie");
-    if headers.contains_key(COOKIE) {
+    if has_cookie {
         // HTTP/2 splits cookies for better compression; HTTP/1.1 needs one field.
         let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
         fields.push("cookie", cookies.join(&b"; "[..]).trim_ascii());
@@ -109,7 +127,7 @@ pub(crate) fn decode_request(head: &http::request::Parts, is_end: bool) -> Resul
         is_buffered: false,
         pinned: Vec::new(),
         expects_continue: expect.is_some() && !is_end,
-        accepts_trailers: headers.contains_key(TE),
+        accepts_trailers: has_managed && headers.contains_key(TE),
     })
 }
 

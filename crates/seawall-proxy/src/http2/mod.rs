@@ -2,6 +2,8 @@
 
 pub(crate) mod body;
 pub(crate) mod convert;
+mod escape;
+mod huffman;
 mod resets;
 pub(crate) mod server;
 

@@ -20,6 +20,7 @@ use http::StatusCode;
 use seawall_policy::Mono;
 
 use super::body::{Reader, Writer, into_io};
+use super::escape::EscapePaths;
 use super::resets::{Resets, Verdict};
 use super::{STREAM_WINDOW, convert};
 use crate::auth;
@@ -76,7 +77,7 @@ pub(crate) async fn serve<H: Handler>(stream: Stream, port: Rc<Port<H>>, client:
         .initial_connection_window_size(CONNECTION_WINDOW)
         .data_frame_budget(SMALL_FRAMES_BYTES_MAX)
         .max_send_buffer_size(SEND_BUFFER_MAX)
-        .handshake(stream);
+        .handshake(EscapePaths::new(stream));
     let Ok(Ok(mut connection)) = tokio::time::timeout(port.head_timeout(), handshake).await else { return };
     let idle_since = Cell::new(port.worker.clock.now());
     let shared = Rc::new(Shared {
@@ -114,7 +115,7 @@ pub(crate) async fn serve<H: Handler>(stream: Stream, port: Rc<Port<H>>, client:
 /// Drives the connection and gives each new stream a task. Ready when the connection has ended.
 fn poll_accept<H: Handler>(
     cx: &mut Context<'_>,
-    connection: &mut Connection<Stream, Bytes>,
+    connection: &mut Connection<EscapePaths<Stream>, Bytes>,
     shared: &Rc<Shared<H>>,
 ) -> Poll<()> {
     while let Some(Ok((request, respond))) = std::task::ready!(connection.poll_accept(cx)) {
@@ -188,7 +189,7 @@ async fn serve_stream<H: Handler>(Job(request, mut respond, active): Job<H>, tim
     let decoded = convert::decode_request(&head, body.is_end_stream());
     let method = head.method;
     drop((head.headers, head.uri));
-    let mut responder = Responder { respond, reader: Reader::new(body), writer: Writer::default() };
+    let mut responder = Responder { respond, reader: Reader::for_request(body), writer: Writer::default() };
     let end = match decoded {
         _ if poll_fn(|cx| Poll::Ready(responder.poll_closed(cx))).await.is_ready() => End::Abandoned,
         Ok(mut request) => forward::serve(port, client, &mut request, &mut responder, timer).await,

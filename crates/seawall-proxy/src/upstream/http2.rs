@@ -1,6 +1,7 @@
 //! HTTP/2 connections to a backend, shared by the requests of one worker.
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -49,6 +50,10 @@ struct Connection {
 }
 
 impl Connection {
+    fn streams_max(&self) -> usize {
+        self.sender.borrow().current_max_send_streams().min(STREAMS_MAX)
+    }
+
     /// False after a GOAWAY or an error.
     fn is_open(&self) -> bool {
         let mut sender = self.sender.borrow().clone();
@@ -59,8 +64,7 @@ impl Connection {
 impl Connections {
     pub(super) fn checkout(&self, endpoint: &Arc<Endpoint>) -> Option<Box<dyn Upstream>> {
         let has_room = |connection: &&Rc<Connection>| {
-            let streams_max = connection.sender.borrow().current_max_send_streams().min(STREAMS_MAX);
-            Rc::strong_count(connection) <= streams_max && connection.is_open()
+            Rc::strong_count(connection) <= connection.streams_max() && connection.is_open()
         };
         self.open.borrow().iter().find(has_room).map(|connection| Stream::boxed(connection, endpoint))
     }
@@ -78,19 +82,24 @@ impl Connections {
         if let Some(stream) = self.checkout(endpoint) {
             return Ok(stream);
         }
+
+        // The backend refuses streams beyond its limit, so a first connection allows none until it knows that limit.
+        let streams_max = self.open.borrow().last().map_or(0, |open| open.streams_max());
         let handshake = h2::client::Builder::new()
             .enable_push(false)
             // Late frames of cancelled streams count toward this limit, which never decays and would fail the
             // streams of all clients.
             .max_local_error_reset_streams(None)
-            .initial_max_send_streams(STREAMS_MAX)
+            .initial_max_send_streams(streams_max)
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .data_frame_budget(SMALL_FRAMES_BYTES_MAX)
             .max_header_list_size(HEAD_BYTES_MAX as u32)
             .handshake(endpoint.connect(timeout).await?);
-        let (sender, driver) =
+        let (sender, mut driver) =
             handshake.await.map_err(|error| Failure::new(FailureKind::Connect, false, error))?;
+        wait_for_streams(&sender, &mut driver, timeout).await?;
+
         tasks.local("proxy-http2-upstream", async move {
             if let Err(error) = driver.await {
                 tracing::debug!(%error, "HTTP/2 connection to a backend failed");
@@ -112,6 +121,26 @@ impl Connections {
         });
         !open.is_empty()
     }
+}
+
+/// Drives a new connection until it may open a stream.
+async fn wait_for_streams(
+    sender: &SendRequest<Bytes>,
+    driver: &mut h2::client::Connection<crate::Stream, Bytes>,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let waiting = poll_fn(|cx| {
+        let detail = match Pin::new(&mut *driver).poll(cx) {
+            Poll::Pending if sender.current_max_send_streams() == 0 => return Poll::Pending,
+            Poll::Pending => return Poll::Ready(Ok(())),
+            Poll::Ready(Ok(())) => "the backend closed the connection before its HTTP/2 settings".to_owned(),
+            Poll::Ready(Err(error)) => error.to_string(),
+        };
+        Poll::Ready(Err(Failure::new(FailureKind::Broken, false, detail)))
+    });
+    tokio::time::timeout(timeout, waiting).await.map_err(|_| {
+        Failure::new(FailureKind::Timeout, false, format!("no HTTP/2 settings within {timeout:?}"))
+    })?
 }
 
 /// One request on a connection.
@@ -170,7 +199,7 @@ impl Upstream for Stream {
         }
         let (head, body) = ready!(Pin::new(response).poll(cx)).map_err(into_io)?.into_parts();
         let response = convert::decode_response(&head, request, body.is_end_stream());
-        self.reader = Reader::new(body);
+        self.reader = Reader::for_response(body);
         Poll::Ready(response)
     }
 

@@ -47,11 +47,24 @@ fn large_bodies_cross_http2_in_both_directions() {
 }
 
 #[test]
+fn curl_can_send_json_in_a_query() {
+    needs!(CURL);
+    let origin = Origin::start();
+    let fixture = balancer_for(origin.addr);
+    // Only the long one is shorter in Huffman code.
+    for path in ["e".to_owned(), "e".repeat(300)] {
+        let url = format!(r#"http://{}/{path}?q={{"a":1}}"#, fixture.data);
+        run(CURL, &["-gsS", "--noproxy", "*", "-m", "20", "--http2-prior-knowledge", &url]);
+        assert_eq!(origin.take_requests()[0].word(1), format!("/{path}?q={{%22a%22:1}}"));
+    }
+}
+
+#[test]
 fn backend_limits_on_requests_and_streams_fail_no_post() {
     needs!(NGHTTP, NGINX);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "hi").unwrap();
-    for directives in ["keepalive_requests 100;", "http2_max_concurrent_streams 16;"] {
+    for directives in ["keepalive_requests 100;", "http2_max_concurrent_streams 4;"] {
         let nginx = h2c_backend(free_address().unwrap(), directives);
         let fixture = balancer("", "http2", &[("*", &[nginx.addr])]);
         load(fixture.data, &["-d", file.path().to_str().unwrap()]);

@@ -7,7 +7,7 @@ use seawall_proxy::http1::decode::Decoder;
 use seawall_proxy::http1::parse::Head;
 use seawall_proxy::http1::{encode, parse};
 use seawall_proxy::message::REQUEST_FIELDS_MAX;
-use seawall_proxy::{BodyLength, Fields, Request};
+use seawall_proxy::{BodyLength, Fields, Request, fields};
 
 use super::{body, reference};
 
@@ -43,6 +43,11 @@ fn check_lines(head: &[u8], framing_fields: usize) {
     let is_framing =
         |line: &&str| line.starts_with("content-length:") || line.starts_with("transfer-encoding:");
     assert_eq!(lines().filter(is_framing).count(), framing_fields, "{text:?}");
+}
+
+/// hyper refuses the control characters that nginx and we pass on.
+fn has_controls(ours: &Fields) -> bool {
+    ours.iter().any(|(_, value)| !fields::is_value(value))
 }
 
 fn check_same_fields(ours: &Fields, theirs: &HeaderMap) {
@@ -81,7 +86,9 @@ pub(super) fn request(input: &[u8]) {
     body::check_round_trip(Decoder::new(&again, request.body), &wire[again.len..], &body);
 
     // hyper refuses some characters in a target, such as `<`, that nginx and we pass on.
-    if let Ok(uri) = request.target.parse::<Uri>() {
+    if let Ok(uri) = request.target.parse::<Uri>()
+        && !has_controls(&request.fields)
+    {
         let theirs = reference::request(&wire);
         assert_eq!((theirs.method(), theirs.uri(), theirs.body()), (&request.method, &uri, &body.data));
         assert_eq!(theirs.headers()["host"], expected.authority);
@@ -119,7 +126,7 @@ fn response_to(request: &Request, input: &[u8]) {
     body::encode(&mut wire, &body, response.body);
     body::check_round_trip(Decoder::new(&again, response.body), &wire[again.len..], &body);
 
-    if !response.status.is_informational() {
+    if !response.status.is_informational() && !has_controls(&response.fields) {
         let theirs = reference::response(&request.method, &wire);
         assert_eq!((theirs.status(), theirs.body()), (response.status, &body.data));
         check_same_fields(&response.fields, theirs.headers());
