@@ -1,6 +1,7 @@
 //! Starts the worker threads and gives them sockets.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -80,6 +81,12 @@ impl Engine {
     /// it by one. Without a pipe, data is copied.
     pub fn set_pipes_max(&self, max: usize) {
         self.connections.pipes_max.store(max, Ordering::Relaxed);
+    }
+
+    /// Sets the directory for buffered responses and their total size there. The default is 1 GiB in the system's temporary
+    /// directory.
+    pub fn set_buffer_files(&self, dir: PathBuf, bytes_max: u64) {
+        self.connections.spool_space.configure(dir, bytes_max);
     }
 
     /// Serves the sockets of one address, dealt out to the workers in turn.

@@ -1,8 +1,10 @@
 //! The interface between the engine and the code that decides. All callbacks run on a worker's event loop and
 //! must not block.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::StatusCode;
@@ -10,6 +12,9 @@ use seawall_net::problem::Problem;
 use seawall_net::trace::TraceParent;
 use seawall_policy::{Mono, retry};
 
+pub use crate::client::Client;
+use crate::content::Content;
+use crate::encoding::Encoder;
 use crate::l4::{Flow, Rejection};
 use crate::message::{Reply, Request, Response};
 use crate::proxy_protocol::Addresses;
@@ -24,6 +29,17 @@ pub trait Handler: 'static {
     /// returns after [`Decision::Delay`].
     fn on_request(
         &self,
+        request: &mut Request,
+        client: &Client,
+        delayed: bool,
+        now: Mono,
+    ) -> Decision<Self::Session>;
+
+    /// Takes the place of [`Handler::on_request`] for the rest of a request once a [`Decision::Await`] has produced
+    /// `state`.
+    fn on_resume(
+        &self,
+        state: &mut <Self::Session as Session>::State,
         request: &mut Request,
         client: &Client,
         delayed: bool,
@@ -55,6 +71,11 @@ pub enum Decision<S: Session> {
     /// Forward it, starting with this attempt.
     Forward(S, S::Attempt),
     Reply(Reply),
+    /// Respond with files.
+    Serve(Box<Content>),
+    /// Run this future, which must limit its own time, and pass its result to [`Handler::on_resume`]. It is dropped if
+    /// the client disconnects.
+    Await(Pin<Box<dyn Future<Output = Box<S::State>>>>),
     /// Ask again after this time.
     Delay(Duration),
     /// Read the whole body, of at most `max` bytes, and ask again with [`Request::is_buffered`].
@@ -69,8 +90,21 @@ pub enum Decision<S: Session> {
 pub trait Session {
     /// One try at one backend. An attempt that loses to a hedge is dropped without a callback.
     type Attempt: AsRef<Target>;
+    /// What the handler keeps about a request from a [`Decision::Await`] until its last decision.
+    type State: 'static;
 
     fn limits(&self) -> Limits;
+
+    /// Until when a new attempt may wait for a backend slot, or `None` if it can start. Its delay and its timeouts count
+    /// from the end of the wait.
+    fn queued_until(&self, _attempt: &Self::Attempt) -> Option<Mono> {
+        None
+    }
+
+    /// Ready when a queued attempt can start. The session may replace it by one for another backend.
+    fn poll_slot(&mut self, _cx: &mut Context<'_>, _attempt: &mut Self::Attempt, _now: Mono) -> Poll<()> {
+        Poll::Ready(())
+    }
 
     /// A final response head arrived. Returns a retry, or `None` to relay the response. `replayable` says
     /// whether the engine can send the request again.
@@ -105,7 +139,29 @@ pub trait Session {
     /// This response goes to the client. The session may edit its fields.
     fn on_relay(&mut self, attempt: &Self::Attempt, response: &mut Response, now: Mono);
 
-    /// A piece of the response body goes to the client.
+    /// The content coding to apply, asked after [`Session::on_relay`]. The session edits the fields, and the engine the
+    /// framing.
+    fn encoder(&mut self, _response: &mut Response) -> Option<Box<dyn Encoder>> {
+        None
+    }
+
+    /// How many bytes of the response may be read ahead of a slow client.
+    fn buffer_max(&self) -> u64 {
+        0
+    }
+
+    /// The rest of the response is buffered, so the request no longer occupies its backend.
+    fn on_received(&mut self, _attempt: &mut Self::Attempt, _now: Mono) {}
+
+    /// Ready when a tunnel or a response that is under way must be cut. It ends with [`End::TimedOut`].
+    fn poll_shutdown(&mut self, _cx: &mut Context<'_>, _attempt: &mut Self::Attempt) -> Poll<()> {
+        Poll::Pending
+    }
+
+    /// Reports the body bytes sent to the client, after any encoding, just before [`Session::on_end`].
+    fn on_sent(&mut self, _bytes: u64) {}
+
+    /// A piece of the response body, before any encoding, goes to the client.
     fn on_data(&mut self, data: &[u8]);
 
     /// The request has become a stream, whose duration says nothing about load: the client uploads slowly, or
@@ -117,30 +173,6 @@ pub trait Session {
 
     /// The request ended. `relayed` is the attempt whose response the client received, if any.
     fn on_end(self, relayed: Option<Self::Attempt>, end: End, now: Mono);
-}
-
-/// A client's connection.
-#[derive(Debug, Clone)]
-pub struct Client {
-    pub peer: SocketAddr,
-    /// The peer's IP address as text, formatted once per connection.
-    pub peer_ip: Box<str>,
-    /// The address that the client connected to.
-    pub local: SocketAddr,
-    /// The name of the listener.
-    pub listener: Arc<str>,
-    pub is_tls: bool,
-    /// The subject of the client's verified certificate.
-    pub subject: Option<Box<str>>,
-}
-
-impl Client {
-    /// A plain connection. IPv4-mapped addresses become IPv4.
-    #[must_use]
-    pub fn new(peer: SocketAddr, local: SocketAddr, listener: Arc<str>) -> Client {
-        let [peer, local] = [peer, local].map(|addr| SocketAddr::new(addr.ip().to_canonical(), addr.port()));
-        Client { peer, peer_ip: peer.ip().to_string().into(), local, listener, is_tls: false, subject: None }
-    }
 }
 
 /// The limits of one request.
@@ -225,6 +257,8 @@ pub enum Error {
     BodyTooLarge,
     /// The memory for buffered request bodies is used up.
     BuffersFull,
+    /// No backend slot became free in time.
+    QueueTimeout,
 }
 
 impl Error {
@@ -253,6 +287,7 @@ impl Error {
                 "body_too_large",
                 "the request body is larger than this route allows",
             ),
+            Error::QueueTimeout => return Problem::overloaded("all backends are busy; retry shortly"),
             Error::BuffersFull => {
                 return Problem::overloaded("too many request bodies are being buffered; retry shortly");
             }
@@ -268,7 +303,7 @@ pub enum End {
     Complete,
     /// The backend failed in the middle of the response body.
     Broken,
-    /// The stream reached its idle timeout or deadline, which is not the backend's failure.
+    /// The stream reached its idle timeout or deadline, or the session cut it, which is not the backend's failure.
     TimedOut,
     /// The client disconnected.
     Abandoned,

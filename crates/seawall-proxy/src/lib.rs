@@ -19,15 +19,19 @@
 //!   framing header, so the engine and a backend cannot disagree on where a message ends.
 //! - A backend connection is reused only after a complete request and a complete response with nothing after
 //!   it. One that has carried an NTLM or Negotiate login is reused only for the same client connection.
-//! - Each direction buffers at most one read, so a slow receiver slows the sender. An idle connection holds no
-//!   buffer.
+//! - Each direction buffers at most one read, so a slow receiver slows the sender, unless the handler asks for
+//!   buffering. An idle connection holds no buffer.
 //! - Timeouts measure silence. Only a deadline that the handler sets limits total time.
 
 mod auth;
 mod body;
 mod buffer;
+mod client;
+pub mod content;
 mod duplex;
+pub mod encoding;
 mod engine;
+mod fetch;
 pub mod fields;
 mod forward;
 pub mod handler;
@@ -36,11 +40,13 @@ mod http2;
 pub mod l4;
 mod listener;
 pub mod message;
+mod parts;
 pub mod path;
 mod pipe;
 mod plain_http;
 pub mod proxy_protocol;
 mod splice;
+mod spool;
 mod stream;
 mod timer;
 mod turns;
@@ -48,6 +54,7 @@ mod upstream;
 mod worker;
 
 pub use engine::{Engine, Listener, Socket};
+pub use fetch::fetch;
 pub use fields::Fields;
 pub use handler::{Handler, Session};
 pub use listener::{Frontend, Mode};

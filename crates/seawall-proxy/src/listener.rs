@@ -267,7 +267,7 @@ async fn handshake<H: Handler>(
     let stream = match tokio::time::timeout(frontend.head_timeout, accepting).await.ok()? {
         Ok(stream) => stream,
         Err(error) => {
-            tracing::debug!(%peer, %error, "TLS handshake failed");
+            log_handshake_failure(&port.worker, peer, error);
             return None;
         }
     };
@@ -277,7 +277,20 @@ async fn handshake<H: Handler>(
         protocol => protocol == Some(b"h2"),
     };
     client.is_tls = true;
-    client.subject =
-        session.peer_certificates().and_then(|chain| tls::subject(chain.first()?)).map(Into::into);
+    if let Some(leaf) = session.peer_certificates().and_then(|chain| chain.first()) {
+        client.subject = tls::subject(leaf).map(Into::into);
+        client.certificate = Some(tls::escaped_pem(leaf).into());
+    }
     Some((Stream::Tls(Box::new(stream.into())), client, is_http2))
+}
+
+/// Only a refused certificate gets a warning. Scanners cause the other failures all the time.
+fn log_handshake_failure(worker: &Worker, peer: SocketAddr, error: io::Error) {
+    let cause = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    if matches!(cause, Some(rustls::Error::InvalidCertificate(_))) && worker.may_warn() {
+        let error = tls::explain(error);
+        tracing::warn!(%peer, %error, "client certificate refused");
+    } else {
+        tracing::debug!(%peer, %error, "TLS handshake failed");
+    }
 }

@@ -15,6 +15,8 @@ pub const HEAD_BYTES_MAX: usize = 64 * 1024;
 pub const REQUEST_FIELDS_MAX: usize = 100;
 /// Maximum length of a request target; a longer one gets 414.
 pub const TARGET_MAX: usize = 16 * 1024;
+/// Maximum interim responses per request. Each one would otherwise extend the idle timeout.
+pub(crate) const INTERIM_MAX: u32 = 64;
 
 /// What is known about a body from its head.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -45,6 +45,8 @@ pub(crate) struct Splice {
     pipe: Option<Pipe>,
     /// Set whenever data moves.
     has_moved: bool,
+    /// Bytes that the sink has taken.
+    pub(crate) sent: u64,
 }
 
 impl Splice {
@@ -76,6 +78,7 @@ impl Splice {
                 frame.is_last = false;
                 // Before sending, which may fail: the frame is gone from the source either way.
                 self.has_moved = true;
+                self.sent += frame.data.len() as u64;
                 to.send(cx, frame).map_err(PumpError::Write)?;
                 from.release();
             }
@@ -108,9 +111,22 @@ impl Splice {
         Poll::Ready(Ok(()))
     }
 
+    /// Writes what the pipe holds, so that the rest of the body can be copied.
+    pub(crate) fn poll_finish(
+        &mut self,
+        cx: &mut Context<'_>,
+        sink: &mut dyn Sink,
+        pipes: &Pipes,
+    ) -> Poll<io::Result<()>> {
+        match sink.as_http1() {
+            Some(Connection { stream: Stream::Tcp(socket), .. }) => self.poll_drain(cx, socket, pipes),
+            _ => Poll::Ready(Ok(())),
+        }
+    }
+
     fn poll_drain(&mut self, cx: &mut Context<'_>, to: &TcpStream, pipes: &Pipes) -> Poll<io::Result<()>> {
         while let Some(pipe) = &mut self.pipe {
-            ready!(pipe.poll_drain(cx, to))?;
+            self.sent += ready!(pipe.poll_drain(cx, to))? as u64;
             self.has_moved = true;
             if let Some(pipe) = self.pipe.take_if(|pipe| pipe.is_empty()) {
                 pipes.put(pipe);

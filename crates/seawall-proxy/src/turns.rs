@@ -1,6 +1,9 @@
 //! Lets expensive work run a little at a time, so that a backlog of it does not delay a worker's open connections.
 
+use std::task::{Context, Poll};
+
 use tokio::sync::Semaphore;
+use tokio::task::coop;
 
 /// TLS handshakes that a worker starts before it serves its open connections again.
 pub(crate) const HANDSHAKES_PER_TURN: usize = 4;
@@ -19,6 +22,14 @@ impl Turns {
     pub(crate) async fn wait(&self) {
         let _permit = self.0.acquire().await;
         tokio::task::yield_now().await;
+    }
+}
+
+/// Counts work as this many I/O operations, of which tokio allows a task 128 before it must yield.
+pub(crate) fn spend_budget(cx: &mut Context<'_>, operations: usize) {
+    for _ in 0..operations {
+        let Poll::Ready(unit) = coop::poll_proceed(cx) else { return };
+        unit.made_progress();
     }
 }
 

@@ -1,7 +1,7 @@
 //! A worker thread: one event loop, and the state that its connections share.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
@@ -17,6 +17,7 @@ use crate::handler::Handler;
 use crate::l4::udp;
 use crate::listener::{self, Frontend};
 use crate::pipe::Pipes;
+use crate::spool::Space;
 use crate::turns::{CLOSES_PER_TURN, HANDSHAKES_PER_TURN, Turns};
 use crate::upstream::Pool;
 
@@ -25,6 +26,10 @@ const TICK: Duration = Duration::from_millis(250);
 const TICKS_PER_REPORT: usize = 4;
 /// Minimum time between a worker's warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
+
+thread_local! {
+    static CURRENT: RefCell<Weak<Worker>> = const { RefCell::new(Weak::new()) };
+}
 
 /// Client connections and what they use, over all workers.
 #[derive(Debug, Default)]
@@ -35,6 +40,7 @@ pub(crate) struct Connections {
     pub(crate) pipes_max: AtomicUsize,
     /// Listening UDP sockets, which share the limit on sessions.
     pub(crate) udp_sockets: AtomicUsize,
+    pub(crate) spool_space: Space,
 }
 
 /// A socket for a worker to serve.
@@ -53,6 +59,8 @@ pub(crate) struct Worker {
     pub(crate) connections: Arc<Connections>,
     /// Cloned by each connection that keeps its request state between requests, to count them.
     pub(crate) warm: Rc<()>,
+    /// Cloned by each buffered response, to count them.
+    pub(crate) spools: Rc<()>,
     /// Bytes of buffered request bodies.
     pub(crate) buffered: Rc<Cell<usize>>,
     /// The current `Date` value, and until when it holds.
@@ -61,6 +69,11 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
+    /// The worker that runs on this thread.
+    pub(crate) fn current() -> Option<Rc<Worker>> {
+        CURRENT.with_borrow(Weak::upgrade)
+    }
+
     pub(crate) fn has_room(&self) -> bool {
         self.connections.open.load(Ordering::Relaxed) < self.connections.max.load(Ordering::Relaxed)
     }
@@ -110,10 +123,13 @@ pub(crate) async fn run<H: Handler>(
         closes: Turns::new(CLOSES_PER_TURN),
         connections,
         warm: Rc::new(()),
+        spools: Rc::new(()),
         buffered: Rc::default(),
         date,
         quiet_until,
     });
+    CURRENT.set(Rc::downgrade(&worker));
+
     let handler = Rc::new(handler);
     let listening = async {
         while let Some(Listen { socket, settings }) = commands.recv().await {

@@ -27,6 +27,8 @@ const RECONNECTS_MAX: u8 = 8;
 const HOLD_MAX: Duration = Duration::from_millis(200);
 
 enum Link {
+    /// Waiting for a backend slot, at most until this time.
+    Queued(Mono),
     Connecting(Connecting),
     /// Connected, with nothing sent.
     Ready,
@@ -35,6 +37,9 @@ enum Link {
 
 /// What an attempt has produced.
 pub(super) enum Event {
+    /// A queued attempt has its slot.
+    Dequeued,
+    QueueTimeout,
     Interim(Response),
     Final(Response),
     /// The response that [`Call::hold`] held back may go to the client.
@@ -88,20 +93,44 @@ impl<A: AsRef<Target>> Call<A> {
             None => Link::Connecting(worker.pool.connect(target, target.delay, sharing)),
         };
         let active_at = now + target.delay;
-        let (pump, write_error, held) = (Pump::default(), None, None);
         let abort = AbortWatch::new(target.endpoint.abort.as_ref(), now);
+        Call::new(attempt, link, sharing, upstream, active_at, abort)
+    }
+
+    /// An attempt that does no I/O. [`Call::start`] replaces it once it has a slot.
+    #[cold]
+    pub(super) fn queued(attempt: A, until: Mono) -> Call<A> {
+        Call::new(attempt, Link::Queued(until), Sharing::Shared, None, until, AbortWatch::new(None, until))
+    }
+
+    #[inline]
+    fn new(
+        attempt: A,
+        link: Link,
+        sharing: Sharing,
+        upstream: Option<Box<dyn Upstream>>,
+        active_at: Mono,
+        abort: AbortWatch,
+    ) -> Call<A> {
         Call {
             attempt,
             link,
             sharing,
             upstream,
-            pump,
+            pump: Pump::default(),
             splice: None,
-            write_error,
-            held,
+            write_error: None,
+            held: None,
             active_at,
             reconnects: 0,
             abort,
+        }
+    }
+
+    pub(super) fn queued_until(&self) -> Option<Mono> {
+        match self.link {
+            Link::Queued(until) => Some(until),
+            _ => None,
         }
     }
 
@@ -267,8 +296,8 @@ impl<A: AsRef<Target>> Call<A> {
     }
 
     /// Returns the backend connection to the pool or pins it, if the exchange left it clean.
-    pub(super) fn finish(self, worker: &Worker, downstream: &mut dyn Downstream, now: Mono) -> A {
-        let Some(upstream) = self.upstream.filter(|_| self.pump == Pump::Done) else { return self.attempt };
+    pub(super) fn release(&mut self, worker: &Worker, downstream: &mut dyn Downstream, now: Mono) {
+        let Some(upstream) = self.upstream.take().filter(|_| self.pump == Pump::Done) else { return };
         if self.sharing == Sharing::Shared {
             upstream.recycle(&worker.pool, now);
         } else if let Some(pinned) = downstream.pinned()
@@ -276,7 +305,6 @@ impl<A: AsRef<Target>> Call<A> {
         {
             pinned.put(&self.attempt.as_ref().endpoint, connection);
         }
-        self.attempt
     }
 }
 

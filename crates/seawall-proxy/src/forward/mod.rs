@@ -1,33 +1,36 @@
 //! Handles one request, whatever its protocol: asks the handler, runs attempts until there is a response
 //! (`race`), and sends that response to the client (`relay`), or relays an upgraded connection (`tunnel`).
+//! `buffered` takes over from `relay` for a slow client, and `local` sends the handler's own responses.
 
+mod buffered;
 mod call;
+mod local;
 mod race;
 mod relay;
+#[cfg(test)]
+mod tests;
 mod tunnel;
 mod upload;
 
 use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use http::{Method, StatusCode};
+use http::StatusCode;
 use seawall_policy::Mono;
 
 use self::call::Call;
+pub(crate) use self::local::reply;
 use self::upload::Upload;
-use crate::body::{Frame, Sink, Source};
+use crate::body::{Sink, Source};
 use crate::fields::Fields;
 use crate::handler::{Client, Decision, End, Error, Handler, Limits, Session};
 use crate::listener::Port;
-use crate::message::{self, BodyLength, Reply, Request, Response};
+use crate::message::{Reply, Request, Response};
 use crate::timer::Timer;
 use crate::upstream::pinned::Pinned;
 use crate::worker::Worker;
-
-/// How long a client may take to accept a response that the proxy generated.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The client's side of one request.
 pub(crate) trait Downstream {
@@ -69,6 +72,13 @@ struct Exchange<'a, S> {
 
 impl<S: Session> Exchange<'_, S> {
     fn start_call(&mut self, attempt: S::Attempt, now: Mono) -> Call<S::Attempt> {
+        match self.session.queued_until(&attempt) {
+            Some(until) => Call::queued(attempt, until),
+            None => self.open_call(attempt, now),
+        }
+    }
+
+    fn open_call(&mut self, attempt: S::Attempt, now: Mono) -> Call<S::Attempt> {
         let can_resend = self.limits.idempotent && upload::stays_replayable(self.request);
         Call::start(attempt, self.worker, self.request, self.downstream, can_resend, now)
     }
@@ -83,12 +93,22 @@ pub(crate) async fn serve<H: Handler>(
     timer: &mut Timer,
 ) -> End {
     let worker = &*port.worker;
-    let (mut delayed, mut buffered) = (false, None);
+    let mut delayed = false;
+    let mut buffered = None;
+    let mut state = None;
     let local = loop {
         let now = worker.clock.now();
-        let (session, first) = match port.handler.on_request(request, client, delayed, now) {
+        let (session, first) = match decide(&*port.handler, &mut state, request, client, delayed, now) {
             Decision::Forward(session, first) => (session, first),
             Decision::Reply(reply) => break reply,
+            Decision::Serve(content) => {
+                return Box::pin(local::serve(worker, request, *content, downstream, timer)).await;
+            }
+            Decision::Await(future) => {
+                let Some(output) = unless_closed(future, downstream).await else { return End::Abandoned };
+                state = Some(output);
+                continue;
+            }
             Decision::Buffer { max, idle_timeout } => {
                 match Box::pin(Upload::read(worker, request, downstream, timer, max, idle_timeout)).await {
                     Ok(upload) => buffered = Some(Box::new(upload)),
@@ -116,8 +136,8 @@ pub(crate) async fn serve<H: Handler>(
             Ok(Some((mut call, response))) => {
                 drop(calls);
                 let end = exchange.relay(&mut call, response).await;
-                let attempt = call.finish(worker, exchange.downstream, exchange.now);
-                exchange.session.on_end(Some(attempt), end, exchange.now);
+                call.release(worker, exchange.downstream, exchange.now);
+                exchange.session.on_end(Some(call.attempt), end, exchange.now);
                 return end;
             }
             Ok(None) => {
@@ -130,56 +150,46 @@ pub(crate) async fn serve<H: Handler>(
     Box::pin(reply(worker, request, local, downstream, timer)).await
 }
 
+#[inline]
+fn decide<H: Handler>(
+    handler: &H,
+    state: &mut Option<Box<<H::Session as Session>::State>>,
+    request: &mut Request,
+    client: &Client,
+    delayed: bool,
+    now: Mono,
+) -> Decision<H::Session> {
+    let Some(kept) = state.as_deref_mut() else { return handler.on_request(request, client, delayed, now) };
+    let decision = handler.on_resume(kept, request, client, delayed, now);
+    // The state may hold permits or files, and a response can last for hours.
+    if matches!(decision, Decision::Forward(..) | Decision::Reply(_) | Decision::Serve(_)) {
+        *state = None;
+    }
+    decision
+}
+
 #[cold]
 fn give_up(session: impl Session, error: &Error, worker: &Worker) -> Reply {
     session.give_up(error, worker.clock.now())
 }
 
-/// Sends a response that the proxy generated.
-pub(crate) async fn reply(
-    worker: &Worker,
-    request: &Request,
-    reply: Reply,
+/// Runs `future` to its end, unless the client disconnects first.
+fn unless_closed<T>(
+    mut future: Pin<Box<dyn Future<Output = T>>>,
     downstream: &mut dyn Downstream,
-    timer: &mut Timer,
-) -> End {
-    let Reply { status, fields, body } = reply;
-    let mut response = Response { status, reason: None, fields, body: BodyLength::Known(body.len() as u64) };
-    if request.is_grpc() && status.as_u16() >= 400 {
-        response = Response { fields: grpc_error(status), ..Response::default() };
-        response.fields.push("content-type", "application/grpc");
-    } else if message::is_bodiless(status) {
-        response.body = BodyLength::None;
-    } else if request.method == Method::HEAD {
-        response.fields.push("content-length", itoa::Buffer::new().format(body.len()));
-        response.body = BodyLength::None;
-    }
-    let now = worker.clock.now();
-    worker.add_default_fields(&mut response.fields, now);
-    let deadline = now + REPLY_TIMEOUT;
-    let sent = poll_fn(|cx| {
-        downstream.discard_body(cx);
-        downstream.send_head(&response, false)?;
-        match response.body {
-            BodyLength::None => Poll::Ready(Ok(())),
-            _ => Poll::Ready(downstream.sink().send(cx, Frame::last(&body, None))),
-        }
-    });
-    if sent.await.is_err() {
-        return End::Abandoned;
-    }
-    poll_fn(|cx| match downstream.sink().poll_flush(cx) {
-        Poll::Ready(Ok(())) => Poll::Ready(End::Complete),
-        Poll::Pending if !timer.expired(cx, deadline, worker.clock.now()) => Poll::Pending,
-        _ => Poll::Ready(End::Abandoned),
+) -> impl Future<Output = Option<T>> {
+    poll_fn(move |cx| match future.as_mut().poll(cx) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending => downstream.poll_closed(cx).map(|()| None),
     })
-    .await
 }
 
 /// The gRPC status that stands for one of the proxy's own errors.
 fn grpc_error(status: StatusCode) -> Fields {
     let code = match status.as_u16() {
         400 | 414 | 431 => "13", // INTERNAL
+        401 => "16",             // UNAUTHENTICATED
+        403 => "7",              // PERMISSION_DENIED
         404 | 405 => "12",       // UNIMPLEMENTED
         408 | 504 => "4",        // DEADLINE_EXCEEDED
         429 => "8",              // RESOURCE_EXHAUSTED

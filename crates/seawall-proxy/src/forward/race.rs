@@ -10,11 +10,9 @@ use super::Exchange;
 use super::call::{Call, Event};
 use super::upload::body_error;
 use crate::handler::{Error, Failure, FailureKind, Session};
-use crate::message::{BodyLength, Response};
+use crate::message::{BodyLength, INTERIM_MAX, Response};
 use crate::timer::NEVER;
 
-/// Maximum interim responses per request. Each one would otherwise extend the idle timeout.
-const INTERIM_MAX: u32 = 64;
 /// A request whose body is still arriving after this time is a stream.
 const UPLOAD_STREAM_AFTER: Duration = Duration::from_secs(1);
 
@@ -58,6 +56,10 @@ impl<'a, S: Session> Exchange<'a, S> {
     }
 
     fn poll_call(&mut self, cx: &mut Context<'_>, call: &mut Call<S::Attempt>, now: Mono) -> Poll<Event> {
+        if let Some(until) = call.queued_until() {
+            return self.poll_queued(cx, &mut call.attempt, until, now);
+        }
+
         let polled =
             call.poll(cx, self.worker, self.request, &self.limits, &mut self.upload, self.downstream, now);
         self.active_at = self.active_at.max(call.active_at());
@@ -72,6 +74,30 @@ impl<'a, S: Session> Exchange<'a, S> {
             }
             polled => polled,
         }
+    }
+
+    #[cold]
+    fn poll_queued(
+        &mut self,
+        cx: &mut Context<'_>,
+        attempt: &mut S::Attempt,
+        until: Mono,
+        now: Mono,
+    ) -> Poll<Event> {
+        // Neither side is silent while the request waits in the proxy.
+        self.active_at = now;
+        match self.session.poll_slot(cx, attempt, now) {
+            Poll::Ready(()) => Poll::Ready(Event::Dequeued),
+            Poll::Pending if self.timer.expired(cx, until, now) => Poll::Ready(Event::QueueTimeout),
+            Poll::Pending => Poll::Pending,
+        }
+    }
+
+    #[cold]
+    fn dequeue(&mut self, calls: &mut Vec<Call<S::Attempt>>, index: usize, now: Mono) {
+        let attempt = calls.remove(index).attempt;
+        self.update_grpc_timeout(now);
+        calls.insert(index, self.open_call(attempt, now));
     }
 
     pub(super) fn idle_at(&self) -> Mono {
@@ -91,6 +117,14 @@ impl<'a, S: Session> Exchange<'a, S> {
         let replayable = self.upload.is_replayable() && !has_rival;
         let call = &mut calls[index];
         let failure = match event {
+            Event::Dequeued => {
+                self.dequeue(calls, index, now);
+                return None;
+            }
+            Event::QueueTimeout => {
+                calls.remove(index);
+                return (!has_rival).then_some(Err(Error::QueueTimeout));
+            }
             Event::Interim(_) if race.interim == INTERIM_MAX => {
                 Failure::new(FailureKind::Broken, true, "too many interim responses")
             }
@@ -140,13 +174,18 @@ impl<'a, S: Session> Exchange<'a, S> {
         self.limits.hold_response && self.upload.is_complete && self.upload.is_replayable()
     }
 
-    /// Starts a retry or a hedge. A gRPC backend learns how much of the client's timeout is left.
+    /// Starts a retry or a hedge.
     fn restart(&mut self, attempt: S::Attempt, now: Mono) -> Call<S::Attempt> {
+        self.update_grpc_timeout(now);
+        self.start_call(attempt, now)
+    }
+
+    /// Tells a gRPC backend how much of the client's timeout is left.
+    fn update_grpc_timeout(&mut self, now: Mono) {
         if let Some(at) = self.limits.deadline.filter(|_| self.request.fields.contains(deadline::GRPC_HEADER))
         {
-            self.request.fields.set(deadline::GRPC_HEADER, format!("{}m", at.since(now).as_millis()));
+            self.request.fields.set(deadline::GRPC_HEADER, grpc_timeout(at.since(now)));
         }
-        self.start_call(attempt, now)
     }
 
     /// Starts a hedge if one is due. Two attempts cannot share a body that is still arriving.
@@ -193,5 +232,26 @@ impl<'a, S: Session> Exchange<'a, S> {
             cx.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+}
+
+/// A `grpc-timeout` value, which has at most eight digits.
+fn grpc_timeout(time: Duration) -> String {
+    const COUNT_MAX: u128 = 99_999_999;
+    match time.as_millis() {
+        millis @ 0..=COUNT_MAX => format!("{millis}m"),
+        millis => format!("{}S", COUNT_MAX.min(millis / 1000)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grpc_timeout_has_at_most_eight_digits() {
+        for (seconds, value) in [(86_400, "86400000m"), (172_800, "172800S"), (u64::MAX, "99999999S")] {
+            assert_eq!(grpc_timeout(Duration::from_secs(seconds)), value);
+        }
     }
 }

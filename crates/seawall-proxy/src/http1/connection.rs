@@ -4,6 +4,7 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use rustix::net::{SendFlags, send};
 use tokio::io::AsyncWrite;
 
 use super::decode::Decoder;
@@ -68,6 +69,18 @@ impl Connection {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
             result => Poll::Ready(result),
         }
+    }
+
+    /// Writes the queued output, and lets the kernel put it into one packet with the data that must follow.
+    pub(crate) fn poll_flush_before_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Stream::Tcp(socket) = &self.stream
+            && !self.output.is_empty()
+            && let Ok(written) = send(socket, self.output.data(), SendFlags::NOSIGNAL | SendFlags::MORE)
+        {
+            self.output.consume(written);
+            self.has_written = true;
+        }
+        self.poll_flush(cx)
     }
 
     /// Writes the queued output, `data` and `suffix` in one call, and queues what the socket does not take.

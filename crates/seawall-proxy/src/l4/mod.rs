@@ -7,6 +7,7 @@ mod client_hello;
 pub(crate) mod tcp;
 pub(crate) mod udp;
 
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use seawall_policy::Mono;
@@ -17,6 +18,21 @@ use crate::handler::{Failure, Target};
 pub trait Flow: 'static {
     /// The longest time without data in either direction.
     fn idle_timeout(&self) -> Duration;
+
+    /// Until when a TCP connection may wait for a backend slot, or `None` if it has one. Asked before each attempt.
+    fn queued_until(&self) -> Option<Mono> {
+        None
+    }
+
+    /// Ready when a queued connection has a slot. The flow may replace `target`.
+    fn poll_slot(&mut self, _cx: &mut Context<'_>, _target: &mut Target, _now: Mono) -> Poll<()> {
+        Poll::Ready(())
+    }
+
+    /// Ready when an established TCP connection must be cut. It ends with [`FlowEnd::BackendReset`].
+    fn poll_shutdown(&mut self, _cx: &mut Context<'_>) -> Poll<()> {
+        Poll::Pending
+    }
 
     /// The backend was not reached. Returns the next one to try, if any.
     fn on_failure(&mut self, failure: &Failure, now: Mono) -> Option<Target>;

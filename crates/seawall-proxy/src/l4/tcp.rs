@@ -4,12 +4,14 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::task::Poll;
 
+use seawall_policy::Clock;
+use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 
 use super::{Flow, FlowEnd, Rejection, client_hello};
 use crate::buffer::Buffer;
 use crate::duplex::Duplex;
-use crate::handler::Handler;
+use crate::handler::{Handler, Target};
 use crate::listener::{Mode, Port};
 use crate::stream::Stream;
 use crate::timer::Timer;
@@ -33,6 +35,9 @@ pub(crate) async fn serve<H: Handler>(port: &Port<H>, stream: TcpStream, peer: S
         if received + sent > 0 {
             tunnel.flow.on_transfer(received, sent);
             active_at = now;
+        }
+        if end.is_pending() && tunnel.flow.poll_shutdown(cx).is_ready() {
+            return Poll::Ready(FlowEnd::BackendReset);
         }
         if end.is_pending() && timer.expired(cx, active_at + tunnel.flow.idle_timeout(), now) {
             return Poll::Ready(FlowEnd::TimedOut);
@@ -61,6 +66,10 @@ async fn establish<H: Handler>(
     }
     let (mut flow, mut target) = port.handler.on_flow(&client, server_name.as_deref(), clock.now())?;
     let backend = loop {
+        if let Err(end) = wait_for_slot(&mut flow, &mut target, &stream, &input, &**clock).await {
+            flow.on_end(end, clock.now());
+            return None;
+        }
         if !target.delay.is_zero() {
             tokio::time::sleep(target.delay).await;
         }
@@ -77,4 +86,32 @@ async fn establish<H: Handler>(
     };
     flow.on_established(clock.now());
     Some(Tunnel { flow, client: Stream::Tcp(stream), backend, duplex: Duplex::new(input, Buffer::default()) })
+}
+
+/// `input` is what has been read from `client`.
+async fn wait_for_slot(
+    flow: &mut impl Flow,
+    target: &mut Target,
+    client: &TcpStream,
+    input: &Buffer,
+    clock: &dyn Clock,
+) -> Result<(), FlowEnd> {
+    let Some(until) = flow.queued_until() else { return Ok(()) };
+    let mut timer = Timer::default();
+    poll_fn(|cx| {
+        let now = clock.now();
+        if flow.poll_slot(cx, target, now).is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        // A client that closes its side after sending something may still expect it to be delivered.
+        let mut byte = [0];
+        let peeked = client.poll_peek(cx, &mut ReadBuf::new(&mut byte));
+        match peeked {
+            Poll::Ready(Ok(0)) if input.is_empty() => Poll::Ready(Err(FlowEnd::ClientReset)),
+            Poll::Ready(Err(_)) => Poll::Ready(Err(FlowEnd::ClientReset)),
+            _ if timer.expired(cx, until, now) => Poll::Ready(Err(FlowEnd::Unreachable)),
+            _ => Poll::Pending,
+        }
+    })
+    .await
 }
