@@ -39,6 +39,9 @@ catalog! {
     /// The version that the responses of the differential tests were recorded from.
     CONSUL = conda(&["consul"], &["consul=1.7.3"]);
     ETCD = debian(&["etcd"], &["etcd-server"]);
+    GUNICORN = debian(&["gunicorn"], &["gunicorn"]);
+    MARIADB = debian(&["mariadbd", "mariadb", "mariadb-install-db"], &["mariadb-server"]);
+    UWSGI = debian(&["uwsgi_python3"], &["uwsgi-plugin-python3"]);
     GDNSD = debian(&["gdnsd"], &["gdnsd"]);
     HAPROXY = debian(&["haproxy"], &["haproxy"]);
     KUBERNETES: ETCD = conda(&["kube-apiserver", "kubectl"], &["kubernetes-server", "kubernetes-client"]);

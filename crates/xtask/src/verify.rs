@@ -50,6 +50,7 @@ const CHECKS: &[Check] = &[
     check!("drills", drills),
     check!("chaos", chaos),
     check!("applications", applications),
+    check!("backends", backends),
     check!("install", install::verify),
 ];
 
@@ -150,6 +151,20 @@ fn applications() -> Result<(), Failure> {
             .env("SEAWALL_BINARY", run::build_release()?)
             .env("NODE_PATH", catalog::EXPRESS.dir().join("node_modules"))
             .env("PYTHONPATH", catalog::FASTAPI.dir())
+            .env("PATH", setup::search_path()),
+    )
+}
+
+/// Runs uWSGI, gunicorn, MariaDB and a Go gRPC server behind the balancer, nginx and HAProxy, and compares the errors.
+fn backends() -> Result<(), Failure> {
+    use catalog::{GO, GUNICORN, HAPROXY, MARIADB, NGINX, UWSGI};
+
+    setup::require(&[GO, GUNICORN, HAPROXY, MARIADB, NGINX, UWSGI])?;
+    run::checked(
+        run::command("python3")
+            .args(["-B", "crates/seawall/tests/applications/backends.py"])
+            .env("SEAWALL_BINARY", run::build_release()?)
+            .env("NGINX_STREAM_MODULE", setup::program("ngx_stream_module.so"))
             .env("PATH", setup::search_path()),
     )
 }

@@ -21,6 +21,7 @@ mod health;
 mod l4;
 mod live;
 mod pool_rules;
+mod protection;
 mod route_rules;
 mod script;
 mod static_files;
