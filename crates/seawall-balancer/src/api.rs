@@ -99,7 +99,7 @@ pub struct Route {
     pub path_prefix: String,
     /// What else must match, such as `exact method=POST`.
     pub conditions: String,
-    /// The pool; for a split `NAME=WEIGHT` for each pool; empty for a redirect.
+    /// The pool; for a split `NAME=WEIGHT` for each pool; empty if the balancer responds itself.
     pub pool: String,
     pub redirect: Option<String>,
 }

@@ -274,6 +274,7 @@ impl Config {
         let mut config = config.map_err(|error| Failure::Config(vec![error]))?;
         config.warnings = policies::format_problems(&loaded.warnings);
         config.warnings.extend(config.operator.alerts.warnings());
+        config.warnings.extend(config.balancer.route_warnings());
         (config.policy, config.ladder, config.policies) = (policy, ladder, loaded.set);
         config.degradation = degradation;
         let sets_registry = table.get("discovery").is_some_and(|section| section.get("registry").is_some());

@@ -20,6 +20,7 @@ mod probe;
 mod report;
 mod rewrite;
 mod route;
+mod serving;
 mod spike;
 mod template;
 #[cfg(test)]
@@ -54,6 +55,7 @@ pub use self::pool::{
 pub use self::probe::{Probe, ProbeKind, ProbeOverrides};
 pub use self::rewrite::{LocationRewrite, Pattern, Rewrite};
 pub use self::route::{HeaderChanges, Redirect, Respond, Route, Split};
+pub use self::serving::{AccessLog, Compress, Encoding, LogFormat, StaticFiles};
 pub use self::spike::Spike;
 pub use self::template::{Template, Variable};
 pub use self::units::{Size, Timeout};
@@ -172,22 +174,6 @@ pub struct Admin {
 impl Default for Admin {
     fn default() -> Admin {
         Admin { listen: SocketAddr::from(([127, 0, 0, 1], 8081)), audit_days: 90 }
-    }
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct AccessLog {
-    /// A file to append to, or `-` for standard output; empty disables the log. Off by default because it
-    /// records client addresses and paths, which is the operator's decision.
-    pub path: PathBuf,
-}
-
-impl AccessLog {
-    /// Whether requests are logged.
-    #[must_use]
-    pub fn is_on(&self) -> bool {
-        !self.path.as_os_str().is_empty()
     }
 }
 

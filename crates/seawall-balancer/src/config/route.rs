@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::units::{Size, Timeout};
 use super::{
-    AccessRules, Backend, BasicAuth, ForwardAuth, LocationRewrite, Pattern, Rewrite, Satisfy, Template,
+    AccessRules, Backend, BasicAuth, Compress, ForwardAuth, LocationRewrite, Pattern, Rewrite, Satisfy,
+    StaticFiles, Template,
 };
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -68,6 +69,9 @@ pub struct Route {
     pub redirect: Option<Redirect>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub respond: Option<Respond>,
+    /// A destination by itself, or tried before the backends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<StaticFiles>,
 
     /// Remove `path_prefix` from the path.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -100,6 +104,11 @@ pub struct Route {
     /// Read the whole request body before contacting a backend, and send it with its length.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub buffer_body: bool,
+    /// Read the response ahead of a slow client, so that the backend is free sooner.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub buffer_response: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compress: Option<Compress>,
     /// Priority of the route's requests, from `p0` (never shed by load) to `p4`. A client can lower its own
     /// priority.
     #[serde(skip_serializing_if = "is_highest_priority")]
@@ -194,6 +203,7 @@ impl Default for Route {
             split: Vec::new(),
             redirect: None,
             respond: None,
+            files: None,
             strip_prefix: false,
             replace_prefix: None,
             rewrite: None,
@@ -206,6 +216,8 @@ impl Default for Route {
             deadline: None,
             body_max: None,
             buffer_body: false,
+            buffer_response: false,
+            compress: None,
             priority: Priority::P0,
             bulkhead: None,
             rate: None,
@@ -260,6 +272,7 @@ impl Route {
         self.rewrites_path()
             || self.path_regex.is_some()
             || self.redirect.is_some()
+            || self.files.is_some()
             || self.forward_auth.is_some()
     }
 

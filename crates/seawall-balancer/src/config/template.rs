@@ -69,7 +69,8 @@ const VARIABLES: [(&str, Variable); 13] = [
 ];
 
 /// Variables of nginx, which would otherwise be sent as text, each with what to write instead.
-const NGINX_VARIABLES: [(&str, &str); 10] = [
+const NGINX_VARIABLES: [(&str, &str); 11] = [
+    ("ssl_client_escaped_cert", "{client_cert}"),
     ("scheme", "{scheme}"),
     ("host", "{host}"),
     ("http_host", "{authority}"),

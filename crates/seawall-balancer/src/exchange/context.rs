@@ -38,7 +38,7 @@ impl RequestContext {
     pub(super) fn parse(request: &Request, now: Mono) -> Result<RequestContext, Refusal> {
         let get = |name| request.fields.get_str(name);
         let own = get(deadline::HEADER).map(|value| Deadline::parse(value, now));
-        let grpc = get(deadline::GRPC_HEADER).map(|value| Deadline::parse_grpc(value, now));
+        let grpc = get(deadline::GRPC_HEADER).map(|value| Deadline::parse_grpc_unclamped(value, now));
         let [own, grpc] =
             [own, grpc].map(|parsed| parsed.transpose().map_err(|e| Refusal::bad("bad_deadline", e)));
         let priority = get(priority::HEADER).map(Priority::parse).transpose();
@@ -51,8 +51,9 @@ impl RequestContext {
     }
 }
 
-/// Refuses TRACE, which would reflect credentials, and resolves the dot segments of the path.
-pub(crate) fn normalize(request: &mut Request) -> Result<(), Refusal> {
+/// Refuses TRACE, which would reflect credentials, and resolves the dot segments of the path. Returns the target as
+/// sent, if it has changed.
+pub(crate) fn normalize(request: &mut Request) -> Result<Option<String>, Refusal> {
     if request.method == Method::TRACE {
         return Err(Refusal::with(
             RequestOutcome::Refused,
@@ -62,10 +63,9 @@ pub(crate) fn normalize(request: &mut Request) -> Result<(), Refusal> {
     let path = request.path();
     let resolved = path::resolve(path)
         .map_err(|_| Refusal::bad("bad_target", "the path has a NUL or a disguised dot segment"))?;
-    if let Cow::Owned(resolved) = resolved {
-        request.target = resolved + &request.target[path.len()..];
-    }
-    Ok(())
+    let Cow::Owned(resolved) = resolved else { return Ok(None) };
+    let target = resolved + &request.target[path.len()..];
+    Ok(Some(std::mem::replace(&mut request.target, target)))
 }
 
 /// Detects loops, and obeys `Max-Forwards` (RFC 9110 §7.6.2).
@@ -136,5 +136,10 @@ pub(super) fn affinity(pool: &Pool, request: &Request, client: IpAddr) -> Affini
     let hints = pool.owner_hints.as_ref().filter(|_| request.upgrade.is_none());
     let hint_key = hints.and_then(|_| OwnerHints::key(request));
     let owner = || hints?.find(hint_key?, pool.members.iter().map(|member| member.address_hash));
-    Affinity { sticky: sticky_member(pool, request).or_else(owner), key: key.flatten(), hint_key }
+    Affinity {
+        sticky: sticky_member(pool, request).or_else(owner),
+        key: key.flatten(),
+        hint_key,
+        is_long_lived: false,
+    }
 }

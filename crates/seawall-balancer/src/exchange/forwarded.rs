@@ -15,6 +15,7 @@ const FORWARDED_HOST: &str = "x-forwarded-host";
 const FORWARDED_PROTO: &str = "x-forwarded-proto";
 const CLIENT_SUBJECT: &str = "x-forwarded-client-subject";
 
+#[derive(Clone, Copy)]
 pub(super) struct Origin {
     /// The nearest address that is not a trusted proxy.
     pub(super) ip: IpAddr,

@@ -1,14 +1,18 @@
-//! Every decision about a request, without I/O. The engine calls [`Router`] once per request, and the
-//! [`RequestSession`] that it returns for everything after that.
+//! Every decision about a request. The engine calls [`Router`] for each request, and the [`RequestSession`] that it
+//! returns for everything after that. Only authentication and files need I/O; the engine awaits it and calls again.
 //!
 //! ```text
-//! validate ── route? ── admission ── redirect? ── rewrite ── pick ──▶ session
-//!   400        404      429, 503       3xx                   503
+//! validate ── route? ── access ── admission ── authenticate ── own response? ── rewrite ── pick ──▶ session
+//!   400        404       403      429, 503       401, 503      redirect, file              503
 //! ```
 
+mod assignment;
+mod authentication;
 mod context;
+mod edits;
 mod fallback;
 mod flow;
+mod forward_auth;
 mod forwarded;
 mod outcome;
 #[cfg(test)]
@@ -16,10 +20,15 @@ mod overload_tests;
 mod report;
 mod retry;
 mod rewrite;
+mod routed;
+mod rules;
+mod serve;
 mod session;
+mod target;
 #[cfg(test)]
 mod tests;
 mod trace;
+mod variables;
 mod welcome;
 
 use std::cell::{Cell, RefCell};
@@ -31,32 +40,29 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use http::StatusCode;
-use seawall_net::admission::{Admission, AdmissionPermit};
-use seawall_net::listeners::Listeners;
+use seawall_net::admission::Admission;
+use seawall_net::host::Host;
 use seawall_net::trace::Tracer;
-use seawall_policy::admission::{AdmissionRequest, Rejection};
-use seawall_policy::deadline::Deadline;
-use seawall_policy::priority::{self, Priority};
 use seawall_policy::{Mono, Rng, Wall};
-use seawall_proxy::handler::{Client, Decision, Error, Target};
-use seawall_proxy::{BodyLength, Handler, Reply, Request, l4};
+use seawall_proxy::handler::{Client, Decision, Target};
+use seawall_proxy::{Handler, Reply, Request, l4};
 
 use self::context::RequestContext;
 pub(crate) use self::context::{is_idempotent, normalize};
 pub use self::flow::FlowSession;
 use self::forwarded::Origin;
 use self::outcome::Refusal;
+use self::routed::Routed;
+pub use self::rules::Resumed;
 pub use self::session::RequestSession;
-use self::session::{Admitted, Start};
 use self::trace::RequestTrace;
 use crate::access_log::{AccessLog, Completion, RequestInfo};
 use crate::acme::HttpTokens;
-use crate::config::{Size, Timeout};
+use crate::auth::Verifier;
 use crate::metrics::{Metrics, RequestOutcome};
-use crate::pick::weighted;
 use crate::spike::SpikeGuard;
 use crate::stale::StaleCache;
-use crate::table::{RouteEntry, Table};
+use crate::table::Table;
 
 /// What all workers share.
 pub struct Balancer {
@@ -70,8 +76,9 @@ pub struct Balancer {
     tracer: Option<Tracer>,
     spike: SpikeGuard,
     stale: StaleCache,
-    /// The process's sockets, among which [`welcome`] looks for the console.
-    pub(crate) listeners: Option<Listeners>,
+    verifier: Verifier,
+    /// The process's clock, threads and sockets. Without them, a request that needs I/O is refused.
+    pub(crate) host: Option<Host>,
 }
 
 impl Balancer {
@@ -93,7 +100,8 @@ impl Balancer {
             tracer: None,
             spike: SpikeGuard::default(),
             stale: StaleCache::default(),
-            listeners: None,
+            verifier: Verifier::default(),
+            host: None,
         }
     }
 
@@ -152,6 +160,15 @@ struct Records {
     pool_index: Option<usize>,
 }
 
+/// One call from the engine about a request.
+struct Call<'a> {
+    resumed: Option<&'a mut Resumed>,
+    /// Set once the route is found.
+    route_index: Option<usize>,
+    delayed: bool,
+    now: Mono,
+}
+
 /// Why a request is not forwarded now.
 enum Stop {
     Refuse(Refusal),
@@ -182,132 +199,122 @@ impl Router {
         view.clone()
     }
 
-    fn route(
+    fn handle(
+        &self,
+        view: Rc<View>,
+        request: &mut Request,
+        client: &Client,
+        mut call: Call<'_>,
+    ) -> Decision<RequestSession> {
+        let mut records = Records::default();
+        let _entered = view.balancer.tracer.as_ref().and_then(|tracer| {
+            records.trace = RequestTrace::start(tracer, request, client);
+            records.trace.enter()
+        });
+
+        let decision = match self.decide(&view, request, client, &mut call, &mut records) {
+            Ok(decision) => decision,
+            Err(Stop::Delay(delay)) => Decision::Delay(delay),
+            Err(Stop::Refuse(mut refusal)) => {
+                decorate(&view.table, call.route_index, request, &mut refusal);
+                return Decision::Reply(record_refusal(&view, refusal, records));
+            }
+        };
+
+        // What is left belongs to a request that the engine will present again.
+        if let Some(resumed) = call.resumed {
+            resumed.log_info = records.log_info.take();
+        }
+        records.trace.discard();
+        decision
+    }
+
+    fn decide(
         &self,
         view: &Rc<View>,
         request: &mut Request,
         client: &Client,
-        delayed: bool,
+        call: &mut Call<'_>,
         records: &mut Records,
-        now: Mono,
     ) -> Result<Decision<RequestSession>, Stop> {
-        let (table, config) = (&view.table, &view.table.config);
-        let origin = Origin::new(request, client, &config.trusted_proxies);
-        let normalized = normalize(request);
-        let route_index = normalized.is_ok().then(|| table.find(request, &client.listener)).flatten();
-        records.log_info =
-            AccessLog::capture(config, request, origin.ip, route_index.map(|i| &table.routes[i]));
-        normalized?;
-        let context = RequestContext::parse(request, now)?;
-        if config.acme.is_some()
-            && let Some(reply) = view.balancer.acme_tokens.reply(request)
-        {
-            return Err(Refusal::with(RequestOutcome::Responded, reply).into());
-        }
-        rewrite::redirect_to_https(config, request, client, &origin)?;
-        let route_index = route_index.ok_or_else(|| {
-            let page =
-                view.balancer.listeners.as_ref().and_then(|all| welcome::page(config, all, request, client));
-            page.map_or_else(
-                || Refusal::new(RequestOutcome::NoRoute),
-                |page| Refusal::with(RequestOutcome::NoRoute, page),
-            )
-        })?;
-        let route = &table.routes[route_index];
-        records.trace.set_route(route);
-        // Before admission, whose refusals count as the pool's.
-        let mut rng = Rng::new(self.rng.borrow_mut().next_u64());
-        records.pool_index = choose_pool(table, route, request, &mut rng);
-        // Before admission, which would count the request again each time that it returns.
-        let mut pools = route.pools.iter().filter(|(_, weight)| *weight > 0);
-        if let Some(delay) = pools.find_map(|(index, _)| table.pools[*index].first_check_delay(now)) {
-            return Err(Stop::Delay(delay));
-        }
-        if let Some(Size(max)) = route.config.body_max {
-            if matches!(request.body, BodyLength::Known(length) if length > max) {
-                return Err(Refusal::after(&Error::BodyTooLarge).into());
+        let origin = Origin::new(request, client, &view.table.config.trusted_proxies);
+        let route_index = match &mut call.resumed {
+            None => find_route(view, request, client, &origin, records)?,
+            Some(resumed) => {
+                records.log_info = resumed.log_info.take();
+                resumed.route_index
             }
-            // Before admission, so that a slow client holds no permit and no backend.
-            if route.config.buffer_body && request.body != BodyLength::None && !request.is_buffered {
-                let idle_timeout = Timeout::or(route.config.idle_timeout, config.idle_timeout);
-                return Ok(Decision::Buffer { max, idle_timeout });
-            }
-        }
-
-        let limit =
-            Some(Timeout::or(route.config.deadline, config.main.deadline)).filter(|limit| !limit.is_zero());
-        let deadline =
-            context.deadline.into_iter().chain(limit.map(|limit| Deadline::after(now, limit))).min();
-        let priority = route.admission.priority.lowered_to(context.priority);
-        let admission = AdmissionRequest { deadline, waited: delayed, ..AdmissionRequest::new(priority) };
-        let global = admit(&view.balancer.admission, &admission, now)?;
-        let rate_key = || origin.rate_key(request, client);
-        let cost = view.balancer.spike.admit(config, &route.config, &view.balancer.admission, rate_key, now);
-        let route_permits = cost.and_then(|cost| route.admission.admit_weighted(rate_key, cost, now));
-        let route_permits = route_permits.map_err(|rejection| Refusal::by_route(rejection, now))?;
-        rewrite::redirect(route, request, &origin)?;
-        context::count_hop(request)?;
-
-        let pool_index = records.pool_index.ok_or_else(|| Refusal::new(RequestOutcome::NoBackends))?;
-        let pool = &table.pools[pool_index];
-        let admitted = Admitted::new(global, route_permits, pool)?;
-        let (affinity, idempotent) = (context::affinity(pool, request, origin.ip), is_idempotent(request));
-        let mut stale = view.balancer.stale.begin(request, client, origin.scheme(), route, pool);
-        let wants_page = table.error_pages.are_wanted(request);
-        origin.write_headers(request, client);
-        records.trace.propagate(request, |request| rewrite::request(route, request, &origin));
-        // Backends then shed the request as early as the balancer does.
-        if priority > Priority::P0 {
-            request.fields.set(priority::HEADER, priority.as_str());
-        }
-        if let Some(stale) = &mut stale {
-            stale.on_forward(request);
-        }
-        let (deadline, attempt, is_https) =
-            (deadline.map(|deadline| deadline.at), context.attempt, origin.is_https);
-        let addresses = flow::proxied_addresses(pool, client);
-        let start = Start {
-            route_index,
-            pool_index,
-            affinity,
-            idempotent,
-            deadline,
-            attempt,
-            is_https,
-            may_hedge: pool.hedge.is_some() && !attempt.is_retry() && !request.is_connection_bound(),
-            is_upgrade: request.upgrade.is_some(),
-            at: now,
-            addresses,
-            stale,
-            wants_page,
         };
-        Ok(RequestSession::begin(view.clone(), start, admitted, rng, std::mem::take(records)))
+        call.route_index = Some(route_index);
+        let route = &view.table.routes[route_index];
+        records.trace.set_route(route);
+
+        let routed = Routed {
+            view,
+            route_index,
+            route,
+            client,
+            origin,
+            context: RequestContext::parse(request, call.now)?,
+            resumed: call.resumed.as_deref(),
+            delayed: call.delayed,
+            seed: self.rng.borrow_mut().next_u64(),
+            now: call.now,
+        };
+        if route.has_rules
+            && let Some(decision) = rules::apply(&routed, request, records)?
+        {
+            return Ok(decision);
+        }
+        routed.forward(request, records)
     }
 }
 
-/// Takes a permit of the whole balancer, or asks for the short delay that the shedder imposes.
-fn admit(admission: &Admission, request: &AdmissionRequest, now: Mono) -> Result<AdmissionPermit, Stop> {
-    admission.admit(request, now).map_err(|rejection| match rejection {
-        Rejection::Later(at)
-            if !request.waited && request.deadline.is_none_or(|deadline| at < deadline.at) =>
+/// Normalises the request and returns the index of its route, unless its listener answers it.
+fn find_route(
+    view: &View,
+    request: &mut Request,
+    client: &Client,
+    origin: &Origin,
+    records: &mut Records,
+) -> Result<usize, Refusal> {
+    let View { table, balancer, .. } = view;
+    let config = &table.config;
+
+    let found = normalize(request).map(|sent| match sent {
+        None => table.find(request, &client.listener),
+        Some(sent) => table.find_and_restore(request, sent, &client.listener),
+    });
+    let route = if let Ok(Some(index)) = found { Some(&table.routes[index]) } else { None };
+    records.log_info = AccessLog::capture(config, request, client, origin.ip, route);
+    let found = found?;
+
+    if config.acme.is_some()
+        && let Some(reply) = balancer.acme_tokens.reply(request)
+    {
+        return Err(Refusal::with(RequestOutcome::Responded, reply));
+    }
+    rewrite::redirect_to_https(config, request, client, origin)?;
+
+    found.ok_or_else(|| {
+        match balancer.host.as_ref().and_then(|host| welcome::page(config, &host.listeners, request, client))
         {
-            Stop::Delay(at.since(now))
+            Some(page) => Refusal::with(RequestOutcome::NoRoute, page),
+            None => Refusal::new(RequestOutcome::NoRoute),
         }
-        rejection => Stop::Refuse(Refusal { outcome: None, reply: admission.reject(rejection, now).into() }),
     })
 }
 
-/// Draws one of a split's pools, unless the request has a login or a sticky cookie for one of them. A redirect
-/// has no pool.
-fn choose_pool(table: &Table, route: &RouteEntry, request: &Request, rng: &mut Rng) -> Option<usize> {
-    if route.pools.len() <= 1 {
-        return route.pools.first().map(|(only, _)| *only);
+/// Adds the error page and the route's headers to a response of the balancer's own.
+#[cold]
+fn decorate(table: &Table, route_index: Option<usize>, request: &Request, refusal: &mut Refusal) {
+    let is_configured = refusal.outcome == Some(RequestOutcome::Responded) && !refusal.reply.body.is_empty();
+    if !is_configured && table.error_pages.are_wanted(request) {
+        table.error_pages.apply(None, &mut refusal.reply);
     }
-    let is_sticky = |(i, weight): &&(usize, u32)| {
-        *weight > 0 && context::sticky_member(&table.pools[*i], request).is_some()
-    };
-    let drawn = || &route.pools[weighted(route.pools.iter().map(|(_, weight)| u64::from(*weight)), rng)];
-    Some(route.pools.iter().find(is_sticky).unwrap_or_else(drawn).0)
+    if let Some(index) = route_index {
+        rewrite::response(&table.routes[index], &mut refusal.reply.fields);
+    }
 }
 
 impl Handler for Router {
@@ -321,24 +328,20 @@ impl Handler for Router {
         delayed: bool,
         now: Mono,
     ) -> Decision<RequestSession> {
-        let (view, mut records) = (self.view(), Records::default());
-        let _entered = view.balancer.tracer.as_ref().and_then(|tracer| {
-            records.trace = RequestTrace::start(tracer, request, client);
-            records.trace.enter()
-        });
         self.requests.set(self.requests.get() + u64::from(!delayed && !request.is_buffered));
-        let decision = match self.route(&view, request, client, delayed, &mut records, now) {
-            Ok(decision) => decision,
-            Err(Stop::Delay(delay)) => Decision::Delay(delay),
-            Err(Stop::Refuse(mut refusal)) => {
-                if view.table.error_pages.are_wanted(request) {
-                    view.table.error_pages.apply(None, &mut refusal.reply);
-                }
-                return Decision::Reply(record_refusal(&view, refusal, records));
-            }
-        };
-        records.trace.discard();
-        decision
+        self.handle(self.view(), request, client, Call { resumed: None, route_index: None, delayed, now })
+    }
+
+    fn on_resume(
+        &self,
+        state: &mut Resumed,
+        request: &mut Request,
+        client: &Client,
+        delayed: bool,
+        now: Mono,
+    ) -> Decision<RequestSession> {
+        let view = state.view.clone();
+        self.handle(view, request, client, Call { resumed: Some(state), route_index: None, delayed, now })
     }
 
     fn on_flow(
@@ -393,6 +396,7 @@ fn record_refusal(view: &View, refusal: Refusal, Records { log_info, trace, pool
                 outcome: None,
                 attempts: 0,
                 latency: Duration::ZERO,
+                bytes: reply.body.len() as u64,
                 trace: trace.ids(),
             };
             log.record(*log_info, &completion, None);

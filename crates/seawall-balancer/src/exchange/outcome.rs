@@ -13,7 +13,7 @@ use crate::metrics::RequestOutcome;
 const RETRY_AFTER_SECONDS: u32 = 1;
 
 /// A response instead of a backend's.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Refusal {
     /// `None` if admission control has counted it.
     pub(super) outcome: Option<RequestOutcome>,
@@ -39,6 +39,9 @@ impl Refusal {
             RequestOutcome::PoolFull => {
                 unavailable("pool_full", "the backends are at their concurrency limit; retry shortly")
             }
+            RequestOutcome::AuthUnavailable => {
+                unavailable("auth_unavailable", "cannot authenticate the request; retry shortly")
+            }
             _ => unavailable("no_backends", "no backend is available; retry shortly"),
         };
         Refusal::with(outcome, problem)
@@ -60,6 +63,10 @@ impl Refusal {
 
     /// The response for a forwarded request that got none.
     pub(super) fn after(error: &Error) -> Refusal {
+        if *error == Error::QueueTimeout {
+            return Refusal::new(RequestOutcome::PoolFull);
+        }
+
         let problem = error.problem();
         let outcome = match problem.status {
             StatusCode::BAD_GATEWAY => RequestOutcome::BadGateway,

@@ -1,21 +1,26 @@
-//! What a route's configuration does to a request or a response: redirects, prefix stripping and header
-//! changes.
+//! What a route's configuration does to a request or a response: redirects, rewriting and header changes.
+
+use std::borrow::Cow;
 
 use http::StatusCode;
 use seawall_proxy::fields::is_look_alike;
 use seawall_proxy::handler::Client;
 use seawall_proxy::{Fields, Reply, Request, path};
 
+use super::edits::ResponseEdits;
 use super::forwarded::Origin;
 use super::outcome::Refusal;
-use crate::config::{Config, HeaderChanges, ListenerProtocol, Template, Variable};
+use super::routed::Routed;
+use super::target;
+use super::variables::{Variables, keep_on_site, split_target};
+use crate::config::{Config, HeaderChanges, ListenerProtocol, Redirect, Template};
 use crate::metrics::RequestOutcome;
 use crate::table::RouteEntry;
 
-fn redirect_to(status: StatusCode, location: &str) -> Refusal {
+pub(super) fn redirect_to(status: StatusCode, location: &str) -> Reply {
     let mut reply = Reply { status, ..Reply::default() };
     reply.fields.push("location", location);
-    Refusal::with(RequestOutcome::Responded, reply)
+    reply
 }
 
 /// Answers with a redirect if the client's listener has `redirect_to_https`. 308 keeps the method and the body.
@@ -36,67 +41,83 @@ pub(super) fn redirect_to_https(
     }
     let port = if https.listen.port() == 443 { String::new() } else { format!(":{}", https.listen.port()) };
     let target = if request.target == "*" { "" } else { &request.target };
-    Err(redirect_to(StatusCode::PERMANENT_REDIRECT, &format!("https://{}{port}{target}", request.host())))
+    let location = format!("https://{}{port}{target}", request.host());
+    Err(Refusal::with(RequestOutcome::Responded, redirect_to(StatusCode::PERMANENT_REDIRECT, &location)))
 }
 
-/// Answers with the route's redirect, if it has one.
-pub(super) fn redirect(route: &RouteEntry, request: &Request, origin: &Origin) -> Result<(), Refusal> {
-    let Some(redirect) = &route.config.redirect else { return Ok(()) };
-    // Browsers read a leading `//` or `/\` as another host.
-    let path = path::strip_segments(request.path(), stripped_segments(route)).replace('\\', "%5C");
+pub(super) fn redirect(
+    routed: &Routed<'_>,
+    redirect: &Redirect,
+    request: &Request,
+) -> Result<Reply, Refusal> {
+    let variables = routed.variables(request);
+    let target = target::rewritten(&routed.route.config, &variables)?;
+    let (path, query) = split_target(&target);
+    // Browsers read a backslash as a slash.
+    let target = path::strip_segments(path, 0).replace('\\', "%5C") + query;
+
+    let location = Variables { target: &target, ..variables }.render(&redirect.to);
     let status = StatusCode::from_u16(redirect.status).unwrap_or(StatusCode::FOUND);
-    let mut refusal = redirect_to(status, &render(&redirect.to, request, &path, origin));
-    response(route, &mut refusal.reply.fields);
-    Err(refusal)
+    Ok(redirect_to(status, &keep_on_site(redirect.to.as_str(), location)))
 }
 
-fn stripped_segments(route: &RouteEntry) -> usize {
-    let prefix = if route.config.strip_prefix { route.config.path_pattern() } else { "" };
-    path::match_key(prefix).split(|byte| *byte == b'/').filter(|segment| !segment.is_empty()).count()
-}
-
-/// Applies `strip_prefix` and `request_headers`.
-pub(super) fn request(route: &RouteEntry, request: &mut Request, origin: &Origin) {
-    if route.config.strip_prefix {
-        let path = request.path();
-        request.target = path::strip_segments(path, stripped_segments(route)) + &request.target[path.len()..];
-        request.fields.set("x-forwarded-prefix", route.config.path_pattern().trim_end_matches('/'));
+/// Applies the authenticated identity, the new path and `request_headers`. Returns what to change in the response.
+#[inline(never)]
+pub(super) fn request(
+    routed: &Routed<'_>,
+    request: &mut Request,
+) -> Result<Option<Box<ResponseEdits>>, Refusal> {
+    let route = &routed.route.config;
+    if let Some(auth) = &route.forward_auth {
+        // Also if the service did not return the header, or was not called.
+        request.fields.retain(|name| !auth.copied_headers().any(|(_, copied)| is_look_alike(name, copied)));
     }
-    let Some(changes) = &route.config.request_headers else { return };
-    let mut fields = std::mem::take(&mut request.fields);
+    if let Some(identity) = routed.identity() {
+        identity.headers.iter().for_each(|(name, value)| request.fields.push(name, value));
+    }
+
+    let variables = routed.variables(request);
+    let target = target::rewritten(route, &variables)?;
+    let variables = Variables { target: &target, ..variables };
+    let edits = ResponseEdits::new(route, &variables, routed.identity());
+    let templates = route.request_headers.iter().flat_map(HeaderChanges::values);
+    let values = templates.map(|template| variables.render(template)).collect();
+
+    if let Cow::Owned(target) = target {
+        request.target = target;
+    }
+    if route.strip_prefix {
+        request.fields.set("x-forwarded-prefix", route.path_pattern().trim_end_matches('/'));
+    }
+    if let Some(changes) = &route.request_headers {
+        request_headers(changes, values, request);
+    }
+    Ok(edits)
+}
+
+/// `values` are the rendered [`HeaderChanges::values`].
+pub(super) fn request_headers(changes: &HeaderChanges, mut values: Vec<String>, request: &mut Request) {
     // The client must not supply, in another spelling, what the route removes or sets.
     for controlled in changes.remove.iter().chain(changes.set.keys()) {
-        fields.retain(|name| !is_look_alike(name, controlled));
+        request.fields.retain(|name| !is_look_alike(name, controlled));
     }
 
-    let value = |template: &Template| render(template, request, request.path(), origin);
-    apply(changes, &mut fields, value);
-    if let Some((_, host)) = changes.set.iter().find(|(name, _)| name.eq_ignore_ascii_case("host")) {
-        fields.remove("host");
-        request.authority = value(host);
+    apply(changes, values.iter().map(String::as_str), &mut request.fields);
+    if let Some(at) = changes.set.keys().position(|name| name.eq_ignore_ascii_case("host")) {
+        request.fields.remove("host");
+        request.authority = values.swap_remove(at);
     }
-    request.fields = fields;
 }
 
 /// Applies `response_headers`.
 pub(super) fn response(route: &RouteEntry, fields: &mut Fields) {
     if let Some(changes) = &route.config.response_headers {
-        apply(changes, fields, |template| template.as_str().to_owned());
+        apply(changes, changes.values().map(Template::as_str), fields);
     }
 }
 
-fn apply(changes: &HeaderChanges, fields: &mut Fields, value: impl Fn(&Template) -> String) {
+fn apply<'a>(changes: &HeaderChanges, mut values: impl Iterator<Item = &'a str>, fields: &mut Fields) {
     changes.remove.iter().for_each(|name| fields.remove(name));
-    changes.set.iter().for_each(|(name, template)| fields.set(name, value(template).trim()));
-    changes.add.iter().for_each(|(name, template)| fields.push(name, value(template).trim()));
-}
-
-fn render(template: &Template, request: &Request, path: &str, origin: &Origin) -> String {
-    template.render(|variable, out| match variable {
-        Variable::Scheme => out.push_str(origin.scheme()),
-        Variable::Host => out.push_str(request.host()),
-        Variable::Path => out.push_str(path),
-        Variable::Query => out.push_str(&request.target[request.path().len()..]),
-        Variable::ClientIp => out.push_str(&origin.ip.to_string()),
-    })
+    changes.set.keys().zip(&mut values).for_each(|(name, value)| fields.set(name, value.trim()));
+    changes.add.keys().zip(values).for_each(|(name, value)| fields.push(name, value.trim()));
 }

@@ -111,7 +111,7 @@ impl TestRequest {
         match b.on_request(&mut request, &client("127.0.0.1"), false, NOW) {
             Decision::Forward(session, attempt) => Ok(Forwarded(session, attempt)),
             Decision::Reply(reply) => Err(reply),
-            Decision::Delay(_) | Decision::Buffer { .. } => panic!("delayed"),
+            _ => panic!("neither forwarded nor refused"),
         }
     }
 

@@ -55,10 +55,14 @@ impl RequestTrace {
     }
 
     /// Replaces the caller's headers, and then lets `rewrite` apply the route's changes, which have the last word.
-    pub(super) fn propagate(&mut self, request: &mut Request, rewrite: impl FnOnce(&mut Request)) {
+    pub(super) fn propagate<T>(
+        &mut self,
+        request: &mut Request,
+        rewrite: impl FnOnce(&mut Request) -> T,
+    ) -> T {
         let written =
             self.span().and_then(Span::context).map(|context| write_headers(context, &mut request.fields));
-        rewrite(request);
+        let rewritten = rewrite(request);
         if let (Some(traced), Some(written)) = (&mut self.0, written)
             && traced.span.is_recording()
             && request.fields.get_all(TRACEPARENT).eq([&written.encode()[..]])
@@ -66,6 +70,7 @@ impl RequestTrace {
             request.fields.remove(TRACEPARENT);
             traced.is_sent_per_attempt = true;
         }
+        rewritten
     }
 
     /// The span of an attempt that follows `earlier` ones, and the `traceparent` that the engine must add for it.

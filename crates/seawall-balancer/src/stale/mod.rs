@@ -53,7 +53,11 @@ impl StaleCache {
         let (store, scope) = if !request.method.is_safe() {
             // In any pool, since writes may be routed to another than reads.
             (self.0.get()?, String::new())
-        } else if !stale_if_error.is_zero() && client.subject.is_none() && rules::is_shareable(request) {
+        } else if !stale_if_error.is_zero()
+            && client.subject.is_none()
+            && !route.config.authenticates()
+            && rules::is_shareable(request)
+        {
             let scope = format!("{scheme} {route} {}", route.config.conditions());
             (self.0.get_or_init(|| Arc::new(Store::new())), scope)
         } else {

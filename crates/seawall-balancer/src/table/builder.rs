@@ -1,8 +1,9 @@
 //! Builds tables, and holds the state that survives a rebuild: backends, their connections, pools' policies,
 //! routes' limits, and the last known addresses of each service and host name.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,10 +17,11 @@ use super::index::Index;
 use super::{HostPattern, L4Route, RouteEntry, Table};
 use crate::admission::RouteAdmission;
 use crate::backend::Backend;
-use crate::config::{self, Config, Location, PoolProtocol, Route};
+use crate::config::{self, Config, Location, PoolProtocol, Route, StaticFiles};
 use crate::files::Files;
 use crate::own_services;
 use crate::pool::{Member, Pool, PoolId, Settings};
+use crate::static_files::Site;
 
 /// How long a removed backend's state is kept: long enough for a restart at the same address.
 const BACKEND_RETENTION: Duration = Duration::from_secs(60);
@@ -28,13 +30,15 @@ const ZONE_KEY: &str = "zone";
 
 /// A backend's named pool, if any, and its address.
 type BackendKey = (Option<String>, Address);
+/// A route's first host, its path and its conditions.
+type RouteKey = (HostPattern, String, String);
 
 #[derive(Default)]
 pub struct TableBuilder {
     backends: HashMap<BackendKey, BackendEntry>,
     pools: HashMap<PoolId, Arc<Pool>>,
-    /// By host, path and conditions.
-    admissions: HashMap<(HostPattern, String, String), Arc<RouteAdmission>>,
+    admissions: HashMap<RouteKey, Arc<RouteAdmission>>,
+    sites: HashMap<RouteKey, (StaticFiles, Arc<Site>)>,
     services: HashMap<String, Snapshot>,
     hosts: HashMap<String, Vec<IpAddr>>,
     seed: u64,
@@ -63,6 +67,7 @@ struct Listed {
     weight: u32,
     zone: Option<String>,
     is_backup: bool,
+    in_flight_max: Option<NonZeroU32>,
     has_peer_tls: bool,
 }
 
@@ -110,18 +115,7 @@ impl TableBuilder {
                 pools.len() - 1
             })
         };
-        let previous = std::mem::take(&mut self.admissions);
-        let mut routes = Vec::with_capacity(config.route.len());
-        for route in &config.route {
-            let Some(host) = HostPattern::parse(&route.host) else { continue };
-            let key = (host.clone(), route.path_pattern().to_owned(), route.conditions());
-            let kept = previous.get(&key).filter(|admission| admission.matches_config(route)).cloned();
-            let admission = kept.unwrap_or_else(|| Arc::new(RouteAdmission::new(route, self.seed)));
-            self.admissions.insert(key, admission.clone());
-            let pools =
-                destinations(route).into_iter().map(|(id, weight)| (position(self, id), weight)).collect();
-            routes.push(RouteEntry { host, config: route.clone(), admission, pools });
-        }
+        let mut routes = self.routes(config, &mut position);
         let l4_routes = L4Route::all(config, |name| position(self, PoolId::Named(name.clone())));
         // Also the pools that no route uses yet, so that their health is known when one does.
         for name in config.pool.keys() {
@@ -138,6 +132,7 @@ impl TableBuilder {
             removed: self.removed(),
             l4_routes,
             error_pages,
+            passwords: files.passwords.clone(),
             geodns: files.geodns.clone(),
         }
     }
@@ -148,6 +143,56 @@ impl TableBuilder {
         let table = self.build(config, files, now);
         self.is_reweighted = false;
         table
+    }
+
+    /// One entry for each host of each route. `position` gives a pool's index in the table.
+    fn routes(
+        &mut self,
+        config: &Config,
+        mut position: impl FnMut(&mut TableBuilder, PoolId) -> usize,
+    ) -> Vec<RouteEntry> {
+        let previous = std::mem::take(&mut self.admissions);
+        let mut previous_sites = std::mem::take(&mut self.sites);
+        let restricted: HashSet<HostPattern> =
+            config.route.iter().filter(|route| route.is_restricted()).flat_map(host_patterns).collect();
+
+        let mut entries = Vec::with_capacity(config.route.len());
+        for route in &config.route {
+            // A route's hosts share its limits.
+            let Some(first_host) = host_patterns(route).next() else { continue };
+            let key = (first_host, route.path_pattern().to_owned(), route.conditions());
+            let kept = previous.get(&key).filter(|admission| admission.matches_config(route)).cloned();
+            let admission = kept.unwrap_or_else(|| Arc::new(RouteAdmission::new(route, self.seed)));
+            self.admissions.insert(key.clone(), admission.clone());
+
+            let site = route.files.as_ref().map(|files| {
+                let kept = previous_sites.remove(&key).filter(|(before, _)| before == files);
+                let site = kept.map_or_else(|| Site::new(files), |(_, site)| site);
+                self.sites.insert(key, (files.clone(), site.clone()));
+                site
+            });
+
+            let pools: Vec<_> =
+                destinations(route).into_iter().map(|(id, weight)| (position(self, id), weight)).collect();
+            let auth_pool =
+                route.forward_auth.as_ref().map(|auth| position(self, PoolId::Named(auth.pool.clone())));
+
+            let without_hosts = Route { hosts: Vec::new(), ..route.clone() };
+            for host in host_patterns(route) {
+                let own = Route { host: host.to_string(), ..without_hosts.clone() };
+                let is_restricted = restricted.contains(&host);
+                entries.push(RouteEntry::new(
+                    host,
+                    own,
+                    admission.clone(),
+                    pools.clone(),
+                    auth_pool,
+                    site.clone(),
+                    is_restricted,
+                ));
+            }
+        }
+        entries
     }
 
     fn pool(&mut self, id: &PoolId, config: &Config, files: &Files, now: Mono) -> Arc<Pool> {
@@ -168,7 +213,7 @@ impl TableBuilder {
                 (own.backends.iter().flat_map(|backend| self.expand(backend)).collect(), Freshness::Static)
             }
         };
-        let mut seen = std::collections::HashSet::new();
+        let mut seen = HashSet::new();
         listed.retain(|member| seen.insert(member.address.to_string()));
         let mut settings = Settings::new(own, config, config.has_configured_probe(name));
         own_services::adjust(&mut settings, snapshot.map_or(&[], |snapshot| &snapshot.instances), config);
@@ -218,6 +263,7 @@ impl TableBuilder {
             weight: *weight,
             zone: zone.clone(),
             is_backup: *backup,
+            in_flight_max: backend.in_flight_max,
             has_peer_tls: false,
         };
         addresses.into_iter().map(listed).collect()
@@ -231,7 +277,7 @@ impl TableBuilder {
         files: &Files,
         now: Mono,
     ) -> Member {
-        let Listed { address, authority, weight, zone, is_backup, has_peer_tls } = listed;
+        let Listed { address, authority, weight, zone, is_backup, in_flight_max, has_peer_tls } = listed;
         let entry = self.backends.entry((pool.cloned(), address.clone())).or_insert_with(|| BackendEntry {
             backend: Arc::new(Backend::new(address.clone(), &settings.breaker)),
             endpoints: HashMap::new(),
@@ -257,7 +303,8 @@ impl TableBuilder {
                 Endpoint::new(address.clone(), authority.clone(), protocol, tls, settings.keepalive);
             new.proxy_protocol = settings.own.proxy_protocol.map(Into::into);
             new.is_persistent = settings.trusts_probe;
-            new.abort = settings.trusts_probe.then(|| entry.backend.abort.clone());
+            new.abort =
+                (settings.trusts_probe || settings.own.close_on_down).then(|| entry.backend.abort.clone());
             new
         };
         let peer_tls = self.peer_tls.clone().filter(|_| has_peer_tls && tls.is_none());
@@ -268,6 +315,7 @@ impl TableBuilder {
             None => entry.endpoints.entry(authority).insert_entry(Arc::new(fresh)).get().clone(),
         };
         let mut member = Member::new(entry.backend.clone(), endpoint, weight, zone, is_backup);
+        member.in_flight_max = in_flight_max.or(settings.own.backend_in_flight_max);
         if let Some(endpoint) = without_peer_tls {
             member.flow_endpoint = endpoint;
         }
@@ -290,6 +338,10 @@ impl TableBuilder {
         self.services.retain(|name, _| services.contains(name.as_str()));
         self.hosts.retain(|name, _| hosts.contains(name.as_str()));
     }
+}
+
+fn host_patterns(route: &Route) -> impl Iterator<Item = HostPattern> {
+    route.hosts().iter().filter_map(|host| HostPattern::parse(host))
 }
 
 /// A route's pools and their weights.
@@ -317,6 +369,7 @@ fn registered(service: &str, Snapshot { instances, freshness }: &Snapshot) -> Ve
         weight: (*weight).min(u16::MAX.into()),
         zone: meta.get(ZONE_KEY).cloned(),
         is_backup: false,
+        in_flight_max: None,
         has_peer_tls: own_services::has_peer_tls(service, instance, *freshness),
     };
     let mut members: Vec<Listed> = instances.iter().map(listed).collect();

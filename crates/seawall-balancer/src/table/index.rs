@@ -1,4 +1,5 @@
-//! Finds routes by host and path with a few hash lookups, however many routes there are.
+//! Finds routes by host and path with a few hash lookups, however many routes there are. Only regular expressions
+//! are tried one by one.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -18,13 +19,24 @@ pub(super) struct Index {
 
 /// One host's routes, as ranges of the sorted list.
 #[derive(Default)]
-struct Paths {
+pub(super) struct Paths {
     exact: HashMap<Vec<u8>, Range<usize>>,
     prefixes: HashMap<Vec<u8>, Range<usize>>,
     /// The distinct lengths of `prefixes`, longest first.
     lengths: Vec<usize>,
     /// The routes without a path.
     all: Range<usize>,
+    regexes: Range<usize>,
+    search: Search,
+}
+
+/// The cheapest search that serves all of a host's routes.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Search {
+    #[default]
+    WithoutPath,
+    BySegment,
+    Full,
 }
 
 impl Index {
@@ -38,7 +50,9 @@ impl Index {
                 config.query.len(),
                 !config.listeners.is_empty(),
             );
-            (host.clone(), config.path.is_none(), Reverse(key.len()), key, Reverse(conditions))
+            let rank = (Reverse(key.len()), key, Reverse(conditions), config.path_starts_with.is_some());
+            // The sort is stable, so regular expressions keep their order.
+            (host.clone(), config.path.is_none(), config.path_regex.is_none().then_some(rank))
         });
         let mut index = Index::default();
         for (i, RouteEntry { host, config, .. }) in routes.iter().enumerate() {
@@ -50,6 +64,8 @@ impl Index {
             let key = path::match_key(config.path_pattern()).into_owned();
             let range = if config.path.is_some() {
                 paths.exact.entry(key).or_default()
+            } else if config.path_regex.is_some() {
+                &mut paths.regexes
             } else if key.is_empty() {
                 &mut paths.all
             } else {
@@ -59,22 +75,17 @@ impl Index {
                 paths.prefixes.entry(key).or_default()
             };
             *range = if range.end == i { range.start..i + 1 } else { i..i + 1 };
+
+            if config.path_regex.is_some() || config.path_starts_with.is_some() {
+                paths.search = Search::Full;
+            } else if !config.path_pattern().is_empty() {
+                paths.search = paths.search.max(Search::BySegment);
+            }
         }
         index
     }
 
-    /// The first route for `host` and `path` that `accepts` the request.
-    pub(super) fn find(&self, host: &str, path: &[u8], accepts: impl Fn(usize) -> bool) -> Option<usize> {
-        let paths = self.paths(host);
-        // A prefix matches whole segments.
-        let is_boundary = |len: usize| len == path.len() || path[len] == b'/' || path[len - 1] == b'/';
-        let lengths = paths.lengths.iter().copied().filter(|len| *len <= path.len() && is_boundary(*len));
-        let prefixed = lengths.filter_map(|len| paths.prefixes.get(&path[..len]));
-        let ranges = paths.exact.get(path).into_iter().chain(prefixed).chain([&paths.all]);
-        ranges.flat_map(Range::clone).find(|i| accepts(*i))
-    }
-
-    fn paths(&self, host: &str) -> &Paths {
+    pub(super) fn paths(&self, host: &str) -> &Paths {
         let lower;
         let host = host.strip_suffix('.').unwrap_or(host);
         let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
@@ -87,4 +98,57 @@ impl Index {
         let wildcard = || host.match_indices('.').find_map(|(at, _)| self.suffixes.get(&host[at..]));
         self.exact.get(host).or_else(wildcard).unwrap_or(&self.any)
     }
+}
+
+impl Paths {
+    /// The first of `routes` that matches the path and `accepts` the request.
+    pub(super) fn find<'a>(
+        &self,
+        routes: &[RouteEntry],
+        path: impl FnOnce() -> &'a str,
+        accepts: impl Fn(usize) -> bool,
+    ) -> Option<usize> {
+        if self.search == Search::WithoutPath {
+            return self.all.clone().find(|i| accepts(*i));
+        }
+        let key = path::match_key(path());
+        let key = &*key;
+        if self.search == Search::Full {
+            return self.find_full(routes, key, &accepts);
+        }
+
+        let lengths = self.lengths.iter().copied().filter(|len| *len <= key.len() && ends_segment(key, *len));
+        let prefixed = lengths.filter_map(|len| self.prefixes.get(&key[..len]));
+        let ranges = self.exact.get(key).into_iter().chain(prefixed).chain([&self.all]);
+        ranges.flat_map(Range::clone).find(|i| accepts(*i))
+    }
+
+    #[inline(never)]
+    fn find_full(&self, routes: &[RouteEntry], key: &[u8], accepts: &dyn Fn(usize) -> bool) -> Option<usize> {
+        let mut exact = self.exact.get(key).cloned().unwrap_or_default();
+        if let Some(found) = exact.find(|i| accepts(*i)) {
+            return Some(found);
+        }
+
+        let with_length = |len: &usize| {
+            let mut range = self.prefixes.get(key.get(..*len)?)?.clone();
+            range.find(|i| {
+                (ends_segment(key, *len) || routes[*i].config.path_starts_with.is_some()) && accepts(*i)
+            })
+        };
+        let longest =
+            self.lengths.iter().find_map(with_length).or_else(|| self.all.clone().find(|i| accepts(*i)));
+        if longest.is_some_and(|i| routes[i].config.before_regex) {
+            return longest;
+        }
+
+        let matches =
+            |i: usize| routes[i].config.path_regex.as_ref().is_some_and(|own| own.regex().is_match(key));
+        self.regexes.clone().find(|i| accepts(*i) && matches(*i)).or(longest)
+    }
+}
+
+/// Whether the first `len` bytes of `key` are whole segments.
+fn ends_segment(key: &[u8], len: usize) -> bool {
+    len == key.len() || key[len] == b'/' || key[len - 1] == b'/'
 }

@@ -8,18 +8,18 @@ use crate::fixture::{Fixture, wait_until};
 use crate::script::Script;
 
 /// `keys` can use the pool `app`.
-fn start(keys: &str) -> (Backend, Fixture) {
+pub(crate) fn start(keys: &str) -> (Backend, Fixture) {
     let backend = Backend::start(Behavior::Respond);
     let fixture = Fixture::from_toml(&format!("pool.app.backends = ['{}']\n{keys}", backend.addr));
     (backend, fixture)
 }
 
-fn get(fixture: &Fixture, target: &str, fields: &str) -> Response {
+pub(crate) fn get(fixture: &Fixture, target: &str, fields: &str) -> Response {
     fixture.client().call("GET", target, fields, b"").unwrap()
 }
 
 /// The values of a field in a request head.
-fn values(head: &str, name: &str) -> Vec<String> {
+pub(crate) fn values(head: &str, name: &str) -> Vec<String> {
     let fields = head.lines().filter_map(|line| line.split_once(": "));
     fields.filter(|field| field.0.eq_ignore_ascii_case(name)).map(|field| field.1.to_owned()).collect()
 }

@@ -7,12 +7,12 @@ use seawall_policy::{inflight, rate};
 use seawall_proxy::{fields, path};
 
 use super::pool::check_source;
-use crate::config::Config;
 use crate::config::host::HostPattern;
 use crate::config::listener::DEFAULT_LISTENER;
 use crate::config::pool::WEIGHT_MAX;
 use crate::config::report::Report;
 use crate::config::route::{HeaderChanges, Redirect, Route};
+use crate::config::{Compress, Config, StaticFiles};
 
 /// Maximum number of routes, each counted once per host. Building a table visits all of them; a request visits only a few.
 const ROUTES_MAX: usize = 10_000;
@@ -102,9 +102,11 @@ impl Route {
             [true, false, false, false, false] => {
                 check_source(self.service.as_deref(), &self.backends, listening, report)
             }
+            [false, false, false, false, false] if self.files.is_some() => {}
             set if set.iter().filter(|is_set| **is_set).count() == 1 => {}
-            _ => report
-                .error("service: set exactly one of service, backends, pool, split, redirect and respond"),
+            _ => report.error(
+                "service: set exactly one of service, backends, pool, split, redirect and respond, or files",
+            ),
         }
         let named = self
             .pool
@@ -149,6 +151,12 @@ impl Route {
             !self.buffer_body || self.body_max.is_some_and(|max| max.0 <= BUFFERED_BODY_MAX),
             "buffer_body: also set body_max, to at most \"64MiB\"; bodies are buffered in memory",
         );
+        report.require(
+            self.files.is_none() || (self.redirect.is_none() && self.respond.is_none()),
+            "files: only backends can be the fallback; remove redirect or respond",
+        );
+        self.files.iter().flat_map(StaticFiles::check).for_each(|problem| report.error(problem));
+        self.compress.iter().flat_map(Compress::check).for_each(|problem| report.error(problem));
         report.positive("idle_timeout", self.idle_timeout);
         report.policy("bulkhead", self.bulkhead.iter().flat_map(inflight::Policy::check));
         report.policy("rate", self.rate.iter().flat_map(rate::Policy::check));

@@ -156,3 +156,58 @@ impl Respond {
         report.require(fields::is_value(content_type.as_bytes()), "content_type: remove control characters");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(keys: &str) -> Result<Config, toml::de::Error> {
+        toml::from_str(&format!("pool.app.service = 'app'\n[[route]]\npool = 'app'\n{keys}"))
+    }
+
+    #[test]
+    fn rules_that_would_not_do_what_they_say_are_errors() {
+        for (keys, expected) in [
+            ("access = [{ allow = '10.0.0.0/8' }]", "end the list with"),
+            ("access = [{ allow = '10.0.0.1', deny = 'all' }]", "either allow or deny"),
+            ("access = [{ deny = 'any' }]", "invalid network"),
+            ("access = [{ deny = '::ffff:10.0.0.1' }]", "write 10.0.0.1"),
+            ("access = [{ deny = 'all' }]\npath_prefix = '/admin/*'", "is no wildcard"),
+            ("host = 'a'\nhosts = ['b']", "either host or hosts"),
+            ("hosts = ['a', 'b:80']", "hosts: invalid host"),
+            ("path_regex = '/(?!a)'", "look-around"),
+            ("path_regex = '(a)'\nrewrite.to = '/{re.2}'", "{re.2} names no group"),
+            ("rewrite = { regex = '(a)', to = '/$1' }", "write {re.1}"),
+            ("rewrite.to = '/a{uri}'", "a second time"),
+            ("replace_prefix = '/a/../b'", "replace_prefix: invalid path"),
+            ("replace_prefix = '/a'\npreserve_path = true", "needs the resolved path"),
+            ("forward_auth = { pool = 'sso', path = '/' }", "forward_auth.pool: no pool"),
+            ("forward_auth = { pool = 'app', path = '/', copy_headers = ['a>host'] }", "handles host"),
+            ("respond = { status = 204, body = 'a' }", "has no body"),
+        ] {
+            let problems =
+                parse(keys).map_or_else(|error| error.to_string(), |config| config.check().concat());
+            assert!(problems.contains(expected), "{keys}: {problems}");
+        }
+    }
+
+    #[test]
+    fn an_asterisk_in_an_unrestricted_prefix_is_a_warning() {
+        let config = parse("path_prefix = '/api/*'").unwrap();
+        assert_eq!(config.check(), [""; 0]);
+        assert!(config.route_warnings().concat().starts_with("balancer.route[0].path_prefix: the *"));
+    }
+
+    #[test]
+    fn rules_survive_being_written_and_read_again() {
+        let keys = "access = [{ allow = ['::1', '10.0.0.0/8'] }, { deny = 'all' }]
+            path_regex = '(?i)^/a/(.*)'
+            rewrite.to = '/{re.1}'
+            satisfy = 'any'
+            basic_auth.user_file = 'users'
+            forward_auth = { pool = 'app', path = '/', login = '{auth_location}' }";
+        let config = parse(keys).unwrap();
+        let again: Config = toml::from_str(&toml::to_string(&config).unwrap()).unwrap();
+        assert_eq!(again.route, config.route);
+    }
+}

@@ -115,7 +115,8 @@ pub(super) fn balancer(config: &Config, apps: &[Application]) -> Result<Table, F
 /// A host name that leads to the application on the default listener.
 pub(super) fn host(config: &Config, name: &str) -> Option<String> {
     let public = routes(config, name).into_iter().find(|route| route.listeners.is_empty());
-    let pattern = config.app.get(name)?.host.first().cloned().or(public.map(|route| route.host))?;
+    let pattern =
+        config.app.get(name)?.host.first().cloned().or(public.map(|route| route.hosts()[0].clone()))?;
     Some(if pattern == "*" { "localhost".to_owned() } else { pattern.replace('*', "www") })
 }
 
@@ -150,6 +151,11 @@ fn routes(config: &Config, app: &str) -> Vec<Route> {
         route.listeners.retain(|listener| *listener == internal_listener);
         // The drill is one client that stands in for many.
         route.rate = route.rate.filter(|rate| rate.keys_max == 0);
+        // It has no credentials, must not call production's authentication service, and tests only the application.
+        route.access = Default::default();
+        route.basic_auth = None;
+        route.forward_auth = None;
+        route.files = None;
         if pools.iter().any(|(name, _)| route.pool.as_ref() == Some(name)) {
             routes.push(route);
         }

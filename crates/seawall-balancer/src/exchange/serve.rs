@@ -1,0 +1,130 @@
+//! Answers a request from a route's `files`.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use seawall_policy::{Mono, Outcome};
+use seawall_proxy::content::Content;
+use seawall_proxy::handler::{Decision, End};
+use seawall_proxy::{Reply, Request};
+
+use super::outcome::Refusal;
+use super::routed::Routed;
+use super::variables::split_target;
+use super::{Records, RequestSession, Resumed, Stop, View, rewrite, target};
+use crate::access_log::Completion;
+use crate::config::Timeout;
+use crate::metrics::RequestOutcome;
+use crate::static_files::{Found, Pending, Served, Site};
+
+/// `None` if there is no such file and the route has a backend to fall back to.
+pub(super) fn file(
+    routed: &Routed<'_>,
+    site: &Arc<Site>,
+    request: &Request,
+    records: &mut Records,
+) -> Result<Option<Decision<RequestSession>>, Stop> {
+    let found = match routed.resumed.and_then(|resumed| resumed.found.clone()) {
+        Some(found) => Ok(found),
+        None => {
+            let target = target::rewritten(&routed.route.config, &routed.variables(request))?;
+            site.look_up(request, split_target(&target).0, routed.now)
+        }
+    };
+
+    match found {
+        Ok(found) if found.is_missing() && !routed.route.pools.is_empty() => Ok(None),
+        Ok(found) => respond(routed, &found, request, records).map(Some),
+        Err(pending) => wait(routed, pending, request, records).map(Some),
+    }
+}
+
+fn wait(
+    routed: &Routed<'_>,
+    pending: Pending,
+    request: &Request,
+    records: &mut Records,
+) -> Result<Decision<RequestSession>, Stop> {
+    let permits = routed.admit(request)?;
+    let host = routed.view.balancer.host.as_ref().ok_or_else(|| Refusal::new(RequestOutcome::NoBackends))?;
+    let tasks = host.tasks.clone();
+
+    let mut resumed = Resumed::new(routed, records);
+    Ok(Decision::Await(Box::pin(async move {
+        let _permits = permits;
+        resumed.found = Some(pending.finish(&tasks).await);
+        resumed
+    })))
+}
+
+fn respond(
+    routed: &Routed<'_>,
+    found: &Found,
+    request: &Request,
+    records: &mut Records,
+) -> Result<Decision<RequestSession>, Stop> {
+    let Routed { view, route, now, .. } = *routed;
+    let permits = routed.admit(request)?;
+    let Served { mut reply, parts, encoder } = found.respond(request, route.config.compress.as_ref());
+    if let Some(identity) = routed.identity() {
+        identity.set_cookies(&mut reply.fields);
+    }
+    rewrite::response(route, &mut reply.fields);
+
+    let started = routed.resumed.map_or(now, |resumed| resumed.started);
+    view.balancer.metrics.http.record(reply.status, Some(now.since(started)));
+    records.trace.set_status(reply.status);
+    let transfer = Transfer { status: reply.status, started, records: std::mem::take(records) };
+    if parts.is_empty() {
+        transfer.finish(view, End::Complete, reply.body.len() as u64, now);
+        return Ok(Decision::Reply(reply));
+    }
+
+    let idle_timeout = Timeout::or(route.config.idle_timeout, view.table.config.idle_timeout);
+    let permit = permits.into_stream();
+    let view = view.clone();
+    let on_end = move |end: End, bytes: u64, now: Mono| {
+        drop(permit);
+        transfer.finish(&view, end, bytes, now);
+    };
+    let Reply { status, fields, .. } = reply;
+    Ok(Decision::Serve(Box::new(Content {
+        status,
+        fields,
+        parts,
+        encoder,
+        idle_timeout,
+        on_end: Some(Box::new(on_end)),
+    })))
+}
+
+/// A response that is yet to be counted and logged.
+struct Transfer {
+    status: StatusCode,
+    started: Mono,
+    records: Records,
+}
+
+impl Transfer {
+    fn finish(self, view: &View, end: End, bytes: u64, now: Mono) {
+        let (outcome, result) = match end {
+            End::Complete if self.status.is_server_error() => (Outcome::Failed, RequestOutcome::Failed),
+            End::Complete => (Outcome::Success, RequestOutcome::Responded),
+            End::Broken => (Outcome::Failed, RequestOutcome::Broken),
+            End::TimedOut | End::Abandoned => (Outcome::Abandoned, RequestOutcome::Abandoned),
+        };
+        view.balancer.metrics.record_request(result);
+
+        if let (Some(log), Some(log_info)) = (&view.balancer.log, self.records.log_info) {
+            let completion = Completion {
+                status: Some(self.status),
+                outcome: Some(outcome),
+                attempts: 0,
+                latency: now.since(self.started),
+                bytes,
+                trace: self.records.trace.ids(),
+            };
+            log.record(*log_info, &completion, None);
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Address rules and fixed responses.
+
+use crate::route_rules::{get, start};
+
+#[test]
+fn the_first_matching_address_rule_decides() {
+    let (backend, fixture) = start(
+        "trusted_proxies = ['127.0.0.1']
+        [[route]]
+        pool = 'app'
+        access = [{ deny = '192.0.2.9' }, { allow = ['192.0.2.0/24', '2001:db8::/32'] }, { deny = 'all' }]",
+    );
+    for (chain, status) in [
+        ("192.0.2.1", 200),
+        ("2001:db8::1", 200),
+        ("192.0.2.9", 403),
+        ("::ffff:192.0.2.9", 403),
+        ("192.0.2.1, 203.0.113.1", 403),
+        ("unknown", 403),
+    ] {
+        assert_eq!(get(&fixture, "/", &format!("x-forwarded-for: {chain}\r\n")).status, status, "{chain}");
+    }
+    assert_eq!(backend.requests(), 2);
+}
+
+#[test]
+fn no_spelling_of_a_path_passes_a_deny_rule() {
+    let (backend, fixture) = start(
+        r"route = [
+            { path_prefix = '/admin', pool = 'app', access = [{ allow = '192.0.2.1' }, { deny = 'all' }] },
+            { path_regex = '^/uploads/.*\.php$', respond.status = 403 },
+            { pool = 'app' },
+        ]",
+    );
+    let denied = "/admin /admin/?a //admin /%61dmin /admin%2Fa /%2fadmin /./admin /a/../admin /a/%2e%2E/admin \
+                  /../admin http://one.test/admin /uploads/a%2Ephp /uploads/%0A.php /uploads/%FF.php";
+    let ambiguous = r"/admin;a /;/admin /;a%2Fb/admin /admin\a /%5Cadmin /a/..;/admin /a/..%2Fadmin /admin%00
+                      /admin%0a /uploads/a.php;b";
+    for (targets, status) in [(denied, 403), (ambiguous, 400)] {
+        for target in targets.split_whitespace() {
+            assert_eq!(get(&fixture, target, "x-forwarded-for: 192.0.2.1\r\n").status, status, "{target}");
+        }
+    }
+    assert_eq!(backend.requests(), 0);
+
+    for (target, forwarded) in [
+        ("/admins;a", "/admins;a"),
+        ("/bucket/./a/../key?b", "/bucket/./a/../key?b"),
+        ("/admin/../a", "/a"),
+        ("/a//../admin", "/a/admin"),
+        ("/a/../admin/%2e%2e/b", "/b"),
+        ("/../a", "/a"),
+    ] {
+        assert_eq!(fixture.get(target).status, 200, "{target}");
+        assert_eq!(backend.pop_request().head.split(' ').nth(1), Some(forwarded));
+    }
+}
+
+#[test]
+fn fixed_responses_and_refusals_have_the_headers_of_their_route() {
+    let (_backend, fixture) = start(
+        "trusted_proxies = ['127.0.0.1']
+        [[route]]
+        respond = { body = '{}', content_type = 'application/json' }
+        access = [{ deny = '192.0.2.9' }]
+        rate = { rate = '1/h', burst = 1 }
+        response_headers.add.access-control-allow-origin = '*'",
+    );
+    for (client, status, body) in [(1, 200, "{}"), (1, 429, "rate_limited"), (9, 403, "forbidden")] {
+        let response = get(&fixture, "/", &format!("x-forwarded-for: 192.0.2.{client}\r\n"));
+        assert_eq!(response.status, status);
+        assert_eq!(response.header("access-control-allow-origin"), Some("*"), "{status}");
+        assert_eq!(response.header("content-type"), Some("application/json"));
+        assert!(response.into_text().contains(body), "{status}");
+    }
+}
