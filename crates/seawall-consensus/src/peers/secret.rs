@@ -40,7 +40,9 @@ impl Secret {
         self.0.borrow()[0]
     }
 
-    pub(crate) fn accepted(&self) -> Vec<Key> {
+    /// Every key, the current one first. For another purpose, derive a key from them.
+    #[must_use]
+    pub fn accepted(&self) -> Vec<Key> {
         self.0.borrow().clone()
     }
 

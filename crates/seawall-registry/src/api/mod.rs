@@ -46,6 +46,8 @@ pub mod tools;
 pub mod transaction;
 
 pub(crate) use access::{check_not_narrowed, retain_members};
+pub use acl::Acls;
+pub(crate) use acl::Primary;
 use error::ApiError;
 use options::ParseOptions;
 use response_cache::ResponseCache;
@@ -71,6 +73,11 @@ pub trait Delegate: Send + Sync {
         None
     }
 
+    /// What serves `/v1/acl`. Only a server in Raft mode has it.
+    fn acls(&self) -> Option<&Acls> {
+        None
+    }
+
     /// Sees each successful response under `/v1/agent` before it is sent.
     async fn finish(&self, _head: &Parts, _response: &mut InlineResponse) {}
 }
@@ -84,8 +91,6 @@ pub struct Api {
     /// Limits concurrent snapshot downloads and restores.
     backups: Limit,
     deliveries: deliveries::Deliveries,
-    /// Held while an ACL change is planned and committed.
-    acl_writes: tokio::sync::Mutex<()>,
 }
 
 /// Lists the hashes in this process's token file, so that `seawall token` can revoke them for the whole cluster.
@@ -104,7 +109,6 @@ impl Api {
             responses: ResponseCache::default(),
             backups: Limit::new(BACKUPS_MAX),
             deliveries: deliveries::Deliveries::default(),
-            acl_writes: tokio::sync::Mutex::default(),
         })
     }
 }

@@ -209,6 +209,8 @@ pub fn level(method: &str, path: &str) -> Level {
         Some(Snapshot | RaftPeer | RaftTransfer | Leave | ForceLeave | Join) => Level::Admin,
         Some(PreservationRelease) => Level::Admin,
         Some(Transaction | Caller) => Level::Read,
+        // A JWT authorises a login, and any token its own logout.
+        Some(Acl) if matches!(path, "/v1/acl/login" | "/v1/acl/logout") => Level::Read,
         Some(Acl) => Level::Admin,
         _ => Level::Write,
     }

@@ -20,7 +20,7 @@ use crate::api::fields::Fields;
 use crate::api::query::{Query, decode};
 use crate::api::response::{KNOWN_LEADER, json, json_of};
 use crate::api::route::route;
-use crate::api::{Delegate, encode, limits};
+use crate::api::{Acls, Delegate, encode, limits};
 use crate::error::{RaftError, RegistryError};
 use crate::lookup::Lookup;
 use crate::result::ReadResult;
@@ -104,6 +104,10 @@ impl Delegate for Federation {
             }
             _ => self.local.respond(head, &rewrite(head, "", &["dc"]), body, grant).await,
         }
+    }
+
+    fn acls(&self) -> Option<&Acls> {
+        Some(&self.acls)
     }
 
     fn lookup(&self) -> Option<&dyn Lookup> {

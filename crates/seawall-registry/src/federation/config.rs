@@ -17,6 +17,8 @@ const NAME_MAX: usize = 63;
 pub struct FederationConfig {
     /// File with the token for this server's own reads in other datacenters. Empty means no token.
     pub token_file: PathBuf,
+    /// The datacenter whose ACL policies, roles and global tokens the others copy. Empty means that each has its own.
+    pub primary_datacenter: String,
     /// Services whose DNS names fall back to another datacenter; `*` stands for all.
     pub dns_fallback: Vec<String>,
     /// Each datacenter's servers as `host:port`. The entry of the local datacenter is ignored.
@@ -40,6 +42,12 @@ impl FederationConfig {
             self.dns_fallback.iter().all(|name| !name.is_empty()),
             "dns_fallback",
             "use service names or \"*\"",
+        );
+        let primary = &self.primary_datacenter;
+        require(
+            primary.is_empty() || primary == local || self.datacenters.contains_key(primary),
+            "primary_datacenter",
+            "use this datacenter's name, or one in registry.federation.datacenters",
         );
         for (name, servers) in &self.datacenters {
             let key = format!("datacenters.{name}");

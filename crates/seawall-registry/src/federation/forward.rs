@@ -46,6 +46,11 @@ pub(super) fn as_caller(link: &Link, head: &Parts, grant: &Grant) -> Registries 
         headers.remove(VIA);
         headers.insert(FORWARDED_FOR, HeaderValue::from_static("127.0.0.1"));
     }
+    with_tokens(link, head, headers)
+}
+
+/// The servers of `link`, with `headers` and the tokens of the request `head`.
+pub(super) fn with_tokens(link: &Link, head: &Parts, mut headers: HeaderMap) -> Registries {
     for name in [AUTHORIZATION, CONSUL_TOKEN] {
         // A password is meant for a proxy.
         let is_password = |value: &HeaderValue| value.as_bytes().to_ascii_lowercase().starts_with(b"basic ");

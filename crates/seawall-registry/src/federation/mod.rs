@@ -7,7 +7,7 @@
 //! ## Whose rights apply
 //!
 //! A client's request carries the client's token, and the other datacenter judges it. The federation token is used
-//! only for reads that the server makes itself: summaries, DNS and the failover of prepared queries.
+//! only for reads that the server makes itself: summaries, ACL replication, DNS and the failover of prepared queries.
 
 mod api;
 mod config;
@@ -15,6 +15,7 @@ mod fallback;
 mod forward;
 mod link;
 mod lookup;
+mod primary;
 mod summary;
 
 use std::sync::{Arc, OnceLock};
@@ -24,8 +25,8 @@ use parking_lot::RwLock;
 use seawall_net::host::Host;
 use tokio::sync::watch;
 
-use crate::api::Api;
 use crate::api::options::ParseOptions;
+use crate::api::{Acls, Api, Primary};
 use crate::lookup::Lookup;
 use crate::machine::Status;
 use crate::service::Registry;
@@ -43,6 +44,7 @@ pub(crate) struct Federation {
     registry: Arc<Registry>,
     /// The API without this delegate.
     local: Arc<Api>,
+    acls: Arc<Acls>,
     host: Host,
     peers: RwLock<Arc<Peers>>,
     /// Signals a change to the links, their order, their state or their summaries.
@@ -67,6 +69,7 @@ impl Federation {
     /// Follows the datacenters in `config`, and later those in `updates`.
     pub(crate) fn start(
         registry: &Arc<Registry>,
+        acls: Arc<Acls>,
         config: &Config,
         updates: watch::Receiver<Arc<Config>>,
         host: &Host,
@@ -79,6 +82,7 @@ impl Federation {
         let federation = Arc::new(Federation {
             registry: registry.clone(),
             local: Api::new(registry.clone(), options, None),
+            acls,
             host: host.clone(),
             peers: RwLock::default(),
             changed: watch::Sender::new(()),
@@ -134,6 +138,9 @@ impl Federation {
                 false => link.stop(),
             }
         }
+
+        let primary = links.iter().find(|link| link.name == config.primary_datacenter);
+        self.acls.set_primary(primary.cloned().map(|link| link as Arc<dyn Primary>));
         *self.peers.write() = Arc::new(Peers { config, token, links });
         self.changed.send_replace(());
     }

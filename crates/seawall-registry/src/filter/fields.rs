@@ -21,6 +21,15 @@ pub enum Kind {
     CatalogService,
     /// `Node`, `Service` and `Checks`.
     HealthService,
+    /// `value` and `list`, in the selector of a binding rule.
+    Claims,
+}
+
+/// The claims of a JWT, under the names that its auth method gives them.
+#[derive(Debug, Default)]
+pub struct Claims {
+    pub values: BTreeMap<String, String>,
+    pub lists: BTreeMap<String, Vec<String>>,
 }
 
 /// What an expression is evaluated on.
@@ -30,9 +39,15 @@ pub struct Record<'a> {
     service: Option<&'a Service>,
     check: Option<&'a Check>,
     pub(super) checks: &'a [Shared<Check>],
+    claims: Option<&'a Claims>,
 }
 
 impl Record<'_> {
+    #[must_use]
+    pub fn claims(claims: &Claims) -> Record<'_> {
+        Record { claims: Some(claims), ..Record::default() }
+    }
+
     #[must_use]
     pub fn node(node: &Shared<Node>) -> Record<'_> {
         Record { node: Some(node), ..Record::default() }
@@ -111,8 +126,24 @@ pub(super) fn lookup<'a>(kind: Kind, record: Record<'a>, selector: &[String]) ->
             (_, Some(name)) => service(record.service, name, rest),
             (name, None) => node(record.node, name, rest),
         },
+        (Kind::Claims, path) => claim(record.claims, path),
         _ => None,
     }
+}
+
+fn claim<'a>(claims: Option<&'a Claims>, path: &[&str]) -> Option<Value<'a>> {
+    let values = claims.map(|claims| &claims.values);
+    let lists = claims.map(|claims| &claims.lists);
+    Some(match path {
+        ["value"] => Value::Collection(values.map(|all| all as &dyn Collection)),
+        // An absent text would satisfy every `matches`, and so grant what the rule binds.
+        ["value", name] => Value::Text(values.map(|all| all.get(*name).map_or("", String::as_str))),
+        ["list"] => Value::Collection(lists.map(|all| all as &dyn Collection)),
+        ["list", name] => {
+            Value::Collection(lists.and_then(|all| all.get(*name)).map(|list| list as &dyn Collection))
+        }
+        _ => return None,
+    })
 }
 
 fn node<'a>(node: Option<&'a Node>, name: &str, rest: &[&str]) -> Option<Value<'a>> {

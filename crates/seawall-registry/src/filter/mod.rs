@@ -9,7 +9,7 @@ pub(crate) mod pattern;
 mod syntax;
 
 use comparison::Comparison;
-pub use fields::{Kind, Record};
+pub use fields::{Claims, Kind, Record};
 
 /// An expression that is valid for one kind of record.
 ///
@@ -27,6 +27,11 @@ impl Filter {
     pub fn new(kind: Kind, text: &str) -> Result<Filter, String> {
         syntax::parse(kind, text)?;
         Ok(Filter { kind, text: text.to_owned() })
+    }
+
+    #[must_use]
+    pub fn matches(&self, record: Record<'_>) -> bool {
+        syntax::parse(self.kind, &self.text).is_ok_and(|expression| expression.matches(record))
     }
 
     /// Removes the items that do not match.

@@ -7,6 +7,7 @@ use seawall_net::listeners::Purpose;
 
 use super::Opened;
 use super::registration::register_api;
+use crate::api::Acls;
 use crate::federation::Federation;
 use crate::service::Role;
 use crate::storage::{RAFT_DIR, RaftSetup};
@@ -18,6 +19,7 @@ pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running,
     let bound = host.listeners.tcp("registry.listen", config.listen, Purpose::Api)?;
     let addr = host.node().advertised(bound.addr);
     let raft = prepare_raft(&config, &host).await?;
+    let cluster_key = raft.secret.clone();
     let opened = Opened::open(&config, Role::Server, raft, addr, &files, &host).await?;
     let registry = opened.registry.clone();
     if !registry.is_isolated {
@@ -48,7 +50,8 @@ pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running,
 
     register_api(&registry, addr, discovery, &host);
 
-    let federation = Federation::start(&registry, &config, updates, &host)?;
+    let acls = Acls::start(&registry, cluster_key, files.data_dir(), &host);
+    let federation = Federation::start(&registry, acls, &config, updates, &host)?;
     let dns = dns::start(dns::REGISTRY_KEY, &config, federation.for_dns(), &host)?;
     let http = opened.serve(&config, bound, Some(federation), readiness.clone(), &host);
     Ok(Running::new([http].into_iter().chain(dns).collect(), readiness, &host.tasks))

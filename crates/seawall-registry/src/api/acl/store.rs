@@ -4,80 +4,39 @@
 //! |---|---|
 //! | `SHA256` | the [`Token`] that every process checks requests against |
 //! | `acl/token/SHA256` | its [`TokenInfo`], if it was created through this API |
-//! | `acl/policy/ID` | a [`Policy`] |
+//! | `acl/secret/SHA256` | its encrypted secret |
+//! | `acl/KIND/ID` | a [`Record`] |
 //! | `acl/bootstrap` | present once the bootstrap token was created |
-//! | `acl/revision` | rewritten with compare-and-set by every change, which serialises them |
+//! | `acl/revision` | rewritten with compare-and-set by every client's change, which serialises them |
+//! | `acl/replication` | how far the primary datacenter was copied; serialises replication with those changes |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_cluster::tokens::PREFIX;
 use seawall_net::access::Token;
+use seawall_policy::Wall;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
 
+use super::ids::format_uuid;
+use super::records::{Linked, Record, TokenInfo};
 use crate::machine::Machine;
 use crate::machine::transaction::{Operation, WriteOp};
 
 pub(super) const BOOTSTRAP: &str = "acl/bootstrap";
-const REVISION: &str = "acl/revision";
-const POLICIES: &str = "acl/policy/";
+pub(super) const REVISION: &str = "acl/revision";
+pub(super) const REPLICATION: &str = "acl/replication";
+pub(super) const SECRETS: &str = "acl/secret/";
 const INFOS: &str = "acl/token/";
 
-pub(super) const MANAGEMENT_ID: &str = "00000000-0000-0000-0000-000000000001";
-pub(super) const MANAGEMENT_NAME: &str = "global-management";
-
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Policy {
-    pub(super) id: String,
-    pub(super) name: String,
-    pub(super) description: String,
-    pub(super) rules: String,
-    /// Where the policy applies; empty means everywhere.
-    pub(super) datacenters: Vec<String>,
-}
-
-impl Policy {
-    fn management() -> Policy {
-        let named = ["agent", "event", "key", "node", "query", "service", "session"]
-            .map(|kind| format!("{kind}_prefix \"\" {{\n\tpolicy = \"write\"\n}}\n"));
-        Policy {
-            id: MANAGEMENT_ID.to_owned(),
-            name: MANAGEMENT_NAME.to_owned(),
-            description: "Builtin Policy that grants unlimited access".to_owned(),
-            rules: format!("acl = \"write\"\noperator = \"write\"\n{}", named.concat()),
-            datacenters: Vec::new(),
-        }
-    }
-}
-
-/// What a token's scopes are derived from. The token's name is its accessor id.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct TokenInfo {
-    pub(super) description: String,
-    /// Policy ids.
-    pub(super) policies: Vec<String>,
-    pub(super) services: Vec<Identity>,
-    pub(super) nodes: Vec<Identity>,
-    pub(super) local: bool,
-    pub(super) created_ms: i64,
-}
-
-/// A service identity or a node identity.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Identity {
-    pub(super) name: String,
-    /// Where it applies; empty means everywhere.
-    pub(super) datacenters: Vec<String>,
-}
-
-/// A snapshot of the records, and the changes to commit.
+/// A snapshot of the records, and the changes to commit. Reads see the changes.
 pub(super) struct Store {
     machine: Machine,
     /// This server's token file.
     file: Vec<Token>,
-    /// `None` deletes the key.
+    pub(super) now: Wall,
+    /// By key without the prefix. `None` deletes the key.
     writes: BTreeMap<String, Option<Vec<u8>>>,
     /// Bytes of the values in `writes`.
     pub(super) written: usize,
@@ -86,19 +45,40 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn new(machine: Machine, file: Vec<Token>) -> Store {
-        Store { machine, file, writes: BTreeMap::new(), written: 0, changed: Vec::new() }
+    pub(super) fn new(machine: Machine, file: Vec<Token>, now: Wall) -> Store {
+        Store { machine, file, now, writes: BTreeMap::new(), written: 0, changed: Vec::new() }
     }
 
-    fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
-        serde_json::from_slice(&self.machine.key(&format!("{PREFIX}{key}"))?.value).ok()
+    pub(super) fn bytes(&self, key: &str) -> Option<Vec<u8>> {
+        match self.writes.get(key) {
+            Some(written) => written.clone(),
+            None => self.machine.key(&format!("{PREFIX}{key}")).map(|entry| entry.value.to_vec()),
+        }
     }
 
-    fn set(&mut self, key: &str, value: Option<&impl Serialize>) {
+    /// Writes nothing if the key already has this value.
+    pub(super) fn set_bytes(&mut self, key: &str, value: Option<Vec<u8>>) {
+        if self.bytes(key) != value {
+            self.written += value.as_ref().map_or(0, Vec::len);
+            self.writes.insert(key.to_owned(), value);
+        }
+    }
+
+    pub(super) fn json<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        serde_json::from_slice(&self.bytes(key)?).ok()
+    }
+
+    pub(super) fn set_json(&mut self, key: &str, value: &impl Serialize) {
         // Strings, numbers and lists always serialise.
-        let value = value.map(|value| serde_json::to_vec(value).unwrap_or_default());
-        self.written += value.as_ref().map_or(0, Vec::len);
-        self.writes.insert(format!("{PREFIX}{key}"), value);
+        self.set_bytes(key, Some(serde_json::to_vec(value).unwrap_or_default()));
+    }
+
+    /// The names of the keys directly in `directory`, including those that are being deleted.
+    pub(super) fn names(&self, directory: &str) -> BTreeSet<String> {
+        let prefix = format!("{PREFIX}{directory}");
+        let stored = self.machine.keys(&prefix).map(|(key, _)| &key[prefix.len()..]);
+        let written = self.writes.keys().filter_map(|key| key.strip_prefix(directory));
+        stored.chain(written).filter(|name| !name.contains('/')).map(str::to_owned).collect()
     }
 
     /// The indexes at which a key was created and last changed.
@@ -106,91 +86,167 @@ impl Store {
         self.machine.key(&format!("{PREFIX}{key}")).map(|entry| (entry.created, entry.modified))
     }
 
-    pub(super) fn policy(&self, id: &str) -> Option<Policy> {
-        if id == MANAGEMENT_ID { Some(Policy::management()) } else { self.get(&policy_key(id)) }
+    pub(super) fn get<R: Record>(&self, id: &str) -> Option<R> {
+        self.json(&R::key(id)).or_else(|| R::builtin().into_iter().find(|record| record.id() == id))
     }
 
-    pub(super) fn policies(&self) -> Vec<Policy> {
-        let prefix = format!("{PREFIX}{POLICIES}");
-        let stored =
-            self.machine.keys(&prefix).filter_map(|(_, entry)| serde_json::from_slice(&entry.value).ok());
-        std::iter::once(Policy::management()).chain(stored).collect()
+    /// Without the builtin records.
+    pub(super) fn stored<R: Record>(&self) -> Vec<R> {
+        self.names(R::DIRECTORY).iter().filter_map(|id| self.json(&R::key(id))).collect()
     }
 
-    /// Names are case-insensitive.
-    pub(super) fn policy_named(&self, name: &str) -> Option<Policy> {
-        self.policies().into_iter().find(|policy| policy.name.eq_ignore_ascii_case(name))
+    pub(super) fn all<R: Record>(&self) -> Vec<R> {
+        R::builtin().into_iter().chain(self.stored::<R>()).collect()
     }
 
-    pub(super) fn set_policy(&mut self, id: &str, policy: Option<&Policy>) {
-        self.set(&policy_key(id), policy);
+    /// Names are case-insensitive. One that this datacenter used before it had a primary keeps its meaning.
+    pub(super) fn named<R: Linked>(&self, name: &str) -> Option<R> {
+        self.all::<R>()
+            .into_iter()
+            .filter(|record| record.name().eq_ignore_ascii_case(name))
+            .min_by_key(R::is_replica)
     }
 
-    /// Every token of the file and the registry, including the revoked ones.
+    pub(super) fn put<R: Record>(&mut self, record: &R) {
+        self.set_json(&R::key(record.id()), record);
+    }
+
+    pub(super) fn remove<R: Record>(&mut self, record: &R) {
+        self.set_bytes(&R::key(record.id()), None);
+    }
+
+    /// The token with this hash, even if it is revoked or expired.
+    pub(super) fn token(&self, sha256: &str) -> Option<Token> {
+        let in_file = self.file.iter().filter(|token| token.sha256 == sha256).cloned();
+        in_file.chain(self.json::<Token>(sha256)).min_by_key(|token| !token.revoked)
+    }
+
+    /// Every unrevoked token of the file and the registry.
     pub(super) fn tokens(&self) -> Vec<Token> {
-        let records = self.machine.keys(PREFIX).filter(|(key, _)| !key[PREFIX.len()..].starts_with("acl/"));
-        let shared = records.filter_map(|(_, entry)| serde_json::from_slice(&entry.value).ok());
+        let shared = self.names("").into_iter().filter_map(|key| self.json::<Token>(&key));
         let mut tokens: Vec<Token> = self.file.iter().cloned().chain(shared).collect();
+
         // Of several records of one token, a revoked one counts.
         tokens.sort_by(|a, b| (&a.sha256, !a.revoked).cmp(&(&b.sha256, !b.revoked)));
         tokens.dedup_by(|a, b| a.sha256 == b.sha256);
+        tokens.retain(|token| !token.revoked);
         tokens
+    }
+
+    /// The unrevoked tokens that were created through this API.
+    pub(super) fn acl_tokens(&self) -> Vec<(Token, TokenInfo)> {
+        self.tokens().into_iter().filter_map(|token| self.info(&token).map(|info| (token, info))).collect()
+    }
+
+    /// The tokens that the API shows. The anonymous one exists without being stored.
+    pub(super) fn visible_tokens(&self) -> Vec<Token> {
+        let mut tokens = self.tokens();
+        tokens.retain(|token| !self.has_expired(token));
+        if !tokens.iter().any(Token::is_anonymous) {
+            tokens.push(Token::anonymous());
+        }
+        tokens
+    }
+
+    pub(super) fn find_token(&self, accessor: &str) -> Option<Token> {
+        self.visible_tokens().into_iter().find(|token| self.accessor(token) == accessor)
+    }
+
+    pub(super) fn has_expired(&self, token: &Token) -> bool {
+        token.expires_ms.is_some_and(|at| at <= self.now.0)
+    }
+
+    /// A token that was not created through this API gets a stable id that is derived from it.
+    pub(super) fn accessor(&self, token: &Token) -> String {
+        if token.is_anonymous() || self.bytes(&info_key(token)).is_some() {
+            return token.name.clone();
+        }
+        // A secret that a file holds in clear may be weak, so its id must not help to guess it.
+        let seed = if token.name.starts_with("line-") { &token.name } else { &token.sha256 };
+        format_uuid(xxh3_128(seed.as_bytes()))
     }
 
     /// `None` for a token from a file or from `seawall token create`.
     pub(super) fn info(&self, token: &Token) -> Option<TokenInfo> {
-        self.get(&info_key(token))
+        let anonymous = || TokenInfo { description: "Anonymous Token".to_owned(), ..TokenInfo::default() };
+        self.json(&info_key(token)).or_else(|| token.is_anonymous().then(anonymous))
+    }
+
+    pub(super) fn is_replica(&self, token: &Token) -> bool {
+        self.info(token).is_some_and(|info| info.is_replica)
     }
 
     pub(super) fn set_token(&mut self, token: &Token, info: &TokenInfo) {
-        self.set(&token.sha256, Some(token));
-        self.set(&info_key(token), Some(info));
-        self.changed.push((token.clone(), true));
+        self.set_json(&token.sha256, token);
+        self.set_json(&info_key(token), info);
+        self.changed.push((token.clone(), !self.has_expired(token)));
     }
 
     pub(super) fn delete_token(&mut self, mut token: Token) {
-        // A token that was created elsewhere may also be in some host's file, which only a revocation overrides.
         token.revoked = true;
-        self.set(&token.sha256, self.info(&token).is_none().then_some(&token));
-        self.set(&info_key(&token), None::<&TokenInfo>);
+        if self.info(&token).is_some() {
+            for key in [token.sha256.clone(), info_key(&token), secret_key(&token.sha256)] {
+                self.set_bytes(&key, None);
+            }
+        } else {
+            // It may also be in some host's file, which only a revocation overrides.
+            self.set_json(&token.sha256, &token);
+        }
         self.changed.push((token, false));
     }
 
-    pub(super) fn set_bootstrapped(&mut self) {
-        self.set(BOOTSTRAP, Some(&true));
+    /// The bytes of the records, without the secrets, before and after the changes.
+    pub(super) fn size(&self) -> (usize, usize) {
+        let size =
+            |key: &str, value: &[u8]| if key.starts_with(SECRETS) { 0 } else { key.len() + value.len() };
+        let mut before = 0;
+        let mut after: usize =
+            self.writes.iter().filter_map(|(key, value)| Some(size(key, value.as_deref()?))).sum();
+
+        for (key, entry) in self.machine.keys(PREFIX) {
+            let key = &key[PREFIX.len()..];
+            before += size(key, &entry.value);
+            after += if self.writes.contains_key(key) { 0 } else { size(key, &entry.value) };
+        }
+        (before, after)
     }
 
-    /// The bytes under the prefix before and after the changes.
-    pub(super) fn size(&self) -> (usize, usize) {
-        let (mut before, mut after) = (0, 0);
-        for (key, entry) in self.machine.keys(PREFIX) {
-            before += key.len() + entry.value.len();
-            after += if self.writes.contains_key(key) { 0 } else { key.len() + entry.value.len() };
+    pub(super) fn has_changes(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    /// Marks the changes as a client's. A restore keeps the current ACLs once a client has changed them, which
+    /// background work on a new cluster must not cause.
+    pub(super) fn advance_revision(&mut self) {
+        if self.has_changes() {
+            self.writes.insert(REVISION.to_owned(), Some(self.machine.index().to_string().into_bytes()));
         }
-        let written = self.writes.iter().filter_map(|(key, value)| Some(key.len() + value.as_ref()?.len()));
-        (before, after + written.sum::<usize>())
     }
 
     /// The changes as a transaction that fails if another change came first. Each key has its own condition,
     /// because `seawall token revoke` writes a record without the revision.
     pub(super) fn transaction(&mut self) -> Vec<Operation> {
-        self.set(REVISION, Some(&self.machine.index()));
+        if let Some(position) = self.bytes(REPLICATION) {
+            self.writes.insert(REPLICATION.to_owned(), Some(position));
+        }
+
+        let writes = std::mem::take(&mut self.writes);
         let operation = |(key, value): (String, Option<Vec<u8>>)| {
-            let old = self.machine.key(&key);
-            let cas = Some(old.as_ref().map_or(0, |entry| entry.modified));
+            let cas = Some(self.indexes(&key).map_or(0, |(_, modified)| modified));
+            let key = format!("{PREFIX}{key}");
             Operation::Write(match value {
                 Some(value) => WriteOp::Put { key, value, flags: 0, cas },
                 None => WriteOp::Delete { key, cas },
             })
         };
-        std::mem::take(&mut self.writes).into_iter().map(operation).collect()
+        writes.into_iter().map(operation).collect()
     }
-}
-
-pub(super) fn policy_key(id: &str) -> String {
-    format!("{POLICIES}{id}")
 }
 
 pub(super) fn info_key(token: &Token) -> String {
     format!("{INFOS}{}", token.sha256)
+}
+
+pub(super) fn secret_key(sha256: &str) -> String {
+    format!("{SECRETS}{sha256}")
 }
