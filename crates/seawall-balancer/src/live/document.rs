@@ -188,7 +188,7 @@ fn local_resources(table: &Table) -> BTreeSet<(String, String)> {
     let mut found = BTreeSet::new();
     let mut pending: Vec<(&str, &Value)> = table.iter().map(|(key, value)| (key.as_str(), value)).collect();
     while let Some((key, value)) = pending.pop() {
-        let is_path = ["_file", "_dir", "_page"].iter().any(|end| key.ends_with(end));
+        let is_path = ["_file", "_dir", "_page", "_hook"].iter().any(|end| key.ends_with(end));
         match value {
             Value::Table(inner) => pending.extend(inner.iter().map(|(key, value)| (key.as_str(), value))),
             Value::Array(items) => pending.extend(items.iter().map(|item| (key, item))),
@@ -263,6 +263,8 @@ mod tests {
             ("[balancer.kubernetes]\nurl = 'http://127.0.0.1:1'", "balancer.kubernetes: cannot be set"),
             ("[[balancer.route]]\nservice = 'kubernetes:shop:80'", "the port's name"),
             ("[balancer.access_log]\npath = 'log'", "balancer.access_log: cannot be set"),
+            ("[balancer.acme]\ndns_hook = '/hook'", "balancer.dns_hook: a document may use"),
+            ("[balancer.acme]\nshared_key_file = 'key'", "balancer.shared_key_file: a document may use"),
             ("[balancer]\nticket_key_file = 'key'", "balancer.ticket_key_file: cannot be set"),
             ("[[balancer.route]]\nbackends = ['unix:/run/other.sock']", "only if the file's backends"),
             (
