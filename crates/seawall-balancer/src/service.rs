@@ -65,7 +65,9 @@ impl Service {
             self.balancer.table().config.listeners().into_iter().map(|(_, l)| l).collect();
         let found = match (name, is_https) {
             (Some(name), _) => all.iter().find(|listener| listener.name == name),
-            (None, None) => return Ok(DEFAULT_LISTENER.to_owned()),
+            (None, None) => {
+                return Ok(all.first().map_or(DEFAULT_LISTENER, |first| first.name.as_str()).to_owned());
+            }
             (None, Some(is_https)) => {
                 let (protocol, usual) =
                     if is_https { (ListenerProtocol::Https, 443) } else { (ListenerProtocol::Http, 80) };
