@@ -10,6 +10,7 @@ pub mod memory;
 pub mod nats;
 pub mod nchan;
 pub mod nginx;
+pub mod pebble;
 pub mod pgbouncer;
 pub mod postgres;
 pub mod postgres_tls;

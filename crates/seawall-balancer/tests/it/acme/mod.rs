@@ -1,6 +1,7 @@
 //! Automatic certificates from Pebble, which validates the challenges over real connections.
 
-mod pebble;
+mod dns;
+mod renewal;
 
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -11,10 +12,10 @@ use seawall_testkit::clock::TestClock;
 use seawall_testkit::free_address;
 use seawall_testkit::http::blocking::Connection;
 use seawall_testkit::needs;
+use seawall_testkit::servers::pebble::{BLOCKED, LIFETIME_DAYS, Pebble};
 use seawall_testkit::tls::Authority;
 use seawall_testkit::wait::eventually_blocking;
 
-use self::pebble::{BLOCKED, LIFETIME_DAYS, Pebble};
 use crate::fixture::{Fixture, parse};
 use crate::tls::tools::{curl, pair, served};
 
@@ -44,7 +45,7 @@ fn metric(fixture: &Fixture, name: &str) -> u64 {
 #[test]
 fn http_01_is_the_fallback_and_is_answered_before_the_redirect() {
     needs!(CURL, OPENSSL, PEBBLE);
-    let pebble = Pebble::start();
+    let pebble = Pebble::start().unwrap();
     // The CA cannot reach this `https` listener.
     let listeners = listeners(pebble.http, free_address().unwrap(), "");
     let fixture = Fixture::from_toml(&(listeners + &pebble.section(&["a.test"])));
@@ -57,7 +58,7 @@ fn http_01_is_the_fallback_and_is_answered_before_the_redirect() {
 #[test]
 fn tls_alpn_01_works_on_a_listener_that_requires_client_certificates() {
     needs!(CURL, OPENSSL, PEBBLE);
-    let (pebble, clients) = (Pebble::start(), Authority::new());
+    let (pebble, clients) = (Pebble::start().unwrap(), Authority::new());
     let (alice, own) = (clients.issue(&["alice"]), clients.issue(&["own.test"]));
     let secure = format!(", client_ca_file = {:?}", clients.ca_file());
     let fixture = Fixture::from_toml(&format!(
@@ -76,7 +77,7 @@ fn tls_alpn_01_works_on_a_listener_that_requires_client_certificates() {
 #[test]
 fn domains_change_live_and_a_failing_one_keeps_its_backoff() {
     needs!(CURL, OPENSSL, PEBBLE);
-    let pebble = Pebble::start();
+    let pebble = Pebble::start().unwrap();
     let config = |domains: &[&str], email: &str| {
         let listeners = listeners(pebble.http, pebble.https, "");
         format!("{listeners}{}\nchallenge = 'http-01'\nemail = '{email}'", pebble.section(domains))
@@ -104,7 +105,7 @@ fn domains_change_live_and_a_failing_one_keeps_its_backoff() {
 #[test]
 fn certificate_is_renewed_and_survives_a_restart_without_the_ca() {
     needs!(CURL, OPENSSL, PEBBLE);
-    let mut pebble = Pebble::start();
+    let mut pebble = Pebble::start().unwrap();
     let config = parse(&(listeners(pebble.http, pebble.https, "") + &pebble.section(&["a.test"])));
     let (dir, clock) = (Arc::new(tempfile::tempdir().unwrap()), TestClock::new());
     let fixture = Fixture::launch_in(config.clone(), Default::default(), dir.clone(), clock.clone());
@@ -120,8 +121,8 @@ fn certificate_is_renewed_and_survives_a_restart_without_the_ca() {
     pebble.stop();
 
     let store = dir.path().join("data/balancer/acme").read_dir().unwrap().next().unwrap().unwrap().path();
-    assert_eq!(store.read_dir().unwrap().count(), 2);
-    for (name, mode) in [("", 0o700), ("account.json", 0o600), ("a.test.pem", 0o600)] {
+    assert_eq!(store.read_dir().unwrap().count(), 3);
+    for (name, mode) in [("", 0o700), ("account.json", 0o600), ("a.test.pem", 0o600), ("a.test.dat", 0o600)] {
         assert_eq!(store.join(name).metadata().unwrap().permissions().mode() & 0o777, mode, "{name}");
     }
     let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(store.join("a.test.pem")).unwrap()).unwrap();
@@ -146,7 +147,7 @@ fn certificate_is_renewed_and_survives_a_restart_without_the_ca() {
 #[test]
 fn damaged_certificate_and_forgotten_account_are_replaced() {
     needs!(CURL, OPENSSL, PEBBLE);
-    let pebble = Pebble::start();
+    let pebble = Pebble::start().unwrap();
     let config = parse(&(listeners(pebble.http, pebble.https, "") + &pebble.section(&["a.test"])));
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let run = || {

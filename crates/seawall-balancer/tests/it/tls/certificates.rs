@@ -86,3 +86,24 @@ fn broken_replacement_keeps_the_old_certificate_until_it_is_repaired() {
     fs::copy(&renewed.key, &live.key).unwrap();
     eventually_blocking("the repaired pair is served", || served(addr, "a.test") == pem(&renewed));
 }
+
+#[test]
+fn missing_certificate_does_not_hold_back_the_renewal_of_another() {
+    needs!(OPENSSL);
+    let ca = Authority::new();
+    let backend = Backend::start(Behavior::Respond);
+    let [deleted, live, renewed] = ["a.test", "b.test", "b.test"].map(|name| ca.issue(&[name]));
+    let fixture = Fixture::from_toml(&site(backend.addr, &[&deleted, &live], ""));
+    let addr = fixture.listener(0);
+    let old = pem(&deleted);
+
+    fs::remove_file(&deleted.cert).unwrap();
+    fs::copy(&renewed.cert, &live.cert).unwrap();
+    fs::copy(&renewed.key, &live.key).unwrap();
+    eventually_blocking("the renewal is served", || served(addr, "b.test") == pem(&renewed));
+    assert_eq!(served(addr, "a.test"), old);
+    fixture.wait_for_metric("\nseawall_balancer_files_rejected 1");
+
+    fs::write(&deleted.cert, old).unwrap();
+    fixture.wait_for_metric("\nseawall_balancer_files_rejected 0");
+}
