@@ -7,6 +7,7 @@
 //! DIR/global/HOST/   is copied to that member of the global registry, with regions
 //! ```
 
+pub mod acme;
 pub mod authority;
 pub mod database;
 pub mod directory;

@@ -306,3 +306,19 @@ fn bad_database_hosts_and_backup_urls_are_refused() {
     }
     assert_exit(&Operator::with_cluster().seawall("store switchover --dir out"), 2, &["without --patroni"]);
 }
+
+#[test]
+fn acme_gives_all_hosts_one_key_and_the_public_ports() {
+    let operator = Operator::new();
+    let output = operator.init(&format!("--acme --acme-email ops@example.test {HOSTS}"));
+    assert_contains(&stdout_of(&output), &["on port 443", "https://operator.example.test/"]);
+
+    let files = operator.files();
+    assert_eq!(files["out/192.0.2.1/acme.key"], files["out/192.0.2.3/acme.key"]);
+    stdout_of(&operator.seawall("config check --config out/192.0.2.1/seawall.toml"));
+    assert_contains(
+        &files["out/192.0.2.1/seawall.toml"],
+        &["shared_key_file = \"acme.key\"", "certificate = []", "\"0.0.0.0:443\"", "ops@example.test"],
+    );
+    assert!(!files["out/192.0.2.1/seawall.toml"].contains(":8443"));
+}

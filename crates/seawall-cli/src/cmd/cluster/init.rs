@@ -7,7 +7,7 @@ use clap::Args;
 use seawall_deploy::authority::{Authority, CA_CERTIFICATE};
 use seawall_deploy::database::Databases;
 use seawall_deploy::directory::{self, ADMIN_TOKEN, Manifest, Staging};
-use seawall_deploy::{PostgresOptions, host, names, patroni, prometheus, regions};
+use seawall_deploy::{PostgresOptions, acme, host, names, patroni, prometheus, random_hex, regions};
 use seawall_operator::regions::topology::Topology;
 
 use super::Validity;
@@ -52,6 +52,12 @@ pub(crate) struct InitArgs {
     /// The balancers serve links.DOMAIN, chat.DOMAIN, feed.DOMAIN, graph.DOMAIN, registry.DOMAIN and operator.DOMAIN
     #[arg(long, value_parser = names::domain)]
     domain: String,
+    /// Serve those names on port 443 with certificates from Let's Encrypt, whose terms of service you thereby accept
+    #[arg(long, conflicts_with = "regions")]
+    acme: bool,
+    /// The contact address of the ACME account
+    #[arg(long, value_name = "ADDRESS", requires = "acme", conflicts_with = "regions")]
+    acme_email: Option<String>,
     #[command(flatten)]
     validity: Validity,
 }
@@ -77,6 +83,10 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     }
     if let Some(url) = &args.redis {
         databases.add_redis(url, args.redis_ca_file.as_deref()).map_err(invalid("--redis"))?;
+    }
+    if args.acme {
+        databases.keys.extend(acme::keys(&args.domain, args.acme_email.as_deref())?);
+        databases.files.insert(acme::KEY_FILE.to_owned(), (random_hex()? + "\n").into_bytes());
     }
     let is_new = !args.out.exists();
     directory::create(&args.out)?;
@@ -105,11 +115,13 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
         );
     }
     println!(
-        "The console is at https://operator.{domain}:8443/.\n\
-         Clients trust {ca}, and {token} has every scope.\n\
+        "The console is at https://operator.{domain}{port}/.\n\
+         {clients} trust {ca}, and {token} has every scope.\n\
          Keep {dir} private and backed up: it holds the CA's key.\n\
          Certificates renew themselves. Before {expiry}, run: seawall cluster rotate ca --dir {dir}",
         domain = args.domain,
+        port = if args.acme { "" } else { ":8443" },
+        clients = if args.acme { "Clients of the hosts' other ports" } else { "Clients" },
         ca = args.out.join(CA_CERTIFICATE).display(),
         token = args.out.join(ADMIN_TOKEN).display(),
         dir = args.out.display(),
@@ -170,12 +182,16 @@ fn shared_url(flag: &str, text: &str) -> Result<toml::Value, Failure> {
     is_valid.then(|| text.into()).ok_or(Failure::Usage(advice))
 }
 
-fn print_next_steps(InitArgs { hosts, out, domain, .. }: &InitArgs) {
+fn print_next_steps(InitArgs { hosts, out, domain, acme, .. }: &InitArgs) {
     super::warn_if_even(hosts.len());
     let public = names::PUBLIC.map(|system| format!("{system}.{domain}")).join(", ");
     println!("Wrote {} for {}.\n", out.display(), hosts.join(", "));
     print_first_step(out);
-    println!("2. Point these names at the hosts, which serve them on port 8443:\n     {public}\n");
+    let port = if *acme { 443 } else { 8443 };
+    println!("2. Point these names at the hosts, which serve them on port {port}:\n     {public}\n");
+    if *acme {
+        println!("Set the names before you install: the hosts order certificates as soon as they start.\n");
+    }
 }
 
 fn print_region_steps(topology: &Topology, out: &Path) {

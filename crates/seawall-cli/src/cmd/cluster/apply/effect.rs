@@ -7,7 +7,7 @@ use super::difference::{Change, Line};
 use super::role::{CLOCK_MODULE, GATE_DROP_IN, Purpose, RESTART_DROP_IN, Role, UNIT_DIR, Unit};
 use crate::config::compare::reload_suffices;
 
-const RELOADED: [&str; 10] = [
+const RELOADED: [&str; 11] = [
     CA_CERTIFICATE,
     host::NODE_CERTIFICATE,
     host::BALANCER_CERTIFICATE,
@@ -16,6 +16,7 @@ const RELOADED: [&str; 10] = [
     "federation.token",
     "raft.key",
     "ticket.key",
+    seawall_deploy::acme::KEY_FILE,
     "postgres.password",
     "redis.password",
 ];
