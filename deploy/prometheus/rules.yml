@@ -576,6 +576,24 @@ groups:
           summary: "{{ $labels.instance }}: the reputation service gives no results, so new links work unchecked"
           action: "Find the cause in the log; check the service, its API key and its quota. See docs/troubleshooting.md#links-are-held-or-clicks-are-missing"
 
+      - alert: SeawallBalancerFiles
+        expr: |
+          seawall_balancer_files_rejected > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a file of the balancer is missing or invalid, so a restart would fail"
+          action: "Run `seawall config check` on that host, and repair the file that it names. See docs/troubleshooting.md#certificate-errors"
+
+      - alert: SeawallAcme
+        expr: |
+          seawall_balancer_acme_certificates_missing + seawall_balancer_acme_registry_down > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: an ACME name has no certificate, or certificates cannot be shared"
+          action: "Find the reason in the log; check the DNS records of the name, ports 80 and 443, and the registry. See docs/troubleshooting.md#certificate-errors"
+
       - alert: SeawallBalancerConfig
         expr: |
           seawall_balancer_config_rejected + seawall_balancer_config_registry_down > 0

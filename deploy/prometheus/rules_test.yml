@@ -270,6 +270,22 @@ tests:
         exp_samples:
           - {labels: '{alertname="SeawallTrafficSpike", instance="b", severity="warning"}', value: 1}
 
+  - name: balancer certificates
+    interval: 1m
+    input_series:
+      - {series: 'seawall_balancer_files_rejected{instance="a"}', values: '0x38 1x2'}
+      - {series: 'seawall_balancer_files_rejected{instance="b"}', values: '1x40'}
+      - {series: 'seawall_balancer_acme_certificates_missing{instance="a"}', values: '0x30 2x10'}
+      - {series: 'seawall_balancer_acme_registry_down{instance="a"}', values: '0x40'}
+      - {series: 'seawall_balancer_acme_certificates_missing{instance="b"}', values: '1x40'}
+      - {series: 'seawall_balancer_acme_registry_down{instance="b"}', values: '0x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="SeawallBalancerFiles", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallAcme", instance="b", severity="warning"}', value: 1}
+
   - name: balancer configuration
     interval: 1m
     input_series:
