@@ -105,12 +105,19 @@ impl Service {
                 "{subject} returns 308 to its https:// URL: listener {listener} has redirect_to_https"
             ));
         }
-        let Some(entry) = table.find(&request, listener).map(|index| &table.routes[index]) else {
+        let Some(route_index) = table.find(&request, listener) else {
             let route_count = table.routes.len();
             return Explanation::rejected(format!(
                 "{subject} returns 404 no_route: none of {route_count} routes matches"
             ));
         };
+        if table.evades_rules(route_index, &request, listener) {
+            return Explanation::rejected(format!(
+                "{subject} returns 400: a backend could read this path as one that is restricted"
+            ));
+        }
+
+        let entry = &table.routes[route_index];
         let (mut candidates, mut others, mut destinations) = (Vec::new(), Vec::new(), Vec::new());
         let total_weight: u32 = entry.pools.iter().map(|(_, weight)| weight).sum();
         for (index, weight) in entry.pools.iter().filter(|(_, weight)| *weight > 0) {
@@ -133,11 +140,9 @@ impl Service {
                 describe_retries(&pool.settings, is_idempotent(&request)),
             ));
         }
-        let redirect = entry.config.redirect.as_ref();
-        destinations.extend(
-            redirect.map(|redirect| format!("and returns {} to {}", redirect.status, redirect.to.as_str())),
-        );
-        let decision = format!("{subject} matches route {entry} {}", destinations.join("; and "));
+        let mut steps = describe_rules(&entry.config);
+        steps.push(destinations.join("; and "));
+        let decision = format!("{subject} matches route {entry} {}", steps.join(" ").trim_end());
         Explanation { decision, route: Some(route_view(&table, entry)), candidates, others }
     }
 
@@ -227,6 +232,26 @@ pub(crate) fn exclusion_reasons(pool: &pool::Pool, health: &PoolHealth, now: Mon
         }
     }
     reasons
+}
+
+/// What a route requires, and what it answers by itself.
+fn describe_rules(route: &crate::config::Route) -> Vec<String> {
+    let mut required = Vec::new();
+    required.extend((!route.access.is_empty()).then(|| "an allowed address".to_owned()));
+    required.extend(route.basic_auth.as_ref().map(|_| "a password".to_owned()));
+    required.extend(route.forward_auth.as_ref().map(|auth| format!("a 2xx from pool {}", auth.pool)));
+
+    let mut steps = Vec::new();
+    if !required.is_empty() {
+        let separator = if route.satisfy == Some(crate::config::Satisfy::Any) { " or " } else { " and " };
+        steps.push(format!("(which requires {})", required.join(separator)));
+    }
+    steps.extend(route.files.as_ref().map(|files| format!("with the files in {}", files.root_dir.display())));
+    steps.extend(route.respond.as_ref().map(|respond| format!("and returns {}", respond.status)));
+    if let Some(redirect) = &route.redirect {
+        steps.push(format!("and returns {} to {}", redirect.status, redirect.to.as_str()));
+    }
+    steps
 }
 
 fn route_view(table: &Table, entry: &RouteEntry) -> Route {

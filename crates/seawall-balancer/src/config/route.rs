@@ -34,6 +34,9 @@ pub struct Route {
     /// If this route has the longest prefix, regular expressions are not tried.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub before_regex: bool,
+    /// Try `path_regex` only, and always, when this is the longest prefix that matches.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub within: Option<String>,
     /// Names of listeners. Empty, like the next three, matches all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub listeners: Vec<String>,
@@ -91,6 +94,9 @@ pub struct Route {
     pub request_headers: Option<HeaderChanges>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response_headers: Option<HeaderChanges>,
+    /// Further changes, to 2xx and 3xx responses only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub success_headers: Option<HeaderChanges>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<Timeout>,
     /// Overrides the pool's.
@@ -189,6 +195,7 @@ impl Default for Route {
             path_starts_with: None,
             path_regex: None,
             before_regex: false,
+            within: None,
             listeners: Vec::new(),
             methods: Vec::new(),
             headers: BTreeMap::new(),
@@ -211,6 +218,7 @@ impl Default for Route {
             rewrite_location: Vec::new(),
             request_headers: None,
             response_headers: None,
+            success_headers: None,
             idle_timeout: None,
             try_timeout: None,
             deadline: None,
@@ -242,6 +250,12 @@ impl Route {
     pub fn path_pattern(&self) -> &str {
         let path = self.path.as_deref().or(self.path_prefix.as_deref()).or(self.path_starts_with.as_deref());
         path.or_else(|| self.path_regex.as_ref().map(Pattern::as_str)).unwrap_or_default()
+    }
+
+    /// The prefix of either kind, which is `/` for a route without a path.
+    pub(crate) fn prefix(&self) -> Option<&str> {
+        let prefix = self.path_prefix.as_deref().or(self.path_starts_with.as_deref()).unwrap_or("/");
+        (self.path.is_none() && self.path_regex.is_none()).then_some(prefix)
     }
 
     pub(crate) fn authenticates(&self) -> bool {
@@ -277,7 +291,7 @@ impl Route {
     }
 
     pub(crate) fn preserves_path(&self) -> bool {
-        !self.interprets_path() && self.preserve_path.unwrap_or(matches!(self.path_pattern(), "" | "/"))
+        !self.interprets_path() && self.preserve_path.unwrap_or(self.prefix() == Some("/"))
     }
 
     /// Whether both routes match the same requests for some host.
@@ -306,6 +320,7 @@ impl Route {
         let headers =
             self.headers.iter().map(|(name, value)| format!("header:{}={value}", name.to_ascii_lowercase()));
         let query = self.query.iter().map(|(name, value)| format!("query:{name}={value}"));
-        kind.chain(lists).chain(headers).chain(query).collect::<Vec<_>>().join(" ")
+        let within = self.within.iter().map(|prefix| format!("within={prefix}"));
+        kind.chain(within).chain(lists).chain(headers).chain(query).collect::<Vec<_>>().join(" ")
     }
 }

@@ -37,6 +37,14 @@ pub enum Variable {
 }
 
 impl Variable {
+    /// Whether a request may lack the value. A header that would hold only that value is then omitted.
+    pub(crate) fn is_optional(&self) -> bool {
+        matches!(
+            self,
+            Variable::User | Variable::ClientCertificate | Variable::Header(_) | Variable::Group(_)
+        )
+    }
+
     fn parse(name: &str) -> Option<Variable> {
         match name.split_once('.') {
             Some(("header", header)) => Some(Variable::Header(header.to_owned())),

@@ -16,6 +16,6 @@ pub(super) fn choose(table: &Table, start: &mut Start, mut refusal: Refusal, now
     } else if start.wants_page {
         table.error_pages.apply(Some(&table.pools[start.pool_index]), &mut refusal.reply);
     }
-    rewrite::response(&table.routes[start.route_index], &mut refusal.reply.fields);
+    rewrite::response(&table.routes[start.route_index], refusal.reply.status, &mut refusal.reply.fields);
     refusal
 }

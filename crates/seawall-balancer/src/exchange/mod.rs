@@ -313,7 +313,7 @@ fn decorate(table: &Table, route_index: Option<usize>, request: &Request, refusa
         table.error_pages.apply(None, &mut refusal.reply);
     }
     if let Some(index) = route_index {
-        rewrite::response(&table.routes[index], &mut refusal.reply.fields);
+        rewrite::response(&table.routes[index], refusal.reply.status, &mut refusal.reply.fields);
     }
 }
 

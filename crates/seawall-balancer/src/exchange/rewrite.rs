@@ -13,7 +13,7 @@ use super::outcome::Refusal;
 use super::routed::Routed;
 use super::target;
 use super::variables::{Variables, keep_on_site, split_target};
-use crate::config::{Config, HeaderChanges, ListenerProtocol, Redirect, Template};
+use crate::config::{Config, HeaderChanges, ListenerProtocol, Redirect, Template, Variable};
 use crate::metrics::RequestOutcome;
 use crate::table::RouteEntry;
 
@@ -109,15 +109,24 @@ pub(super) fn request_headers(changes: &HeaderChanges, mut values: Vec<String>, 
     }
 }
 
-/// Applies `response_headers`.
-pub(super) fn response(route: &RouteEntry, fields: &mut Fields) {
-    if let Some(changes) = &route.config.response_headers {
+/// Applies `response_headers` and `success_headers`.
+pub(super) fn response(route: &RouteEntry, status: StatusCode, fields: &mut Fields) {
+    if !route.has_response_headers {
+        return;
+    }
+
+    let on_success = route.config.success_headers.as_ref().filter(|_| matches!(status.as_u16(), 200..=399));
+    for changes in route.config.response_headers.iter().chain(on_success) {
         apply(changes, changes.values().map(Template::as_str), fields);
     }
 }
 
-fn apply<'a>(changes: &HeaderChanges, mut values: impl Iterator<Item = &'a str>, fields: &mut Fields) {
-    changes.remove.iter().for_each(|name| fields.remove(name));
-    changes.set.keys().zip(&mut values).for_each(|(name, value)| fields.set(name, value.trim()));
-    changes.add.keys().zip(values).for_each(|(name, value)| fields.push(name, value.trim()));
+fn apply<'a>(changes: &HeaderChanges, values: impl Iterator<Item = &'a str>, fields: &mut Fields) {
+    changes.remove.iter().chain(changes.set.keys()).for_each(|name| fields.remove(name));
+    for ((name, template), value) in changes.set.iter().chain(&changes.add).zip(values) {
+        let is_absent = value.is_empty() && template.variables().any(Variable::is_optional);
+        if !is_absent {
+            fields.push(name, value.trim());
+        }
+    }
 }

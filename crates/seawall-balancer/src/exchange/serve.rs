@@ -69,7 +69,7 @@ fn respond(
     if let Some(identity) = routed.identity() {
         identity.set_cookies(&mut reply.fields);
     }
-    rewrite::response(route, &mut reply.fields);
+    rewrite::response(route, reply.status, &mut reply.fields);
 
     let started = routed.resumed.map_or(now, |resumed| resumed.started);
     view.balancer.metrics.http.record(reply.status, Some(now.since(started)));

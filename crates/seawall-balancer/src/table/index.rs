@@ -138,13 +138,15 @@ impl Paths {
         };
         let longest =
             self.lengths.iter().find_map(with_length).or_else(|| self.all.clone().find(|i| accepts(*i)));
-        if longest.is_some_and(|i| routes[i].config.before_regex) {
-            return longest;
-        }
+        let enclosing = longest.map(|i| &routes[i].config);
+        let is_tried = |i: usize| match routes[i].config.within.as_deref() {
+            None => !enclosing.is_some_and(|route| route.before_regex),
+            within => within == enclosing.and_then(|route| route.prefix()),
+        };
 
         let matches =
             |i: usize| routes[i].config.path_regex.as_ref().is_some_and(|own| own.regex().is_match(key));
-        self.regexes.clone().find(|i| accepts(*i) && matches(*i)).or(longest)
+        self.regexes.clone().find(|i| is_tried(*i) && accepts(*i) && matches(*i)).or(longest)
     }
 }
 

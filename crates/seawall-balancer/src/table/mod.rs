@@ -51,6 +51,7 @@ pub struct RouteEntry {
     pub(crate) has_rules: bool,
     /// Whether a forwarded request is changed, or determines changes to its response.
     pub(crate) has_rewrites: bool,
+    pub(crate) has_response_headers: bool,
     has_conditions: bool,
 }
 
@@ -76,6 +77,7 @@ impl RouteEntry {
     ) -> RouteEntry {
         let Route { listeners, methods, headers, query, .. } = &config;
         let has_conditions = listeners.len() + methods.len() + headers.len() + query.len() > 0;
+        let has_response_headers = config.response_headers.is_some() || config.success_headers.is_some();
         let has_rules = host_is_restricted || pools.is_empty() || site.is_some();
         let has_rewrites = config.rewrites_path()
             || config.request_headers.is_some()
@@ -93,6 +95,7 @@ impl RouteEntry {
             host_is_restricted,
             has_rules,
             has_rewrites,
+            has_response_headers,
             has_conditions,
         }
     }

@@ -64,6 +64,7 @@ fn fixed_responses_and_refusals_have_the_headers_of_their_route() {
         respond = { body = '{}', content_type = 'application/json' }
         access = [{ deny = '192.0.2.9' }]
         rate = { rate = '1/h', burst = 1 }
+        success_headers.set.cache-control = 'max-age=60'
         response_headers.add.access-control-allow-origin = '*'",
     );
     for (client, status, body) in [(1, 200, "{}"), (1, 429, "rate_limited"), (9, 403, "forbidden")] {
@@ -71,6 +72,7 @@ fn fixed_responses_and_refusals_have_the_headers_of_their_route() {
         assert_eq!(response.status, status);
         assert_eq!(response.header("access-control-allow-origin"), Some("*"), "{status}");
         assert_eq!(response.header("content-type"), Some("application/json"));
+        assert_eq!(response.header("cache-control").is_some(), status == 200);
         assert!(response.into_text().contains(body), "{status}");
     }
 }

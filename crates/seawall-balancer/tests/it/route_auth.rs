@@ -46,9 +46,12 @@ fn respond(service: &mut Peer, status: u16, fields: &str) {
 
 #[test]
 fn only_a_password_in_the_current_file_is_admitted() {
-    let (backend, fixture, file) = with_passwords("request_headers.set.remote-user = '{user}'");
+    let (backend, fixture, file) =
+        with_passwords("request_headers.set = { remote-user = '{user}', x-copy = '{header.absent}' }");
     assert_eq!(get(&fixture, "/", &basic(ANN)).status, 200);
-    assert_eq!(values(&backend.pop_request().head, "remote-user"), ["ann"]);
+    let head = backend.pop_request().head;
+    assert_eq!(values(&head, "remote-user"), ["ann"]);
+    assert!(!head.contains("x-copy"), "{head}");
 
     let two_users = format!("{}{}", basic(ANN), basic("root:"));
     for fields in [String::new(), basic("ann:"), basic("ann"), basic("bob:open: sesame, please"), two_users] {

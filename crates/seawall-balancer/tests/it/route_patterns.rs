@@ -15,6 +15,7 @@ fn paths_take_precedence_as_in_nginx() {
             { path_prefix = '/img/new', respond.body = 'longer' },
             { path_regex = '(?i)\.png$', respond.body = 'first' },
             { path_regex = '^/docs/a\.(png|gif)$', respond.body = 'second' },
+            { path_regex = 'svg$', within = '/img', respond.body = 'nested' },
             { path = '/logo.png', respond.body = 'exact' },
             { hosts = ['a.test', '*.b.test'], respond.body = 'hosts' },
         ]",
@@ -27,6 +28,8 @@ fn paths_take_precedence_as_in_nginx() {
         ("/docs/a.gif", "second"),
         ("/img/a.png", "before"),
         ("/img/new/a.PNG", "first"),
+        ("/img/a.svg", "nested"),
+        ("/img/new/a.svg", "longer"),
         ("/logo.png", "exact"),
     ] {
         assert_eq!(fixture.get(target).into_text(), route, "{target}");

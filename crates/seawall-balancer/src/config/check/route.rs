@@ -50,6 +50,7 @@ impl Route {
             !self.before_regex || self.path_regex.is_none(),
             "before_regex: regular expressions are tried in the order of the file; remove the key",
         );
+        report.require(self.within.is_none() || self.path_regex.is_some(), "within: also set path_regex");
 
         // Released versions accept such a prefix, so on other routes it is only a warning.
         if let Some(problem) = self.wildcard_problem().filter(|_| self.is_restricted()) {
@@ -140,9 +141,11 @@ impl Route {
     fn check_options(&self, report: &mut Report<'_>) {
         report
             .require(!self.strip_prefix || self.path_prefix.is_some(), "strip_prefix: also set path_prefix");
-        for (key, changes) in
-            [("request_headers", &self.request_headers), ("response_headers", &self.response_headers)]
-        {
+        for (key, changes) in [
+            ("request_headers", &self.request_headers),
+            ("response_headers", &self.response_headers),
+            ("success_headers", &self.success_headers),
+        ] {
             if let Some(changes) = changes {
                 check_header_changes(key, changes, report);
             }
@@ -189,7 +192,17 @@ impl Config {
     /// Describes the routes that are valid but probably do not match what was meant.
     #[must_use]
     pub fn route_warnings(&self) -> Vec<String> {
-        let problems = self.route.iter().map(Route::wildcard_problem).enumerate();
+        let prefixes: HashSet<&str> = self.route.iter().filter_map(Route::prefix).collect();
+        let never_tried = |route: &Route| {
+            let prefix = route.within.as_deref().filter(|prefix| !prefixes.contains(*prefix))?;
+            Some(format!("within: no route has the prefix {prefix:?}, so this one never matches; add one"))
+        };
+
+        let problems = self
+            .route
+            .iter()
+            .map(|route| route.wildcard_problem().or_else(|| never_tried(route)))
+            .enumerate();
         problems.filter_map(|(i, problem)| Some(format!("balancer.route[{i}].{}", problem?))).collect()
     }
 
