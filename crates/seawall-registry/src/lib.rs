@@ -33,6 +33,7 @@ mod eureka;
 pub mod federation;
 pub mod filter;
 pub mod gossip;
+pub mod hcl;
 mod ids;
 pub mod leases;
 pub mod lookup;
