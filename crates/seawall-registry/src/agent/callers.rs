@@ -1,6 +1,6 @@
 //! What a caller may do with the agent's own services, checks and node.
 //!
-//! The agent asks the servers for the scopes of the caller's token, and checks the request as a server would. It keeps
+//! The agent asks the servers for the rights of the caller's token, and checks the request as a server would. It keeps
 //! their last answer in the private registry, so the same rules hold while they are away, also after a restart.
 
 use std::collections::HashSet;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use seawall_net::access::{Grant, Scope, Token, TokenError};
+use seawall_net::access::{Grant, Rules, Scope, Token, TokenError};
 use seawall_net::exchange::InlineResponse;
 use seawall_policy::{Mono, Wall};
 use serde::{Deserialize, Serialize};
@@ -38,11 +38,13 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) type Confirmations = quick_cache::sync::Cache<String, Mono>;
 
 /// What the servers allow a token. The default allows nothing.
-#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Rights {
     name: String,
     scopes: Vec<Scope>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules: Option<Rules>,
     /// What they allow every request from this agent, whatever its token.
     anonymous: Option<Scope>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,14 +53,21 @@ struct Rights {
 
 impl Rights {
     fn includes(&self, other: &Rights) -> bool {
-        let has = |scope: &Scope| self.scopes.iter().chain(&self.anonymous).any(|own| own.includes(scope));
-        other.scopes.iter().chain(&other.anonymous).all(has)
+        let Some(theirs) = other.clone().into_token() else { return true };
+        self.clone().into_token().is_some_and(|own| own.includes(&theirs))
     }
 
     fn into_token(mut self) -> Option<Token> {
         self.scopes.extend(self.anonymous);
         let name = if self.name.is_empty() { "anonymous" } else { &self.name };
-        (!self.scopes.is_empty()).then(|| Token::new(name, "", self.scopes))
+        let mut token = Token::anonymous();
+        if token.name != name {
+            token = Token::new(name, "", Vec::new());
+        }
+
+        token.scopes = self.scopes;
+        token.rules = self.rules;
+        (!token.scopes.is_empty()).then_some(token)
     }
 }
 
@@ -82,7 +91,8 @@ impl Agent {
         secret: &Secret,
         age_max: Duration,
     ) -> Result<Token, ApiError> {
-        if let Some(token) = grant.token() {
+        // What this port allows without a token says nothing about the servers.
+        if let Some(token) = grant.token().filter(|_| !grant.is_open()) {
             return Ok(token.clone());
         }
 
@@ -110,6 +120,7 @@ impl Agent {
     }
 
     /// Learns when a token expires that has only read through the cache, which would otherwise serve it in an outage.
+    /// Also learns its rules: a new deny changes no index, so no watch would replace the cached responses.
     pub(super) async fn learn_expiry(&self, secret: &Secret) {
         // Not the key of the rights, which older servers never confirm.
         let key = hash(secret);
@@ -119,7 +130,10 @@ impl Agent {
         }
 
         let Ok(answer) = self.ask(secret).await else { return };
-        if matches!(answer, Answer::Accepted(Rights { expires_ms: Some(_), .. })) {
+        if matches!(
+            answer,
+            Answer::Accepted(Rights { expires_ms: Some(_), .. } | Rights { rules: Some(_), .. })
+        ) {
             drop(self.learn(secret, answer).await);
         }
         self.confirmations.insert(key, self.local.now());
@@ -208,7 +222,7 @@ impl Agent {
         let own = self.upstream.token();
         let scopes = if *secret == own { Vec::from_iter(scope("write")) } else { self.owned(secret) };
         let anonymous = self.remembered(&own).and_then(|rights| rights.anonymous);
-        Rights { name: "unconfirmed".to_owned(), scopes, anonymous, expires_ms: None }.into_token()
+        Rights { name: "unconfirmed".to_owned(), scopes, anonymous, ..Rights::default() }.into_token()
     }
 
     /// The scopes for the services that were registered with this token.

@@ -73,7 +73,7 @@ impl Agent {
         let path = target(head, &[], &[], &self.node.name);
         match route(head.method.as_str(), head.uri.path())? {
             (Endpoint::Leave, _) => {
-                self.need_admin(grant, token, Resource::Whole).await?;
+                self.need_admin(grant, token, Resource::Agent(&self.node.name)).await?;
                 self.leave(token).await
             }
             (Endpoint::ForceLeave, node) => {
@@ -81,7 +81,7 @@ impl Agent {
                 self.force_leave(&node, &path, token).await
             }
             (Endpoint::Join, _) => {
-                self.need_admin(grant, token, Resource::Whole).await?;
+                self.need_admin(grant, token, Resource::Agent(&self.node.name)).await?;
                 Err(ApiError::bad_request("An agent does not join: set agent.servers and restart it"))
             }
             _ => match self.members(&path, query, token).await {

@@ -189,6 +189,8 @@ impl Agent {
             response = self.upstream.get(token, "/v1/status/leader") => {
                 if let Some(refusal) = response.ok().map(Snapshot::new).filter(|response| !response.is_result()) {
                     self.cache.store(entry, &refusal, false, now);
+                } else {
+                    self.learn_expiry(token).await;
                 }
             }
         }

@@ -43,6 +43,10 @@ impl Exchange for Api {
         }
     }
 
+    fn admits_anonymous(&self, method: &Method, path: &str) -> bool {
+        access::admits_anonymous(method, path)
+    }
+
     fn route_template(&self, path: &str) -> Option<String> {
         route::template(path)
     }
@@ -60,26 +64,11 @@ impl Exchange for Api {
     }
 
     fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Infallible> {
-        let query = head.query.unwrap_or_default();
-        // A cheap check before parsing, so requests bound for the router are not parsed twice.
-        let may_wait =
-            query.contains("index=") || !(query.contains("stale") || self.registry.is_sole_voter());
-        if head.method != Method::GET || may_wait || self.delegate(head.method, head.path, query).is_some() {
-            return Next::General;
-        }
-        match parse("GET", head.path, query, Vec::new(), &self.options) {
-            Ok(Request {
-                call: Call::Read(Read { query: read, watch: None, consistency, raw }),
-                pretty,
-                ..
-            }) if (consistency == "stale" && self.registry.can_serve_stale())
-                || self.registry.is_sole_voter() =>
-            {
-                *out = self.read(&read, consistency, raw, pretty, None);
-                Next::Replied
-            }
-            _ => Next::General,
-        }
+        self.read_inline(head, None, out)
+    }
+
+    fn on_partial_head(&self, head: &Head<'_>, grant: &Grant, out: &mut InlineResponse) -> Next<Infallible> {
+        self.read_inline(head, Some(&Access::new(grant, &self.registry)), out)
     }
 
     fn on_upstream(&self, held: &mut Infallible, _: Upstream<'_>, _: Mono) -> Step {
@@ -140,7 +129,7 @@ async fn dispatch(
         }
         return Ok(Dispatched::Done(response));
     }
-    access::check_admin(access.grant, method, path)?;
+    access.check_admin(method, path)?;
     access.check_snapshot(&parts).await?;
     let (_permit, timeout) = match path == route::SNAPSHOT {
         true => {
@@ -182,6 +171,36 @@ impl Api {
         // A single fallback: Consul's prefix routes (everything after `/v1/kv/` is the key) are not path
         // patterns.
         Router::new().fallback(handle).with_state(self)
+    }
+
+    /// Serves a read that needs no waiting. Without `access`, the caller may read everything.
+    fn read_inline(
+        &self,
+        head: &Head<'_>,
+        access: Option<&Access<'_>>,
+        out: &mut InlineResponse,
+    ) -> Next<Infallible> {
+        let query = head.query.unwrap_or_default();
+        // A cheap check before parsing, so requests bound for the router are not parsed twice.
+        let may_wait =
+            query.contains("index=") || !(query.contains("stale") || self.registry.is_sole_voter());
+        if head.method != Method::GET || may_wait || self.delegate(head.method, head.path, query).is_some() {
+            return Next::General;
+        }
+
+        let parsed = parse("GET", head.path, query, Vec::new(), &self.options);
+        let Ok(Request { call: Call::Read(read), pretty, .. }) = parsed else { return Next::General };
+        let is_ready =
+            (read.consistency == "stale" && self.registry.can_serve_stale()) || self.registry.is_sole_voter();
+        if read.watch.is_some()
+            || !is_ready
+            || access.is_some_and(|access| access.check_read(&read.query).is_err())
+        {
+            return Next::General;
+        }
+
+        *out = self.read(&read.query, read.consistency, read.raw, pretty, access.and_then(Access::filter));
+        Next::Replied
     }
 
     fn delegate(&self, method: &Method, path: &str, query: &str) -> Option<&dyn Delegate> {

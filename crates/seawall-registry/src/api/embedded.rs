@@ -6,7 +6,7 @@ use seawall_net::admission::Admitted;
 use seawall_net::exchange::InlineResponse;
 
 use super::Api;
-use super::access::Access;
+use super::access::{Access, Limited};
 use super::call::Call;
 use super::fields::Result;
 use super::parse::{Request, parse};
@@ -19,20 +19,27 @@ impl Api {
     }
 
     fn parse_with_query(&self, head: &Parts, query: &str, body: Vec<u8>) -> Result<Request> {
-        let parsed = parse(head.method.as_str(), head.uri.path(), query, body, &self.options)?;
+        let mut parsed = parse(head.method.as_str(), head.uri.path(), query, body, &self.options)?;
+        if let Call::AgentHealthByName { as_text, .. } | Call::AgentHealthById { as_text, .. } =
+            &mut parsed.call
+        {
+            *as_text |= super::front::prefers_text(&head.headers);
+        }
         Ok(Request { caller: Caller::of(head, &self.registry.me), ..parsed })
     }
 
     /// Checks the token's prefixes, with the owners of ids looked up in `state`.
     pub(crate) fn authorize(&self, call: &Call, grant: &Grant, state: &State) -> Result<()> {
         let access = Access::new(grant, &self.registry);
-        access.limited(Level::Admin).map_or(Ok(()), |limited| limited.check(call, &state.machine(), &[]))
+        let Some(limited) = access.limited(Level::Admin) else { return Ok(()) };
+        let own_node = self.registry.own_node();
+        limited.check(call, &state.machine(), &own_node, &[])
     }
 
-    /// The `Stats` of `/v1/agent/self`, unless the token may read only a part of the registry.
+    /// The `Stats` of `/v1/agent/self`, unless the token's scopes cover only a part of the registry.
     pub(crate) fn stats(&self, grant: &Grant) -> Option<serde_json::Value> {
         let access = Access::new(grant, &self.registry);
-        access.filter().is_none().then(|| super::stats::stats(&self.registry))
+        access.filter().is_none_or(Limited::has_rules).then(|| super::stats::stats(&self.registry))
     }
 
     /// Checks the token's prefixes and executes the request.

@@ -10,7 +10,7 @@ use seawall_net::exchange::InlineResponse;
 use serde_json::{Value, json};
 
 use super::Api;
-use super::access::Limited;
+use super::access::{Limited, mark_filtered, retain_visible};
 use super::call::EventQuery;
 use super::error::ApiError;
 use super::fields::Result;
@@ -87,15 +87,16 @@ impl Api {
                 (machine.index_of(&Topic::Events), machine.events().to_vec())
             };
             events.retain(|event| {
-                query.name.as_ref().is_none_or(|name| event.name == *name)
-                    && token.is_none_or(|token| token.sees_event(&event.name))
-                    && self.is_for(event, &nodes)
+                query.name.as_ref().is_none_or(|name| event.name == *name) && self.is_for(event, &nodes)
             });
+            let is_filtered =
+                retain_visible(&mut events, token, |token, event| token.sees_event(&event.name));
             let index = events.last().map_or(INDEX_EMPTY, |event| index_of(&event.id));
             let remaining = deadline.since(registry.now());
             if index != known || remaining.is_zero() || registry.is_stopping() {
                 let list: Vec<_> = events.iter().map(|event| event_json(event)).collect();
-                return Ok(self.read_headers(json_of(&list, pretty), index, query.consistency));
+                let response = mark_filtered(json_of(&list, pretty), token, is_filtered);
+                return Ok(self.read_headers(response, index, query.consistency));
             }
             self.wait(&Topic::Events, changed, remaining, query.consistency != "stale", permit).await?;
         }

@@ -1,9 +1,10 @@
 //! Executes a parsed request.
 
+use seawall_net::access::Token;
 use seawall_net::admission::Admitted;
 use seawall_net::exchange::InlineResponse;
 
-use super::access::{Access, Limited, retain_members};
+use super::access::{Access, Limited, mark_filtered, retain_visible};
 use super::call::Call;
 use super::error::ApiError;
 use super::parse::Request;
@@ -12,6 +13,12 @@ use super::{Api, cluster, encode, session, stats, transaction};
 use crate::filter::Record;
 use crate::machine::transaction::Operation;
 use crate::machine::{INDEX_EMPTY, reserved};
+
+/// What an agent needs to judge the token's requests itself.
+fn rights_json(token: &Token) -> serde_json::Value {
+    let Token { name, scopes, rules, expires_ms, .. } = token;
+    serde_json::json!({"Name": name, "Scopes": scopes, "Rules": rules, "ExpiresMs": expires_ms})
+}
 
 impl Api {
     pub(super) async fn execute(
@@ -22,12 +29,12 @@ impl Api {
     ) -> Result<InlineResponse, ApiError> {
         access.check(&call).await?;
         let filter = access.filter();
-        filter.map_or(Ok(()), |filter| filter.limit_aliases(&mut call))?;
+        access.confine(&mut call)?;
         let (registry, me) = (&self.registry, &self.registry.me);
         let bool_response = |success: bool| Ok(json_of(&success, pretty));
         let members = |mut all: Vec<serde_json::Value>| {
-            retain_members(&mut all, access.token);
-            json_of(&all, pretty)
+            let is_filtered = retain_visible(&mut all, filter, Limited::sees_member);
+            mark_filtered(json_of(&all, pretty), filter, is_filtered)
         };
         match call {
             Call::RegisterService { service, checks, replace } => {
@@ -43,7 +50,14 @@ impl Api {
                 registry.update_check(&id, status, output, caller).await?
             }
             Call::CatalogRegister(registration) => {
-                return bool_response(registry.register(registration).await.map(|()| true)?);
+                if let Some(old) = registry.renamed_node(&registration.node).await? {
+                    let removal = crate::machine::Command::DeregisterNode { node: old.name.clone() };
+                    access.check(&Call::CatalogDeregister(removal)).await?;
+                    registry.replace_node(&old, registration).await?;
+                } else {
+                    registry.register(registration).await?;
+                }
+                return bool_response(true);
             }
             Call::CatalogDeregister(command) => {
                 return bool_response(registry.deregister(command).await.map(|()| true)?);
@@ -94,8 +108,7 @@ impl Api {
                 return Ok(json_of(&registry.self_preservation(release).await?, pretty));
             }
             Call::Caller => {
-                let rights =
-                    access.token.map(|token| serde_json::json!({"Name": token.name, "Scopes": token.scopes, "ExpiresMs": token.expires_ms}));
+                let rights = access.token.map(rights_json);
                 // The headers tell an agent whether this server has a leader.
                 return Ok(self.read_headers(json_of(&rights, pretty), INDEX_EMPTY, "stale"));
             }
@@ -114,20 +127,25 @@ impl Api {
             Call::AgentServices(expression) => {
                 registry.catch_up().await?;
                 let mut services = registry.agent_services(caller);
-                services.retain(|service| filter.is_none_or(|filter| filter.sees_service(&service.name)));
+                let is_filtered = retain_visible(&mut services, filter, |filter, service| {
+                    filter.sees_service(&service.name)
+                });
                 expression.inspect(|expression| expression.retain(&mut services, Record::service));
-                return Ok(json(encode::agent_services(&services, me, pretty)));
+                let response = json(encode::agent_services(&services, me, pretty));
+                return Ok(mark_filtered(response, filter, is_filtered));
             }
             Call::AgentChecks(expression) => {
                 registry.catch_up().await?;
                 let mut checks = registry.agent_checks(caller);
-                checks.retain(|check| filter.is_none_or(|filter| filter.sees_check(check)));
+                let is_filtered =
+                    retain_visible(&mut checks, filter, |filter, check| filter.sees_check(check));
                 expression.inspect(|expression| expression.retain(&mut checks, Record::check));
-                return Ok(json(encode::agent_checks(&checks, pretty)));
+                let response = json(encode::agent_checks(&checks, pretty));
+                return Ok(mark_filtered(response, filter, is_filtered));
             }
             Call::AgentSelf => {
-                let mut agent = encode::agent_self(me, &registry.own_node(), cluster::member(registry));
-                if filter.is_none() {
+                let mut agent = encode::agent_self(registry, &registry.own_node(), cluster::member(registry));
+                if filter.is_none_or(Limited::has_rules) {
                     agent["Stats"] = stats::stats(registry);
                 }
                 return Ok(json_of(&agent, pretty));
@@ -166,10 +184,11 @@ impl Api {
         // Read the index first, so a blocking query on it misses no later change.
         let index = self.registry.index();
         let mut result = self.registry.transact(operations).await?;
-        if let (Ok(outcomes), Some(filter)) = (&mut result, filter) {
-            outcomes.retain(|outcome| filter.sees_outcome(outcome));
-        }
+        let is_filtered =
+            result.as_mut().is_ok_and(|outcomes| retain_visible(outcomes, filter, Limited::sees_outcome));
+
         let (status, body) = transaction::result(&result, pretty);
-        Ok(self.read_headers(InlineResponse { status, ..json(body) }, index, consistency))
+        let response = mark_filtered(InlineResponse { status, ..json(body) }, filter, is_filtered);
+        Ok(self.read_headers(response, index, consistency))
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Api;
-use super::access::Limited;
+use super::access::{Limited, mark_filtered, retain_visible};
 use super::call::{QueryCall, QueryRead};
 use super::encode::{HealthServiceJson, health_service};
 use super::error::ApiError;
@@ -189,10 +189,8 @@ fn encode_execution(result: &Execution, meta: Value) -> ExecutionJson<'_> {
     }
 }
 
-/// A token for some services sees their queries, except that the id of a session would let it end the session.
 fn check_visible(query: &PreparedQuery, filter: Option<Limited<'_>>) -> Result<()> {
-    let Some(filter) = filter else { return Ok(()) };
-    if query.session.is_empty() { filter.read_instance(&query.service.service) } else { filter.read_all() }
+    filter.map_or(Ok(()), |filter| filter.read_query(query))
 }
 
 impl Api {
@@ -230,9 +228,10 @@ impl Api {
         let not_found = || ApiError::new(StatusCode::NOT_FOUND, "Query not found");
         let response = match read {
             QueryRead::Stored { id: None, .. } => {
-                let all: Vec<_> = registry.state.machine().prepared_queries().cloned().collect();
-                let visible = all.iter().filter(|query| check_visible(query, filter).is_ok());
-                json_of(&visible.map(|query| encode(query)).collect::<Value>(), pretty)
+                let mut all: Vec<_> = registry.state.machine().prepared_queries().cloned().collect();
+                let is_filtered = retain_visible(&mut all, filter, |filter, query| filter.lists_query(query));
+                let list: Value = all.iter().map(|query| encode(query)).collect();
+                mark_filtered(json_of(&list, pretty), filter, is_filtered)
             }
             QueryRead::Stored { id: Some(id), .. } => {
                 let query = registry.state.machine().prepared_query(&id).cloned().ok_or_else(not_found)?;
@@ -252,7 +251,10 @@ impl Api {
                 let result =
                     lookup.execute("", &name).await.map_err(|error| ApiError::internal(error.to_string()))?;
                 let mut result = result.ok_or_else(not_found)?;
-                filter.map_or(Ok(()), |filter| filter.read_instance(&result.service))?;
+                if let Some(scoped) = filter.filter(|filter| !filter.has_rules()) {
+                    scoped.read_instance(&result.service)?;
+                }
+                let is_filtered = retain_visible(&mut result.instances, filter, Limited::sees_instance);
                 let is_near_agent = |_: &String| {
                     registry
                         .resolve_query(&name)
@@ -268,7 +270,7 @@ impl Api {
                 if limit > 0 {
                     result.instances.truncate(limit);
                 }
-                json_of(&encode_execution(&result, meta), pretty)
+                mark_filtered(json_of(&encode_execution(&result, meta), pretty), filter, is_filtered)
             }
         };
         Ok(self.read_headers(response, index, consistency))

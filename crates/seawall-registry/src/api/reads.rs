@@ -6,7 +6,7 @@ use http::{HeaderValue, StatusCode};
 use seawall_net::admission::Admitted;
 use seawall_net::exchange::InlineResponse;
 
-use super::access::{Access, Limited};
+use super::access::{Access, Limited, mark_filtered};
 use super::call::Read;
 use super::error::ApiError;
 use super::response::{CONSISTENCY, INDEX, KNOWN_LEADER, LAST_CONTACT, json, raw_value};
@@ -96,18 +96,42 @@ impl Api {
         let (index, response) = if raw {
             let (index, view) = self.registry.evaluate(read);
             (index, raw_value(encode::raw(&view)))
-        } else if let Some(filter) = filter.filter(|filter| !filter.covers(read)) {
-            // Read the index first, so a blocking query on it misses no later change.
-            let (index, _) = self.registry.index_of(&filter.topic(read));
-            let (_, mut result) = self.registry.evaluate(read);
-            filter.retain(&mut result);
-            let encoded = encode::read_result(&result, pretty);
+        } else if let Some((index, encoded)) = self.shared_response(read, pretty, filter) {
             (index, InlineResponse { status: encoded.status, ..json(encoded.body) })
         } else {
-            let (index, encoded) = self.responses.get(&self.registry, read, pretty);
-            (index, InlineResponse { status: encoded.status, ..json(encoded.body) })
+            filter.map(|filter| self.filtered_response(read, pretty, filter)).unwrap_or_default()
         };
         self.read_headers(response, index, consistency)
+    }
+
+    /// `None` only if `filter` may hide a part of it.
+    fn shared_response(
+        &self,
+        read: &ReadQuery,
+        pretty: bool,
+        filter: Option<Limited<'_>>,
+    ) -> Option<(u64, encode::Encoded)> {
+        if filter.is_some_and(|filter| !filter.covers(read)) {
+            return None;
+        }
+        self.responses.get(&self.registry, read, pretty, |subjects| {
+            filter.is_none_or(|filter| filter.sees_subjects(subjects))
+        })
+    }
+
+    fn filtered_response(
+        &self,
+        read: &ReadQuery,
+        pretty: bool,
+        filter: Limited<'_>,
+    ) -> (u64, InlineResponse) {
+        // Read the index first, so a blocking query on it misses no later change.
+        let (index, _) = self.registry.index_of(&filter.topic(read));
+        let (result, is_filtered) = filter.evaluate(read, &self.registry);
+
+        let encoded = encode::read_result(&result, pretty);
+        let response = InlineResponse { status: encoded.status, ..json(encoded.body) };
+        (index, mark_filtered(response, Some(filter), is_filtered))
     }
 
     /// Adds the headers that Consul's clients expect on every read.

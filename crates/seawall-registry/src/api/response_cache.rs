@@ -13,7 +13,8 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
 use super::encode::{self, Encoded};
-use crate::result::ReadQuery;
+use crate::machine::{Node, Service, Shared};
+use crate::result::{ReadQuery, ReadResult};
 use crate::service::Registry;
 
 /// Maximum total size of cached responses: one health response for each service of 100,000 instances.
@@ -27,7 +28,26 @@ const UNCACHED_VALUE_MAX: usize = 4096;
 /// A query and its `pretty` flag.
 type CacheKey = (ReadQuery, bool);
 /// A response and the index at which it was evaluated.
-type Slot = Arc<Mutex<Option<(u64, Encoded)>>>;
+type Slot = Arc<Mutex<Option<(u64, Encoded, Subjects)>>>;
+
+/// What a list of instances shows, so that a token can be checked without evaluating the query.
+#[derive(Default)]
+pub(crate) struct Subjects {
+    /// At least one for each spelling of the name.
+    pub(super) services: Vec<Shared<Service>>,
+    pub(super) nodes: Vec<Shared<Node>>,
+}
+
+impl Subjects {
+    fn of(result: &ReadResult) -> Subjects {
+        let (ReadResult::CatalogService(all) | ReadResult::HealthService(all)) = result else {
+            return Subjects::default();
+        };
+        let mut services: Vec<_> = all.iter().map(|instance| instance.service.clone()).collect();
+        services.dedup_by(|a, b| a.name == b.name);
+        Subjects { services, nodes: all.iter().map(|instance| instance.node.clone()).collect() }
+    }
+}
 
 /// Each slot is stored with the size of its response.
 pub struct ResponseCache(Cache<CacheKey, (Slot, usize), ByBytes>);
@@ -57,13 +77,20 @@ impl Default for ResponseCache {
 }
 
 impl ResponseCache {
-    /// Returns the current response and its index, encoding it only if the cached one is outdated.
+    /// Returns the current response and its index, encoding it only if the cached one is outdated. `None` if the
+    /// caller may not see all of it.
     #[must_use]
-    pub fn get(&self, registry: &Registry, read: &ReadQuery, pretty: bool) -> (u64, Encoded) {
+    pub(super) fn get(
+        &self,
+        registry: &Registry,
+        read: &ReadQuery,
+        pretty: bool,
+        sees: impl Fn(&Subjects) -> bool,
+    ) -> Option<(u64, Encoded)> {
         if let ReadQuery::Key(_) = read {
             let (index, result) = registry.evaluate(read);
             if result.value_bytes() <= UNCACHED_VALUE_MAX {
-                return (index, encode::read_result(&result, pretty));
+                return Some((index, encode::read_result(&result, pretty)));
             }
         }
         let key = (read.clone(), pretty);
@@ -71,19 +98,22 @@ impl ResponseCache {
             self.0.get_or_insert_with(&key, || Ok::<_, std::convert::Infallible>(Default::default()));
         let mut cached = slot.lock();
         let (current, _) = registry.index_of(&read.topic());
-        if let Some((index, response)) = &*cached
+        if let Some((index, response, subjects)) = &*cached
             && *index == current
         {
             registry.metrics.responses_shared.inc();
-            return (*index, response.clone());
+            return sees(subjects).then(|| (*index, response.clone()));
         }
         let (index, result) = registry.evaluate(read);
         let mut response = encode::read_result(&result, pretty);
         // Drops the encoder's spare capacity.
         response.body = Bytes::copy_from_slice(&response.body);
         registry.metrics.responses_encoded.inc();
-        *cached = Some((index, response.clone()));
+
+        let subjects = Subjects::of(&result);
+        let is_visible = sees(&subjects);
+        *cached = Some((index, response.clone(), subjects));
         self.0.insert(key, (slot.clone(), response.body.len()));
-        (index, response)
+        is_visible.then_some((index, response))
     }
 }

@@ -1,5 +1,7 @@
 //! ACL tokens and policies, on servers that follow the shared tokens as `seawall up` does.
 
+mod rules;
+
 use std::net::SocketAddr;
 
 use futures_util::future::join_all;
@@ -9,6 +11,7 @@ use seawall_net::listeners::{Exposure, Listeners};
 use seawall_net::node::Node;
 use seawall_registry::Config;
 use seawall_registry::config::ClusterConfig;
+use seawall_registry::dns::Listen;
 use seawall_testkit::free_ports;
 use seawall_testkit::http::{self, Response};
 use seawall_testkit::wait::eventually;
@@ -31,8 +34,13 @@ pub(crate) struct Secured {
 pub(crate) async fn secured(cluster: Option<ClusterConfig>, anonymous_reads: bool) -> Secured {
     let any_port = "127.0.0.1:0".parse().unwrap();
     let cluster = cluster.unwrap_or(ClusterConfig { listen: any_port, ..ClusterConfig::default() });
-    let (dir, config) =
-        (tempfile::tempdir().unwrap(), Config { listen: any_port, cluster, ..Config::default() });
+    let mut config = Config { listen: any_port, cluster, ..Config::default() };
+    config.dns.listen = Listen::Address(any_port);
+    secured_with(config, anonymous_reads).await
+}
+
+pub(crate) async fn secured_with(config: Config, anonymous_reads: bool) -> Secured {
+    let dir = tempfile::tempdir().unwrap();
     let line = |secret: &str| {
         Token::new("file", secret, secret.split(' ').map(|scope| scope.parse().unwrap()).collect()).to_line()
     };
@@ -160,30 +168,35 @@ async fn token_gets_what_its_rules_say_and_no_more() {
 #[tokio::test]
 async fn caller_neither_gives_nor_takes_more_than_it_has() {
     let registry = secured(None, false).await;
-    let own = registry.policy("own", &(rule("key_prefix a/", "write") + r#"acl = "write""#)).await;
-    let wide = registry.policy("wide", &rule("key_prefix ", "write")).await;
-    registry.policy("narrow", &rule("key a/b", "read")).await;
-    let ((accessor, secret), (other, _)) = (registry.token(&["own"]).await, registry.token(&["wide"]).await);
+    let wide = registry.policy("wide", r#"acl = "write""#).await;
+    let narrow = registry.policy("narrow", &rule("key a/b", "read")).await;
+    let (other, manager) = registry.token(&["wide"]).await;
     let root = text(&registry.ok("GET acl/token/self").await["AccessorID"]);
     let cases = [
         (200, &*with_policies("token", &["narrow"])),
         (403, &with_policies("token", &["wide"])),
         (403, &with_policies("token", &["global-management"])),
-        (403, &with_policies(&format!("token/{accessor}"), &["wide"])),
         (403, &with_policies(&format!("token/{other}"), &[])),
         (403, &format!("PUT acl/token/{other}/clone")),
         (403, &format!("DELETE acl/token/{root}")),
         (403, &format!("DELETE acl/policy/{wide}")),
-        (403, &set_rules(&own, "own", &rule("key_prefix ", "write"))),
+        (403, &set_rules(&narrow, "narrow", r#"operator = "write""#)),
         (403, "PUT acl/bootstrap"),
+        (403, "GET snapshot"),
+        (403, "PUT agent/leave"),
+    ];
+    registry.expect(IN_FILE[1], &cases).await;
+    registry.expect(IN_FILE[0], &[(403, "PUT acl/token {}")]).await;
+
+    // Unlike the scope, the rule gives out every right in the registry.
+    let cases = [
+        (200, &*with_policies("token", &["global-management"])),
+        (403, &format!("DELETE acl/token/{root}")),
         (403, "PUT kv/b 1"),
         (403, "PUT kv/seawall/tokens/acl/revision 1"),
     ];
-    registry.expect(&secret, &cases).await;
-    registry.expect(IN_FILE[0], &[(403, "PUT acl/token {}")]).await;
-    registry
-        .expect(IN_FILE[1], &[(200, "PUT acl/token {}"), (403, "GET snapshot"), (403, "PUT agent/leave")])
-        .await;
+    registry.expect(&manager, &cases).await;
+
     // A management token administers the registry, but not the other systems' tokens.
     let management = text(&registry.ok("PUT acl/bootstrap").await["SecretID"]);
     let cases =
@@ -211,19 +224,16 @@ async fn refused_change_leaves_everything_as_it_was() {
     let registry = secured(None, false).await;
     registry.policy("all", &rule("key_prefix ", "write")).await;
     let id = registry.policy("some", &rule("key a", "write")).await;
-    registry.policy("denied", &rule("key a", "deny")).await;
     registry.token(&["all", "some"]).await;
     let state =
         async || [registry.ok("GET kv/seawall/tokens/?recurse").await, registry.ok("GET acl/policies").await];
     let before = state().await;
+    let most: Vec<_> = (0..1024).map(|n| rule(&format!("key {n}"), "read")).collect();
     let cases = [
-        // Each policy can be expressed alone.
-        (400, &*set_rules(&id, "some", &rule("key a", "read"))),
-        (400, &with_policies("token", &["all", "denied"])),
-        (400, &with_policies("token", &["global-management", "denied"])),
-        (400, r#"PUT acl/token {"ExpirationTTL":"1h"}"#),
-        (400, r#"PUT acl/token {"ExpirationTime":"2100-01-01T00:00:00Z"}"#),
-        (400, r#"PUT acl/token {"Roles":[{"Name":"a"}]}"#),
+        // Too many only together with the token's other policy.
+        (400, &*set_rules(&id, "some", &most.concat())),
+        (400, &set_rules(&id, "some", &rule("key a", "all"))),
+        (400, &with_policies("token", &["all", "unknown"])),
         (400, &set_rules(&id, "some", &" ".repeat(70_000))),
     ];
     registry.expect(ROOT, &cases).await;
@@ -285,7 +295,8 @@ async fn concurrent_changes_on_two_servers_lose_no_update() {
 #[tokio::test]
 async fn alias_follows_only_what_its_token_may_read() {
     let registry = secured(None, false).await;
-    let secret = registry.secret("web", &rule("service web", "write")).await;
+    let secret =
+        registry.secret("web", &(rule("service_prefix ", "write") + &rule("service db", "deny"))).await;
     let register = |name: &str, id: &str, check: Value| {
         format!("PUT agent/service/register {}", json!({"Name": name, "ID": id, "Check": check}))
     };
@@ -295,11 +306,8 @@ async fn alias_follows_only_what_its_token_may_read() {
     };
     let shows = async |text: &str| {
         eventually(text, async || {
-            registry.call(&secret, "GET health/checks/web").await.json().as_array().unwrap().iter().any(
-                |check| {
-                    check["CheckID"] == "service:alias" && check["Output"].as_str().unwrap().contains(text)
-                },
-            )
+            let checks = registry.call(&secret, "GET agent/checks").await.json();
+            checks["service:alias"]["Output"].as_str().unwrap().contains(text)
         })
         .await;
     };
@@ -311,8 +319,8 @@ async fn alias_follows_only_what_its_token_may_read() {
         (200, &register("web", "alias", json!({"AliasService": "later"}))),
     ];
     registry.expect(&secret, &cases).await;
-    target("web", "later").await;
-    shows("of web").await;
+    target("later", "later").await;
+    shows("of later").await;
     target("db", "later").await;
     shows("could not be found").await;
 }
@@ -320,12 +328,11 @@ async fn alias_follows_only_what_its_token_may_read() {
 #[tokio::test]
 async fn each_rule_opens_its_own_endpoints() {
     let registry = secured(None, false).await;
-    let reads = ["key_prefix ", "service_prefix ", "node_prefix ", "session_prefix "];
     let areas = [
         (rule("query_prefix ", "write"), r#"POST query {"Name":"q","Service":{"Service":"web"}}"#),
         (r#"operator = "read""#.to_owned(), "GET operator/self-preservation"),
         (rule("agent_prefix ", "read"), "GET agent/metrics"),
-        (reads.map(|selector| rule(selector, "read")).concat(), "GET session/list"),
+        (rule("session_prefix ", "write"), "PUT session/create"),
     ];
     for (own, (rules, _)) in areas.iter().enumerate() {
         let secret = registry.secret(&format!("p{own}"), rules).await;
@@ -355,10 +362,10 @@ async fn node_identity_sends_heartbeats_only_for_its_node() {
 }
 
 #[tokio::test]
-async fn session_belongs_to_its_token() {
+async fn session_is_changed_only_with_a_rule_for_its_node() {
     let registry = secured(None, false).await;
     let keys = rule("key_prefix ", "write");
-    let owner = registry.secret("owner", &rule("key a", "write")).await;
+    let owner = registry.secret("owner", &rule("session registry-1", "write")).await;
     let reader = registry.secret("reader", &(rule("session_prefix ", "read") + &keys)).await;
     let writer = registry.secret("writer", &(rule("session_prefix ", "write") + &keys)).await;
 

@@ -56,6 +56,11 @@ pub(super) async fn run(
         }
         None => {
             let names = registry.get(&format!("/v1/catalog/services?{}", selection.query())).await?;
+            if names == json!({}) {
+                // That is also the response to a caller without a token, which this request refuses with the cause.
+                registry.get("/v1/catalog/datacenters").await?;
+            }
+
             let has_tags = |(_, tags): &(&String, &Value)| {
                 selection
                     .tag

@@ -163,6 +163,9 @@ fn future_ms(time: TimeArg, zone: &ZoneArg) -> Result<i64, Failure> {
 
 fn describe(token: &Token) -> Value {
     let mut fields = json!({"name": token.name, "scopes": token.scopes});
+    if let Some(rules) = &token.rules {
+        fields["rules"] = json!(rules.as_slice());
+    }
     if let Some(at) = token.expires_ms {
         fields["expires_at"] = Wall(at).to_string().into();
     }
@@ -178,7 +181,8 @@ fn print_list(tokens: &[Token], as_json: bool) -> Result<(), Failure> {
         let mut fields = describe(token);
         fields["revoked"] = (*revoked).into();
         terminal::print(as_json, &fields, || {
-            let scopes: Vec<String> = scopes.iter().map(Scope::to_string).collect();
+            let rules = token.rules.iter().flat_map(|rules| rules.as_slice()).map(ToString::to_string);
+            let scopes: Vec<String> = scopes.iter().map(Scope::to_string).chain(rules).collect();
             let state = if *revoked { "revoked" } else { token.expired_at().map_or("valid", |_| "expired") };
             let until = token.expires_ms.map(|at| format!("  (until {})", Wall(at))).unwrap_or_default();
             escape(&format!("{name:width$}  {state:7}  {}{until}", scopes.join(" ")))

@@ -36,10 +36,22 @@ impl Catalog<'_> {
         self.token.need(Level::Write, Resource::Node(self.node))
     }
 
+    /// A rule for writing a node also allows removing what is on it.
+    pub(super) fn or_node_rule(self, removal: Result<()>) -> Result<()> {
+        if self.token.has_rules() && self.change_node().is_ok() { Ok(()) } else { removal }
+    }
+
+    pub(super) fn create_session(self) -> Result<()> {
+        self.token.need(Level::Write, Resource::Session(self.node))
+    }
+
     pub(super) fn set_check(self, check: &CheckSpec) -> Result<()> {
         if let Some(Target::Alias { node, service, .. }) = check.probe.as_ref().map(|probe| &probe.target) {
             // Its output repeats that of other checks.
             let node = if node.is_empty() { self.node } else { node };
+            if self.token.has_rules() && node != self.node {
+                self.token.on(self.machine, node, |node| node.read_checks(""))?;
+            }
             self.token.on(self.machine, node, |node| node.read_checks(service))?;
         }
         if check.service_id.is_empty() {

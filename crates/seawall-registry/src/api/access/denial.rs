@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use http::StatusCode;
-use seawall_net::access::TokenError;
+use seawall_net::access::{RuleKind, TokenError};
 
 use crate::api::error::ApiError;
 use crate::api::fields::Result;
@@ -11,7 +11,7 @@ use crate::machine::reserved::ACL;
 
 pub(in crate::api) const SYSTEM: &str = "registry";
 /// A token that may read all names of these kinds may list the sessions.
-pub(in crate::api) const SESSION_LIST: [&str; 3] = ["key", "service", "node"];
+pub(in crate::api) const SESSION_LIST: [RuleKind; 3] = [RuleKind::Key, RuleKind::Service, RuleKind::Node];
 /// Consul's clients recognise a refusal by status 403 and by these two beginnings.
 const DENIED: &str = "Permission denied";
 const NOT_FOUND: &str = "ACL not found";

@@ -1,21 +1,16 @@
-//! Checks each call against the scopes of a token that covers only part of the registry.
+//! Checks each call against the scopes or rules of a token that covers only part of the registry.
 
-use seawall_net::access::{Level, Resource, Scope, Token};
+use seawall_net::access::{Level, Resource, RuleKind, Token};
 
 use super::catalog::Catalog;
 use super::denial::{SESSION_LIST, SYSTEM, denied};
 use super::sessions::SessionChange;
-use crate::api::call::{Call, ToolCall, is_read};
-use crate::api::error::ApiError;
+use crate::api::call::{Call, QueryCall, ToolCall};
 use crate::api::fields::Result;
-use crate::machine::probe::{Probe, Target};
 use crate::machine::reserved::{self, TOKENS};
 use crate::machine::transaction::{Operation, ReadOp, Record, WriteOp};
-use crate::machine::{Command, Machine, Registration, Shared};
+use crate::machine::{Command, Machine, NodeSpec, Registration};
 use crate::result::ReadQuery;
-
-/// Of the scopes that are stored with an alias.
-const ALIAS_SCOPES_BYTES_MAX: usize = 4096;
 
 /// A token that covers only some keys or services.
 #[derive(Clone, Copy)]
@@ -23,7 +18,13 @@ pub(crate) struct Limited<'a>(pub(super) &'a Token);
 
 impl Limited<'_> {
     /// `agent_nodes` are all nodes on which the agent API could find an id.
-    pub(crate) fn check(self, call: &Call, machine: &Machine, agent_nodes: &[String]) -> Result<()> {
+    pub(crate) fn check(
+        self,
+        call: &Call,
+        machine: &Machine,
+        own_node: &str,
+        agent_nodes: &[String],
+    ) -> Result<()> {
         let mut nodes = agent_nodes.iter().map(|node| Catalog { token: self, machine, node });
         match call {
             Call::Put { key, .. }
@@ -35,11 +36,12 @@ impl Limited<'_> {
             Call::Transact { operations, .. } => {
                 operations.iter().try_for_each(|op| self.operation(op, machine))
             }
-            // Its handler checks the query's service.
-            Call::Query(_) if is_read(call) => Ok(()),
-            // A query can give any name to any service.
-            Call::Query(_) => self.need(Level::Write, Resource::Query("")),
-            Call::CreateSession(_) => self.need_some_key(Level::Write),
+            Call::Query(QueryCall::Change(command)) => self.change_query(command, machine),
+            // Its handler checks the query that it finds.
+            Call::Query(QueryCall::Read { .. }) => Ok(()),
+            Call::CreateSession(_) if !self.has_rules() => self.need_some_key(Level::Write),
+            Call::CreateSession(spec) if spec.node.is_empty() => nodes.try_for_each(Catalog::create_session),
+            Call::CreateSession(spec) => self.on(machine, &spec.node, |node| node.create_session()),
             Call::DestroySession(id) => self.change_session(id, SessionChange::Destroy, machine),
             Call::RenewSession(id) => self.change_session(id, SessionChange::Renew, machine),
             Call::RegisterService { service, checks, .. } => {
@@ -52,27 +54,15 @@ impl Limited<'_> {
             Call::DeregisterCheck(id) | Call::UpdateCheck { id, .. } => {
                 nodes.try_for_each(|node| node.change_check(id))
             }
-            Call::CatalogRegister(Registration { node, skip_node_update: true, service, checks, .. }) => {
-                match machine.node_ignoring_case(&node.name) {
-                    Some(node) => {
-                        Catalog { token: self, machine, node: &node.name }.register(service.as_ref(), checks)
-                    }
-                    None => {
-                        self.on(machine, &node.name, |node| node.register_with_node(service.as_ref(), checks))
-                    }
-                }
-            }
-            Call::CatalogRegister(Registration { node, service, checks, .. }) => {
-                self.on(machine, &node.name, |node| node.register_with_node(service.as_ref(), checks))
-            }
+            Call::CatalogRegister(registration) => self.register(registration, machine),
             Call::CatalogDeregister(Command::DeregisterNode { node }) => {
                 self.on(machine, node, |node| node.change_node())
             }
             Call::CatalogDeregister(Command::DeregisterService { node, id }) => {
-                self.on(machine, node, |node| node.change_service(id))
+                self.on(machine, node, |node| node.or_node_rule(node.change_service(id)))
             }
             Call::CatalogDeregister(Command::DeregisterCheck { node, id }) => {
-                self.on(machine, node, |node| node.change_check(id))
+                self.on(machine, node, |node| node.or_node_rule(node.change_check(id)))
             }
             Call::CatalogDeregister(_) => self.need(Level::Write, Resource::Whole),
             Call::AgentHealthByName { name, .. } => self.read_service(name),
@@ -80,9 +70,9 @@ impl Limited<'_> {
                 ToolCall::Version | ToolCall::ListEvents(_) => Ok(()),
                 ToolCall::FireEvent(event) => self.need(Level::Write, Resource::Event(&event.name)),
                 ToolCall::SetNodeMaintenance { .. } => nodes.try_for_each(Catalog::change_node),
-                ToolCall::WanMembers if self.sees_all("node") => Ok(()),
+                ToolCall::WanMembers if self.sees_all(RuleKind::Node) => Ok(()),
                 ToolCall::WanMembers => self.need(Level::Read, Resource::Whole),
-                ToolCall::Metrics { .. } => self.need(Level::Metrics, Resource::Whole),
+                ToolCall::Metrics { .. } => self.need(Level::Metrics, Resource::Agent(own_node)),
                 ToolCall::AutopilotHealth | ToolCall::AutopilotState | ToolCall::AutopilotConfiguration => {
                     self.need(Level::Read, Resource::Operator)
                 }
@@ -92,10 +82,12 @@ impl Limited<'_> {
             | Call::AgentChecks(_)
             | Call::AgentService { .. }
             | Call::AgentHealthById { .. } => Ok(()),
+            Call::AgentSelf if self.has_rules() => self.need(Level::Read, Resource::Agent(own_node)),
             // Clients ask for these before anything else.
             Call::AgentSelf | Call::Caller | Call::Datacenters | Call::Leader | Call::Peers => Ok(()),
             Call::AgentMembers | Call::Agents
-                if self.0.scopes.iter().any(|s| s.allows_some_node(SYSTEM, Level::Read)) =>
+                if self.has_rules()
+                    || self.0.scopes.iter().any(|s| s.allows_some_node(SYSTEM, Level::Read)) =>
             {
                 Ok(())
             }
@@ -104,40 +96,38 @@ impl Limited<'_> {
             Call::AgentHeartbeat(node) => self.on(machine, &node.name, |node| node.change_node()),
             Call::SelfPreservation { release: false } => self.need(Level::Read, Resource::Operator),
             Call::SelfPreservation { release: true } => self.need(Level::Admin, Resource::Operator),
+            Call::RemoveMember(None) | Call::Join(_) => self.need(Level::Admin, Resource::Agent(own_node)),
             Call::RemoveMember(_) | Call::TransferLeadership(_) => {
                 self.need(Level::Admin, Resource::Operator)
             }
-            Call::Join(_) | Call::Snapshot { .. } | Call::Restore(_) => {
-                self.need(Level::Admin, Resource::Whole)
-            }
+            Call::Snapshot { .. } => self.read_snapshot(),
+            Call::Restore(_) => self.need(Level::Admin, Resource::Whole),
         }
     }
 
-    /// Keeps the aliases that `call` registers from following a service that this token may not read.
-    pub(crate) fn limit_aliases(self, call: &mut Call) -> Result<()> {
-        let checks = match call {
-            _ if self.sees_all("service") => return Ok(()),
-            Call::RegisterService { checks, .. } => checks.as_mut_slice(),
-            Call::RegisterCheck(check) => std::slice::from_mut(check),
-            _ => return Ok(()),
-        };
-        for stored in
-            checks.iter_mut().filter_map(|check| check.probe.as_mut()).filter(|probe| probe.is_alias())
-        {
-            let all = format!("{SYSTEM}:write:service:").parse::<Scope>().map_err(ApiError::internal)?;
-            let own: Vec<Scope> = self.0.scopes.iter().filter(|scope| all.includes(scope)).cloned().collect();
-            if own.iter().map(|scope| scope.to_string().len()).sum::<usize>() > ALIAS_SCOPES_BYTES_MAX {
-                return Err(denied(
-                    "this token has too many service scopes for an alias; let it read all services",
-                ));
+    fn register(self, registration: &Registration, machine: &Machine) -> Result<()> {
+        let Registration { node, skip_node_update, service, checks, .. } = registration;
+        let keeps_node = *skip_node_update || (self.has_rules() && is_unchanged(node, machine));
+        match machine.node_ignoring_case(&node.name).filter(|_| keeps_node) {
+            Some(stored) => {
+                Catalog { token: self, machine, node: &stored.name }.register(service.as_ref(), checks)
             }
-            let mut probe = Probe::clone(stored);
-            if let Target::Alias { scopes, .. } = &mut probe.target {
-                *scopes = Some(own);
-            }
-            *stored = Shared::new(probe);
+            None => self.on(machine, &node.name, |node| node.register_with_node(service.as_ref(), checks)),
         }
-        Ok(())
+    }
+
+    /// Whether the token gets Consul's decisions.
+    pub(crate) fn has_rules(self) -> bool {
+        self.0.rules.is_some()
+    }
+
+    /// Such a token can create one that has the whole registry.
+    pub(super) fn manages_acls(self) -> bool {
+        self.has_rules() && self.0.allows(SYSTEM, Level::Admin, Resource::Acl)
+    }
+
+    pub(super) fn read_snapshot(self) -> Result<()> {
+        self.need(Level::Admin, if self.has_rules() { Resource::Acl } else { Resource::Whole })
     }
 
     pub(super) fn read(self, read: &ReadQuery) -> Result<()> {
@@ -147,6 +137,8 @@ impl Limited<'_> {
             ReadQuery::Tree(prefix) | ReadQuery::Keys(prefix, _) if reserved::names(prefix, TOKENS) => {
                 self.read_all()
             }
+            // Consul filters all other reads.
+            _ if self.has_rules() => Ok(()),
             ReadQuery::Tree(_) | ReadQuery::Keys(..) | ReadQuery::Session(_) => {
                 self.need_some_key(Level::Read)
             }
@@ -167,7 +159,7 @@ impl Limited<'_> {
             }
             // Sessions name their nodes and checks, and the keys show the ids of those that hold locks.
             ReadQuery::Sessions | ReadQuery::SessionsOn(_)
-                if SESSION_LIST.iter().all(|kind| self.sees_all(kind)) =>
+                if SESSION_LIST.into_iter().all(|kind| self.sees_all(kind)) =>
             {
                 Ok(())
             }
@@ -179,6 +171,15 @@ impl Limited<'_> {
 
     pub(super) fn operation(self, operation: &Operation, machine: &Machine) -> Result<()> {
         match operation {
+            // Consul filters the first two, and counts the third as a write.
+            Operation::Read(ReadOp::Key { key } | ReadOp::KeyOrEmpty { key })
+                if self.has_rules() && !key.starts_with(TOKENS) =>
+            {
+                Ok(())
+            }
+            Operation::Read(ReadOp::Absent { key }) if self.has_rules() => {
+                self.need(Level::Write, key_resource(key))
+            }
             Operation::Read(
                 ReadOp::Key { key }
                 | ReadOp::KeyOrEmpty { key }
@@ -260,6 +261,10 @@ impl Limited<'_> {
         if self.0.allows(SYSTEM, level, resource) {
             return Ok(());
         }
+        if self.has_rules() {
+            return Err(denied(self.missing_rule(level, resource)));
+        }
+
         let limit = match resource {
             Resource::Key(key) | Resource::Tree(key) => format!(":key:{key}"),
             Resource::Node(name) => format!(":node:{name}"),
@@ -269,6 +274,32 @@ impl Limited<'_> {
         };
         Err(denied(self.0.lacks(&format!("{SYSTEM}:{}{limit}", level.as_str())).message))
     }
+
+    /// In Consul's words.
+    fn missing_rule(self, level: Level, resource: Resource<'_>) -> String {
+        let token = if self.0.is_anonymous() {
+            "anonymous token".to_owned()
+        } else {
+            format!("token with AccessorID '{}'", self.0.name)
+        };
+        let right = if level > Level::Read { "write" } else { "read" };
+        match RuleKind::of(resource) {
+            Some((kind, name)) if kind.is_named() => {
+                format!("{token} lacks permission '{kind}:{right}' on {name:?}")
+            }
+            Some((kind, _)) => format!("{token} lacks permission '{kind}:{right}'"),
+            None => format!("{token} lacks permission to {right} this"),
+        }
+    }
+}
+
+fn is_unchanged(spec: &NodeSpec, machine: &Machine) -> bool {
+    machine.node(&spec.name).is_some_and(|node| {
+        (spec.id.is_empty() || spec.id == node.id)
+            && spec.address == node.address
+            && spec.tagged == node.tagged
+            && spec.meta == node.meta
+    })
 }
 
 /// No prefix covers the tokens' keys.

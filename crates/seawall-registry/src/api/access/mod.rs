@@ -1,18 +1,22 @@
-//! Checks each call against the key and service prefixes of the caller's token, and protects Seawall's own records.
+//! Checks each call against the scopes or rules of the caller's token, and protects Seawall's own records.
 //!
-//! The server has already checked the level ([`super::route::level`]). As in Consul, a list is filtered. A call that
-//! names something outside the token's prefixes is refused, because an empty result would claim that it is absent.
+//! The server has already checked the level ([`super::route::level`]). A token with rules gets Consul's decisions. One
+//! with only scopes differs in two ways. A service's scope shows its nodes, and a key's scope allows sessions. And a call
+//! that names something outside the scopes is refused, because an empty result would claim that it is absent.
 
+mod aliases;
 mod catalog;
 pub(super) mod denial;
 mod limited;
+mod queries;
 mod reserved;
 mod sessions;
 mod visible;
 
 use std::sync::Arc;
 
-use seawall_net::access::{Denial, Grant, Level, Resource, Scope, Token, TokenError};
+use http::Method;
+use seawall_net::access::{Denial, Grant, Level, Resource, Token, TokenError};
 
 use super::call::{Call, ToolCall, is_read};
 use super::error::ApiError;
@@ -23,6 +27,8 @@ use crate::service::Registry;
 pub(super) use denial::check_readable;
 use denial::{SYSTEM, denied, invalid_token, refused_token};
 pub(super) use limited::Limited;
+pub(crate) use visible::retain_instances;
+pub(super) use visible::{mark_filtered, retain_visible};
 
 /// The server's refusal in Consul's form. `None` keeps the 401 for a missing or unknown token, which clients of a
 /// registry with anonymous reads know.
@@ -36,15 +42,14 @@ pub(super) fn consul_error(denial: &Denial) -> Option<ApiError> {
     }
 }
 
-/// The server admits a token that has the admin level on any area of the API. This checks the area.
-pub(super) fn check_admin(grant: &Grant, method: &str, path: &str) -> Result<()> {
-    let Some(token) = grant.token().filter(|_| super::route::level(method, path) == Level::Admin) else {
-        return Ok(());
-    };
-    let is_operator = path.starts_with("/v1/operator/") || path.starts_with("/v1/agent/force-leave/");
-    let resource = if is_operator { Resource::Operator } else { Resource::Whole };
-    Limited(token)
-        .need(Level::Admin, if path.starts_with(super::acl::PATH) { Resource::Acl } else { resource })
+/// The routes that need no token, even while the anonymous one has no rules. Health indicators, such as Spring's, send
+/// these reads without the application's token. The list of services is then empty.
+pub(super) fn admits_anonymous(method: &Method, path: &str) -> bool {
+    matches!(
+        (method.as_str(), path),
+        ("GET", "/v1/status/leader" | "/v1/status/peers" | "/v1/catalog/services")
+            | ("POST", "/v1/acl/login")
+    )
 }
 
 /// What one request may touch.
@@ -60,20 +65,51 @@ impl<'a> Access<'a> {
         Access { grant, token: grant.token(), registry }
     }
 
+    /// The server admits a token that has the admin level on any area of the API. This checks the area.
+    pub(super) fn check_admin(&self, method: &str, path: &str) -> Result<()> {
+        if super::route::level(method, path) != Level::Admin {
+            return Ok(());
+        }
+        let Some(limited) = self.limited(Level::Admin) else { return Ok(()) };
+
+        if path.starts_with(super::acl::PATH) {
+            limited.need(Level::Admin, Resource::Acl)
+        } else if path.starts_with("/v1/operator/") || path.starts_with("/v1/agent/force-leave/") {
+            limited.need(Level::Admin, Resource::Operator)
+        } else if path.starts_with("/v1/agent/") {
+            limited.need(Level::Admin, Resource::Agent(&self.registry.own_node()))
+        } else if method == "GET" {
+            limited.read_snapshot()
+        } else {
+            limited.need(Level::Admin, Resource::Whole)
+        }
+    }
+
     /// Refuses a call that touches anything outside the token's scopes. Lists pass, and must be filtered.
     pub(super) async fn check(&self, call: &Call) -> Result<()> {
         self.protect_reserved(call)?;
         self.protect_session(call).await?;
         let level = if is_read(call) { Level::Read } else { Level::Write };
         let Some(limited) = self.limited(level) else { return Ok(()) };
-        if !limited.0.scopes.iter().any(|scope| scope.allows_some(SYSTEM, level)) {
+        if !limited.0.allows_some(SYSTEM, level) {
             return limited.need(level, Resource::Whole);
         }
         if depends_on_state(call) {
             self.registry.catch_up().await?;
         }
         let agent_nodes = nodes_of(call, self.registry);
-        limited.check(call, &self.registry.state.machine(), &agent_nodes)
+        let own_node = self.registry.own_node();
+        limited.check(call, &self.registry.state.machine(), &own_node, &agent_nodes)
+    }
+
+    /// Keeps a checked call from gaining an effect by a later change of the catalog.
+    pub(super) fn confine(&self, call: &mut Call) -> Result<()> {
+        if let (Call::CatalogRegister(registration), Some(limited)) = (&mut *call, self.limited(Level::Write))
+        {
+            registration.skip_node_update |=
+                !limited.0.allows(SYSTEM, Level::Write, Resource::Node(&registration.node.name));
+        }
+        self.filter().map_or(Ok(()), |filter| filter.limit_aliases(call, self.registry))
     }
 
     /// [`Access::check`] for a read, which depends on no state.
@@ -106,8 +142,7 @@ impl<'a> Access<'a> {
 
 /// Refuses a response that was made with the scopes of `before`, unless the token still has them.
 pub(crate) fn check_not_narrowed(before: &Token, now: &Token) -> Result<()> {
-    let is_kept = |scope: &Scope| now.scopes.iter().any(|own| own.includes(scope));
-    if before.scopes == now.scopes || before.scopes.iter().all(is_kept) {
+    if now.includes(before) {
         return Ok(());
     }
     Err(denied("the token has lost a scope while this request waited; send it again"))
@@ -115,9 +150,7 @@ pub(crate) fn check_not_narrowed(before: &Token, now: &Token) -> Result<()> {
 
 /// Removes the entries of `/v1/agent/members` whose nodes the token may not read.
 pub(crate) fn retain_members(members: &mut Vec<serde_json::Value>, token: Option<&Token>) {
-    if let Some(token) = token {
-        members.retain(|member| Limited(token).sees_node(member["Name"].as_str().unwrap_or_default()));
-    }
+    retain_visible(members, token.map(Limited), Limited::sees_member);
 }
 
 /// Whether the check looks up who owns an id, so that a lagging node could decide wrongly.
@@ -137,6 +170,8 @@ fn nodes_of(call: &Call, registry: &Registry) -> Vec<String> {
     match call {
         Call::RegisterCheck(check) if check.service_id.is_empty() => registry.machine_nodes(),
         Call::Tool(ToolCall::SetNodeMaintenance { .. }) => registry.machine_nodes(),
+        // The node of a session that names none.
+        Call::CreateSession(_) => Vec::from_iter(registry.machine_nodes().pop()),
         _ => registry.agent_nodes(),
     }
 }

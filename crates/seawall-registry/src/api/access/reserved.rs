@@ -2,7 +2,7 @@
 
 use http::Method;
 use http::request::Parts;
-use seawall_net::access::{Level, Resource, Scope};
+use seawall_net::access::{Level, Resource, RuleKind, Rules, Scope};
 
 use super::Access;
 use super::denial::{SYSTEM, denied};
@@ -124,11 +124,20 @@ impl Access<'_> {
     /// A scope for all of the user's keys does not cover Seawall's.
     fn need_named(&self, name: &str, resource: Resource<'_>) -> Result<()> {
         let Some(limited) = self.limited(Level::Write) else { return Ok(()) };
+        // Where no token is needed, Seawall's own processes have none.
+        if self.grant.is_open() && limited.has_rules() {
+            return limited.need(Level::Write, resource);
+        }
+
         let names_it = |scope: &Scope| {
             scope.allows(SYSTEM, Level::Write, resource)
                 && !scope.allows(SYSTEM, Level::Write, Resource::Tree(USER_PREFIX))
         };
-        if limited.0.scopes.iter().any(names_it) {
+        let rule_names_it = |rules: &Rules| {
+            rules.allows(Level::Write, resource)
+                && rules.find(RuleKind::Key, name).is_some_and(|rule| rule.name.len() > USER_PREFIX.len())
+        };
+        if limited.0.scopes.iter().any(names_it) || limited.0.rules.as_ref().is_some_and(rule_names_it) {
             return Ok(());
         }
         Err(denied(limited.0.lacks(&format!("{SYSTEM}:write:key:{name}")).message))

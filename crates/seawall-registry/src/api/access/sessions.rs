@@ -19,7 +19,8 @@ impl Access<'_> {
     /// A local caller that needs no token has no right to the session of one.
     pub(super) async fn protect_session(&self, call: &Call) -> Result<()> {
         let (Call::DestroySession(id) | Call::RenewSession(id)) = call else { return Ok(()) };
-        if self.token.is_some() || !self.grant.has_tokens() {
+        let has_own_rights = self.token.is_some_and(|token| !(token.is_anonymous() && self.grant.is_open()));
+        if has_own_rights || !self.grant.has_tokens() {
             return Ok(());
         }
 
@@ -33,6 +34,11 @@ impl Access<'_> {
 
 impl Limited<'_> {
     pub(super) fn change_session(self, id: &str, change: SessionChange, machine: &Machine) -> Result<()> {
+        if self.has_rules() {
+            let Some(session) = machine.session(id) else { return Ok(()) };
+            return self.need(Level::Write, Resource::Session(&session.spec.node));
+        }
+
         self.need_some_key(Level::Write)?;
         let Some(session) = machine.session(id) else { return Ok(()) };
         let owner = session.spec.owner.as_ref();

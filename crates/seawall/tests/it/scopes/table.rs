@@ -176,6 +176,7 @@ fn is_expected(
     }
     match requirement {
         "public" => is_served,
+        "open" => needs(&own("read")).filter(|_| !secret.is_empty()).map_or(is_served, is_refused),
         "ready" => is_served && body.contains("restarts") == (is_direct || needs(&own("metrics")).is_none()),
         "user" => wants_user,
         // A token in `Authorization` must be a user's.

@@ -146,7 +146,7 @@ impl World {
         let rules = rules();
         // An agent lends its token to a local program without one.
         let rights = matches!(port, Port::Agent | Port::AgentAlone).then(|| AGENT_RIGHTS.into());
-        let anonymous = Caller { secret: String::new(), rights };
+        let anonymous = Caller { secret: String::new(), rights, has_rules: false };
 
         // Each invalid token tries the first rows, and one tries them all.
         for caller in &self.invalid {
@@ -173,7 +173,7 @@ impl World {
         };
 
         for rule in rules {
-            let is_allowed = rule.needs.split('+').all(|right| caller.has(right));
+            let is_allowed = caller.may_send(rule);
             if (is_allowed && rule.is_destructive) || !port.serves(rule) {
                 continue;
             }
@@ -186,8 +186,9 @@ impl World {
             }
 
             let text = String::from_utf8_lossy(&response.body);
+            let sees_queries = rule.target == "/v1/query" && caller.has_rules && caller.has("queries");
             // An error may repeat the request.
-            let leak = caller.leak(&text).filter(|_| !rule.target.contains("needs-"));
+            let leak = caller.leak(&text).filter(|_| !rule.target.contains("needs-") && !sees_queries);
             assert!(
                 leak.is_none() && is_expected(port, rule, is_allowed, response.status, &text),
                 "seed {} after {:?}\n{port:?} {caller:?}\n{rule:?}\nleak: {leak:?}\n{} {text}",
@@ -229,9 +230,9 @@ async fn every_caller_gets_what_the_model_allows() {
         history: Vec::new(),
         policy: policy["ID"].as_str().unwrap().to_owned(),
         accessor: String::new(),
-        alice: Caller::default(),
+        alice: Caller { has_rules: true, ..Caller::default() },
         bob: Caller::default(),
-        invalid: vec![Caller { secret: "wrong".to_owned(), rights: None }],
+        invalid: vec![Caller { secret: "wrong".to_owned(), ..Caller::default() }],
         exports: Vec::new(),
         snapshots: Vec::new(),
     };
@@ -239,7 +240,7 @@ async fn every_caller_gets_what_the_model_allows() {
     world.issue_tokens().await;
 
     let ports = [Port::Server, Port::Agent, Port::Gossip];
-    let admin = Caller { secret: "admin".to_owned(), rights: Some(["admin"].into()) };
+    let admin = Caller { secret: "admin".to_owned(), rights: Some(["admin"].into()), has_rules: false };
     for port in ports {
         world.try_rules(port, &admin, &rules());
     }

@@ -23,9 +23,20 @@ pub(super) struct Caller {
     pub(super) secret: String,
     /// `None` without a valid token.
     pub(super) rights: Option<BTreeSet<&'static str>>,
+    /// Whether its token has a policy instead of scopes.
+    pub(super) has_rules: bool,
 }
 
 impl Caller {
+    pub(super) fn may_send(&self, rule: &Rule) -> bool {
+        let (by_scopes, by_rules) = rule.needs.split_once('|').unwrap_or((rule.needs, rule.needs));
+        match if self.has_rules { by_rules } else { by_scopes } {
+            "all" => true,
+            "open" => self.secret.is_empty() || self.has("any"),
+            needs => needs.split('+').all(|right| self.has(right)),
+        }
+    }
+
     pub(super) fn has(&self, right: &str) -> bool {
         let Some(rights) = self.rights.as_ref().filter(|_| right != "nobody") else { return false };
         let is_included =
