@@ -7,6 +7,7 @@ mod acl;
 mod api;
 mod checks;
 mod compare;
+mod decisions;
 mod dns;
 mod federation;
 pub(crate) mod peer;
