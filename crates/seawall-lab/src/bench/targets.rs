@@ -90,6 +90,8 @@ pub struct RegistryTargets {
     pub dns: Target,
     /// A large catalog or prefix against a small one.
     pub flat: Target,
+    /// With ACLs against without.
+    pub acl: Target,
     /// Resident bytes at the peak, like the next.
     pub watchers: CountTarget,
     pub instances: CountTarget,
@@ -296,6 +298,7 @@ mod tests {
             health,
             dns,
             flat,
+            acl,
             watchers,
             instances,
         } = registry;
@@ -365,6 +368,7 @@ mod tests {
         for (target, measure, threshold) in [
             (links.stats, Measure::Seconds, 0.1),
             (flat, Measure::CpuPerOperation, 1.25),
+            (acl, Measure::CpuPerOperation, 1.20),
             (migration_pause, Measure::Seconds, 0.5),
             (breaker, Measure::RelativeToFetchAdd, 2.0),
             (breaker_second_thread, Measure::TwoThreadSlowdown, 1.1),

@@ -1,4 +1,4 @@
-//! Health look-ups and DNS queries on one server: against Consul, and with ten times as many instances.
+//! Health look-ups and DNS queries on one server: against Consul, with ACLs, and with ten times as many instances.
 //!
 //! Every service has ten instances on ten nodes, each with a passing check. Clients pick services at random, so no
 //! response is more popular than another.
@@ -8,12 +8,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use seawall_net::access::{Right, Rule, RuleKind, Token};
 use seawall_net::clock::SystemClock;
 use seawall_policy::{Clock, Rng};
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::seawall::{Seawall, System};
 use seawall_testkit::servers::{self, Server, free_address};
 use serde_json::json;
+use tempfile::NamedTempFile;
 
 use super::clients::{Dns, Http, send_all};
 use super::report::{self, Finding};
@@ -27,6 +29,8 @@ const CLIENTS: usize = 64;
 const INSTANCES_PER_SERVICE: usize = 10;
 /// How often Consul is asked for its leader, 100 ms apart.
 const ELECTION_POLLS: usize = 300;
+const LOADER_SECRET: &str = "11111111-1111-1111-1111-111111111111";
+const READER_SECRET: &str = "22222222-2222-2222-2222-222222222222";
 
 #[derive(Clone, Copy)]
 enum Lookup {
@@ -45,6 +49,8 @@ struct Catalog {
     server: Server,
     dns: SocketAddr,
     services: usize,
+    /// Set if every request needs a token.
+    token_file: Option<NamedTempFile>,
 }
 
 pub(super) async fn run(
@@ -60,8 +66,8 @@ pub(super) async fn run(
         instances / 10
     ));
     let sides = [
-        Catalog::ours(options, cores, services).await?,
-        Catalog::ours(options, cores, services / 10).await?,
+        Catalog::ours(options, cores, services, None).await?,
+        Catalog::ours(options, cores, services / 10, None).await?,
         Catalog::consul(cores, services / 10).await?,
     ];
     for side in &sides {
@@ -93,6 +99,7 @@ pub(super) async fn run(
             print,
         ));
     }
+    findings.push(with_acls(&sides[1], targets, options, cores, print).await?);
     drop(sides);
     let peak = peak_with_leases(options, cores, services).await?;
     findings.push(report::peak(
@@ -106,9 +113,52 @@ pub(super) async fn run(
     Ok(findings)
 }
 
+async fn with_acls(
+    open: &Catalog,
+    targets: &RegistryTargets,
+    options: &Options,
+    cores: Cores,
+    print: Print<'_>,
+) -> Result<Finding, LabError> {
+    let secured = Catalog::ours(options, cores, open.services, Some(token_file()?)).await?;
+    secured.fill().await?;
+
+    let duration = RunSize::from_options(options).duration;
+    let mut rounds: [Vec<Outcome>; 2] = Default::default();
+    for _ in 0..options.rounds + u32::from(options.full) {
+        for (side, rounds) in [&secured, open].into_iter().zip(&mut rounds) {
+            rounds.push(side.round(Lookup::Health, duration).await?);
+        }
+    }
+
+    let [with, without] = rounds.each_ref().map(|rounds| &rounds[usize::from(options.full)..]);
+    Ok(report::comparison(
+        "health/acl",
+        &targets.acl,
+        [("health with ACLs", with), ("without", without)],
+        options,
+        print,
+    ))
+}
+
+/// The reader's denies match nothing, but make the server check every node of a response.
+fn token_file() -> Result<NamedTempFile, LabError> {
+    let mut rules = Vec::new();
+    for kind in [RuleKind::Key, RuleKind::Node, RuleKind::Service, RuleKind::Session] {
+        rules.push(Rule::prefix(kind, "", Right::Read));
+        rules.extend(('a'..='x').map(|letter| Rule::prefix(kind, &format!("{letter}-private"), Right::Deny)));
+    }
+    let mut reader = Token::new("reader", READER_SECRET, Vec::new());
+    reader.rules = Some(rules.into_iter().collect());
+
+    let file = NamedTempFile::new().map_err(LabError::io("create a token file"))?;
+    std::fs::write(&file, reader.to_line() + LOADER_SECRET).map_err(LabError::io("write a token file"))?;
+    Ok(file)
+}
+
 /// Registers through the agent API, because only its checks have TTLs. Then fills the response cache.
 async fn peak_with_leases(options: &Options, cores: Cores, services: usize) -> Result<u64, LabError> {
-    let server = Catalog::ours(options, cores, services).await?.server;
+    let server = Catalog::ours(options, cores, services, None).await?.server;
     let register = |number: usize| {
         let mut service = instance(number, services, "Name");
         service["Check"] = json!({"TTL": "1h", "Status": "passing", "DeregisterCriticalServiceAfter": "1h"});
@@ -135,16 +185,26 @@ fn health_path(service: usize) -> String {
 }
 
 impl Catalog {
-    async fn ours(options: &Options, cores: Cores, services: usize) -> Result<Catalog, LabError> {
+    async fn ours(
+        options: &Options,
+        cores: Cores,
+        services: usize,
+        token_file: Option<NamedTempFile>,
+    ) -> Result<Catalog, LabError> {
         // One instance more than the default allows: the server's own.
         let mut setup = options.setup(&[System::Registry], &[("registry.instances_max", "100001")], cores);
         let dns = free_address()?;
         setup.sections = format!("\n[registry.dns]\nlisten = \"{dns}\"\n");
+        if let Some(file) = &token_file {
+            let path = file.path().display();
+            setup.sections += &format!("\n[exposure]\nanonymous_reads = false\ntoken_file = \"{path}\"\n");
+        }
         Ok(Catalog {
             name: "seawall registry",
             server: Seawall::start(&setup).await?.into_server(),
             dns,
             services,
+            token_file,
         })
     }
 
@@ -158,7 +218,12 @@ impl Catalog {
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        Ok(Catalog { name: "Consul", server, dns, services })
+        Ok(Catalog { name: "Consul", server, dns, services, token_file: None })
+    }
+
+    fn with_token(&self, path: String, secret: &str) -> String {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        if self.token_file.is_some() { format!("{path}{separator}token={secret}") } else { path }
     }
 
     async fn fill(&self) -> Result<(), LabError> {
@@ -172,7 +237,7 @@ impl Catalog {
                 "Check": {"CheckID": id, "ServiceID": id, "Name": "alive", "Status": "passing"},
                 "Service": service,
             });
-            ("/v1/catalog/register".to_owned(), body.to_string())
+            (self.with_token("/v1/catalog/register".to_owned(), LOADER_SECRET), body.to_string())
         };
         send_all(self.server.address(), "PUT", self.services * INSTANCES_PER_SERVICE, register).await
     }
@@ -191,7 +256,8 @@ impl Catalog {
                 let service = rng.borrow_mut().below(self.services as u64) as usize;
                 let found = match lookup {
                     Lookup::Health => {
-                        let response = http.call("GET", &health_path(service), "").await?;
+                        let path = self.with_token(health_path(service), READER_SECRET);
+                        let response = http.call("GET", &path, "").await?;
                         memchr::memmem::find_iter(response, b"\"Checks\":[").count()
                     }
                     Lookup::Dns { record_type } => {
