@@ -1,7 +1,8 @@
 //! The registry's operations, independent of HTTP and storage.
 
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -28,6 +29,7 @@ mod adoption;
 mod agent;
 mod lock_delay;
 mod locks;
+mod rename;
 mod reserved;
 mod scope;
 mod timers;
@@ -90,6 +92,8 @@ pub struct Registry {
     pub(crate) has_caught_up: AtomicBool,
     /// True while there has been no leader contact for longer than an election should take.
     pub(crate) leader_lost: watch::Sender<bool>,
+    /// Unset if this process does not serve DNS.
+    pub(crate) dns_address: OnceLock<SocketAddr>,
     pub me: ServerInfo,
     pub metrics: Metrics,
 }
@@ -138,6 +142,7 @@ impl Registry {
             failpoints: host.plants.clone(),
             has_caught_up: AtomicBool::new(host.plants.has("empty-stale-reads")),
             leader_lost: watch::Sender::new(false),
+            dns_address: OnceLock::new(),
             me,
             metrics,
         })
@@ -156,7 +161,7 @@ impl Registry {
         }
         self.check_catalog_capacity(&registration)?;
         match self.propose(Command::Register(Box::new(registration))).await? {
-            Reply::NoService(id) => Err(RegistryError::OrphanCheck(id)),
+            Reply::NoService(id) => Err(RegistryError::Invalid(format!("ServiceID {id:?} does not exist"))),
             _ => Ok(()),
         }
     }
@@ -212,7 +217,7 @@ impl Registry {
     #[must_use]
     pub fn index_of(&self, topic: &Topic) -> (u64, u64) {
         let machine = self.catalog.machine();
-        (self.catalog.index_of(&machine, topic), machine.index())
+        (self.catalog.index_of(&machine, &machine.watched(topic)), machine.index())
     }
 
     #[must_use]
@@ -225,7 +230,7 @@ impl Registry {
     pub fn evaluate(&self, read: &ReadQuery) -> (u64, ReadResult) {
         let (index, records) = {
             let machine = self.catalog.machine();
-            (self.catalog.index_of(&machine, &read.topic()), collect(&machine, read))
+            (self.catalog.index_of(&machine, &machine.watched(&read.topic())), collect(&machine, read))
         };
         // A filter can take long, and must not hold up writes.
         (index, read.refine(records, &|| self.own_node()))
@@ -244,7 +249,8 @@ impl Registry {
         is_unchanged: impl Fn() -> bool,
     ) -> Result<(), Full> {
         let count_rejection = |_: &Full| _ = self.metrics.watchers_rejected.inc();
-        let mut watcher = self.catalog.hub.subscribe(topic).inspect_err(count_rejection)?;
+        let watched = self.catalog.machine().watched(topic);
+        let mut watcher = self.catalog.hub.subscribe(&watched).inspect_err(count_rejection)?;
         let mut timer = std::pin::pin!(self.tasks.sleep(timeout));
         let mut leader_lost = self.leader_lost.subscribe();
         while is_unchanged() {

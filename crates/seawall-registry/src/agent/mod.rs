@@ -150,6 +150,7 @@ async fn run(config: Arc<Config>, registry: crate::Config, deps: Deps<Config>) -
 
     let handle = Arc::new(Handle(agent.clone()));
     let dns = dns::start("agent.dns.listen", &registry, handle.clone(), &host).map_err(fault)?;
+    opened.report_dns(dns.as_ref());
     let (ready, readiness) = watch::channel(Readiness::Starting("contacting the servers"));
     agent.spawn("agent heartbeats", agent.clone().run_heartbeats());
     agent.spawn("agent sync", agent.clone().run_sync());

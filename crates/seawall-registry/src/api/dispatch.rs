@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Extension, State};
 use axum::response::IntoResponse;
+use axum::routing::get;
 use http::header::ALLOW;
 use http::{HeaderMap, Method, Response, StatusCode};
 use seawall_net::access::{Denial, Grant, Level, Requirement};
@@ -22,7 +22,7 @@ use super::error::ApiError;
 use super::limits::too_large;
 use super::parse::{Request, parse};
 use super::response::error_response;
-use super::{Api, Delegate, LOCAL_TOKENS, access, acl, response, route};
+use super::{Api, Delegate, LOCAL_TOKENS, access, acl, front, response, route};
 
 /// Timeout for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,6 +38,7 @@ impl Exchange for Api {
 
     fn requirement(&self, method: &Method, path: &str) -> Requirement {
         match path {
+            "/" => Requirement::Public,
             LOCAL_TOKENS => Requirement::Operator(Level::Admin),
             _ => Requirement::Part(route::level(method.as_str(), route::without_extra_slashes(path))),
         }
@@ -80,17 +81,13 @@ impl Exchange for Api {
     }
 }
 
-async fn handle(
-    State(api): State<Arc<Api>>,
-    Extension(grant): Extension<Grant>,
-    request: axum::extract::Request,
-) -> Response<Body> {
-    let access = Access::new(&grant, &api.registry);
+pub(super) async fn handle(api: &Api, grant: &Grant, request: axum::extract::Request) -> InlineResponse {
+    let access = Access::new(grant, &api.registry);
     let is_get = request.method() == Method::GET;
     let permit = request.extensions().get::<Admitted>().cloned();
     // Boxed, and finished before a blocking query waits. Its large future, and the connection's read buffer that the
     // request refers to, would nearly double the memory of a watcher.
-    let result = match Box::pin(dispatch(&api, &access, request)).await {
+    let result = match Box::pin(dispatch(api, &access, request)).await {
         // A blocking query can outlast its token. A write that has happened is reported as it is.
         Ok(Dispatched::Done(response)) if is_get => access.refresh().map(|()| response),
         Ok(Dispatched::Done(response)) => Ok(response),
@@ -99,7 +96,7 @@ async fn handle(
         }
         Err(error) => Err(error),
     };
-    result.unwrap_or_else(|error| error_response(&error)).into()
+    result.unwrap_or_else(|error| error_response(&error))
 }
 
 enum Dispatched {
@@ -170,7 +167,7 @@ impl Api {
     pub fn router(self: Arc<Api>) -> Router {
         // A single fallback: Consul's prefix routes (everything after `/v1/kv/` is the key) are not path
         // patterns.
-        Router::new().fallback(handle).with_state(self)
+        Router::new().route("/", get(front::root)).fallback(front::handle).with_state(self)
     }
 
     /// Serves a read that needs no waiting. Without `access`, the caller may read everything.
@@ -199,7 +196,12 @@ impl Api {
             return Next::General;
         }
 
-        *out = self.read(&read.query, read.consistency, read.raw, pretty, access.and_then(Access::filter));
+        let mut response =
+            self.read(&read.query, read.consistency, read.raw, pretty, access.and_then(Access::filter));
+        if !front::finish_inline(self, head, &mut response) {
+            return Next::General;
+        }
+        *out = response;
         Next::Replied
     }
 

@@ -119,7 +119,11 @@ pub fn agent_health(instance: &InstanceView, me: &ServerInfo) -> (StatusCode, &'
 
 /// `/v1/agent/self`.
 #[must_use]
-pub fn agent_self(me: &ServerInfo, node: &str, member: Value) -> Value {
+pub fn agent_self(registry: &crate::service::Registry, node: &str, member: Value) -> Value {
+    let me = &registry.me;
+    let dns = registry.dns_address.get();
+    let dns_addresses: Vec<_> =
+        dns.into_iter().flat_map(|addr| [format!("tcp://{addr}"), format!("udp://{addr}")]).collect();
     serde_json::json!({
         "Config": {
             "Datacenter": me.datacenter,
@@ -133,8 +137,14 @@ pub fn agent_self(me: &ServerInfo, node: &str, member: Value) -> Value {
             "SessionTTLMin": session::TTL_MIN.as_nanos() as u64,
         },
         "Member": member,
-        // Nomad reads this to decide whether it may run mesh workloads.
-        "DebugConfig": { "ConnectEnabled": false },
+        // Nomad reads these to decide which workloads it may run. A port of -1 is off.
+        "DebugConfig": {
+            "ConnectEnabled": false,
+            "DNSAddrs": dns_addresses,
+            "DNSPort": dns.map_or(-1, |addr| i32::from(addr.port())),
+            "GRPCPort": -1,
+            "GRPCTLSPort": -1,
+        },
         "Meta": { "seawall-version": env!("CARGO_PKG_VERSION") },
     })
 }

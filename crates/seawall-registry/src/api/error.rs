@@ -51,7 +51,7 @@ impl From<RegistryError> for ApiError {
             RegistryError::NotTtl(id) => {
                 Self::internal(format!("CheckID {id:?} does not have associated TTL"))
             }
-            RegistryError::OrphanCheck(id) => Self::internal(format!("ServiceID {id:?} does not exist")),
+            RegistryError::OrphanCheck(id) => not_found(format!("ServiceID {id:?} does not exist")),
             RegistryError::Reserved => Self::bad_request(
                 "This entry describes the registry itself and cannot be changed; use another ID",
             ),

@@ -24,18 +24,23 @@ fn decode_error(reason: impl std::fmt::Display) -> ApiError {
     ApiError::bad_request(format!("Request decode failed: {reason}"))
 }
 
+/// As in Go, a byte that is not UTF-8 becomes U+FFFD: a check's output may be in any encoding.
+fn decode(body: &[u8]) -> Result<Value> {
+    serde_json::from_str(&String::from_utf8_lossy(body)).map_err(decode_error)
+}
+
 impl Fields {
     /// Reads a body that must be one JSON object.
     pub fn parse(body: &[u8]) -> Result<Fields> {
         if body.is_empty() {
             return Err(decode_error("EOF"));
         }
-        Fields::from_value(serde_json::from_slice(body).map_err(decode_error)?)
+        Fields::from_value(decode(body)?)
     }
 
     /// Reads a body that must be a list of JSON objects.
     pub fn parse_list(body: &[u8]) -> Result<Vec<Fields>> {
-        match serde_json::from_slice(body).map_err(decode_error)? {
+        match decode(body)? {
             Value::Array(list) => list.into_iter().map(Fields::from_value).collect(),
             other => Err(decode_error(format!("expected a list, got {}", describe(&other)))),
         }
@@ -140,10 +145,10 @@ impl Fields {
         })
     }
 
-    /// Base64-encoded bytes; empty if absent.
+    /// Base64-encoded bytes, which may have line breaks; empty if absent.
     pub fn bytes(&mut self, name: &str) -> Result<Vec<u8>> {
         let bytes = self.take(name, "bytes in base64", |value| {
-            value.as_str().and_then(|text| STANDARD.decode(text).ok()).ok_or(value)
+            value.as_str().and_then(|text| STANDARD.decode(text.replace(['\r', '\n'], "")).ok()).ok_or(value)
         });
         bytes.map(Option::unwrap_or_default)
     }

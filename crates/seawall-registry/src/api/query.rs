@@ -32,7 +32,13 @@ impl Query {
                 )));
             }
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
-            pairs.push((decode(name, true)?, decode(value, true)?));
+            // A check's output may be in any encoding, and must not cost the heartbeat.
+            let value = if name == "note" {
+                percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().into_owned()
+            } else {
+                decode(value, true)?
+            };
+            pairs.push((decode(name, true)?, value));
         }
         Ok(Query(pairs))
     }

@@ -13,14 +13,14 @@ use crate::api::error::ApiError;
 const BODY_BYTES_MAX: usize = 512 << 10;
 
 /// Whether an `Accept-Encoding` header, in lower case, allows gzip.
-pub(super) fn is_accepted(header: &str) -> bool {
+pub(crate) fn is_accepted(header: &str) -> bool {
     header.split(',').any(|item| {
         let (coding, weight) = item.split_once(';').unwrap_or((item, ""));
         coding.trim() == "gzip" && weight.trim().strip_prefix("q=").is_none_or(|q| q.parse() != Ok(0.0))
     })
 }
 
-pub(super) fn compress(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn compress(bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     // Reading from memory cannot fail.
     drop(GzEncoder::new(bytes, Compression::fast()).read_to_end(&mut out));

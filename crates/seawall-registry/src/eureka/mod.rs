@@ -8,7 +8,7 @@ use http::header::WWW_AUTHENTICATE;
 use http::{HeaderValue, Response};
 
 pub(crate) mod api;
-mod gzip;
+pub(crate) mod gzip;
 pub(crate) mod instance;
 pub(crate) mod listing;
 mod xml;

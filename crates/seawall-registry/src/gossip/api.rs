@@ -176,7 +176,8 @@ impl GossipApi {
             Call::Leader => exchange.address.to_string().into(),
             Call::Peers => members.iter().filter(|member| member["Status"] == 1).map(address).collect(),
             Call::AgentSelf => {
-                let mut agent = encode::agent_self(me, &me.node_name, members[0].clone());
+                let mut agent =
+                    encode::agent_self(&exchange.node.registry, &me.node_name, members[0].clone());
                 if let Some(mut stats) = self.inner.stats(grant) {
                     let failed = members.iter().filter(|member| member["Status"] == FAILED).count();
                     stats["serf_lan"] =

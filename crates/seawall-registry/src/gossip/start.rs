@@ -139,6 +139,7 @@ async fn start_node(mut config: Config, deps: Deps<Config>) -> Result<Running, S
         eureka: Arc::new(Eureka::new(node.clone())),
     };
     let mut dns = dns::start(dns::REGISTRY_KEY, &config, node, &host)?;
+    opened.report_dns(dns.as_ref());
     if let Some(dns) = &mut dns {
         // This mode has no service `consul`.
         dns.try_it = dns.try_it.replace("consul.service", &format!("{}.node", config.node_name));

@@ -10,6 +10,7 @@
 //! the holder writes again. Deleting a key resets it (Consul's clients expect 1 for a new key's first
 //! holder), but the next key has a later `created`, so the pair `(created, lock_index)` never decreases.
 
+use std::borrow::Cow;
 #[cfg(test)]
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +39,27 @@ pub(super) struct Kv {
 }
 
 impl Machine {
+    /// The topic whose index and changes a client of `topic` gets. A prefix without keys follows its top-level
+    /// directory, or all keys if that has none either.
+    ///
+    /// Spring Cloud Consul watches several prefixes one after the other, most of them empty, and reaches the changed
+    /// one only because those return. Consul gives them the index of all keys; the directory's wakes fewer clients. The
+    /// index cannot fall, because the topic narrows only through a write under the narrower prefix.
+    #[must_use]
+    pub fn watched<'a>(&self, topic: &'a Topic) -> Cow<'a, Topic> {
+        /// Seawall's own clients watch each prefix separately.
+        const OWN: &str = "seawall/";
+
+        let Topic::Prefix(prefix) = topic else { return Cow::Borrowed(topic) };
+        let has_keys = |prefix: &str| self.kv.under(prefix).next().is_some();
+        if prefix.starts_with(OWN) || OWN.starts_with(prefix.as_str()) || has_keys(prefix) {
+            return Cow::Borrowed(topic);
+        }
+
+        let directory = prefix.split_inclusive('/').next().filter(|directory| has_keys(directory));
+        Cow::Owned(Topic::Prefix(directory.unwrap_or_default().to_owned()))
+    }
+
     /// The lowest index that any prefix has.
     #[must_use]
     pub fn prefix_floor(&self) -> u64 {

@@ -1,5 +1,6 @@
 //! The start-up that servers, agents and gossip nodes share: open the log, run the timers, serve HTTP.
 
+mod anonymous;
 mod key_file;
 pub mod local;
 pub(crate) mod registration;
@@ -80,6 +81,13 @@ impl Opened {
             checks::start(&registry, config, host);
         }
         Ok(Opened { registry, stop_log, stop_after: None })
+    }
+
+    /// Lets `/v1/agent/self` report where DNS is served.
+    pub(crate) fn report_dns(&self, dns: Option<&Endpoint>) {
+        if let Some(dns) = dns {
+            self.registry.dns_address.get_or_init(|| dns.addr);
+        }
     }
 
     /// Delays the end of a shutdown until the sender of `done` is dropped.

@@ -153,7 +153,7 @@ async fn service_and_node_checks_both_affect_health() {
         "a critical node check fails the node's services"
     );
     let orphan = r.put("/v1/agent/check/register", r#"{"Name":"x","TTL":"1m","ServiceID":"nope"}"#).await;
-    assert_eq!((orphan.status, orphan.text()), (500, "ServiceID \"nope\" does not exist"));
+    assert_eq!((orphan.status, orphan.text()), (404, "ServiceID \"nope\" does not exist"));
 }
 
 #[tokio::test]
