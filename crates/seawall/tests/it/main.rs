@@ -18,6 +18,7 @@ mod backup;
 mod backup_idle;
 mod backup_postgres;
 mod bad_input;
+mod balancer_acme;
 mod balancer_changes;
 mod balancer_drills;
 mod balancer_hosts;
