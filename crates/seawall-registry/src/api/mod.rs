@@ -21,6 +21,7 @@ pub mod bodies;
 pub mod call;
 mod check_bodies;
 pub(crate) mod cluster;
+mod compression;
 mod deliveries;
 mod dispatch;
 mod embedded;
@@ -29,10 +30,12 @@ pub mod error;
 mod events;
 mod execute;
 pub mod fields;
+mod front;
 mod go_duration;
 pub mod limits;
 pub mod options;
 pub mod parse;
+mod paths;
 pub mod prepared;
 mod probe_bodies;
 pub mod query;
@@ -45,7 +48,7 @@ mod stats;
 pub mod tools;
 pub mod transaction;
 
-pub(crate) use access::{check_not_narrowed, retain_members};
+pub(crate) use access::{check_not_narrowed, retain_instances, retain_members};
 pub use acl::Acls;
 pub(crate) use acl::Primary;
 use error::ApiError;
@@ -88,6 +91,7 @@ pub struct Api {
     options: ParseOptions,
     delegate: Option<Arc<dyn Delegate>>,
     responses: ResponseCache,
+    compressor: compression::Compressor,
     /// Limits concurrent snapshot downloads and restores.
     backups: Limit,
     deliveries: deliveries::Deliveries,
@@ -107,6 +111,7 @@ impl Api {
             options,
             delegate,
             responses: ResponseCache::default(),
+            compressor: compression::Compressor::default(),
             backups: Limit::new(BACKUPS_MAX),
             deliveries: deliveries::Deliveries::default(),
         })

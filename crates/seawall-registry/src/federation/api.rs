@@ -91,8 +91,9 @@ impl Delegate for Federation {
                     let message = "Permission denied: the token may not read this service";
                     return Err(ApiError::new(StatusCode::FORBIDDEN, message));
                 }
-                let found =
+                let mut found =
                     self.dns_fallback(&name).await.map_err(|error| ApiError::internal(error.to_string()))?;
+                crate::api::retain_instances(&mut found, grant.token());
                 // A response without this header would tell the agent that there is a leader.
                 let mut response = json(encode::read_result(&ReadResult::HealthService(found), false).body);
                 let has_leader = if self.registry.has_leader() { "true" } else { "false" };
@@ -120,8 +121,9 @@ impl Federation {
         let (registry, started) = (&self.registry, self.registry.now());
         let (epoch, blocking) = (query.number("epoch", "Invalid epoch")?, query.blocking()?);
         // A token with other scopes sees other services, so its holder must start over.
-        let scopes =
-            xxhash_rust::xxh3::xxh3_64(format!("{:?}", grant.token().map(|token| &token.scopes)).as_bytes());
+        let scopes = xxhash_rust::xxh3::xxh3_64(
+            format!("{:?}", grant.token().map(|token| (&token.scopes, &token.rules))).as_bytes(),
+        );
         let position = |tally: &Tally| match blocking {
             Some((index, _)) if epoch == Some(tally.epoch ^ scopes) => index,
             _ => 0,

@@ -52,7 +52,13 @@ pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running,
 
     let acls = Acls::start(&registry, cluster_key, files.data_dir(), &host);
     let federation = Federation::start(&registry, acls, &config, updates, &host)?;
-    let dns = dns::start(dns::REGISTRY_KEY, &config, federation.for_dns(), &host)?;
+    let dns = dns::start(
+        dns::REGISTRY_KEY,
+        &config,
+        super::anonymous::restrict(federation.for_dns(), &host),
+        &host,
+    )?;
+    opened.report_dns(dns.as_ref());
     let http = opened.serve(&config, bound, Some(federation), readiness.clone(), &host);
     Ok(Running::new([http].into_iter().chain(dns).collect(), readiness, &host.tasks))
 }
