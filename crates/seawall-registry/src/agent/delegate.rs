@@ -49,6 +49,9 @@ impl Delegate for Handle {
             }
             EVENTS if head.method == Method::GET => agent.list_events(head, &query, &token).await,
             route::AGENTS => Err(ApiError::internal("This process is an agent, not a registry server")),
+            _ if path.starts_with("/v1/acl/") && presented_token(head, &query, grant).is_none() => {
+                Box::pin(agent.acl_with_own_token(head, &query, body, &token)).await
+            }
             _ if head.method == Method::GET && path != SNAPSHOT => agent.get(head, &query, &token).await,
             _ => agent.pass_on(head, body, &token).await,
         }
@@ -149,6 +152,27 @@ impl Agent {
             earliest_failure.await;
         }
         result
+    }
+
+    /// A local program may use the agent's token, but neither read its secret nor log it out.
+    async fn acl_with_own_token(
+        self: &Arc<Self>,
+        head: &Parts,
+        query: &Query,
+        body: Vec<u8>,
+        token: &Secret,
+    ) -> Result<InlineResponse, ApiError> {
+        let mut response = match head.method.as_str() {
+            "GET" => self.get(head, query, token).await?,
+            "POST" => self.pass_on(head, body, &None).await?,
+            _ => self.pass_on(head, body, token).await?,
+        };
+
+        if let Some(secret) = token {
+            let quoted = Value::from(&**secret).to_string();
+            response.body = String::from_utf8_lossy(&response.body).replace(&quoted, r#""<hidden>""#).into();
+        }
+        Ok(response)
     }
 
     async fn pass_on(

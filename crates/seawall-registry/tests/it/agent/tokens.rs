@@ -206,3 +206,25 @@ async fn expires_while_the_servers_are_away(method: &str, path: &str, body: &str
     server.stop().await;
     eventually("the token is refused", async || request().await.status == 403).await;
 }
+
+#[tokio::test]
+async fn borrowed_token_does_not_show_its_secret() {
+    let server = crate::acl::secured(None, false).await;
+    let (accessor, secret) = server.token(&["builtin/global-read-only"]).await;
+    let token_file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&token_file, &secret).unwrap();
+    let config = agent::Config {
+        servers: vec![server.addr.to_string()],
+        listen: any_port(),
+        node_name: "a".into(),
+        token_file: token_file.path().to_owned(),
+        ..agent::Config::default()
+    };
+    let agent = Process::start(Node::default(), Some(config)).await;
+
+    for path in ["/v1/acl/token/self", "/v1/acl/tokens"] {
+        let borrowed = agent.get(path).await;
+        assert!(borrowed.text().contains(&accessor) && !borrowed.text().contains(&secret), "{path}");
+        assert!(agent.get(&format!("{path}?token={secret}")).await.text().contains(&secret), "{path}");
+    }
+}
