@@ -52,7 +52,7 @@ fn consul_acl_commands_manage_the_shared_tokens() {
     assert!(!may_write("b/1"));
     stdout_of(&run(&secret, "services register -name web", &[]));
     assert_contains(&stdout_of(&run(&secret, "catalog nodes", &[])), &["registry-1"]);
-    assert_contains(&stdout_of(&run(&secret, "acl token read -self", &[])), &[&accessor, "<hidden>", "app"]);
+    assert_contains(&stdout_of(&run(&secret, "acl token read -self", &[])), &[&accessor, &secret, "app"]);
 
     acl("policy update -name app -rules", &[&rules("b/")]);
     eventually("the token has the new rules", || may_write("b/1"));
@@ -66,8 +66,11 @@ fn consul_acl_commands_manage_the_shared_tokens() {
     let copy = field(&acl("token clone -id", &[&accessor]), "AccessorID:");
     acl("token delete -id", &[&copy]);
 
+    acl("role create -name team -policy-name app", &[]);
+    assert_contains(&acl("token create -role-name team -expires-ttl 1h", &[]), &["team", "Expiration Time"]);
+
     token(&["create", "ci", "--scope", "links:read"]);
-    assert_contains(&token(&["list"]), &[&accessor, "registry:write:key:b/"]);
+    assert_contains(&token(&["list"]), &[&accessor, r#"key_prefix:"b/"=write"#]);
     token(&["revoke", &accessor]);
     eventually("the token is revoked", || !may_write("b/1"));
     // Changing its policy does not bring it back.
