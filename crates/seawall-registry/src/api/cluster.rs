@@ -36,7 +36,8 @@ pub(super) fn configuration(registry: &Registry) -> Value {
             "Voter": true,
         })
     };
-    json!({ "Servers": cluster.members.0.iter().map(server).collect::<Vec<_>>(), "Index": registry.index() })
+    // Consul always reports the index 0.
+    json!({ "Servers": cluster.members.0.iter().map(server).collect::<Vec<_>>(), "Index": 0 })
 }
 
 /// `/v1/agent/members`: voters, then learners. A voter is failed if the leader has marked it so, or if this

@@ -18,7 +18,7 @@ use seawall_policy::Mono;
 
 use super::access::{Access, denial};
 use super::call::{Call, Read};
-use super::error::ApiError;
+use super::error::{ApiError, refuse_unsupported};
 use super::limits::too_large;
 use super::parse::{Request, parse};
 use super::response::error_response;
@@ -143,6 +143,8 @@ async fn dispatch(
     if route::without_extra_slashes(path) != path {
         return Ok(Dispatched::Done(response::redirect(&parts)));
     }
+    refuse_unsupported(path, || api.registry.is_server && access.grant.tokens().is_empty())?;
+
     let mut response = match api.delegate(&parts.method, path, query) {
         Some(delegate) => delegate.handle(&parts, body, access.grant).await?,
         None if path.starts_with(acl::PATH) => {

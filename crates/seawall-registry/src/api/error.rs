@@ -38,6 +38,20 @@ impl ApiError {
     }
 }
 
+/// Refuses the endpoints of Consul that have no counterpart here. Clients such as py-consul raise no error for a 404.
+pub(super) fn refuse_unsupported(path: &str, are_acls_off: impl Fn() -> bool) -> Result<(), ApiError> {
+    let message = match path {
+        "/v1/agent/monitor" => "Streaming the log is not supported; read the process's output",
+        "/v1/operator/keyring" => "There is no gossip keyring; servers use registry.cluster.key_file",
+        _ if !path.starts_with("/v1/agent/token/") => return Ok(()),
+        _ if are_acls_off() => return Err(ApiError::new(StatusCode::UNAUTHORIZED, "ACL support disabled")),
+        _ => {
+            "Setting a token over HTTP is not supported; a server needs none, and an agent reads agent.token_file"
+        }
+    };
+    Err(ApiError::bad_request(message))
+}
+
 impl From<RegistryError> for ApiError {
     fn from(error: RegistryError) -> ApiError {
         let not_found = |message: String| Self::new(StatusCode::NOT_FOUND, message);
@@ -70,7 +84,7 @@ impl From<RegistryError> for ApiError {
             RegistryError::Invalid(message) => Self::internal(message),
             RegistryError::Full(message) => Self::new(StatusCode::SERVICE_UNAVAILABLE, message),
             RegistryError::NoMember(peer) => {
-                not_found(format!("No such server {peer:?} in the Raft configuration"))
+                Self::bad_request(format!("No such server {peer:?} in the Raft configuration"))
             }
             RegistryError::InvalidSnapshot(reason) => {
                 Self::bad_request(format!("Invalid snapshot; nothing was changed: {reason}"))

@@ -77,6 +77,18 @@ async fn check_output_need_not_be_utf8() {
 }
 
 #[tokio::test]
+async fn unsupported_endpoints_are_errors_and_not_empty_results() {
+    let r = registry().await;
+    for (method, path, status) in [
+        ("GET", "/v1/agent/monitor", 400),
+        ("POST", "/v1/operator/keyring", 400),
+        ("PUT", "/v1/agent/token/default", 401),
+    ] {
+        assert_eq!(r.call(method, path, b"").await.status, status, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn base64_may_have_line_breaks() {
     let r = registry().await;
     r.put_ok("/v1/txn", r#"[{"KV":{"Verb":"set","Key":"a","Value":"aGVs\r\nbG8=\n"}}]"#).await;

@@ -228,7 +228,7 @@ async fn learner_serves_requests_and_reports_last_contact() {
 async fn force_leave_removes_only_known_members() {
     let (_fixture, nodes) = start_stable_cluster(3).await;
     let unknown = nodes[0].put("/v1/agent/force-leave/n9", "").await;
-    assert_eq!((unknown.status, unknown.text()), (404, r#"No such server "n9" in the Raft configuration"#));
+    assert_eq!((unknown.status, unknown.text()), (400, r#"No such server "n9" in the Raft configuration"#));
     eventually("the voter is removed", async || {
         let removed = nodes[0].put("/v1/agent/force-leave/n2", "").await;
         // On a busy machine the third voter may briefly count as unreachable.
