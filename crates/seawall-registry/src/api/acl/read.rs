@@ -65,7 +65,9 @@ impl Reader<'_> {
 
     fn token(&self, accessor: &str) -> Result<Value> {
         check_uuid("token ID", accessor)?;
-        let token = self.store.find_token(accessor).ok_or_else(|| missing("token"))?;
+        // Consul's status, on which py-consul relies.
+        let unknown = || ApiError { status: StatusCode::FORBIDDEN, ..missing("token") };
+        let token = self.store.find_token(accessor).ok_or_else(unknown)?;
         let secret = self.secret(&token);
 
         // Terraform would hand out the placeholder as the token.

@@ -149,7 +149,7 @@ impl Store {
     }
 
     pub(super) fn find_token(&self, accessor: &str) -> Option<Token> {
-        self.visible_tokens().into_iter().find(|token| self.accessor(token) == accessor)
+        self.visible_tokens().into_iter().find(|token| self.accessor(token).eq_ignore_ascii_case(accessor))
     }
 
     pub(super) fn has_expired(&self, token: &Token) -> bool {

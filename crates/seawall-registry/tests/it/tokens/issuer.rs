@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::signature::{Ed25519KeyPair, KeyPair};
-use seawall_testkit::http::Receiver;
+use seawall_testkit::http::receiver::Receiver;
 use serde_json::{Value, json};
 
 pub(super) struct Issuer {

@@ -33,7 +33,7 @@ async fn expired_token_is_refused_and_no_longer_shown() {
 
     gets(&registry, &lasting, 200, "GET acl/token/self").await;
     gets(&registry, &brief, 403, "GET acl/token/self").await;
-    registry.expect(ROOT, &[(404, &format!("GET {}", path_of(&brief)))]).await;
+    registry.expect(ROOT, &[(403, &format!("GET {}", path_of(&brief)))]).await;
 
     let path = path_of(&lasting);
     for request in [format!("PUT {path} {{}}"), format!("PUT {path} {lasting}"), format!("PUT {path}/clone")]

@@ -43,7 +43,7 @@ impl Draft {
             is_replica: false,
         };
 
-        let accessor = fields.string("accessorid")?.to_ascii_lowercase();
+        let accessor = fields.string("accessorid")?;
         let secret = fields.string("secretid")?;
         fields.finish(&["hash"])?;
         Ok(Draft { accessor, secret, expires_ms, info })
@@ -125,7 +125,7 @@ fn keep_secret(edit: &mut Edit<'_>, token: &Token, secret: &str) -> Result<()> {
 }
 
 fn update(edit: &mut Edit<'_>, accessor: &str, draft: Draft) -> Result<Edited> {
-    if !draft.accessor.is_empty() && draft.accessor != accessor {
+    if !draft.accessor.is_empty() && !draft.accessor.eq_ignore_ascii_case(accessor) {
         return Err(ApiError::bad_request("Token Accessor ID in URL and payload do not match"));
     }
     let (token, old) = changeable(&edit.store, accessor)?;
