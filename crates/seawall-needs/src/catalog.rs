@@ -78,7 +78,12 @@ catalog! {
     DPKG = debian(&["dpkg-deb"], &["dpkg"]);
     EXT4 = debian(&["mkfs.ext4"], &["e2fsprogs"]);
     FAKETIME = debian(&["faketime"], &["faketime"]);
+    HASHICORP_CLIENTS = conda(
+        &["nomad", "vault", "tofu"],
+        &["nomad=1.11.3", "vault=2.0.1", "opentofu=1.11.5", "terraform-provider-consul=2.23.0"],
+    );
     IPROUTE = debian(&["ip", "ss"], &["iproute2"]);
+    MAVEN = debian(&["mvn", "javac"], &["maven", "default-jdk-headless"]);
     NEXTEST = conda(&["cargo-nextest"], &["cargo-nextest=0.9.132"]);
     NFTABLES = debian(&["nft"], &["nftables"]);
     NGHTTP = debian(&["nghttp", "h2load"], &["nghttp2-client"]);

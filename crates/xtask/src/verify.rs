@@ -91,11 +91,21 @@ fn simulator() -> Result<(), Failure> {
     run::checked(&mut run::cargo(["test", "--workspace", "--test", "all_seeds"]))
 }
 
-/// Runs the registry's differential test against a live Consul as well as its recorded responses.
+/// Runs the registry's differential test against a live Consul, and then real clients against both.
 fn consul() -> Result<(), Failure> {
-    setup::require(&[catalog::CONSUL])?;
+    use catalog::{CONSUL, CURL, GO, HASHICORP_CLIENTS, HOSTS, MAVEN, OPENSSL, PYTHON};
+
+    setup::require(&[CONSUL])?;
     let test = ["xtask", "test", "-p", "seawall-registry", "consul::"];
-    run::checked(run::cargo(test).env("SEAWALL_CONSUL", setup::program("consul")))
+    run::checked(run::cargo(test).env("SEAWALL_CONSUL", setup::program("consul")))?;
+
+    setup::require(&[HOSTS, CURL, GO, HASHICORP_CLIENTS, MAVEN, OPENSSL, PYTHON])?;
+    run::checked(
+        run::command("python3")
+            .args(["-B", "crates/seawall/tests/registry_clients/run.py"])
+            .env("SEAWALL_BINARY", run::build_release()?)
+            .env("PATH", setup::search_path()),
+    )
 }
 
 /// The tests that wait for real failovers. A check that could not run has not passed, so a skip fails as in CI.

@@ -9,6 +9,7 @@ mod backup;
 mod bad_input;
 mod blocking;
 mod checks;
+mod client_habits;
 mod cluster;
 mod consul;
 mod consul_cli;
