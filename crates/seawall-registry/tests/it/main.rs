@@ -33,5 +33,6 @@ mod response_format;
 mod restored;
 mod servers;
 mod text;
+mod tokens;
 mod tools;
 mod transactions;
