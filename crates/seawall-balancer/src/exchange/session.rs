@@ -461,11 +461,12 @@ impl Session for RequestSession {
         }
         if let Some(stale) = &mut self.start.stale {
             let route = &self.view.table.routes[self.start.route_index];
-            stale.on_relay(response, |fields| rewrite::response(route, fields), now);
+            let status = response.status;
+            stale.on_relay(response, |fields| rewrite::response(route, status, fields), now);
         }
         self.set_sticky_cookie(attempt.assigned.member, response);
         self.learn_owner(response);
-        rewrite::response(self.route(), &mut response.fields);
+        rewrite::response(self.route(), response.status, &mut response.fields);
     }
 
     fn encoder(&mut self, response: &mut Response) -> Option<Box<dyn Encoder>> {
