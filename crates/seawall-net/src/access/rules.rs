@@ -5,8 +5,10 @@
 
 use std::cmp::Reverse;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use serde::{Deserialize, Serialize};
 
 use super::{Level, Resource};
@@ -142,20 +144,52 @@ impl fmt::Display for Rule {
     }
 }
 
-/// The merged rules of a token. Cloning is cheap.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// The merged rules of a token. Cloning, comparing and hashing take constant time, so they can key a cache.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(from = "Unsorted")]
 pub struct Rules {
     /// Sorted by selector, with one rule for each.
-    #[serde(deserialize_with = "deserialize_sorted")]
     list: Arc<[Rule]>,
     /// The right where no rule matches. Never stored: it depends on the port and on the request.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    default: Option<Right>,
+    /// Of `list`.
+    #[serde(skip)]
+    sha256: [u8; SHA256_OUTPUT_LEN],
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Unsorted {
+    list: Vec<Rule>,
     default: Option<Right>,
 }
 
-fn deserialize_sorted<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Arc<[Rule]>, D::Error> {
-    Ok(Rules::from_iter(Vec::<Rule>::deserialize(deserializer)?).list)
+impl From<Unsorted> for Rules {
+    fn from(Unsorted { list, default }: Unsorted) -> Rules {
+        Rules { default, ..Rules::from_iter(list) }
+    }
+}
+
+impl Default for Rules {
+    fn default() -> Rules {
+        Rules::from_iter(Vec::<Rule>::new())
+    }
+}
+
+impl PartialEq for Rules {
+    fn eq(&self, other: &Rules) -> bool {
+        self.sha256 == other.sha256 && self.default == other.default
+    }
+}
+
+impl Eq for Rules {}
+
+impl Hash for Rules {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write(&self.sha256);
+        self.default.hash(state);
+    }
 }
 
 impl FromIterator<Rule> for Rules {
@@ -163,7 +197,17 @@ impl FromIterator<Rule> for Rules {
         let mut list = Vec::from_iter(rules);
         list.sort_by(|a, b| (a.selector(), Reverse(a.right)).cmp(&(b.selector(), Reverse(b.right))));
         list.dedup_by(|a, b| a.selector() == b.selector());
-        Rules { list: list.into(), default: None }
+
+        let mut context = Context::new(&SHA256);
+        for Rule { kind, name, is_exact, right } in &list {
+            context.update(&[*kind as u8, u8::from(*is_exact), *right as u8]);
+            context.update(&name.len().to_le_bytes());
+            context.update(name.as_bytes());
+        }
+        let mut sha256 = [0; SHA256_OUTPUT_LEN];
+        sha256.copy_from_slice(context.finish().as_ref());
+
+        Rules { list: list.into(), default: None, sha256 }
     }
 }
 
@@ -177,7 +221,7 @@ impl Rules {
     /// These rules with `right` where none matches, except on the ACLs: Consul's default policy `allow`.
     #[must_use]
     pub fn with_default(&self, right: Right) -> Rules {
-        Rules { list: self.list.clone(), default: Some(right) }
+        Rules { default: Some(right), ..self.clone() }
     }
 
     /// The rule that decides about `name`.

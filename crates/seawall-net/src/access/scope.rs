@@ -13,7 +13,7 @@ pub const SYSTEMS: [&str; SHARDED.len() + 3] = systems::names(&["registry", "bal
 const ALL: &str = "all";
 
 /// Each level includes the ones before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Level {
     /// Read `/metrics`, and no data.
     Metrics,
@@ -76,7 +76,7 @@ const EXACT: &str = "exact-";
 type SystemName = &'static str;
 
 /// One permission of a token.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Hash)]
 #[serde(try_from = "String", into = "String")]
 pub struct Scope {
     system: SystemName,
@@ -84,7 +84,7 @@ pub struct Scope {
     limit: Limit,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Limit {
     None,
     /// `kind` is one of [`KINDS`]. Unless `is_exact`, `name` is a prefix.

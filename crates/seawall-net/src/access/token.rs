@@ -49,7 +49,7 @@ impl Token {
     pub fn new(name: &str, secret: &str, scopes: Vec<Scope>) -> Token {
         Token {
             name: name.to_owned(),
-            sha256: hash(secret.as_bytes()),
+            sha256: String::from_utf8_lossy(&hash(secret.as_bytes())).into_owned(),
             scopes,
             revoked: false,
             expires_ms: None,
@@ -149,13 +149,16 @@ pub(crate) fn mask_token(word: &str) -> String {
     }
 }
 
-pub(super) fn hash(secret: &[u8]) -> String {
-    // Every request with a token gets here, so this avoids the formatting machinery.
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut text = String::with_capacity(64);
-    for byte in digest(&SHA256, secret).as_ref() {
-        text.push(char::from(DIGITS[usize::from(byte >> 4)]));
-        text.push(char::from(DIGITS[usize::from(byte & 15)]));
+/// SHA-256 in hexadecimal. Every request with a token gets here, so this neither formats nor allocates.
+pub(super) fn hash(secret: &[u8]) -> [u8; 64] {
+    let digit = |nibble: u8| if nibble < 10 { b'0' + nibble } else { b'a' - 10 + nibble };
+    let mut bytes = [0_u8; 32];
+    bytes.copy_from_slice(digest(&SHA256, secret).as_ref());
+
+    let mut text = [0; 64];
+    for (at, byte) in bytes.into_iter().enumerate() {
+        text[2 * at] = digit(byte >> 4);
+        text[2 * at + 1] = digit(byte & 15);
     }
     text
 }

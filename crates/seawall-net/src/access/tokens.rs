@@ -54,7 +54,7 @@ pub enum Suspension {
 #[derive(Default)]
 pub struct Tokens {
     sources: Mutex<Sources>,
-    by_hash: ArcSwap<HashMap<String, Arc<Token>>>,
+    by_hash: ArcSwap<HashMap<Vec<u8>, Arc<Token>>>,
     suspended: ArcSwapOption<Suspension>,
     /// The value of [`SYNC_HEADER`], as a token.
     sync_key: ArcSwapOption<Token>,
@@ -108,7 +108,7 @@ impl Tokens {
 
     fn sync_token(&self, headers: &HeaderMap) -> Option<Arc<Token>> {
         let key = headers.get(SYNC_HEADER)?;
-        self.sync_key.load_full().filter(|token| token.sha256 == hash(key.as_bytes()))
+        self.sync_key.load_full().filter(|token| token.sha256.as_bytes() == hash(key.as_bytes()))
     }
 
     /// Sets the secret that this process is configured to present.
@@ -124,11 +124,11 @@ impl Tokens {
     fn update(&self, change: impl FnOnce(&mut Sources)) {
         let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut sources);
-        let mut by_hash: HashMap<String, Arc<Token>> = HashMap::new();
+        let mut by_hash: HashMap<Vec<u8>, Arc<Token>> = HashMap::new();
         let process = sources.process.iter().map(|(_, token)| token);
         for token in sources.file.tokens.iter().chain(sources.shared.iter().flatten()).chain(process) {
-            if token.revoked || !by_hash.contains_key(&token.sha256) {
-                by_hash.insert(token.sha256.clone(), Arc::new(token.clone()));
+            if token.revoked || !by_hash.contains_key(token.sha256.as_bytes()) {
+                by_hash.insert(token.sha256.as_bytes().to_vec(), Arc::new(token.clone()));
             }
         }
         self.by_hash.store(Arc::new(by_hash));
@@ -181,21 +181,21 @@ impl Tokens {
     /// The token has been removed or revoked, or has expired.
     pub fn refresh(&self, token: &Token) -> Result<Arc<Token>, TokenError> {
         if token.is_anonymous() {
-            let stored = self.find(ANONYMOUS_HASH);
+            let stored = self.find(ANONYMOUS_HASH.as_bytes());
             return Ok(stored.unwrap_or_else(|_| Arc::new(Token::anonymous())));
         }
-        self.find(&token.sha256)
+        self.find(token.sha256.as_bytes())
     }
 
     /// The [anonymous](Token::anonymous) token, once it has been given a rule.
     #[must_use]
     pub fn anonymous(&self) -> Option<Arc<Token>> {
-        let stored = self.find_known(ANONYMOUS_HASH).ok()?;
+        let stored = self.find_known(ANONYMOUS_HASH.as_bytes()).ok()?;
         let has_rules = !stored.rules.as_ref()?.as_slice().is_empty();
         has_rules.then_some(stored)
     }
 
-    fn find(&self, sha256: &str) -> Result<Arc<Token>, TokenError> {
+    fn find(&self, sha256: &[u8]) -> Result<Arc<Token>, TokenError> {
         // In this order: the end of a suspension is published after the tokens that end it.
         let suspension = self.suspension();
         let known = self.find_known(sha256);
@@ -209,12 +209,12 @@ impl Tokens {
         }
     }
 
-    fn is_process_token(&self, sha256: &str) -> bool {
+    fn is_process_token(&self, sha256: &[u8]) -> bool {
         let sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
-        sources.process.as_ref().is_some_and(|(_, token)| token.sha256 == sha256)
+        sources.process.as_ref().is_some_and(|(_, token)| token.sha256.as_bytes() == sha256)
     }
 
-    fn find_known(&self, sha256: &str) -> Result<Arc<Token>, TokenError> {
+    fn find_known(&self, sha256: &[u8]) -> Result<Arc<Token>, TokenError> {
         match self.by_hash.load().get(sha256) {
             None => Err(TokenError::Unknown),
             Some(token) if token.revoked => Err(TokenError::Revoked(token.name.clone())),
