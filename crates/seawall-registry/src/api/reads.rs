@@ -10,6 +10,7 @@ use super::access::{Access, Limited, mark_filtered};
 use super::call::Read;
 use super::error::ApiError;
 use super::response::{CONSISTENCY, INDEX, KNOWN_LEADER, LAST_CONTACT, json, raw_value};
+use super::response_cache::Response;
 use super::{Api, encode};
 use crate::error::RegistryError;
 use crate::machine::Topic;
@@ -30,7 +31,10 @@ impl Api {
             if is_stale && index > self.registry.index() {
                 drop(self.registry.catch_up().await);
             }
-            let topic = access.filter().map_or_else(|| query.topic(), |filter| filter.topic(&query));
+            let topic = access
+                .filter()
+                .and_then(|filter| filter.wider_topic(&query))
+                .unwrap_or_else(|| query.topic());
             self.wait(&topic, index, wait, !is_stale, permit).await?;
         }
 
@@ -93,45 +97,21 @@ impl Api {
         pretty: bool,
         filter: Option<Limited<'_>>,
     ) -> InlineResponse {
-        let (index, response) = if raw {
+        if raw {
             let (index, view) = self.registry.evaluate(read);
-            (index, raw_value(encode::raw(&view)))
-        } else if let Some((index, encoded)) = self.shared_response(read, pretty, filter) {
-            (index, InlineResponse { status: encoded.status, ..json(encoded.body) })
-        } else {
-            filter.map(|filter| self.filtered_response(read, pretty, filter)).unwrap_or_default()
-        };
-        self.read_headers(response, index, consistency)
-    }
-
-    /// `None` only if `filter` may hide a part of it.
-    fn shared_response(
-        &self,
-        read: &ReadQuery,
-        pretty: bool,
-        filter: Option<Limited<'_>>,
-    ) -> Option<(u64, encode::Encoded)> {
-        if filter.is_some_and(|filter| !filter.covers(read)) {
-            return None;
+            return self.read_headers(raw_value(encode::raw(&view)), index, consistency);
         }
-        self.responses.get(&self.registry, read, pretty, |subjects| {
-            filter.is_none_or(|filter| filter.sees_subjects(subjects))
-        })
-    }
 
-    fn filtered_response(
-        &self,
-        read: &ReadQuery,
-        pretty: bool,
-        filter: Limited<'_>,
-    ) -> (u64, InlineResponse) {
         // Read the index first, so a blocking query on it misses no later change.
-        let (index, _) = self.registry.index_of(&filter.topic(read));
-        let (result, is_filtered) = filter.evaluate(read, &self.registry);
+        let wider_topic = filter.and_then(|filter| filter.wider_topic(read));
+        let wider_index = wider_topic.map(|topic| self.registry.index_of(&topic).0);
+        let Response { index, encoded, is_filtered } =
+            self.responses.get(&self.registry, read, pretty, filter);
 
-        let encoded = encode::read_result(&result, pretty);
+        // The header tells that a hidden name exists. Consul accepts that, and scopes do not.
+        let is_told = is_filtered && (wider_index.is_none() || filter.is_some_and(Limited::has_rules));
         let response = InlineResponse { status: encoded.status, ..json(encoded.body) };
-        (index, mark_filtered(response, Some(filter), is_filtered))
+        self.read_headers(mark_filtered(response, filter, is_told), wider_index.unwrap_or(index), consistency)
     }
 
     /// Adds the headers that Consul's clients expect on every read.

@@ -4,16 +4,22 @@
 //! thousand times per change (Consul issue 4984). Here the first woken client encodes while the others wait,
 //! then all share the bytes. A response is valid while its topic's index is unchanged, so no invalidation is
 //! needed.
+//!
+//! Tokens with the same rights share their filtered response in the same way. A token whose rights change looks up
+//! another one, so that needs no invalidation either.
 
+use std::collections::BTreeMap;
+use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+use seawall_net::access::{Rules, Scope};
 
+use super::access::{Limited, Subjects};
 use super::encode::{self, Encoded};
-use crate::machine::{Node, Service, Shared};
 use crate::result::{ReadQuery, ReadResult};
 use crate::service::Registry;
 
@@ -25,32 +31,45 @@ const ENTRY_BYTES: u64 = 4096;
 /// Values up to this size are cheaper to encode than to look up in the cache.
 const UNCACHED_VALUE_MAX: usize = 4096;
 
+/// The views of one query are dropped once they take more.
+const VIEWS_BYTES_MAX: usize = 32 << 20;
+/// What a view counts for besides its body, and again for each scope.
+const VIEW_BYTES: usize = 256;
+
 /// A query and its `pretty` flag.
 type CacheKey = (ReadQuery, bool);
-/// A response and the index at which it was evaluated.
-type Slot = Arc<Mutex<Option<(u64, Encoded, Subjects)>>>;
+type Slot = Arc<Mutex<Responses>>;
 
-/// What a list of instances shows, so that a token can be checked without evaluating the query.
+#[derive(Clone)]
+pub(super) struct Response {
+    pub(super) index: u64,
+    pub(super) encoded: Encoded,
+    /// Whether the token's rights left something out.
+    pub(super) is_filtered: bool,
+}
+
+/// The response for the tokens with these rights.
+struct View {
+    scopes: Vec<Scope>,
+    rules: Option<Rules>,
+    response: Response,
+}
+
+/// The responses to one query, while its topic has `index`.
 #[derive(Default)]
-pub(crate) struct Subjects {
-    /// At least one for each spelling of the name.
-    pub(super) services: Vec<Shared<Service>>,
-    pub(super) nodes: Vec<Shared<Node>>,
+struct Responses {
+    index: u64,
+    whole: Option<(Response, Subjects)>,
+    /// By the hash of their rights.
+    views: BTreeMap<u64, View>,
+    views_bytes: usize,
 }
 
-impl Subjects {
-    fn of(result: &ReadResult) -> Subjects {
-        let (ReadResult::CatalogService(all) | ReadResult::HealthService(all)) = result else {
-            return Subjects::default();
-        };
-        let mut services: Vec<_> = all.iter().map(|instance| instance.service.clone()).collect();
-        services.dedup_by(|a, b| a.name == b.name);
-        Subjects { services, nodes: all.iter().map(|instance| instance.node.clone()).collect() }
-    }
+/// Each slot is stored with the size of its responses.
+pub struct ResponseCache {
+    slots: Cache<CacheKey, (Slot, usize), ByBytes>,
+    hasher: DefaultHashBuilder,
 }
-
-/// Each slot is stored with the size of its response.
-pub struct ResponseCache(Cache<CacheKey, (Slot, usize), ByBytes>);
 
 #[derive(Clone)]
 struct ByBytes;
@@ -67,53 +86,115 @@ impl Default for ResponseCache {
         let options =
             OptionsBuilder::new().shards(1).estimated_items_capacity(1024).weight_capacity(BYTES_MAX).build();
         let options = options.expect("the capacities are set");
-        ResponseCache(Cache::with_options(
-            options,
-            ByBytes,
-            DefaultHashBuilder::default(),
-            DefaultLifecycle::default(),
-        ))
+        let slots =
+            Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default());
+        ResponseCache { slots, hasher: DefaultHashBuilder::default() }
     }
 }
 
 impl ResponseCache {
-    /// Returns the current response and its index, encoding it only if the cached one is outdated. `None` if the
-    /// caller may not see all of it.
+    /// Returns what `filter` sees of the current response, encoding it only if the cached one is outdated. The caller
+    /// must have checked that the token may send this query.
     #[must_use]
     pub(super) fn get(
         &self,
         registry: &Registry,
         read: &ReadQuery,
         pretty: bool,
-        sees: impl Fn(&Subjects) -> bool,
-    ) -> Option<(u64, Encoded)> {
+        filter: Option<Limited<'_>>,
+    ) -> Response {
         if let ReadQuery::Key(_) = read {
             let (index, result) = registry.evaluate(read);
             if result.value_bytes() <= UNCACHED_VALUE_MAX {
-                return Some((index, encode::read_result(&result, pretty)));
+                return Response { index, encoded: encode::read_result(&result, pretty), is_filtered: false };
             }
         }
+
         let key = (read.clone(), pretty);
-        let Ok((slot, _)) =
-            self.0.get_or_insert_with(&key, || Ok::<_, std::convert::Infallible>(Default::default()));
-        let mut cached = slot.lock();
-        let (current, _) = registry.index_of(&read.topic());
-        if let Some((index, response, subjects)) = &*cached
-            && *index == current
+        let Ok((slot, weight)) =
+            self.slots.get_or_insert_with(&key, || Ok::<_, std::convert::Infallible>(Default::default()));
+        let mut responses = slot.lock();
+        let (index, _) = registry.index_of(&read.topic());
+        if responses.index != index {
+            *responses = Responses { index, ..Responses::default() };
+        }
+
+        let response = match filter {
+            Some(filter) => responses.view(registry, &key, filter, self.hasher.hash_one(filter.rights())),
+            None => responses.whole(registry, &key).0.clone(),
+        };
+        if responses.bytes() != weight {
+            self.slots.insert(key, (slot.clone(), responses.bytes()));
+        }
+        response
+    }
+}
+
+impl Responses {
+    fn bytes(&self) -> usize {
+        self.views_bytes + self.whole.as_ref().map_or(0, |(whole, _)| whole.encoded.body.len())
+    }
+
+    fn whole(&mut self, registry: &Registry, (read, pretty): &CacheKey) -> &(Response, Subjects) {
+        if self.whole.is_some() {
+            registry.metrics.responses_shared.inc();
+        }
+        self.whole.get_or_insert_with(|| {
+            let (index, result) = registry.evaluate(read);
+            let encoded = encode_to_keep(registry, &result, *pretty);
+            (Response { index, encoded, is_filtered: false }, Subjects::of(&result))
+        })
+    }
+
+    fn view(&mut self, registry: &Registry, key: &CacheKey, filter: Limited<'_>, hash: u64) -> Response {
+        let (scopes, rules) = filter.rights();
+        if let Some(view) = self.views.get(&hash)
+            && view.scopes == scopes
+            && view.rules.as_ref() == rules
         {
             registry.metrics.responses_shared.inc();
-            return sees(subjects).then(|| (*index, response.clone()));
+            return view.response.clone();
         }
-        let (index, result) = registry.evaluate(read);
-        let mut response = encode::read_result(&result, pretty);
-        // Drops the encoder's spare capacity.
-        response.body = Bytes::copy_from_slice(&response.body);
-        registry.metrics.responses_encoded.inc();
 
-        let subjects = Subjects::of(&result);
-        let is_visible = sees(&subjects);
-        *cached = Some((index, response.clone(), subjects));
-        self.0.insert(key, (slot.clone(), response.body.len()));
-        is_visible.then_some((index, response))
+        if self.views_bytes > VIEWS_BYTES_MAX {
+            self.views.clear();
+            self.views_bytes = 0;
+        }
+        let response = self.evaluate(registry, key, filter);
+        self.views_bytes += VIEW_BYTES * (1 + scopes.len());
+        self.views.insert(
+            hash,
+            View { scopes: scopes.to_vec(), rules: rules.cloned(), response: response.clone() },
+        );
+        response
     }
+
+    fn evaluate(&mut self, registry: &Registry, key: &CacheKey, filter: Limited<'_>) -> Response {
+        let (read, pretty) = key;
+        if filter.covers(read) {
+            let (whole, subjects) = self.whole(registry, key);
+            if filter.sees_subjects(subjects) {
+                return whole.clone();
+            }
+        }
+
+        let (result, is_filtered) = filter.evaluate(read, registry);
+        let mut encoded = encode_to_keep(registry, &result, *pretty);
+
+        // Different rights often hide the same records. One body is stored, and compressed, only once.
+        match self.views.values().map(|view| &view.response.encoded.body).find(|body| **body == encoded.body)
+        {
+            Some(body) => encoded.body = body.clone(),
+            None => self.views_bytes += encoded.body.len(),
+        }
+        Response { index: self.index, encoded, is_filtered }
+    }
+}
+
+fn encode_to_keep(registry: &Registry, result: &ReadResult, pretty: bool) -> Encoded {
+    registry.metrics.responses_encoded.inc();
+    let mut encoded = encode::read_result(result, pretty);
+    // Drops the encoder's spare capacity.
+    encoded.body = Bytes::copy_from_slice(&encoded.body);
+    encoded
 }

@@ -42,7 +42,7 @@ pub(super) fn hop_headers() -> HeaderMap {
 pub(super) fn as_caller(link: &Link, head: &Parts, grant: &Grant) -> Registries {
     let mut headers = hop_headers();
     // Only a caller on this machine gets this far with a write and no token.
-    if grant.token().is_none() && !head.method.is_safe() {
+    if grant.is_open() && !head.method.is_safe() {
         headers.remove(VIA);
         headers.insert(FORWARDED_FOR, HeaderValue::from_static("127.0.0.1"));
     }

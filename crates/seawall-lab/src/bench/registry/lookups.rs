@@ -141,7 +141,7 @@ async fn with_acls(
     ))
 }
 
-/// The reader's denies match nothing, but make the server check every node of a response.
+/// One of the reader's denies hides the first instance of each service, so every response is filtered.
 fn token_file() -> Result<NamedTempFile, LabError> {
     let mut rules = Vec::new();
     for kind in [RuleKind::Key, RuleKind::Node, RuleKind::Service, RuleKind::Session] {
@@ -231,8 +231,10 @@ impl Catalog {
             let (node, service) =
                 (number / INSTANCES_PER_SERVICE, instance(number, self.services, "Service"));
             let id = &service["ID"];
+            let is_hidden = self.token_file.is_some() && number < self.services;
+            let prefix = if is_hidden { "n-private" } else { "node" };
             let body = json!({
-                "Node": format!("node-{node}"),
+                "Node": format!("{prefix}-{node}"),
                 "Address": Ipv4Addr::from(0x7f10_0000 + node as u32),
                 "Check": {"CheckID": id, "ServiceID": id, "Name": "alive", "Status": "passing"},
                 "Service": service,
@@ -264,9 +266,10 @@ impl Catalog {
                         dns.query(&format!("service-{service}.service.consul"), record_type).await?
                     }
                 };
-                if found != INSTANCES_PER_SERVICE {
+                let hidden = usize::from(self.token_file.is_some());
+                if found + hidden != INSTANCES_PER_SERVICE {
                     let actual = format!("{found} instances");
-                    return Err(LabError::wrong_response(self.name, "a look-up", actual, "ten"));
+                    return Err(LabError::wrong_response(self.name, "a look-up", actual, "all visible ones"));
                 }
                 latencies.borrow_mut().push(u32::try_from(clock.now().0 - sent_at.0).unwrap_or(u32::MAX));
             }

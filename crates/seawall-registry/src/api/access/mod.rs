@@ -28,7 +28,7 @@ pub(super) use denial::check_readable;
 use denial::{SYSTEM, denied, invalid_token, refused_token};
 pub(super) use limited::Limited;
 pub(crate) use visible::retain_instances;
-pub(super) use visible::{mark_filtered, retain_visible};
+pub(super) use visible::{Subjects, mark_filtered, retain_visible};
 
 /// The server's refusal in Consul's form. `None` keeps the 401 for a missing or unknown token, which clients of a
 /// registry with anonymous reads know.

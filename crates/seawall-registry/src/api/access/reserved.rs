@@ -4,8 +4,8 @@ use http::Method;
 use http::request::Parts;
 use seawall_net::access::{Level, Resource, RuleKind, Rules, Scope};
 
-use super::Access;
 use super::denial::{SYSTEM, denied};
+use super::{Access, Limited};
 use crate::api::call::Call;
 use crate::api::error::ApiError;
 use crate::api::fields::Result;
@@ -27,7 +27,7 @@ impl Access<'_> {
             return Ok(());
         }
         let presented = || self.grant.tokens().presented(&head.headers, &head.uri).flatten();
-        if presented().any(|token| token.allows(SYSTEM, Level::Admin, Resource::Whole)) {
+        if presented().any(|token| Limited(&token).read_snapshot().is_ok()) {
             return Ok(());
         }
 

@@ -1,20 +1,38 @@
 //! What a limited token sees of a list.
 
 use http::{HeaderName, HeaderValue};
-use seawall_net::access::{Level, Resource, RuleKind, Token};
+use seawall_net::access::{Level, Resource, RuleKind, Rules, Scope, Token};
 use seawall_net::exchange::InlineResponse;
 
 use super::Limited;
 use super::denial::SYSTEM;
 use super::limited::key_resource;
-use crate::api::response_cache::Subjects;
 use crate::machine::catalog::InstanceView;
 use crate::machine::transaction::Outcome;
-use crate::machine::{Check, Topic, reserved};
+use crate::machine::{Check, Node, Service, Shared, Topic, reserved};
 use crate::result::{ReadQuery, ReadResult, collect};
 use crate::service::Registry;
 
 const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
+
+/// What a list of instances shows, so that a token can be checked without evaluating the query.
+#[derive(Default)]
+pub(crate) struct Subjects {
+    /// At least one for each spelling of the name.
+    services: Vec<Shared<Service>>,
+    nodes: Vec<Shared<Node>>,
+}
+
+impl Subjects {
+    pub(crate) fn of(result: &ReadResult) -> Subjects {
+        let (ReadResult::CatalogService(all) | ReadResult::HealthService(all)) = result else {
+            return Subjects::default();
+        };
+        let mut services: Vec<_> = all.iter().map(|instance| instance.service.clone()).collect();
+        services.dedup_by(|a, b| a.name == b.name);
+        Subjects { services, nodes: all.iter().map(|instance| instance.node.clone()).collect() }
+    }
+}
 
 /// Keeps the items that the caller `sees`, and returns whether any was removed.
 pub(in crate::api) fn retain_visible<'a, T>(
@@ -58,8 +76,13 @@ fn fold(keys: &mut Vec<String>, prefix: &str, separator: &str) {
     keys.dedup();
 }
 
-impl Limited<'_> {
-    /// Whether `read` can come from the cache that all callers share, if the token also sees the response's subjects.
+impl<'a> Limited<'a> {
+    /// Everything that decides what the token sees.
+    pub(crate) fn rights(self) -> (&'a [Scope], Option<&'a Rules>) {
+        (&self.0.scopes, self.0.rules.as_ref())
+    }
+
+    /// Whether the token sees the whole result of `read`, if it also sees the result's subjects.
     pub(crate) fn covers(self, read: &ReadQuery) -> bool {
         match read {
             ReadQuery::Tree(prefix) | ReadQuery::Keys(prefix, _) => {
@@ -72,7 +95,9 @@ impl Limited<'_> {
             ReadQuery::Refined(refined) => {
                 self.covers(&refined.read) && (!self.has_rules() || self.sees_all(RuleKind::Node))
             }
-            ReadQuery::Services(_) => self.sees_all(RuleKind::Service) && self.sees_all(RuleKind::Node),
+            ReadQuery::Services(_) => self.sees_all(RuleKind::Service),
+            ReadQuery::Nodes(_) => self.sees_all(RuleKind::Node),
+            ReadQuery::ChecksIn(..) => self.sees_all(RuleKind::Service) && self.sees_all(RuleKind::Node),
             ReadQuery::CatalogService(filter) | ReadQuery::HealthService(filter) => {
                 self.sees_service(&filter.name)
             }
@@ -80,21 +105,25 @@ impl Limited<'_> {
         }
     }
 
-    /// The topic whose index the token gets with `read`. The index of a prefix or a node tells whether it exists, so
-    /// one that the token does not cover has the index of all.
-    pub(crate) fn topic(self, read: &ReadQuery) -> Topic {
+    /// The topic whose index the token gets instead of that of `read`. The index of a prefix or a node tells whether it
+    /// exists, so one that the token may not read has the index of all.
+    pub(crate) fn wider_topic(self, read: &ReadQuery) -> Option<Topic> {
         match read {
-            ReadQuery::Tree(prefix) | ReadQuery::Keys(prefix, _) if !self.covers(read) => {
-                Topic::Prefix(reserved::root_of(prefix).to_owned())
+            ReadQuery::Tree(prefix) | ReadQuery::Keys(prefix, _) => {
+                // A deny inside the prefix must not make its watchers wake for every key.
+                let is_readable = if self.has_rules() { self.sees_key(prefix) } else { self.covers(read) };
+                if is_readable {
+                    return None;
+                }
+                let root = reserved::root_of(prefix);
+                (root != prefix.as_str()).then(|| Topic::Prefix(root.to_owned()))
             }
             ReadQuery::CatalogNode(name) | ReadQuery::NodeServices(name) if !self.sees_node(name) => {
-                Topic::Instances
+                Some(Topic::Instances)
             }
-            ReadQuery::NodeChecks(name) if !self.sees_node(name) => Topic::Checks,
-            ReadQuery::Refined(refined) if matches!(read.topic(), Topic::Node(_)) => {
-                self.topic(&refined.read)
-            }
-            _ => read.topic(),
+            ReadQuery::NodeChecks(name) if !self.sees_node(name) => Some(Topic::Checks),
+            ReadQuery::Refined(refined) => self.wider_topic(&refined.read),
+            _ => None,
         }
     }
 

@@ -2,8 +2,9 @@
 
 use serde_json::json;
 
-use super::{ROOT, Secured, rule, secured, with_policies};
+use super::{ROOT, Secured, rule, secured, set_rules, with_policies};
 use crate::dns::client::answers;
+use crate::harness::ConsulResponse;
 
 const ANONYMOUS: &str = "token/00000000-0000-0000-0000-000000000002";
 const FILTERED: &str = "x-consul-results-filtered-by-acls";
@@ -77,6 +78,42 @@ async fn lists_leave_out_what_is_denied_and_say_so() {
 }
 
 #[tokio::test]
+async fn filtered_response_is_shared_until_the_data_or_the_rules_change() {
+    let registry = filled(false).await;
+    let all_but = |key: &str| rule("key_prefix shown/", "read") + &rule(&format!("key {key}"), "deny");
+    let policy = registry.policy("app", &all_but("shown/a")).await;
+    let (_, first) = registry.token(&["app"]).await;
+    let (_, second) = registry.token(&["app"]).await;
+    let other = registry.secret("other", &all_but("shown/b")).await;
+    let keys = async |secret: &str| registry.call(secret, "GET kv/shown/?keys").await;
+
+    registry.ok("PUT kv/shown/b 1").await;
+    let index = keys(&first).await.index();
+    registry.ok("PUT kv/elsewhere 1").await;
+    assert_eq!(keys(&first).await.index(), index);
+    assert_eq!(keys(&other).await.json(), json!(["shown/a"]));
+
+    let before = responses_shared(&registry).await;
+    let shared = keys(&second).await;
+    assert_eq!(shared.json(), json!(["shown/b"]));
+    assert_eq!(shared.header(FILTERED), Some("true"));
+    assert_ne!(responses_shared(&registry).await, before);
+
+    registry.ok("PUT kv/shown/c 1").await;
+    assert_eq!(keys(&second).await.json(), json!(["shown/b", "shown/c"]));
+    registry.ok(&set_rules(&policy, "app", &all_but("shown/c"))).await;
+    assert_eq!(keys(&second).await.json(), json!(["shown/a", "shown/b"]));
+}
+
+/// The counter's line in `/metrics`.
+async fn responses_shared(registry: &Secured) -> String {
+    let header = format!("X-Consul-Token: {ROOT}\r\n");
+    let metrics = seawall_testkit::http::request(registry.addr, "GET", "/metrics", &header, b"").await;
+    let text = metrics.text();
+    text.lines().find(|line| line.starts_with("seawall_registry_responses_shared")).unwrap().to_owned()
+}
+
+#[tokio::test]
 async fn deny_holds_beside_the_management_policy_and_under_any_spelling() {
     let registry = filled(false).await;
     registry.policy("deny", &(rule("key hidden/a", "deny") + &rule("service hidden", "deny"))).await;
@@ -146,6 +183,8 @@ async fn open_registry_allows_what_no_rule_denies() {
     ];
     registry.expect(&secret, &cases).await;
     registry.expect("", &[(200, "GET kv/hidden/a")]).await;
+    let backup = registry.secret("backup", r#"acl = "write""#).await;
+    assert_eq!(registry.call(&backup, "GET snapshot").await.status, 200);
 
     registry.ok(&with_policies(ANONYMOUS, &["deny"])).await;
     registry.expect("", &cases).await;

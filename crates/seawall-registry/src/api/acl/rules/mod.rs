@@ -56,6 +56,10 @@ impl Rules {
         let stem = word.strip_suffix("_prefix").unwrap_or(word);
         let is_exact = stem == word;
         match (kind_of(stem), value) {
+            // Of a repeated attribute, the last counts.
+            (Some(kind), Value::Array(items)) if !kind.is_named() => {
+                items.last().map_or(Ok(()), |item| self.read(word, item))?;
+            }
             (_, Value::Array(items)) => items.iter().try_for_each(|item| self.read(word, item))?,
             (Some(kind), Value::Object(names)) if kind.is_named() => {
                 for (name, body) in names {

@@ -16,6 +16,7 @@ fn policies_are_parsed_or_refused_with_the_cause() {
         (r#"{"key_prefix": [{"a": [{"policy": "list"}]}]}"#, r#"key_prefix:"a"=read"#),
         (r#"service "a" { policy = "read", intentions = "write" }"#, r#"service:"a"=read"#),
         (r#"namespace "default" { policy = "read" acl = "read" }"#, "acl=read"),
+        (r#"acl = "write" acl = "read""#, "acl=read"),
         (r#"namespace "a" { acl = "read" }"#, r#"unsupported rule "namespace a""#),
         (r#"keys "a" { policy = "read" }"#, r#"unsupported rule "keys""#),
         (r#"key "a" {}"#, r#"the rule "key a" has no policy"#),
