@@ -64,7 +64,9 @@ pub(super) fn member(node: &Node, is_alive: bool) -> Value {
         "Addr": node.address,
         // Agents have no port for each other.
         "Port": 0,
-        "Tags": { "build": "1.15.4:seawall", "dc": node.datacenter, "id": node.id, "role": "node", "vsn": "2" },
+        "Tags": {
+            "build": "1.15.4:seawall", "dc": node.datacenter, "id": node.id, "role": "node", "segment": "", "vsn": "2",
+        },
         "Status": if is_alive { ALIVE } else { FAILED },
         "ProtocolMin": 1,
         "ProtocolMax": 5,

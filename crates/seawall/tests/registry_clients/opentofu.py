@@ -23,7 +23,7 @@ def check(kind: str) -> None:
 
     # conda-forge installs providers beside `bin`.
     plugins = [Path(directory).parent / "plugins" for directory in os.get_exec_path()]
-    tofu("init", *(f"-plugin-dir={directory}" for directory in plugins if directory.is_dir()))
+    tofu("init", *(f"-plugin-dir={directory}" for directory in plugins if any(directory.glob("*/hashicorp/consul"))))
     tofu("apply", "-auto-approve")
     # Fails if a record reads back differently from how it was written.
     tofu("plan", "-detailed-exitcode")

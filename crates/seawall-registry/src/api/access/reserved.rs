@@ -34,7 +34,9 @@ impl Access<'_> {
         if !self.registry.can_serve_stale() {
             self.registry.catch_up_briefly().await?;
         }
-        if self.registry.state.machine().keys(ACL).next().is_some() {
+        // A caller that names the anonymous token gives up the rights of a local one.
+        let is_anonymous = head.headers.get("x-consul-token").is_some_and(|token| token == "anonymous");
+        if is_anonymous || self.registry.state.machine().keys(ACL).next().is_some() {
             return Err(denied("a snapshot holds the ACLs, so it needs the scope registry:admin"));
         }
         Ok(())
