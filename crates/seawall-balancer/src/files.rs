@@ -75,8 +75,9 @@ impl Files {
     /// Like [`Files::load`], for the configuration of `previous`. A missing or invalid file keeps its previous
     /// contents and is listed in `errors`, so that it does not hold back the changes of other files.
     pub(crate) fn reload(config: &Config, state: &TlsState, previous: &Files) -> Result<Files, Vec<String>> {
-        // Opening a named pipe would block for ever.
-        if let Some(path) = paths(config).find(|path| path.metadata().is_ok_and(|file| !file.is_file())) {
+        // Opening a named pipe would block for ever. A directory only fails to load.
+        let is_special = |file: std::fs::Metadata| !file.is_file() && !file.is_dir();
+        if let Some(path) = paths(config).find(|path| path.metadata().is_ok_and(is_special)) {
             return Err(vec![format!("balancer: {} is not a regular file; check its path", path.display())]);
         }
 

@@ -98,12 +98,15 @@ fn missing_certificate_does_not_hold_back_the_renewal_of_another() {
     let old = pem(&deleted);
 
     fs::remove_file(&deleted.cert).unwrap();
+    fixture.wait_for_metric("\nseawall_balancer_files_rejected 1");
+    fs::create_dir(&deleted.cert).unwrap();
     fs::copy(&renewed.cert, &live.cert).unwrap();
     fs::copy(&renewed.key, &live.key).unwrap();
     eventually_blocking("the renewal is served", || served(addr, "b.test") == pem(&renewed));
     assert_eq!(served(addr, "a.test"), old);
     fixture.wait_for_metric("\nseawall_balancer_files_rejected 1");
 
+    fs::remove_dir(&deleted.cert).unwrap();
     fs::write(&deleted.cert, old).unwrap();
     fixture.wait_for_metric("\nseawall_balancer_files_rejected 0");
 }
