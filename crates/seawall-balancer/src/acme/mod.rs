@@ -31,6 +31,7 @@ use seawall_cluster::discovery::Registries;
 use seawall_net::host::Host;
 use seawall_net::telemetry::{Counter, Gauge};
 use seawall_net::tls::Certificate;
+use seawall_policy::Mono;
 use tokio::sync::Semaphore;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::timeout;
@@ -101,10 +102,13 @@ impl Manager {
 
     /// Follows `config`, and loads the stored certificates of its new domains. It does not contact the CA.
     pub(crate) async fn configure(&mut self, config: &Config, files: &Files) {
-        let old_prefix = self.shared().map(|shared| shared.prefix.clone());
+        let location = |shared: &Shared| (shared.datacenter.clone(), shared.prefix.clone());
+        let old_location = self.shared().map(location);
         self.issuer = self.new_issuer(config, files).map(Arc::new);
-        if self.shared().map(|shared| &shared.prefix) != old_prefix.as_ref() {
+        if self.shared().map(location) != old_location {
             self.follow_challenges();
+            // A balancer that joins would find the new location empty, and order again.
+            self.slots.values_mut().for_each(|slot| slot.domain.sync_at = Mono(0));
         }
 
         self.slots.values_mut().for_each(|slot| slot.is_configured = false);
@@ -124,7 +128,10 @@ impl Manager {
             listener_challenges,
             tls: files.acme_client_tls()?.clone(),
             store: Store::new(self.root.join(&ca), self.host.tasks.clone()),
-            shared: files.acme_key.as_ref().map(|key| Shared::new(self.registries.clone(), key, &ca)),
+            shared: files
+                .acme_key
+                .as_ref()
+                .map(|key| Shared::new(self.registries.clone(), acme.datacenter.clone(), key, &ca)),
             responder: self.responder.clone(),
             registration: self.registration.clone(),
             permits: self.permits.clone(),

@@ -48,15 +48,17 @@ pub(super) struct Record {
 #[derive(Clone)]
 pub(super) struct Shared {
     pub(super) prefix: String,
+    pub(super) datacenter: Option<String>,
     registries: Registries,
     cipher: Cipher,
 }
 
 impl Shared {
-    pub(super) fn new(registries: Registries, key: &KeyRing, ca: &str) -> Shared {
+    pub(super) fn new(registries: Registries, datacenter: Option<String>, key: &KeyRing, ca: &str) -> Shared {
         let id = short_hash(&format!("seawall acme key id {}", key.current()));
         Shared {
             prefix: format!("seawall/acme/{id:016x}/{ca}/"),
+            datacenter,
             registries,
             cipher: Cipher::new(key.current()),
         }
@@ -87,7 +89,7 @@ impl Shared {
 
     /// Makes `responder` answer the challenges of all balancers. It keeps the last ones during an outage.
     pub(super) async fn follow_challenges(&self, responder: &Responder) -> Infallible {
-        let path = self.path(&challenge_name("")).get().recurse().path;
+        let path = self.path(&challenge_name("")).get().recurse().datacenter(self.datacenter.as_deref()).path;
         let publish = |result: Result<Vec<KeyValue>, String>| {
             if let Ok(entries) = result {
                 responder.replace(entries.iter().filter_map(|entry| self.decode::<Proof>(entry)).collect());
@@ -141,6 +143,7 @@ impl Shared {
     }
 
     async fn call(&self, request: Request) -> Result<Response<Bytes>, SharedError> {
+        let request = request.datacenter(self.datacenter.as_deref());
         self.registries.call(request.method, &request.path, request.body).await.map_err(SharedError::Registry)
     }
 }

@@ -34,6 +34,8 @@ pub struct Acme {
     pub dns_delay: Option<Timeout>,
     /// Balancers with the same secret in this file share orders and certificates through the registry.
     pub shared_key_file: Option<PathBuf>,
+    /// The datacenter whose registry holds what they share. Unless set, each balancer's own.
+    pub datacenter: Option<String>,
 }
 
 impl Acme {
@@ -96,6 +98,7 @@ impl Default for Acme {
             dns_hook: None,
             dns_delay: None,
             shared_key_file: None,
+            datacenter: None,
         }
     }
 }

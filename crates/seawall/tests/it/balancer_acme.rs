@@ -39,6 +39,7 @@ impl<'a> Balancer<'a> {
              listener = [{{ name = 'secure', listen = '{}', protocol = 'https' }}]
              {}
              challenge = '{}'
+             datacenter = 'dc1'
              shared_key_file = {:?}",
             self.https,
             self.pebble.section(domains).replace("[acme]", "[balancer.acme]"),
@@ -112,12 +113,15 @@ fn records(registry: &Site) -> Vec<KeyValue> {
 }
 
 #[test]
-fn fleet_orders_each_certificate_once_and_outlives_the_registry() {
+fn fleet_in_two_datacenters_orders_each_certificate_once_and_outlives_the_registry() {
     needs!(CURL, PEBBLE);
     let pebble = Pebble::start().unwrap();
     let site = Site::temporary();
     let registry = site.start(&["registry"]);
-    let fleet = [(); 3].map(|()| Balancer::new(&site, &pebble, "tls-alpn-01"));
+    let remote = Site::temporary();
+    let federation = format!("--set=registry.federation.datacenters.dc1=['{}']", site.registry);
+    let _remote = remote.start(&["registry", "--set=registry.datacenter=dc2", &federation]);
+    let fleet = [&site, &site, &remote].map(|registry| Balancer::new(registry, &pebble, "tls-alpn-01"));
     round_robin(pebble.https, fleet.each_ref().map(|balancer| balancer.https), None);
 
     let mut processes = fleet.each_ref().map(|balancer| balancer.start(&[BLOCKED]));

@@ -47,6 +47,10 @@ impl Config {
             !self.acme_challenges().is_empty() || domains.iter().all(|domain| acme.uses_dns(domain)),
             "challenge: no listener can answer it; http-01 needs an \"http\" listener, tls-alpn-01 an \"https\" one",
         );
+        if let Some(datacenter) = &acme.datacenter {
+            report.require(!datacenter.is_empty(), "datacenter: name one, or remove the key");
+            report.require(acme.shared_key_file.is_some(), "datacenter: also set shared_key_file");
+        }
         check_hook(acme, &mut report);
     }
 
@@ -55,6 +59,11 @@ impl Config {
             return domain
                 .starts_with("*.")
                 .then_some("is a wildcard, which needs dns-01; remove `challenge`");
+        }
+
+        // The name servers may be other balancers of the group.
+        if acme.shared_key_file.is_some() && acme.challenge.is_some() && self.geodns.is_none() {
+            return None;
         }
 
         let name = format!(".{}", Acme::record_name(domain));
@@ -112,6 +121,8 @@ mod tests {
             ("domains = ['*.a.test']", "needs the DNS-01 challenge"),
             ("domains = ['a.test'], challenge = 'dns-01'", "set dns_hook"),
             ("domains = ['*.a.test'], challenge = 'http-01'", "is a wildcard"),
+            ("domains = ['*.a.test'], shared_key_file = 'key'", "set dns_hook"),
+            ("domains = ['a.test'], datacenter = 'us'", "also set shared_key_file"),
             ("domains = ['a.*.test']", "misplaced *"),
             ("domains = ['a.test'], dns_hook = 'hook'", "absolute path"),
             ("domains = ['a.test'], dns_hook = '/hook', challenge = 'http-01'", "only to dns-01"),
