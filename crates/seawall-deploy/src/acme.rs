@@ -1,5 +1,6 @@
 //! The settings that make a new cluster's balancers obtain public certificates, and serve them on port 443.
 
+use seawall_operator::regions::topology::Topology;
 use toml::{Table, Value};
 
 use crate::error::Error;
@@ -7,10 +8,15 @@ use crate::names;
 
 /// The secret under which the balancers share certificates.
 pub const KEY_FILE: &str = "acme.key";
+pub const HTTPS_PORT: u16 = 443;
 const LISTENERS: &str = include_str!("templates/acme.toml");
 
 /// Values by dotted key, which replace those of the template.
-pub fn keys(domain: &str, email: Option<&str>) -> Result<Vec<(&'static str, Value)>, Error> {
+pub fn keys(
+    domain: &str,
+    email: Option<&str>,
+    topology: Option<&Topology>,
+) -> Result<Vec<(&'static str, Value)>, Error> {
     let listeners: Table = LISTENERS.parse().map_err(Error::internal)?;
     let domains = names::PUBLIC.map(|system| format!("{system}.{domain}")).to_vec();
 
@@ -26,6 +32,10 @@ pub fn keys(domain: &str, email: Option<&str>) -> Result<Vec<(&'static str, Valu
     ];
     if let Some(email) = email {
         keys.push(("balancer.acme.email", email.into()));
+    }
+    // GeoDNS may send the CA to any region, so all of them share through one registry.
+    if let Some(region) = topology.and_then(|topology| topology.regions.first()) {
+        keys.push(("balancer.acme.datacenter", region.name.as_str().into()));
     }
     Ok(keys)
 }

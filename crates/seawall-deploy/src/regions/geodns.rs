@@ -9,7 +9,7 @@ use seawall_operator::regions::topology::{BALANCER_PORT, DNS_TTL, Region, Topolo
 use toml::{Table, Value};
 
 use crate::error::Error;
-use crate::{host, names};
+use crate::{acme, host, names};
 
 pub const DELEGATION: &str = "delegation.zone";
 
@@ -22,9 +22,11 @@ fn pool_name(region: &Region) -> String {
 }
 
 pub(super) fn add(config: &mut Table, topology: &Topology, domain: &str) -> Result<(), Error> {
+    let port =
+        if host::get_mut(config, "balancer.acme").is_some() { acme::HTTPS_PORT } else { BALANCER_PORT };
     let mut regions = Vec::new();
     for region in &topology.regions {
-        let backends: Vec<_> = region.hosts.iter().map(|host| with_port(host, BALANCER_PORT)).collect();
+        let backends: Vec<_> = region.hosts.iter().map(|host| with_port(host, port)).collect();
         let links = format!("links.{domain}");
         // The probe passes through the balancer to links, which is ready while it reaches any primary. It carries no data, and
         // must still pass when a public certificate replaces the cluster's. A lost region does not degrade this balancer.

@@ -53,10 +53,10 @@ pub(crate) struct InitArgs {
     #[arg(long, value_parser = names::domain)]
     domain: String,
     /// Serve those names on port 443 with certificates from Let's Encrypt, whose terms of service you thereby accept
-    #[arg(long, conflicts_with = "regions")]
+    #[arg(long)]
     acme: bool,
     /// The contact address of the ACME account
-    #[arg(long, value_name = "ADDRESS", requires = "acme", conflicts_with = "regions")]
+    #[arg(long, value_name = "ADDRESS", requires = "acme")]
     acme_email: Option<String>,
     #[command(flatten)]
     validity: Validity,
@@ -85,7 +85,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
         databases.add_redis(url, args.redis_ca_file.as_deref()).map_err(invalid("--redis"))?;
     }
     if args.acme {
-        databases.keys.extend(acme::keys(&args.domain, args.acme_email.as_deref())?);
+        databases.keys.extend(acme::keys(&args.domain, args.acme_email.as_deref(), topology.as_ref())?);
         databases.files.insert(acme::KEY_FILE.to_owned(), (random_hex()? + "\n").into_bytes());
     }
     let is_new = !args.out.exists();
@@ -107,6 +107,9 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     match &topology {
         Some(topology) => print_region_steps(topology, &args.out),
         None => print_next_steps(args),
+    }
+    if args.acme {
+        println!("Do step 2 first: the hosts order certificates as soon as they start.\n");
     }
     if args.files_url.is_none() && (topology.is_some() || args.hosts.len() > 1) {
         println!(
@@ -187,11 +190,8 @@ fn print_next_steps(InitArgs { hosts, out, domain, acme, .. }: &InitArgs) {
     let public = names::PUBLIC.map(|system| format!("{system}.{domain}")).join(", ");
     println!("Wrote {} for {}.\n", out.display(), hosts.join(", "));
     print_first_step(out);
-    let port = if *acme { 443 } else { 8443 };
+    let port = if *acme { acme::HTTPS_PORT } else { 8443 };
     println!("2. Point these names at the hosts, which serve them on port {port}:\n     {public}\n");
-    if *acme {
-        println!("Set the names before you install: the hosts order certificates as soon as they start.\n");
-    }
 }
 
 fn print_region_steps(topology: &Topology, out: &Path) {

@@ -211,3 +211,20 @@ fn name_servers_with_short_names_get_full_ones() {
     ];
     assert_contains(&files["out/delegation.zone"], &records);
 }
+
+#[test]
+fn regions_share_public_certificates_through_the_first() {
+    let operator = Operator::new();
+    fs::write(operator.path("regions.toml"), THREE).unwrap();
+    stdout_of(
+        &operator.seawall("cluster init --out out --domain example.test --regions regions.toml --acme"),
+    );
+
+    let balancer = &operator.config("2001:db8::1")["balancer"];
+    assert_eq!(balancer["acme"]["datacenter"], "us");
+    assert_eq!(balancer["listener"][1]["listen"], "[::]:80");
+    assert_eq!(balancer["pool"]["region-eu"]["backends"], json!(["198.51.100.1:443"]));
+
+    let files = operator.files();
+    assert_eq!(files["out/192.0.2.1/acme.key"], files["out/2001:db8::1/acme.key"]);
+}
