@@ -1,6 +1,6 @@
-//! Replaces the Raft key of each registry cluster, and the key of the balancers' session tickets.
+//! Replaces the Raft key of each registry cluster, and the balancers' keys for session tickets and shared certificates.
 
-use seawall_deploy::random_hex;
+use seawall_deploy::{acme, random_hex};
 use seawall_net::key_ring::{ALSO, KeyRing};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,8 @@ pub(super) struct KeyChange {
     raft: Vec<Pair<String>>,
     /// It needs no overlap: a client whose ticket is refused makes a full handshake.
     ticket: String,
+    /// Nor does this: the balancers share their certificates again from their disks. `None` in an older release's plan.
+    acme: Option<String>,
 }
 
 impl KeyChange {
@@ -36,7 +38,7 @@ impl KeyChange {
                 raft.push(Pair { old, new: random_hex()? });
             }
         }
-        Ok(KeyChange { raft, ticket: random_hex()? })
+        Ok(KeyChange { raft, ticket: random_hex()?, acme: Some(random_hex()?) })
     }
 
     fn pair_of(&self, role: &HostDir) -> Result<&Pair<String>, Failure> {
@@ -59,7 +61,14 @@ impl Change for KeyChange {
         for role in layout.registries() {
             role.write(RAFT_KEY, &ring(self.pair_of(role)?, phase))?;
         }
-        layout.hosts.iter().try_for_each(|role| role.write(TICKET_KEY, &format!("{}\n", self.ticket)))
+
+        for role in &layout.hosts {
+            role.write(TICKET_KEY, &format!("{}\n", self.ticket))?;
+            if let Some(key) = self.acme.as_ref().filter(|_| role.dir.join(acme::KEY_FILE).exists()) {
+                role.write(acme::KEY_FILE, &format!("{key}\n"))?;
+            }
+        }
+        Ok(())
     }
 
     fn checks(&self, layout: &Layout, phase: Phase, steps: &mut Steps) -> Result<(), Failure> {

@@ -24,7 +24,7 @@ const FILE: &str = ".rotation.json";
 pub(super) enum Secrets {
     /// The CA and every certificate
     Ca,
-    /// The keys of Raft and of TLS session tickets
+    /// The keys of Raft, of TLS session tickets and of shared ACME certificates
     RaftKey,
     /// The tokens of the hosts and of Patroni
     Tokens,

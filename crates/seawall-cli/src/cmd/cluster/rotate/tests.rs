@@ -33,6 +33,7 @@ fn new_cluster(parent: &Path) -> Layout {
     let args = [
         "init",
         "--domain=example.test",
+        "--acme",
         "--out",
         dir.to_str().unwrap(),
         "--regions",
