@@ -14,6 +14,9 @@ const AUTO_ADDRESS: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCA
 const DOMAIN_BYTES_MAX: usize = 80;
 /// Resolvers cap longer ones at about this.
 pub(super) const TTL_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+const RECURSORS_MAX: usize = 8;
+const RECURSOR_PORT: u16 = 53;
+const RECURSOR_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 /// The DNS port and what it answers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +38,19 @@ pub struct DnsConfig {
     pub only_passing: bool,
     /// Maximum records in the answer for a service or prepared query; 0 means as many as fit.
     pub answers_max: usize,
+    /// The resolvers for names outside the domain, as `IP` or `IP:PORT`, in the order in which they are tried.
+    pub recursors: Vec<String>,
+    /// How long to wait for each recursor.
+    #[serde(with = "duration")]
+    pub recursor_timeout: Duration,
+}
+
+pub(super) fn parse_recursor(text: &str) -> Option<SocketAddr> {
+    let addr = text
+        .parse::<SocketAddr>()
+        .or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, RECURSOR_PORT)))
+        .ok()?;
+    (addr.port() != 0 && !addr.ip().is_unspecified()).then_some(addr)
 }
 
 /// Where DNS is served, over UDP and TCP.
@@ -94,6 +110,8 @@ impl Default for DnsConfig {
             negative_ttl: Duration::ZERO,
             only_passing: false,
             answers_max: 0,
+            recursors: Vec::new(),
+            recursor_timeout: Duration::from_secs(2),
         }
     }
 }
@@ -118,7 +136,26 @@ impl DnsConfig {
                 problems.push(format!("registry.dns.{kind}_ttl: use whole seconds, at most \"168h\""));
             }
         }
+        self.check_recursors(&mut problems);
         problems
+    }
+
+    fn check_recursors(&self, problems: &mut Vec<String>) {
+        for text in &self.recursors {
+            let problem = match parse_recursor(text) {
+                None => "is not an address; use one like \"10.0.0.2\" or \"10.0.0.2:53\"",
+                Some(addr) if self.listen == Listen::Address(addr) => "is this server itself; remove it",
+                Some(_) => continue,
+            };
+            problems.push(format!("registry.dns.recursors: {text:?} {problem}"));
+        }
+
+        if self.recursors.len() > RECURSORS_MAX {
+            problems.push(format!("registry.dns.recursors: list at most {RECURSORS_MAX}"));
+        }
+        if self.recursor_timeout.is_zero() || self.recursor_timeout > RECURSOR_TIMEOUT_MAX {
+            problems.push("registry.dns.recursor_timeout: use more than 0, at most \"30s\"".to_owned());
+        }
     }
 }
 
@@ -136,6 +173,19 @@ mod tests {
         assert_eq!((dns("auto", "127.0.0.1:8501"), dns("off", "127.0.0.1:8500")), (None, None));
         assert_eq!(dns("[::1]:53", "127.0.0.1:0").unwrap(), "[::1]:53");
         assert!(Listen::try_from("8600".to_owned()).is_err());
+    }
+
+    #[test]
+    fn recursor_is_the_address_of_another_server() {
+        let problems = |list: &str| {
+            let recursors = list.split(' ').map(str::to_owned).collect();
+            DnsConfig { listen: Listen::Address(AUTO_ADDRESS), recursors, ..DnsConfig::default() }
+                .check()
+                .len()
+        };
+        assert_eq!(problems("127.0.0.1 ::1 [::1]:5353"), 0);
+        assert_eq!(problems("ns.example 0.0.0.0 127.0.0.1:0 127.0.0.1:8600"), 4);
+        assert_eq!(parse_recursor("::1").unwrap().port(), 53);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! hickory decodes, since a query can hold anything. Responses are written here: their records are already encoded
 //! and shared among queries, and a record must be dropped together with its additional records when it does not fit.
 
-use hickory_proto::op::{Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
+use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::RecordType;
 use hickory_proto::serialize::binary::BinDecodable;
 use seawall_net::dns::QUERY_BYTES_MAX;
@@ -13,7 +13,7 @@ use super::records::Record;
 /// The limit without EDNS, and the least that EDNS can ask for.
 const UDP_BYTES_MIN: u16 = 512;
 /// What HAProxy's manual recommends for service discovery.
-const UDP_BYTES_MAX: u16 = 8192;
+pub(super) const UDP_BYTES_MAX: u16 = 8192;
 const HEADER_BYTES: usize = 12;
 const OPT_BYTES: usize = 11;
 /// A compression pointer is these two bits and an offset of 14 bits.
@@ -31,7 +31,7 @@ pub(super) enum Transport {
 #[derive(Debug, Clone)]
 pub(super) struct Request {
     header: Metadata,
-    transport: Transport,
+    pub(super) transport: Transport,
     /// The DO bit, if the query has an OPT record.
     edns: Option<bool>,
     response_bytes_max: u16,
@@ -66,6 +66,25 @@ impl Request {
         };
         let edns = edns.map(|edns| edns.flags().dnssec_ok);
         Some(Request { header, transport, edns, response_bytes_max, question, error })
+    }
+
+    /// The query for a recursor: the client's question, flags and size limit, without its EDNS options.
+    pub(super) fn to_forwarded(&self) -> Message {
+        let mut message = Message::query();
+        message.metadata = self.header;
+        message.queries.extend(self.question.clone());
+        if let Some(dnssec_ok) = self.edns {
+            let mut edns = Edns::new();
+            edns.set_max_payload(self.response_bytes_max).set_dnssec_ok(dnssec_ok);
+            message.edns = Some(edns);
+        }
+        message
+    }
+
+    /// A recursor's response with the client's id. `None` if it is too large for the client.
+    pub(super) fn relay(&self, mut response: Vec<u8>) -> Option<Vec<u8>> {
+        *response.first_chunk_mut::<2>()? = self.header.id.to_be_bytes();
+        (response.len() <= usize::from(self.response_bytes_max)).then_some(response)
     }
 }
 
@@ -162,7 +181,7 @@ impl<'a> Response<'a> {
         true
     }
 
-    pub(super) fn finish(self, code: ResponseCode) -> Vec<u8> {
+    pub(super) fn finish(self, code: ResponseCode, offers_recursion: bool) -> Vec<u8> {
         let Response { request, mut bytes, additional, counts: [answers, authorities, additionals], .. } =
             self;
         bytes.extend(additional);
@@ -180,6 +199,7 @@ impl<'a> Response<'a> {
             | u16::from(is_authoritative) << 10
             | u16::from(is_truncated) << 9
             | u16::from(request.header.recursion_desired) << 8
+            | u16::from(offers_recursion) << 7
             | u16::from(request.header.checking_disabled) << 4
             | u16::from(code.low());
         let (questions, opt) = (u16::from(request.question.is_some()), u16::from(request.edns.is_some()));

@@ -5,13 +5,14 @@
 //! `udp` or `tcp` receives it; `message` decodes it; `zone` parses the `name`, reads the catalog through a
 //! [`Lookup`] and has `records` turn the result into records; `responder` puts as many as fit into the response.
 //!
-//! The server is authoritative only. It forwards nothing, so it cannot be used as an open resolver.
+//! A name outside the domain is refused, unless there are `recursors` to ask.
 
 mod config;
 mod message;
 mod metrics;
 mod name;
 mod records;
+mod recursors;
 mod responder;
 mod tcp;
 mod udp;
@@ -26,6 +27,7 @@ use seawall_net::listeners::{GroupError, Purpose};
 use crate::lookup::Lookup;
 use crate::{Config, StartError};
 pub use config::{DnsConfig, Listen};
+use recursors::Recursors;
 use responder::Responder;
 use zone::Zone;
 
@@ -50,7 +52,8 @@ pub fn start(
     host: &Host,
 ) -> Result<Option<Endpoint>, StartError> {
     let Some(addr) = config.dns.listen.address(config.listen) else { return Ok(None) };
-    let responder = Arc::new(Responder::new(Zone::new(config, lookup, host.clock.clone()), host));
+    let zone = Zone::new(config, lookup, host.clock.clone());
+    let responder = Arc::new(Responder::new(zone, Recursors::new(&config.dns, &host.metrics), host));
     let mut result = listen(key, addr, &responder, host);
     for _ in 1..ANY_PORT_ATTEMPTS_MAX {
         if result.is_err() && addr.port() == 0 {

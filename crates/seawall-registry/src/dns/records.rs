@@ -29,7 +29,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    fn new(kind: RecordType, data: Vec<u8>) -> Record {
+    pub(super) fn new(kind: RecordType, data: Vec<u8>) -> Record {
         Record { kind, data, addresses: Vec::new() }
     }
 

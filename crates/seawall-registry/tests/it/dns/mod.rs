@@ -3,6 +3,7 @@
 pub(crate) mod client;
 mod programs;
 mod records;
+mod recursors;
 mod server;
 
 use std::net::SocketAddr;
