@@ -6,6 +6,8 @@
 //! File names contain the timestamp and sort chronologically. Modification times are ignored, so copies keep
 //! their age.
 
+pub(crate) mod archive;
+
 use std::fs;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -57,12 +59,15 @@ impl Registry {
     /// restore interfered; the state is unchanged in both cases. See [`RaftError`] for the rest.
     pub async fn restore(&self, backup: Vec<u8>) -> Result<()> {
         let check = move || {
+            let backup =
+                archive::unpack(backup).map_err(|error| RegistryError::InvalidSnapshot(chain(&error)))?;
             recovery::parse_backup(&backup)
                 .map(|(summary, state)| (summary.voters, Bytes::copy_from_slice(state)))
+                .map_err(|error| RegistryError::InvalidSnapshot(chain(&error)))
         };
         let checked =
             self.tasks.blocking(check).await.map_err(|panicked| RegistryError::Invalid(panicked.0))?;
-        let (voters, state) = checked.map_err(|error| RegistryError::InvalidSnapshot(chain(&error)))?;
+        let (voters, state) = checked?;
         let keeps_tokens = self.can_spare(&[TOKENS], "Restores of a registry with tokens").await?;
         let id = uuid(&mut self.rng.lock());
         let mut chunks = 0;

@@ -14,6 +14,7 @@ use seawall_consensus::{SnapshotWriter, StateMachine};
 use seawall_log::disk::Directory;
 use serde::Serialize;
 
+pub use crate::backup::archive::{ArchiveError, unpack};
 use crate::config::Config;
 use crate::machine::format::decode;
 use crate::machine::{Command, Machine, Reply};

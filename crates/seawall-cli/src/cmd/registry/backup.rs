@@ -11,7 +11,7 @@ use seawall_cluster::registry::{RegistryApi, Request};
 use seawall_net::file::{self, Durability};
 use seawall_net::host::chain;
 use seawall_registry::Config;
-use seawall_registry::recovery::{self, BackupSummary, ReplicaError};
+use seawall_registry::recovery::{self, BackupSummary};
 use serde_json::json;
 
 use super::client::{RegistryClient, decode, response_error};
@@ -140,11 +140,12 @@ fn next_steps(data: &Path) -> String {
 fn read_verified(file: &Path) -> Result<(Vec<u8>, BackupSummary), Failure> {
     let name = file.display().to_string();
     let bytes = fs::read(file).map_err(|e| Failure::cannot_read(file, e))?;
+    let bytes = recovery::unpack(bytes).map_err(|error| unusable(&name, &error))?;
     let content = recovery::verify(&bytes).map_err(|error| unusable(&name, &error))?;
     Ok((bytes, content))
 }
 
-fn unusable(subject: &str, error: &ReplicaError) -> Failure {
+fn unusable(subject: &str, error: &dyn std::error::Error) -> Failure {
     Failure::Failed(format!("{subject} cannot be used: {}", escape(&chain(error))))
 }
 
