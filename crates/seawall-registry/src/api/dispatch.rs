@@ -22,7 +22,7 @@ use super::error::{ApiError, refuse_unsupported};
 use super::limits::too_large;
 use super::parse::{Request, parse};
 use super::response::error_response;
-use super::{Api, Delegate, LOCAL_TOKENS, access, acl, front, response, route};
+use super::{Api, Delegate, LOCAL_TOKENS, access, acl, front, response, route, snapshot};
 
 /// Timeout for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -138,8 +138,13 @@ async fn dispatch(
         false => (None, BODY_TIMEOUT),
     };
     let body = read_body(body, &parts.headers, api.options.body_max(path), timeout).await;
+    let is_eureka = crate::eureka::is_path(path);
     // A routing error takes precedence over a body error.
-    let body = body.map_err(|error| route::route(method, path).err().unwrap_or(error))?;
+    let body =
+        body.map_err(|error| route::route(method, path).err().filter(|_| !is_eureka).unwrap_or(error))?;
+    if is_eureka && let Some(eureka) = &api.eureka {
+        return Box::pin(eureka.handle(&parts, &body, access.grant)).await.map(Dispatched::Done);
+    }
     if route::without_extra_slashes(path) != path {
         return Ok(Dispatched::Done(response::redirect(&parts)));
     }
@@ -160,6 +165,8 @@ async fn dispatch(
     };
     if let Some(delegate) = api.delegate.as_ref().filter(|_| path.starts_with("/v1/agent/")) {
         delegate.finish(&parts, &mut response).await;
+    } else if path == route::SNAPSHOT {
+        snapshot::finish(&parts, &mut response, &api.registry.tasks).await?;
     }
     Ok(Dispatched::Done(response))
 }

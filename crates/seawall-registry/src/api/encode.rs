@@ -5,6 +5,7 @@
 //! Absent parts of a session or a transaction response are `null` too.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,10 +16,14 @@ use serde_json::Value;
 
 use super::go_duration::GoDuration;
 use super::session;
+use crate::eureka;
 use crate::machine::catalog::InstanceView;
 use crate::machine::{Address, Check, Entry, Node, Service, Shared, Status};
 use crate::result::{ReadResult, worst_status};
 use crate::servers::{ServerInfo, node_id};
+
+/// Stands in for the record that a Eureka instance keeps in a check's definition.
+static NO_DEFINITION: LazyLock<Value> = LazyLock::new(|| serde_json::json!({}));
 
 /// The Consul version reported to clients, some of which check for a known API version.
 pub(super) const VERSION: &str = "1.15.4";
@@ -426,7 +431,7 @@ pub(super) fn check(c: &Check) -> CheckJson<'_> {
         interval: GoDuration(c.probe.as_ref().map_or(0, |probe| probe.interval_ms)),
         timeout: GoDuration(c.probe.as_ref().map_or(0, |probe| probe.timeout_ms)),
         exposed_port: 0,
-        definition: &c.definition,
+        definition: if c.kind == eureka::instance::KIND { &*NO_DEFINITION } else { &c.definition },
         create_index: c.created,
         modify_index: c.modified,
     }

@@ -44,6 +44,7 @@ pub(crate) mod response;
 pub mod response_cache;
 pub mod route;
 pub mod session;
+mod snapshot;
 mod stats;
 pub mod tools;
 pub mod transaction;
@@ -55,6 +56,7 @@ use error::ApiError;
 use options::ParseOptions;
 use response_cache::ResponseCache;
 
+use crate::eureka::api::Eureka;
 use crate::service::Registry;
 
 /// Concurrent snapshot downloads and restores. Each is held in memory and may be 1 GiB.
@@ -90,6 +92,8 @@ pub struct Api {
     registry: Arc<Registry>,
     options: ParseOptions,
     delegate: Option<Arc<dyn Delegate>>,
+    /// A gossip node has its own, and an agent none.
+    eureka: Option<Eureka>,
     responses: ResponseCache,
     compressor: compression::Compressor,
     /// Limits concurrent snapshot downloads and restores.
@@ -107,6 +111,7 @@ impl Api {
         delegate: Option<Arc<dyn Delegate>>,
     ) -> Arc<Api> {
         Arc::new(Api {
+            eureka: registry.is_server.then(|| Eureka::of_server(&registry)),
             registry,
             options,
             delegate,

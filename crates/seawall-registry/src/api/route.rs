@@ -223,7 +223,7 @@ pub fn level(method: &str, path: &str) -> Level {
 pub fn route(method: &str, path: &str) -> Result<(Endpoint, String), ApiError> {
     let Some((pattern, methods, endpoint)) = find(path) else {
         if crate::eureka::is_path(path) {
-            return Err(ApiError::bad_request("Only registry nodes in gossip mode serve Eureka's API"));
+            return Err(ApiError::bad_request("Only registry servers and gossip nodes serve Eureka's API"));
         }
         let message = "Invalid URL path: not a recognized HTTP API endpoint";
         return Err(ApiError::new(StatusCode::NOT_FOUND, message));

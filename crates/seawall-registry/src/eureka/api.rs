@@ -7,22 +7,21 @@ use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, VARY
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, StatusCode};
 use parking_lot::Mutex;
-use seawall_net::access::{Grant, Level};
+use seawall_net::access::{Grant, Level, Resource};
 use seawall_net::exchange::InlineResponse;
 use seawall_net::page::origin::is_cross_origin;
 use serde_json::Value;
 
-use super::instance::{Instance, UNKNOWN, lease_id, parse_status, service_id};
+use super::instance::{Instance, UNKNOWN, parse_status, service_id};
 use super::listing::{self, Attribute, Entry, Item};
+use super::raft::RaftStore;
+use super::store::{Store, not_found, registered_elsewhere};
 use super::{Format, gzip, xml};
 use crate::api::error::ApiError;
 use crate::api::query::{Query, decode};
 use crate::api::response::{JSON, with_content_type};
-use crate::caller::Caller;
-use crate::gossip::claim::{Key, Slot};
-use crate::gossip::node::{Cause, Node};
 use crate::gossip::scope;
-use crate::machine::Status;
+use crate::service::Registry;
 
 type Result<T = InlineResponse> = std::result::Result<T, ApiError>;
 
@@ -30,16 +29,13 @@ type Result<T = InlineResponse> = std::result::Result<T, ApiError>;
 type Cached = Mutex<Option<((u64, usize), Bytes)>>;
 
 pub(crate) struct Eureka {
-    node: Arc<Node>,
+    registry: Arc<Registry>,
+    store: Arc<dyn Store>,
     /// The full listing and the delta, in each format, plain and compressed.
     cache: [[[Cached; 2]; 2]; 2],
 }
 
 const UNKNOWN_PATH: &str = "Not a supported path of Eureka's API";
-
-fn not_found() -> ApiError {
-    ApiError::new(StatusCode::NOT_FOUND, "")
-}
 
 fn header(head: &Parts, name: HeaderName) -> String {
     let values = head.headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
@@ -60,8 +56,12 @@ fn parse_body(head: &Parts, body: &[u8]) -> Result<Value> {
 }
 
 impl Eureka {
-    pub(crate) fn new(node: Arc<Node>) -> Eureka {
-        Eureka { node, cache: Default::default() }
+    pub(crate) fn new(registry: Arc<Registry>, store: Arc<dyn Store>) -> Eureka {
+        Eureka { registry, store, cache: Default::default() }
+    }
+
+    pub(crate) fn of_server(registry: &Arc<Registry>) -> Eureka {
+        Eureka::new(registry.clone(), Arc::new(RaftStore::new(registry.clone())))
     }
 
     pub(crate) async fn handle(&self, head: &Parts, body: &[u8], grant: &Grant) -> Result {
@@ -101,7 +101,7 @@ impl Eureka {
         match (method, path) {
             ("GET", _) => {
                 let format = if header(head, ACCEPT).contains("json") { Format::Json } else { Format::Xml };
-                self.node.require_joined()?;
+                self.store.require_catalog().await?;
                 let is_listing = matches!(path, ["apps"] | ["apps", "delta"]);
                 let is_gzip = is_listing && gzip::is_accepted(&header(head, ACCEPT_ENCODING));
                 let body = match is_listing {
@@ -122,7 +122,7 @@ impl Eureka {
                 Ok(InlineResponse::default())
             }
             _ => {
-                let now = self.node.registry.wall().0;
+                let now = self.registry.wall().0;
                 self.register(Instance::parse(path[1], &parse_body(head, body)?["instance"], now)?, grant)
                     .await?;
                 Ok(InlineResponse { status: StatusCode::NO_CONTENT, ..InlineResponse::default() })
@@ -132,7 +132,7 @@ impl Eureka {
 
     fn read(&self, path: &[&str], format: Format, grant: &Grant) -> Result<Bytes> {
         let (mut items, version): (Vec<Item>, _) = {
-            let listing = &self.node.view().listing;
+            let listing = self.store.listing();
             let items = match path {
                 ["apps", app] => listing.app(app),
                 ["apps", app, id] => listing
@@ -146,7 +146,7 @@ impl Eureka {
             };
             (items, listing.version)
         };
-        items.retain(|(entry, _)| scope::allows(grant, Level::Read, &entry.service));
+        items.retain(|(entry, _)| is_visible(grant, entry));
         if let ["apps", app, ..] = path
             && items.is_empty()
         {
@@ -169,13 +169,13 @@ impl Eureka {
 
     fn listing(&self, is_delta: bool, format: Format, is_gzip: bool, grant: &Grant) -> Bytes {
         let sees_all = scope::allows_all(grant, Level::Read);
-        let sees = |entry: &Entry| sees_all || scope::allows(grant, Level::Read, &entry.service);
+        let sees = |entry: &Entry| sees_all || is_visible(grant, entry);
         // Held while encoding, so that clients that arrive together share the work.
         let slot = &self.cache[usize::from(is_delta)][format as usize][usize::from(is_gzip)];
         let mut cached = sees_all.then(|| slot.lock());
         let (state, mut items, hash) = {
-            let listing = &mut self.node.view().listing;
-            let recent = listing.trim(self.node.registry.now());
+            let mut listing = self.store.listing();
+            let recent = listing.trim(self.registry.now());
             let state = (listing.version, if is_delta { recent } else { 0 });
             if let Some(Some((made_at, body))) = cached.as_deref()
                 && *made_at == state
@@ -190,36 +190,14 @@ impl Eureka {
         let body = Bytes::from(if is_gzip { gzip::compress(text.as_bytes()) } else { text.into_bytes() });
         if let Some(cached) = &mut cached {
             **cached = Some((state, body.clone()));
-            self.node.registry.metrics.responses_encoded.inc();
+            self.registry.metrics.responses_encoded.inc();
         }
         body
     }
 
     async fn register(&self, instance: Instance, grant: &Grant) -> Result<()> {
         scope::require(grant, Level::Write, &instance.get("app").to_ascii_lowercase())?;
-        let key = Key::portable(&instance.service_id());
-        let _lock = self.node.lock(&key.id).await;
-        let old = self.stored(&key, grant)?;
-        self.store(&key, &instance.replacing(old), grant).await
-    }
-
-    /// The current record, at whichever node it was registered. The caller must be allowed to change it.
-    fn stored(&self, key: &Key, grant: &Grant) -> Result<Option<Instance>> {
-        let claim = self.node.view().winner(key).map(|(_, claim)| claim.clone());
-        let Some(body) = claim.as_ref().and_then(|claim| claim.body.as_ref()) else { return Ok(None) };
-        scope::require_body(grant, body)?;
-        Ok(Instance::stored_in(&body.checks))
-    }
-
-    async fn store(&self, key: &Key, instance: &Instance, grant: &Grant) -> Result<()> {
-        let (node, (service, checks)) = (&self.node, instance.to_service());
-        let slot = node.own_slot(&key.id);
-        // An instance without an address may have the same id here.
-        node.body_at(&slot).map_or(Ok(()), |body| scope::require_body(grant, &body))?;
-        node.check_size(key, Some(&service), &checks)?;
-        node.adopt(key, &slot).await?;
-        node.registry.register_service(service, checks, false, Caller::Local).await?;
-        node.publish(&slot, Cause::Write).await
+        self.store.update(&instance.service_id(), grant, &|old| Ok(instance.clone().replacing(old))).await
     }
 
     /// Renews or cancels a lease, or changes the `part` of an instance.
@@ -231,49 +209,54 @@ impl Eureka {
         query: &Query,
         grant: &Grant,
     ) -> Result<()> {
-        let node = &self.node;
-        let listed = node.view().listing.instance(app, id);
-        scope::require(
-            grant,
-            Level::Write,
-            listed.as_ref().map_or(&app.to_ascii_lowercase(), |it| &it.service),
-        )?;
-        let key =
-            listed.as_ref().map_or_else(|| Key::portable(&service_id(app, id)), |entry| entry.key.clone());
+        let listed = self.store.listing().instance(app, id);
+        let service = listed.as_ref().map_or_else(|| app.to_ascii_lowercase(), |entry| entry.service.clone());
+        scope::require(grant, Level::Write, &service)?;
+
+        let id = service_id(app, id);
+        let key = listed.as_ref().map(|entry| &entry.key);
         let dirty_ms = query.number("lastDirtyTimestamp", "Invalid lastDirtyTimestamp")?.unwrap_or(0);
-        let _lock = node.lock(&key.id).await;
-        let stored = self.stored(&key, grant)?;
-        if (method, part) == ("DELETE", None) && (stored.is_some() || listed.is_some()) {
-            return node.remove(&key).await;
-        }
-        let mut instance = match stored {
-            Some(instance) => instance,
-            None if listed.is_some() && part.is_some() => {
-                return Err(ApiError::bad_request(
-                    "This instance was registered through Consul's API; change it there",
-                ));
+        let result = match (method, part) {
+            ("PUT", None) => {
+                let instance = self.store.renew(&id, grant).await?;
+                // 404 makes the client register again, with its newer record.
+                return if is_outdated(&instance, dirty_ms) { Err(not_found()) } else { Ok(()) };
             }
-            // A client that renews recovers from 404 by registering.
-            None if (method, part) == ("PUT", None) => return Err(not_found()),
-            None => return node.require_joined().and(Err(not_found())),
+            (_, None) => self.store.cancel(&id, key, grant).await,
+            (_, Some(part)) => {
+                let edit = |stored: Option<Instance>| match stored {
+                    Some(instance) => self.edited(instance, (method, part), query, dirty_ms),
+                    None if key.is_some() => Err(registered_elsewhere()),
+                    None => Err(not_found()),
+                };
+                self.store.update(&id, grant, &edit).await
+            }
         };
-        let is_newer = dirty_ms > instance.dirty_ms().max(0).unsigned_abs();
+
+        if result == Err(not_found()) {
+            self.store.require_catalog().await?;
+        }
+        result
+    }
+
+    /// Applies a request, given as its method and the part that it changes.
+    fn edited(
+        &self,
+        mut instance: Instance,
+        (method, part): (&str, &str),
+        query: &Query,
+        dirty_ms: u64,
+    ) -> Result<Instance> {
         let status = |text| {
             parse_status(text).ok_or_else(|| ApiError::bad_request(format!("Invalid status {text:?}")))
         };
         match (method, part) {
-            // 404 makes the client register again, with its own status and its newer record.
-            (_, None) if instance.get("status") == UNKNOWN => return Err(not_found()),
-            (_, None) => {
-                self.renew(&key, node.own_slot(&key.id)).await?;
-                return if is_newer { Err(not_found()) } else { Ok(()) };
-            }
-            ("PUT", Some("status")) => {
+            ("PUT", "status") => {
                 let status = status(query.get("value").unwrap_or_default())?;
                 instance.set("status", status);
                 instance.set("overriddenStatus", status);
             }
-            (_, Some("status")) => {
+            (_, "status") => {
                 instance.set("status", status(query.non_empty("value").unwrap_or(UNKNOWN))?);
                 instance.set("overriddenStatus", UNKNOWN);
             }
@@ -281,19 +264,26 @@ impl Eureka {
                 instance.set_metadata(key, value);
             }),
         }
-        if is_newer && part == Some("status") {
+
+        if part == "status" && is_outdated(&instance, dirty_ms) {
+            let dirty_ms =
+                i64::try_from(dirty_ms).map_err(|_| ApiError::bad_request("Invalid lastDirtyTimestamp"))?;
             instance.set("lastDirtyTimestamp", &dirty_ms.to_string());
         }
-        instance.set("lastUpdatedTimestamp", &node.registry.wall().0.to_string());
-        self.store(&key, &instance, grant).await
+        instance.set("lastUpdatedTimestamp", &self.registry.wall().0.to_string());
+        Ok(instance)
     }
+}
 
-    async fn renew(&self, key: &Key, slot: Slot) -> Result<()> {
-        self.node.adopt(key, &slot).await?;
-        self.node
-            .registry
-            .update_check(&lease_id(&key.id), Status::Passing, String::new(), Caller::Local)
-            .await?;
-        self.node.publish(&slot, Cause::Heartbeat).await
-    }
+/// Whether the client has changed its record since it registered.
+fn is_outdated(instance: &Instance, dirty_ms: u64) -> bool {
+    dirty_ms > instance.dirty_ms().max(0).unsigned_abs()
+}
+
+fn is_visible(grant: &Grant, entry: &Entry) -> bool {
+    let with_rules = grant.token().filter(|token| token.rules.is_some());
+    let sees_node = with_rules
+        .zip(entry.node.as_deref())
+        .is_none_or(|(token, node)| token.allows("registry", Level::Read, Resource::Node(node)));
+    sees_node && scope::allows(grant, Level::Read, &entry.service)
 }

@@ -15,8 +15,8 @@ const DOWN: &str = "DOWN";
 const STARTING: &str = "STARTING";
 const OUT_OF_SERVICE: &str = "OUT_OF_SERVICE";
 
-/// The type of the status check, and the field of its definition that holds the record as JSON text. Consul's API must
-/// refuse the type, or a client could put any record in the listing.
+/// The type of the status check, and the field of its definition that holds the record as JSON text. A client of Consul's
+/// API must not put any record in the listing: gossip nodes refuse the type, and servers validate the record.
 pub(crate) const KIND: &str = "eureka";
 /// Eureka's defaults.
 const LEASE_SECONDS: i64 = 90;
@@ -45,7 +45,11 @@ pub(super) fn service_id(app: &str, id: &str) -> String {
     format!("{}:{id}", app.to_ascii_lowercase())
 }
 
-pub(super) fn lease_id(service_id: &str) -> String {
+pub(super) fn status_id(service_id: &str) -> String {
+    format!("_eureka_status:{service_id}")
+}
+
+pub(crate) fn lease_id(service_id: &str) -> String {
     format!("service:{service_id}")
 }
 
@@ -170,6 +174,24 @@ impl Instance {
         serde_json::from_str(check.definition[KIND].as_str()?).ok().filter(Value::is_object).map(Instance)
     }
 
+    /// The record in a server's catalog, if it is valid and describes the service that it is stored with.
+    pub(super) fn in_catalog(view: &InstanceView) -> Option<Instance> {
+        let id = status_id(&view.service.id);
+        let check = view.checks.iter().find(|check| check.id == id)?;
+        let stored: Value = serde_json::from_str(check.definition[KIND].as_str()?).ok()?;
+
+        let registered_ms = stored["leaseInfo"]["registrationTimestamp"].as_i64()?;
+        let updated_ms: i64 = stored["lastUpdatedTimestamp"].as_str()?.parse().ok()?;
+        let mut instance = Instance::parse(&view.service.name, &stored, registered_ms).ok()?;
+        instance.set("lastUpdatedTimestamp", &updated_ms.to_string());
+        (instance.service_id() == view.service.id).then_some(instance)
+    }
+
+    /// After an override is removed, the client has to register again with its own status.
+    pub(crate) fn is_renewable(&self) -> bool {
+        self.get("status") != UNKNOWN
+    }
+
     /// Takes the record out of a check that goes into the catalog.
     pub(crate) fn remove_from(check: &mut CheckSpec) {
         if check.kind == KIND {
@@ -255,7 +277,7 @@ impl Instance {
         self
     }
 
-    pub(super) fn to_service(&self) -> (ServiceSpec, Vec<CheckSpec>) {
+    pub(crate) fn to_service(&self) -> (ServiceSpec, Vec<CheckSpec>) {
         let is_enabled = |port: &str| self.0[port]["@enabled"] == "true";
         let is_secure = is_enabled("securePort") && !is_enabled("port");
         let port = self.0[if is_secure { "securePort" } else { "port" }]["$"].as_u64();
@@ -292,7 +314,7 @@ impl Instance {
             ..CheckSpec::default()
         };
         let status = CheckSpec {
-            id: format!("_eureka_status:{}", service.id),
+            id: status_id(&service.id),
             name: "Eureka status".to_owned(),
             status: if self.get("status") == UP { Status::Passing } else { Status::Critical },
             output: self.get("status").to_owned(),

@@ -41,6 +41,8 @@ pub(crate) struct Entry {
     pub(super) key: Key,
     /// The name in Consul's API, which tokens refer to.
     pub(super) service: String,
+    /// The catalog node, if a token with rules must also be allowed to read that.
+    pub(super) node: Option<String>,
     name: Name,
     status: String,
     attributes: Vec<(Attribute, String)>,
@@ -80,6 +82,7 @@ impl Entry {
         Some(Entry {
             key: key.clone(),
             service: view.service.name.clone(),
+            node: None,
             name: (instance.get("app").to_owned(), id),
             status: instance.get("status").to_owned(),
             attributes,
@@ -123,7 +126,9 @@ impl Listing {
 
     pub(crate) fn set(&mut self, key: &Key, new: Option<Entry>, now: Mono) {
         let old = self.by_key.get(key).cloned();
-        if old.as_ref().map(|old| &old.json) == new.as_ref().map(|new| &new.json) {
+        if old.as_ref().map(|old| (&old.json, &old.service))
+            == new.as_ref().map(|new| (&new.json, &new.service))
+        {
             return;
         }
         if let Some(old) = old {
@@ -189,10 +194,8 @@ impl Listing {
         added(self.apps.get(&app.to_ascii_uppercase()).into_iter().flat_map(BTreeMap::values).cloned())
     }
 
-    /// The instances of the applications for which `is_wanted` accepts an instance.
     pub(super) fn all(&self, is_wanted: &dyn Fn(&Entry) -> bool) -> Vec<Item> {
-        let apps = self.apps.values().filter(|app| app.values().next().is_some_and(|first| is_wanted(first)));
-        added(apps.flat_map(BTreeMap::values).filter(|entry| is_wanted(entry)).cloned())
+        added(self.apps.values().flat_map(BTreeMap::values).filter(|entry| is_wanted(entry)).cloned())
     }
 
     pub(super) fn with(&self, attribute: Attribute, value: String) -> Vec<Item> {

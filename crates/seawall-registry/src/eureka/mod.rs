@@ -1,8 +1,9 @@
-//! Eureka's REST API, served by gossip nodes.
+//! Eureka's REST API, served by Raft servers and gossip nodes.
 //!
 //! A Eureka instance is an ordinary service with two checks: its lease, and its status. The status check also carries
 //! the whole Eureka `instance` record, because Consul's `Meta` is too small for it. `listing` holds every instance of
-//! the catalog in Eureka's form, `xml` converts to and from XML, and `api` handles the requests.
+//! the catalog in Eureka's form, `xml` converts to and from XML, and `api` handles the requests. Each mode
+//! has its own `store`.
 
 use http::header::WWW_AUTHENTICATE;
 use http::{HeaderValue, Response};
@@ -11,6 +12,9 @@ pub(crate) mod api;
 pub(crate) mod gzip;
 pub(crate) mod instance;
 pub(crate) mod listing;
+mod projection;
+mod raft;
+pub(crate) mod store;
 mod xml;
 
 /// Whether the path belongs to Eureka's API.

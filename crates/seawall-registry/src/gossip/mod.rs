@@ -16,6 +16,7 @@
 mod api;
 pub(crate) mod claim;
 mod config;
+mod eureka;
 mod exchange;
 mod failure;
 mod members;

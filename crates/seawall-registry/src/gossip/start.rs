@@ -136,7 +136,7 @@ async fn start_node(mut config: Config, deps: Deps<Config>) -> Result<Running, S
     let api = GossipApi {
         exchange,
         inner: Api::new(registry, options, None),
-        eureka: Arc::new(Eureka::new(node.clone())),
+        eureka: Arc::new(Eureka::new(node.registry.clone(), node.clone())),
     };
     let mut dns = dns::start(dns::REGISTRY_KEY, &config, node, &host)?;
     opened.report_dns(dns.as_ref());

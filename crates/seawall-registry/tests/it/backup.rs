@@ -7,6 +7,7 @@ use std::time::Duration;
 use seawall_net::host::chain;
 use seawall_registry::config::BackupConfig;
 use seawall_registry::{Config, recovery};
+use seawall_testkit::http;
 use seawall_testkit::wait::eventually;
 
 use crate::cluster::{TestCluster, has_len, start_cluster, start_stable_cluster, wait_until};
@@ -66,6 +67,23 @@ async fn cluster_adopts_the_services_that_a_single_server_had_for_other_machines
     assert_eq!(nodes[1].call("PUT", "/v1/snapshot", &backup(&single).await).await.status, 200);
     wait_until(&nodes[0], "/v1/health/service/local?passing", has_len(0)).await;
     assert_eq!(nodes[0].count("/v1/health/service/remote?passing").await, 1);
+}
+
+#[tokio::test]
+async fn go_client_gets_an_archive_that_restores() {
+    let r = registry().await;
+    r.put_ok("/v1/kv/a", "1").await;
+    let response =
+        http::request(r.addr, "GET", "/v1/snapshot", "User-Agent: Go-http-client/1.1\r\n", b"").await;
+    assert_eq!(response.header("Content-Type"), Some("application/x-gzip"));
+    let archive = response.body;
+    assert_eq!(recovery::verify(&recovery::unpack(archive.clone()).unwrap()).unwrap().keys, 1);
+
+    r.put_ok("/v1/kv/a", "2").await;
+    for (file, status, value) in [(flipped(&archive, archive.len() - 5), 400, "2"), (archive, 200, "1")] {
+        assert_eq!(r.call("PUT", "/v1/snapshot", &file).await.status, status);
+        assert_eq!(r.get("/v1/kv/a?raw").await.text(), value);
+    }
 }
 
 #[tokio::test]

@@ -98,6 +98,18 @@ async fn cli_changes_services_keys_and_maintenance() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn cli_saves_and_restores_a_snapshot() {
+    needs!(CONSUL);
+    let cli = Cli::start().await;
+    cli.registry.put_ok("/v1/kv/a", "before").await;
+    cli.expect("snapshot save backup.snap", "Saved and verified").await;
+
+    cli.registry.put_ok("/v1/kv/a", "after").await;
+    cli.run("snapshot restore backup.snap").await;
+    assert_eq!(cli.registry.get("/v1/kv/a?raw").await.text(), "before");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cli_watch_handles_each_event_once() {
     needs!(CONSUL);
     let cli = Cli::start().await;

@@ -16,10 +16,10 @@ use super::{agree, config, pair, web};
 use crate::harness::{TestRegistry, deps, registry, registry_with};
 
 const JSON: &str = "Accept: application/json\r\nContent-Type: application/json\r\n";
-const PATH: &str = "/eureka/apps/WEB/host%3Aweb%3A80";
+pub(crate) const PATH: &str = "/eureka/apps/WEB/host%3Aweb%3A80";
 
 /// As Spring Cloud Netflix sends it.
-fn instance() -> Value {
+pub(crate) fn instance() -> Value {
     json!({
         "instanceId": "host:web:80", "app": "WEB", "hostName": "host", "ipAddr": "127.0.0.1", "sid": "na",
         "status": "UP", "overriddenStatus": "UNKNOWN", "countryId": 1,
@@ -31,18 +31,22 @@ fn instance() -> Value {
     })
 }
 
-async fn register(node: &TestRegistry, instance: &Value) -> Response {
+pub(crate) async fn register(node: &TestRegistry, instance: &Value) -> Response {
     let body = json!({"instance": instance}).to_string();
     http::request(node.addr, "POST", "/eureka/apps/WEB", JSON, body.as_bytes()).await
 }
 
-async fn read(node: &TestRegistry, path: &str) -> Value {
+pub(crate) async fn read(node: &TestRegistry, path: &str) -> Value {
     let response = http::request(node.addr, "GET", path, JSON, b"").await;
     if response.status == 200 { response.json() } else { response.status.into() }
 }
 
-async fn status(node: &TestRegistry, method: &str, suffix: &str) -> u16 {
+pub(crate) async fn status(node: &TestRegistry, method: &str, suffix: &str) -> u16 {
     node.call(method, &format!("{PATH}{suffix}"), b"").await.status
+}
+
+async fn both_modes() -> [TestRegistry; 2] {
+    [registry_with(config("a", &[])).await, registry().await]
 }
 
 #[tokio::test]
@@ -81,22 +85,23 @@ async fn instance_keeps_every_field_across_nodes_and_formats() {
 
 #[tokio::test]
 async fn not_found_has_no_body() {
-    let node = registry_with(config("a", &[])).await;
-    register(&node, &instance()).await;
-    for (method, path) in [
-        ("PUT", "/eureka/apps/WEB/other"),
-        ("PUT", &format!("{PATH}?lastDirtyTimestamp=1001")),
-        ("PUT", "/eureka/v2/apps/WEB/other/status?value=UP"),
-        ("DELETE", "/eureka/apps/WEB/other"),
-        ("GET", "/eureka/apps/OTHER"),
-        ("GET", "/eureka/instances/other"),
-    ] {
-        let response = node.call(method, path, b"").await;
-        assert_eq!(
-            (response.status, response.text(), response.header("Content-Type")),
-            (404, "", None),
-            "{path}"
-        );
+    for node in both_modes().await {
+        register(&node, &instance()).await;
+        for (method, path) in [
+            ("PUT", "/eureka/apps/WEB/other"),
+            ("PUT", &format!("{PATH}?lastDirtyTimestamp=1001")),
+            ("PUT", "/eureka/v2/apps/WEB/other/status?value=UP"),
+            ("DELETE", "/eureka/apps/WEB/other"),
+            ("GET", "/eureka/apps/OTHER"),
+            ("GET", "/eureka/instances/other"),
+        ] {
+            let response = node.call(method, path, b"").await;
+            assert_eq!(
+                (response.status, response.text(), response.header("Content-Type")),
+                (404, "", None),
+                "{path}"
+            );
+        }
     }
 }
 
@@ -148,59 +153,63 @@ async fn delta_has_the_last_change_of_each_instance_and_the_hash_of_all() {
 
 #[tokio::test]
 async fn instance_leaves_the_listing_when_its_lease_ends() {
-    let (a, mut instance) = (registry_with(config("a", &[])).await, instance());
-    instance["leaseInfo"] = json!({"durationInSecs": 1});
-    assert_eq!(register(&a, &instance).await.status, 204);
-    eventually("the lease ends", async || read(&a, PATH).await == 404).await;
+    for a in both_modes().await {
+        let mut instance = instance();
+        instance["leaseInfo"] = json!({"durationInSecs": 1});
+        assert_eq!(register(&a, &instance).await.status, 204);
+        eventually("the lease ends", async || read(&a, PATH).await == 404).await;
+    }
 }
 
 #[tokio::test]
 async fn bad_registration_changes_nothing() {
-    let a = registry_with(config("a", &[])).await;
-    for (field, value, status) in [
-        ("hostName", json!(" "), 400),
-        ("app", json!("OTHER"), 400),
-        ("dataCenterInfo", json!([]), 400),
-        ("port", json!({"$": 65536}), 400),
-        ("leaseInfo", json!({"durationInSecs": "soon"}), 400),
-        ("metadata", json!({"a": "x".repeat(30_000)}), 413),
-    ] {
-        let mut instance = instance();
-        instance[field] = value;
-        assert_eq!(register(&a, &instance).await.status, status, "{field}");
+    for a in both_modes().await {
+        for (field, value, status) in [
+            ("hostName", json!(" "), 400),
+            ("app", json!("OTHER"), 400),
+            ("dataCenterInfo", json!([]), 400),
+            ("port", json!({"$": 65536}), 400),
+            ("leaseInfo", json!({"durationInSecs": "soon"}), 400),
+            ("metadata", json!({"a": "x".repeat(30_000)}), 413),
+        ] {
+            let mut instance = instance();
+            instance[field] = value;
+            assert_eq!(register(&a, &instance).await.status, status, "{field}");
+        }
+        for body in ["", "[]", r#"{"instance":7}"#, "<instance>", "<!DOCTYPE a><instance/>"] {
+            assert_eq!(a.call("POST", "/eureka/apps/WEB", body.as_bytes()).await.status, 400, "{body}");
+        }
+        assert_eq!(read(&a, "/eureka/apps").await["applications"]["application"], json!([]));
     }
-    for body in ["", "[]", r#"{"instance":7}"#, "<instance>", "<!DOCTYPE a><instance/>"] {
-        assert_eq!(a.call("POST", "/eureka/apps/WEB", body.as_bytes()).await.status, 400, "{body}");
-    }
-    assert_eq!(read(&a, "/eureka/apps").await["applications"]["application"], json!([]));
-    assert!(registry().await.get("/eureka/apps").await.text().contains("gossip mode"));
 }
 
 #[tokio::test]
 async fn registration_and_listing_may_be_compressed() {
-    let a = registry_with(config("a", &[])).await;
-    let post = async |encoding: &str, plain: &[u8]| {
-        let (headers, mut body) = (format!("{JSON}Content-Encoding: {encoding}\r\n"), Vec::new());
-        GzEncoder::new(plain, flate2::Compression::fast()).read_to_end(&mut body).unwrap();
-        http::request(a.addr, "POST", "/eureka/apps/WEB", &headers, &body).await.status
-    };
-    let body = json!({"instance": instance()}).to_string();
-    assert_eq!(post("br", body.as_bytes()).await, 415);
-    assert_eq!(post("gzip", &vec![b' '; 1 << 20]).await, 413);
-    assert_eq!(post("gzip", body.as_bytes()).await, 204);
+    for a in both_modes().await {
+        let post = async |encoding: &str, plain: &[u8]| {
+            let (headers, mut body) = (format!("{JSON}Content-Encoding: {encoding}\r\n"), Vec::new());
+            GzEncoder::new(plain, flate2::Compression::fast()).read_to_end(&mut body).unwrap();
+            http::request(a.addr, "POST", "/eureka/apps/WEB", &headers, &body).await.status
+        };
+        let body = json!({"instance": instance()}).to_string();
+        assert_eq!(post("br", body.as_bytes()).await, 415);
+        assert_eq!(post("gzip", &vec![b' '; 1 << 20]).await, 413);
+        assert_eq!(post("gzip", body.as_bytes()).await, 204);
 
-    let get = async |accepted: &str| {
-        http::request(a.addr, "GET", "/eureka/apps", &format!("Accept-Encoding: {accepted}\r\n"), b"").await
-    };
-    let (plain, compressed, mut text) = (get("gzip;q=0").await, get("br, GZIP").await, String::new());
-    assert_eq!(
-        (plain.header("Content-Encoding"), compressed.header("Content-Encoding")),
-        (None, Some("gzip"))
-    );
-    GzDecoder::new(&compressed.body[..]).read_to_string(&mut text).unwrap();
-    assert_eq!(text, plain.text());
-    let encoded = a.metric("responses_encoded_total");
-    assert_eq!((get("gzip").await.body, a.metric("responses_encoded_total")), (compressed.body, encoded));
+        let get = async |accepted: &str| {
+            http::request(a.addr, "GET", "/eureka/apps", &format!("Accept-Encoding: {accepted}\r\n"), b"")
+                .await
+        };
+        let (plain, compressed, mut text) = (get("gzip;q=0").await, get("br, GZIP").await, String::new());
+        assert_eq!(
+            (plain.header("Content-Encoding"), compressed.header("Content-Encoding")),
+            (None, Some("gzip"))
+        );
+        GzDecoder::new(&compressed.body[..]).read_to_string(&mut text).unwrap();
+        assert_eq!(text, plain.text());
+        let encoded = a.metric("responses_encoded_total");
+        assert_eq!((get("gzip").await.body, a.metric("responses_encoded_total")), (compressed.body, encoded));
+    }
 }
 
 /// A node without anonymous reads. The secret of each token is `secret-of-the-NAME-token`.
@@ -218,7 +227,7 @@ async fn with_tokens(dir: &std::path::Path, seeds: &[String], tokens: &[(&str, &
     seawall_registry::start(config, deps).await.unwrap()
 }
 
-fn basic(secret: &str) -> String {
+pub(crate) fn basic(secret: &str) -> String {
     let credentials = base64::engine::general_purpose::STANDARD.encode(format!("eureka:{secret}"));
     format!("{JSON}Authorization: Basic {credentials}\r\n")
 }

@@ -1,7 +1,7 @@
 //! Gossip mode and Eureka's API.
 
 mod catalog;
-mod eureka;
+pub(crate) mod eureka;
 mod machines;
 mod partition;
 mod preservation;
