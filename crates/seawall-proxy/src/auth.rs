@@ -11,6 +11,8 @@ use crate::message::Response;
 const SCHEMES: [&[u8]; 3] = [b"ntlm", b"nego", b"kerberos"];
 
 fn is_connection_bound(value: &[u8]) -> bool {
+    // Some backends strip control characters like spaces.
+    let value = &value[value.iter().take_while(|byte| **byte <= b' ').count()..];
     SCHEMES
         .iter()
         .any(|scheme| value.get(..scheme.len()).is_some_and(|start| start.eq_ignore_ascii_case(scheme)))
@@ -35,4 +37,15 @@ pub(crate) fn continues_login(response: &Response) -> bool {
     let fields = &response.fields;
     is_challenge(response)
         && fields.list("www-authenticate").chain(fields.list("proxy-authenticate")).any(has_token)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_do_not_hide_a_login() {
+        assert!(is_connection_bound(b"\x0b NTLM abc"));
+        assert!(!is_connection_bound(b"\x0b"));
+    }
 }

@@ -191,13 +191,9 @@ pub(crate) fn check_target(method: &Method, target: &str) -> Result<(), Problem>
     Err(bad("bad_target", "the request target must be a path, without a fragment"))
 }
 
-/// Checks an `Expect` field, whose only defined value is `100-continue`.
-pub(crate) fn check_expect(value: &[u8]) -> Result<(), Problem> {
-    if value.eq_ignore_ascii_case(b"100-continue") {
-        return Ok(());
-    }
-    let message = "only `Expect: 100-continue` is supported";
-    Err(Problem::new(StatusCode::EXPECTATION_FAILED, "expectation_failed", message))
+/// Whether an `Expect` field has its only defined value. As in nginx, others are dropped.
+pub(crate) fn expects_continue(value: &[u8]) -> bool {
+    value.trim_ascii().eq_ignore_ascii_case(b"100-continue")
 }
 
 pub(crate) fn bad(code: &'static str, message: &str) -> Problem {

@@ -41,7 +41,7 @@ struct Sorted<'a> {
     lengths_differ: bool,
     encoding: Repeated<'a>,
     upgrade: Repeated<'a>,
-    expect: Repeated<'a>,
+    expects_continue: bool,
     trailers: bool,
     /// Options of the `Connection` field.
     close: bool,
@@ -77,9 +77,7 @@ impl<'a> Sorted<'a> {
                 }
                 Some(Managed::TransferEncoding) => sorted.encoding.add(value),
                 Some(Managed::Upgrade) => sorted.upgrade.add(value),
-                // An empty list of expectations, from clients that copy curl's way to suppress the field.
-                Some(Managed::Expect) if value.is_empty() => {}
-                Some(Managed::Expect) => sorted.expect.add(value),
+                Some(Managed::Expect) => sorted.expects_continue |= message::expects_continue(value),
                 Some(Managed::Te) => sorted.trailers |= fields::elements(value).any(|te| is(te, "trailers")),
                 Some(Managed::HopByHop) => {}
                 Some(Managed::Connection) => {
@@ -180,8 +178,7 @@ fn parse_request<'a>(input: &'a [u8], original: Option<&'a [u8]>) -> Result<Opti
     };
     let body = request_body(&sorted, version)?;
     // HTTP/1.0 has neither expectations nor upgrades (RFC 9110 §10.1.1, §7.8).
-    let expect = sorted.expect.value.filter(|_| version == Version::HTTP_11);
-    expect.map(message::check_expect).transpose()?;
+    let expects_continue = sorted.expects_continue && version == Version::HTTP_11;
     let has_body = !matches!(body, BodyLength::None | BodyLength::Known(0));
     let may_upgrade = sorted.upgrading && version == Version::HTTP_11;
     let (keep_alive, is_chunked) = (sorted.is_persistent(version), sorted.is_chunked());
@@ -193,7 +190,7 @@ fn parse_request<'a>(input: &'a [u8], original: Option<&'a [u8]>) -> Result<Opti
         version,
         body,
         upgrade: sorted.upgrade.value.filter(|_| may_upgrade).and_then(upgrade_protocols),
-        expects_continue: expect.is_some() && has_body,
+        expects_continue: expects_continue && has_body,
         accepts_trailers: sorted.trailers,
         is_buffered: false,
         pinned: Vec::new(),

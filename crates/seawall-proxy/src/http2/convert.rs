@@ -106,8 +106,8 @@ pub(crate) fn decode_request(head: &http::request::Parts, is_end: bool) -> Resul
         has_cookie |= is_cookie;
         !is_managed && !is_cookie
     });
-    let expect = if has_managed { headers.get(EXPECT).filter(|value| !value.is_empty()) } else { None };
-    let expect = expect.map(|value| message::check_expect(value.as_bytes())).transpose()?;
+    let expects_continue =
+        has_managed && headers.get(EXPECT).is_some_and(|value| message::expects_continue(value.as_bytes()));
     if has_cookie {
         // HTTP/2 splits cookies for better compression; HTTP/1.1 needs one field.
         let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
@@ -126,7 +126,7 @@ pub(crate) fn decode_request(head: &http::request::Parts, is_end: bool) -> Resul
         upgrade: None,
         is_buffered: false,
         pinned: Vec::new(),
-        expects_continue: expect.is_some() && !is_end,
+        expects_continue: expects_continue && !is_end,
         accepts_trailers: has_managed && headers.contains_key(TE),
     })
 }

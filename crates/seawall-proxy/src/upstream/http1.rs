@@ -17,7 +17,7 @@ use crate::body::{Sink, Source, invalid};
 use crate::http1::connection::Connection;
 use crate::http1::decode::Decoder;
 use crate::http1::{encode, parse};
-use crate::message::{Request, Response};
+use crate::message::{BodyLength, Request, Response};
 use crate::stream::Stream;
 
 pub(super) struct Client {
@@ -86,6 +86,12 @@ impl Client {
     }
 }
 
+/// Some servers take the body of an upgrade for data of the new protocol, or for the next request if they decline. Such a
+/// request is therefore the last on its connection.
+fn is_upgrade_with_body(request: &Request) -> bool {
+    request.upgrade.is_some() && !matches!(request.body, BodyLength::None | BodyLength::Known(0))
+}
+
 impl Upstream for Client {
     fn send_head(&mut self, request: &Request, context: &CallContext) -> io::Result<()> {
         (self.has_received, self.keep_alive, self.connection.has_written) = (false, false, false);
@@ -93,6 +99,10 @@ impl Upstream for Client {
         self.connection.encoder = request.body.into();
         let out = self.connection.output.tail();
         encode::request(out, request, &self.endpoint.authority);
+        if is_upgrade_with_body(request) {
+            // On a line of its own, because servers compare the first one with "Upgrade".
+            encode::field(out, "Connection", "close");
+        }
         context.for_each_field(|name, value| encode::field(out, name, value));
         out.extend_from_slice(b"\r\n");
         Ok(())
@@ -114,7 +124,8 @@ impl Upstream for Client {
         };
         self.connection.input.consume(head.len);
         self.connection.decoder = Decoder::new(&head, head.message.body);
-        self.keep_alive = head.keep_alive && !head.message.status.is_informational();
+        self.keep_alive =
+            head.keep_alive && !head.message.status.is_informational() && !is_upgrade_with_body(request);
         self.is_challenged = auth::is_challenge(&head.message);
         Poll::Ready(Ok(head.message))
     }

@@ -11,7 +11,7 @@ mod http2;
 mod interop;
 mod logins;
 mod origin;
-mod peers;
+pub(crate) mod peers;
 mod slow;
 mod table;
 mod wire;

@@ -174,3 +174,18 @@ async fn tunnel_starts_after_the_request_body() {
         assert_eq!(fixture.event().await, Event::Ended(End::Complete, 3));
     }
 }
+
+#[tokio::test]
+async fn declined_upgrade_with_a_body_ends_its_backend_connection() {
+    let fixture = Fixture::start(Vec::new()).await;
+    let mut client = fixture
+        .send("POST / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 2\r\n\r\n{}")
+        .await;
+    let mut backend = fixture.accept().await;
+    read_until(&mut backend, "{}").await;
+    backend.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+    read_until(&mut client, "\r\n\r\n").await;
+
+    let closed = tokio::time::timeout(Duration::from_secs(20), backend.read_u8()).await;
+    assert!(matches!(closed, Ok(Err(_))), "the connection was kept");
+}
