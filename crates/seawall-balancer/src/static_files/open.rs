@@ -8,6 +8,7 @@ use std::fs::{File, Metadata};
 use std::io::{self, IoSliceMut, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -27,9 +28,9 @@ pub(super) struct FileSystem(pub(super) u32);
 
 impl FileSystem {
     pub(super) const UNKNOWN: FileSystem = FileSystem(0);
-    const TMPFS: FileSystem = FileSystem(0x0102_1994);
-    /// ext4, XFS, Btrfs, F2FS, ZFS and OverlayFS.
-    const ON_DISK: [u32; 6] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0x794c_7630];
+    /// tmpfs, ext4, XFS, Btrfs, F2FS, ZFS and OverlayFS.
+    const LOCAL: [u32; 7] =
+        [0x0102_1994, 0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0x794c_7630];
 
     pub(super) fn of(path: &Path) -> FileSystem {
         rustix::fs::statfs(path).map_or(Self::UNKNOWN, |status| FileSystem(status.f_type as u32))
@@ -37,7 +38,7 @@ impl FileSystem {
 
     /// Others, such as NFS and FUSE, may wait for a server even to open a cached file.
     fn is_local(self) -> bool {
-        self == Self::TMPFS || Self::ON_DISK.contains(&self.0)
+        Self::LOCAL.contains(&self.0)
     }
 }
 
@@ -125,14 +126,13 @@ impl Root<'_> {
         if self.may_block {
             file.take(length).read_to_end(&mut bytes)?;
         } else {
-            // tmpfs refuses the flag, and has no disk to wait for.
-            let flags = if self.file_system == FileSystem::TMPFS {
-                ReadWriteFlags::empty()
-            } else {
-                ReadWriteFlags::NOWAIT
-            };
             bytes.resize(length as usize, 0);
-            let read = preadv2(&file, &mut [IoSliceMut::new(&mut bytes)], 0, flags)?;
+            let result = preadv2(&file, &mut [IoSliceMut::new(&mut bytes)], 0, ReadWriteFlags::NOWAIT);
+            let read = match result {
+                // tmpfs and OverlayFS refuse the flag. A container would otherwise need a thread for every request.
+                Err(Errno::OPNOTSUPP) => file.read_at(&mut bytes, 0)?,
+                result => result?,
+            };
             if read < bytes.len() {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
