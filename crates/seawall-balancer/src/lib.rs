@@ -33,6 +33,7 @@ mod fixture;
 mod frontends;
 pub mod geodns;
 mod health;
+pub mod import;
 pub mod kernel_l4;
 mod kubernetes;
 mod latency;

@@ -1,10 +1,11 @@
-//! `seawall balancer backends|explain|drain|weight|config|anycast|geodns|kernel-l4`.
+//! `seawall balancer backends|explain|drain|weight|config|anycast|geodns|kernel-l4|import`.
 
 mod anycast;
 mod backends;
 mod config;
 mod explain;
 mod geodns;
+mod import;
 mod kernel_l4;
 
 use std::process::ExitCode;
@@ -36,7 +37,16 @@ pub(crate) struct BalancerArgs {
     #[command(flatten)]
     source: ConfigSource,
     #[command(subcommand)]
-    verb: Verb,
+    action: Action,
+}
+
+#[derive(Subcommand)]
+enum Action {
+    #[command(flatten)]
+    Admin(Verb),
+    /// Translate an nginx configuration, and list what could not be carried over
+    #[command(after_help = "  seawall balancer import /etc/nginx/nginx.conf > seawall.toml")]
+    Import(import::ImportArgs),
 }
 
 #[derive(Subcommand)]
@@ -70,7 +80,12 @@ enum Verb {
 }
 
 pub(crate) fn run(args: BalancerArgs) -> Result<ExitCode, Failure> {
-    let BalancerArgs { remote, json, source, verb } = args;
+    let BalancerArgs { remote, json, source, action } = args;
+    let verb = match action {
+        Action::Admin(verb) => verb,
+        Action::Import(args) => return import::run(&args, json).map(|()| ExitCode::SUCCESS),
+    };
+
     let server = remote.server(&source, |config| config.balancer.admin.listen)?;
     block_on(REQUEST_TIMEOUT, async |http| {
         let admin = ApiClient::new(http, server, remote.token()?, json);
