@@ -95,3 +95,23 @@ fn chat_gateway_works_through_the_default_route() {
     let id = cookie.strip_prefix("seawall-gateway=").unwrap().split(';').next().unwrap();
     assert_eq!(parse(socket.read().unwrap())["d"]["resume_gateway_url"], format!("ws://{host}/g/{id}"));
 }
+
+#[test]
+fn imported_nginx_file_is_valid_even_if_a_location_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let source = dir.path().join("site.conf");
+    let result = dir.path().join("seawall.toml");
+
+    for (directive, code, note) in [
+        ("sendfile on;", 0, "site.conf:2: unneeded: sendfile"),
+        ("auth_ldap staff;", 1, "site.conf:2: refused: auth_ldap"),
+    ] {
+        let site = format!("server {{ location / {{ proxy_pass http://127.0.0.1:8081;\n{directive} }} }}");
+        std::fs::write(&source, site).unwrap();
+        let output = seawall(&["balancer", "import", source.to_str().unwrap()]);
+        assert_exit(&output, code, &[note]);
+
+        std::fs::write(&result, &output.stdout).unwrap();
+        assert_exit(&seawall(&["config", "check", "--config", result.to_str().unwrap()]), 0, &[]);
+    }
+}
