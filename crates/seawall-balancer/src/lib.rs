@@ -84,6 +84,9 @@ use crate::table::TableBuilder;
 use crate::traffic::overlap::Overlap;
 use crate::updater::Updater;
 
+/// Disk space for all buffered responses.
+const BUFFER_FILES_BYTES_MAX: u64 = 1 << 30;
+
 /// Starts the balancer and returns once all its ports accept connections.
 ///
 /// # Errors
@@ -123,7 +126,10 @@ async fn start_system(
     balancer.host = Some(host.clone());
     let balancer = Arc::new(balancer.with_tracer(host.node().tracer.clone()));
 
-    let frontends = Frontends::new(start_engine(&config, &host, balancer.clone()).await?, &host);
+    let engine = start_engine(&config, &host, balancer.clone()).await?;
+    // Not the temporary directory, which is often in memory.
+    engine.set_buffer_files(deps.files.data_dir().to_owned(), BUFFER_FILES_BYTES_MAX);
+    let frontends = Frontends::new(engine, &host);
     let table_changed = Arc::new(Notify::new());
     let discovery = Discovery::start(deps.discovery, &host).within(deps.files.installation());
     let mut controller = Controller::new(
