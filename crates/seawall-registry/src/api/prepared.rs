@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::Api;
 use super::access::{Limited, mark_filtered, retain_visible};
+use super::acl::check_uuid;
 use super::call::{QueryCall, QueryRead};
 use super::encode::{HealthServiceJson, health_service};
 use super::error::ApiError;
@@ -36,6 +37,10 @@ pub(super) fn parse(method: &str, rest: Option<String>, query: &Query, body: &[u
             return read(QueryRead::Stored { id: None, watch: query.blocking()? });
         }
         return match definition(body)? {
+            new if query.flag("import") => {
+                check_uuid("ID", &new.id)?;
+                change(QueryCommand::Create(PreparedQuery { id: new.id.to_ascii_lowercase(), ..new }))
+            }
             new if new.id.is_empty() => change(QueryCommand::Create(new)),
             _ => Err(ApiError::internal("ID must be empty when creating a new prepared query")),
         };

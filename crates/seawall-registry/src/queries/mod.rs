@@ -29,7 +29,8 @@ impl Registry {
             let message = format!("the registry has reached its limit of {QUERIES_MAX} prepared queries");
             return Err(RegistryError::Full(message));
         }
-        let id = uuid(&mut self.rng.lock());
+        // An imported query has its id, and replaces any other with that id.
+        let id = if query.id.is_empty() { uuid(&mut self.rng.lock()) } else { query.id.clone() };
         self.change_query(QueryCommand::Create(PreparedQuery { id: id.clone(), ..query })).await?;
         Ok(id)
     }

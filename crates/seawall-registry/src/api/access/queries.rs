@@ -26,8 +26,10 @@ impl Limited<'_> {
             None => unnamed(),
         };
         match command {
-            QueryCommand::Create(query) => write(query),
-            QueryCommand::Update(query) => write(query).and_then(|()| replace(&query.id)),
+            QueryCommand::Create(query) if query.id.is_empty() => write(query),
+            QueryCommand::Create(query) | QueryCommand::Update(query) => {
+                write(query).and_then(|()| replace(&query.id))
+            }
             QueryCommand::Delete { id } => replace(id),
         }
     }

@@ -3,7 +3,7 @@
 use crate::api::error::ApiError;
 use crate::api::fields::Result;
 
-pub(super) fn check_uuid(field: &str, text: &str) -> Result<()> {
+pub(in crate::api) fn check_uuid(field: &str, text: &str) -> Result<()> {
     let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
     if !is_hex || !text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) {
         return Err(ApiError::bad_request(format!("{field} is not a valid UUID")));

@@ -38,6 +38,7 @@ use super::response::{INDEX, json_of};
 use super::route::route;
 use crate::machine::{Machine, Topic};
 use change::Change;
+pub(super) use ids::check_uuid;
 use read::{OWN_TOKEN, Reader, writes_acls};
 use records::{Policy, Role};
 pub(crate) use replication::Primary;
