@@ -1,5 +1,7 @@
 //! `seawall registry import`, from a real Consul with ACLs and TLS, and from its export file.
 
+mod follow;
+
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Output, Stdio};
@@ -16,6 +18,7 @@ use crate::harness::{
 };
 
 struct Consul {
+    command: Command,
     process: Child,
     http: SocketAddr,
     https: u16,
@@ -37,9 +40,18 @@ impl Consul {
         command.args(["agent", "-server", "-bootstrap", "-node=old", "-bind=127.0.0.1", "-hcl", &settings]);
         let process =
             command.arg("-data-dir").arg(site.dir.join("consul")).stdout(Stdio::null()).spawn().unwrap();
-        let consul = Consul { process, http, https };
+        let consul = Consul { command, process, http, https };
         consul.wait_for("/v1/health/service/consul", "lan_ipv4");
         consul
+    }
+
+    fn stop(&mut self) {
+        drop(self.process.kill());
+        drop(self.process.wait());
+    }
+
+    fn restart(&mut self) {
+        self.process = self.command.spawn().unwrap();
     }
 
     fn call(&self, method: &str, path: &str, body: &[u8]) -> Response {
@@ -71,8 +83,7 @@ impl Consul {
 
 impl Drop for Consul {
     fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
+        self.stop();
     }
 }
 
@@ -99,6 +110,7 @@ fn keys_and_services_are_copied_from_consul() {
     let session = consul.put("/v1/session/create", "{}").json()["ID"].take();
     consul.put(&format!("/v1/kv/leader?acquire={}", session.as_str().unwrap()), "me");
     consul.put("/v1/kv/seawall/tokens/a", "x");
+    consul.put("/v1/kv/slots/.lock?flags=16210313421097356768", "{}");
     consul.put("/v1/kv/empty/", "");
     let web = |port: u16| json!({"Name": "web", "Port": port, "Tags": ["v1"], "Meta": {"a": "b"}, "Check": {"TTL": "1h", "Status": "passing"}});
     consul.put("/v1/agent/service/register", web(80).to_string());
@@ -136,11 +148,13 @@ fn keys_and_services_are_copied_from_consul() {
     assert_exit(&first, 0, &["turn critical in 1h"]);
     assert_eq!(planned, printed(&first) + "dry run: nothing was changed\n");
     let expected = [
+        "skipped all ACLs: the registry has ACLs disabled",
         "skipped key leader: locked",
+        "skipped key slots/.lock: part of a lock or a semaphore",
         "skipped key seawall/tokens/a: reserved",
         "skipped instance consul on old: one of Consul's own servers",
         "skipped instance proxy on far: part of Consul's service mesh",
-        "keys: 152 created, 0 replaced, 0 unchanged, 2 skipped",
+        "keys: 152 created, 0 replaced, 0 unchanged, 3 skipped",
         "instances: 2 created, 0 replaced, 0 unchanged, 2 skipped",
     ];
     assert_contains(&planned, &expected);

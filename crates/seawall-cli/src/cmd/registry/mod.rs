@@ -76,11 +76,11 @@ enum Verb {
         after_help = "  seawall registry watch service web --passing\n  seawall registry watch prefix config/ -- ./reload.sh"
     )]
     Watch(watch::Target),
-    /// Copy keys and services from a running Consul, or keys from the file of `consul kv export`
+    /// Copy keys, services, ACLs and prepared queries from a running Consul, or keys from `consul kv export`
     ///
     /// Can be repeated. Prints everything that it skips, with the reason.
     #[command(
-        after_help = "  seawall registry import --from http://10.0.0.1:8500 --dry-run\n  seawall registry import kv.json\n\nExits 1 if something differs or was refused."
+        after_help = "  seawall registry import --from http://10.0.0.1:8500 --dry-run\n  seawall registry import --from http://10.0.0.1:8500 --follow\n  seawall registry import kv.json\n\nExits 1 if something differs or was refused."
     )]
     Import(Box<import::ImportArgs>),
     /// List the voting nodes and how many failures the cluster tolerates

@@ -1,6 +1,6 @@
 //! Copies keys in small batches. Each write is a compare-and-set, so it never replaces what it has not compared.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,6 +9,7 @@ use seawall_cluster::registry::{KeyPath, Operation, Request};
 use seawall_registry::machine::reserved;
 use serde_json::Value;
 
+use super::ledger::Fingerprint;
 use super::report::{Kind, Outcome};
 use super::{Consul, Import, is_refused, refusal, send};
 use crate::cmd::registry::client::{decode, response_error};
@@ -19,6 +20,9 @@ use crate::exit::Failure;
 pub(super) const BATCH_KEYS: usize = 64;
 /// Bytes of keys and values per transaction, so that their base64 fits in a request.
 const BATCH_BYTES: usize = 256 * 1024;
+/// The flags with which Consul's clients mark the keys of a lock and of a semaphore.
+const LOCK_FLAGS: [u64; 2] = [0x2ddc_cbc0_58a5_0c18, 0xe0f6_9a2b_aa41_4de0];
+const UNREADABLE: &str = "the registry's token may not read it";
 
 #[derive(Default)]
 pub(super) struct Entry {
@@ -28,6 +32,12 @@ pub(super) struct Entry {
     pub(super) is_locked: bool,
     /// 0 if the key does not exist.
     pub(super) modified: u64,
+}
+
+impl Entry {
+    fn fingerprint(&self) -> Fingerprint {
+        Fingerprint::of(&[self.flags.to_be_bytes().as_slice(), self.value.as_slice()].concat())
+    }
 }
 
 /// Each key's entry, or the reason why the server does not return it.
@@ -62,7 +72,51 @@ impl Import<'_> {
             }
             self.copy_keys(entries).await?;
         }
+        self.delete_keys(consul, &HashSet::from_iter(names)).await
+    }
+
+    /// Deletes the copies of the keys that Consul no longer has.
+    async fn delete_keys(&mut self, consul: &Consul, listed: &HashSet<&str>) -> Result<(), Failure> {
+        let is_gone = |name: &&String| name.starts_with(&self.args.prefix) && !listed.contains(name.as_str());
+        let gone: Vec<String> = self.ledger.names(Kind::Key).filter(is_gone).cloned().collect();
+        if gone.is_empty() || !self.may_delete(consul).await? {
+            return Ok(());
+        }
+
+        for names in gone.chunks(BATCH_KEYS) {
+            let names: Vec<&str> = names.iter().map(String::as_str).collect();
+            let existing = self.read(None, &names).await?;
+            for name in names {
+                let outcome = match existing.get(name) {
+                    None => Outcome::NotCopied(UNREADABLE.to_owned()),
+                    Some(Err(reason)) => Outcome::NotCopied(reason.clone()),
+                    Some(Ok(old)) => self.delete_key(name, old).await?,
+                };
+                if !matches!(outcome, Outcome::NotCopied(_)) {
+                    self.ledger.forget(Kind::Key, name);
+                }
+                self.report.add(Kind::Key, name, &outcome)?;
+            }
+        }
         Ok(())
+    }
+
+    async fn delete_key(&mut self, name: &str, old: &Entry) -> Result<Outcome, Failure> {
+        if old.modified == 0 {
+            return Ok(Outcome::Deleted);
+        }
+        if old.is_locked || !self.ledger.is_copy(Kind::Key, name, old.fingerprint()) {
+            return Ok(Outcome::kept());
+        }
+
+        self.ledger.intend(Kind::Key, name, Some(old.fingerprint()), None);
+        self.ledger.save()?;
+        let request = Request::transaction([Operation::delete(name, Some(old.modified))]);
+        let response = send(&self.registry, request).await?;
+        if is_refused(&response) {
+            return Ok(Outcome::NotCopied(refusal(&response)));
+        }
+        decode(&response).map(|_| Outcome::Deleted)
     }
 
     /// Reads from Consul, or else from the registry. A transaction has the names in its body, so Consul does not
@@ -102,14 +156,14 @@ impl Import<'_> {
         for mut entry in entries {
             let outcome = match (left_out(&entry), existing.get(&entry.key)) {
                 (Some(reason), _) => Outcome::LeftOut(reason),
-                (_, None) => Outcome::NotCopied("the registry's token may not read it".to_owned()),
+                (_, None) => Outcome::NotCopied(UNREADABLE.to_owned()),
                 (_, Some(Err(reason))) => Outcome::NotCopied(reason.clone()),
                 (_, Some(Ok(old))) => {
                     entry.modified = old.modified;
-                    compare(&entry, old, self.args.overwrite)
+                    self.compare_key(&entry, old)
                 }
             };
-            if self.args.dry_run || !matches!(outcome, Outcome::Created | Outcome::Replaced) {
+            if self.args.dry_run || !outcome.is_write() {
                 self.report.add(Kind::Key, &entry.key, &outcome)?;
                 continue;
             }
@@ -124,7 +178,24 @@ impl Import<'_> {
         self.write(&batch).await
     }
 
+    fn compare_key(&mut self, new: &Entry, old: &Entry) -> Outcome {
+        let wanted = new.fingerprint();
+        let found = (old.modified != 0).then(|| old.fingerprint());
+        if old.is_locked && found != Some(wanted) {
+            return Outcome::NotCopied("locked in the registry".to_owned());
+        }
+        self.ledger.decide(Kind::Key, &new.key, found, wanted, self.args.overwrite)
+    }
+
+    fn finish_key(&mut self, key: &str, outcome: &Outcome) -> Result<(), Failure> {
+        if outcome.is_write() {
+            self.ledger.confirm(Kind::Key, key);
+        }
+        self.report.add(Kind::Key, key, outcome)
+    }
+
     async fn write(&mut self, batch: &[(Entry, Outcome)]) -> Result<(), Failure> {
+        self.ledger.save()?;
         if batch.len() > 1 {
             let operations = batch.iter().map(|(entry, _)| {
                 Operation::put(&entry.key, &entry.value, Some(entry.modified)).flags(entry.flags)
@@ -132,9 +203,7 @@ impl Import<'_> {
             let response = send(&self.registry, Request::transaction(operations)).await?;
             if !is_refused(&response) {
                 decode(&response)?;
-                return batch
-                    .iter()
-                    .try_for_each(|(entry, outcome)| self.report.add(Kind::Key, &entry.key, outcome));
+                return batch.iter().try_for_each(|(entry, outcome)| self.finish_key(&entry.key, outcome));
             }
         }
         // Alone, a value may be larger, and each key gets its own reason.
@@ -146,7 +215,7 @@ impl Import<'_> {
                 false if decode(&response)? == true => outcome.clone(),
                 false => Outcome::NotCopied("it changed in the registry during the import".to_owned()),
             };
-            self.report.add(Kind::Key, key, &outcome)?;
+            self.finish_key(key, &outcome)?;
         }
         Ok(())
     }
@@ -176,16 +245,9 @@ fn left_out(entry: &Entry) -> Option<&'static str> {
     if reserved::contains(&entry.key) {
         return Some("reserved for Seawall's own records");
     }
+    if !entry.is_locked && LOCK_FLAGS.contains(&entry.flags) {
+        return Some("part of a lock or a semaphore, and sessions are not copied");
+    }
     // Without its session, the value would name a leader that holds no lock.
     entry.is_locked.then_some("locked by a session, and sessions are not copied")
-}
-
-fn compare(new: &Entry, old: &Entry, may_overwrite: bool) -> Outcome {
-    match old {
-        Entry { modified: 0, .. } => Outcome::Created,
-        _ if (&old.value, old.flags) == (&new.value, new.flags) => Outcome::Unchanged,
-        Entry { is_locked: true, .. } => Outcome::NotCopied("locked in the registry".to_owned()),
-        _ if may_overwrite => Outcome::Replaced,
-        _ => Outcome::differs(),
-    }
 }

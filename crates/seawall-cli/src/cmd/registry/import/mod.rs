@@ -1,34 +1,42 @@
-//! `seawall registry import`: copies keys and services from a running Consul, or keys from `consul kv export`.
+//! `seawall registry import`: copies a running Consul, or the keys from `consul kv export`.
 
+mod consul;
+mod deletions;
 mod export;
+mod follow;
 mod keys;
+mod ledger;
+mod records;
 mod report;
 mod services;
+mod tables;
 
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args, ValueEnum};
-use http::{HeaderValue, Response, StatusCode};
-use seawall_cluster::registry::{RegistryApi, Request, index_of};
+use http::{Response, StatusCode};
+use seawall_cluster::registry::{RegistryApi, Request};
 use serde_json::Value;
 
-use super::client::{RegistryClient, decode};
+use super::client::RegistryClient;
 use crate::cmd::backoff::RetryBackoff;
-use crate::cmd::http::{Address, ApiClient, HttpClient, Server, bearer, bearer_from_file};
+use crate::cmd::http::{Address, HttpClient};
 use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 use crate::input::EncodingArg;
+use consul::{Consul, Visibility};
+use ledger::Ledger;
+use records::RecordCache;
 use report::Report;
 
 /// For one response, which may hold the names of all keys or all instances of a service.
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Consul's name for results that lack what the token may not read.
-const FILTERED: &str = "x-consul-results-filtered-by-acls";
+const DEFAULT_STATE: &str = "seawall-import";
 
 #[derive(Args)]
 #[command(group(ArgGroup::new("origin").required(true).args(["from", "file"])))]
@@ -38,7 +46,7 @@ pub(super) struct ImportArgs {
     #[allow(rustdoc::bare_urls, reason = "help text")]
     from: Option<Address>,
     /// Output of `consul kv export`; `-` reads standard input
-    #[arg(conflicts_with_all = ["from_token_file", "from_ca_file", "dc", "only"])]
+    #[arg(conflicts_with_all = ["from_token_file", "from_ca_file", "dc", "only", "follow", "state", "interval"])]
     file: Option<PathBuf>,
     /// File containing Consul's token (default: CONSUL_HTTP_TOKEN_FILE, else CONSUL_HTTP_TOKEN)
     #[arg(long, value_name = "FILE")]
@@ -49,16 +57,26 @@ pub(super) struct ImportArgs {
     /// Consul's datacenter to copy (default: that of --from)
     #[arg(long, value_name = "NAME")]
     dc: Option<String>,
-    /// Copy only the keys with this prefix; services are not affected
+    /// Copy only the keys with this prefix; the other parts are not affected
     #[arg(long, default_value = "", hide_default_value = true, value_parser = prefix)]
     prefix: String,
-    /// Copy only keys, or only services
-    #[arg(long, value_name = "PART")]
-    only: Option<Part>,
+    /// Copy only these parts, separated by commas
+    #[arg(long, value_name = "PART", value_delimiter = ',')]
+    only: Vec<Part>,
+    /// Keep the copy current until stopped, including deletions
+    #[arg(long, conflicts_with_all = ["dry_run", "overwrite"])]
+    follow: bool,
+    /// Directory that records the copies, so that later runs update and delete them (default with --follow:
+    /// ./seawall-import)
+    #[arg(long, value_name = "DIR", conflicts_with = "dry_run")]
+    state: Option<PathBuf>,
+    /// Pause between the passes of --follow
+    #[arg(long, value_name = "DURATION", default_value = "5s", requires = "follow", value_parser = super::positive_duration)]
+    interval: String,
     /// Time after which the copied checks turn critical, unless the import is repeated or an agent takes over
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = super::positive_duration)]
     ttl: String,
-    /// Replace keys and imported instances that differ
+    /// Replace keys, ACL records, queries and imported instances that differ
     #[arg(long)]
     overwrite: bool,
     /// Report what would happen, and change nothing
@@ -72,6 +90,8 @@ pub(super) struct ImportArgs {
 enum Part {
     Keys,
     Services,
+    Acls,
+    Queries,
 }
 
 /// One run of the command.
@@ -79,6 +99,12 @@ struct Import<'a> {
     registry: RegistryClient,
     args: &'a ImportArgs,
     report: Report,
+    ledger: Ledger,
+    cache: RecordCache,
+    /// As of the start of the pass.
+    visibility: Visibility,
+    /// Whether unchanged instances are registered again, which renews the TTL of their checks.
+    is_renewal_due: bool,
 }
 
 pub(super) async fn run(
@@ -86,97 +112,54 @@ pub(super) async fn run(
     registry: &RegistryClient,
     args: &ImportArgs,
 ) -> Result<ExitCode, Failure> {
-    let report = Report::new(registry.0.json, args.dry_run);
-    let mut import =
-        Import { registry: registry.with_limits(RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX), args, report };
-    let result = match (&args.file, &args.from) {
+    let consul = args.from.as_ref().map(|address| Consul::new(http, address, args)).transpose()?;
+    let state = args.state.as_deref().or(args.follow.then_some(Path::new(DEFAULT_STATE)));
+    let mut import = Import {
+        registry: registry.with_limits(RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX),
+        args,
+        report: Report::new(registry.0.json, args.dry_run),
+        ledger: state.map(Ledger::open).transpose()?.unwrap_or_default(),
+        cache: RecordCache::new(),
+        visibility: Visibility::Partial,
+        is_renewal_due: true,
+    };
+
+    let result = match (&args.file, &consul) {
         (Some(file), _) => import.keys_from_file(file).await,
-        (_, Some(address)) => import.all_from_consul(&Consul::new(http, address, args)?).await,
+        (_, Some(consul)) if args.follow => return import.follow(consul).await,
+        (_, Some(consul)) => import.pass(consul).await,
         _ => unreachable!("clap requires one of them"),
     };
     import.report.finish(result, &args.ttl)
 }
 
 impl Import<'_> {
-    async fn all_from_consul(&mut self, consul: &Consul) -> Result<(), Failure> {
-        if self.args.only != Some(Part::Services) {
-            self.keys_from_consul(consul).await?;
+    /// Copies each selected part once. While following, a part that fails holds up no other.
+    async fn pass(&mut self, consul: &Consul) -> Result<(), Failure> {
+        if self.ledger.is_kept() {
+            self.check_source(consul).await?;
         }
-        if self.args.only != Some(Part::Keys) {
-            self.services_from_consul(consul).await?;
+
+        let mut result = Ok(());
+        for part in [Part::Acls, Part::Keys, Part::Services, Part::Queries] {
+            let is_selected = self.args.only.is_empty() || self.args.only.contains(&part);
+            if is_selected && (result.is_ok() || self.args.follow) {
+                let copied = match part {
+                    Part::Acls => self.acls_from_consul(consul).await,
+                    Part::Keys => self.keys_from_consul(consul).await,
+                    Part::Services => self.services_from_consul(consul).await,
+                    Part::Queries => self.queries_from_consul(consul).await,
+                };
+                result = result.and(copied);
+            }
         }
-        Ok(())
-    }
-}
-
-/// The source. It gets only its own token, never the registry's.
-struct Consul {
-    client: RegistryClient,
-    datacenter: Option<String>,
-}
-
-impl Consul {
-    fn new(http: HttpClient, address: &Address, args: &ImportArgs) -> Result<Consul, Failure> {
-        let is_plain = address.to_string().starts_with("http://");
-        let ca_file =
-            args.from_ca_file.clone().or(variable("CONSUL_CACERT").filter(|_| !is_plain).map(PathBuf::from));
-        if is_plain && ca_file.is_some() {
-            return Err(Failure::Usage("--from-ca-file needs an https:// address".to_owned()));
-        }
-        let client =
-            ApiClient::new(http, Server::at(address.clone(), ca_file.as_deref())?, token(args)?, false);
-        Ok(Consul {
-            client: RegistryClient(client.with_limits(RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX)),
-            datacenter: args.dc.clone(),
-        })
-    }
-
-    async fn send(&self, request: Request) -> Result<Response<Bytes>, Failure> {
-        let sent = send(&self.client, request.datacenter(self.datacenter.as_deref())).await;
-        sent.map_err(|failure| {
-            // The client's advice is about the registry.
-            let message = failure.to_string().replace("is `seawall up` running?", "is Consul running?");
-            let message = message.replace("--ca-file or SEAWALL_CA_FILE", "--from-ca-file");
-            Failure::Failed(message.replace("--addr", "--from").replace("`seawall status`", "Consul"))
-        })
-    }
-
-    /// Reads a list or a map. Consul responds to a prefix without keys with 404, which gives `null`.
-    async fn get(&self, path: &str, report: &mut Report) -> Result<Value, Failure> {
-        let response = self.send(Request::get(path)).await?;
-        if response.headers().contains_key(FILTERED) {
-            report.incomplete(path)?;
-        }
-        match response.status() {
-            StatusCode::NOT_FOUND if index_of(&response).is_some() => Ok(Value::Null),
-            StatusCode::OK => decode(&response),
-            _ => Err(self.failure(&response)),
-        }
-    }
-
-    fn failure(&self, response: &Response<Bytes>) -> Failure {
-        let fix = match response.status() {
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "pass Consul's token with --from-token-file",
-            _ => "check --from and --dc",
-        };
-        self.client.0.server.failure(&refusal(response), fix)
+        result.and(self.ledger.compact())
     }
 }
 
 /// Drops leading slashes, as `consul kv export` does.
 fn prefix(text: &str) -> Result<String, Infallible> {
     Ok(text.trim_start_matches('/').to_owned())
-}
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-fn token(args: &ImportArgs) -> Result<Option<HeaderValue>, Failure> {
-    match args.from_token_file.clone().or(variable("CONSUL_HTTP_TOKEN_FILE").map(PathBuf::from)) {
-        Some(file) => bearer_from_file(&file).map(Some),
-        None => variable("CONSUL_HTTP_TOKEN").map(|token| bearer(&token, "CONSUL_HTTP_TOKEN")).transpose(),
-    }
 }
 
 /// Repeats a request that the server's rate limit refuses.
@@ -189,6 +172,11 @@ async fn send(client: &RegistryClient, request: Request) -> Result<Response<Byte
             _ => return Ok(response),
         }
     }
+}
+
+/// A proxy in front of the server may respond with 401 too.
+fn has_no_acls(response: &Response<Bytes>) -> bool {
+    response.status() == StatusCode::UNAUTHORIZED && response.body().starts_with(b"ACL support disabled")
 }
 
 /// Whether the server refuses the contents of this request, and may accept others.
