@@ -20,18 +20,18 @@ pub(crate) fn parse(text: &str) -> Option<(String, Option<&str>)> {
     (has_valid_port && ["http", "https"].contains(&&*scheme)).then_some((url, credentials))
 }
 
-pub(super) fn is_https(url: &Uri) -> bool {
+pub(crate) fn is_https(url: &Uri) -> bool {
     url.scheme_str() == Some("https")
 }
 
 /// `host:port`.
-pub(super) fn address(url: &Uri) -> String {
+pub(crate) fn address(url: &Uri) -> String {
     let port = url.port_u16().unwrap_or(if is_https(url) { 443 } else { 80 });
     format!("{}:{port}", url.host().unwrap_or_default())
 }
 
 /// Resolves a `Location` header (RFC 3986, section 5.2).
-pub(super) fn join(base: &Uri, location: &str) -> Option<Uri> {
+pub(crate) fn join(base: &Uri, location: &str) -> Option<Uri> {
     let (scheme, authority, path) = (base.scheme_str()?, base.authority()?, base.path());
     let (reference, query) = location.split_at(location.find(['?', '#']).unwrap_or(location.len()));
     let url = match reference {
