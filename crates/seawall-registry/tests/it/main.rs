@@ -16,6 +16,7 @@ mod consul_cli;
 mod disks;
 mod dns;
 mod durable;
+mod eureka;
 mod federation;
 mod fuzz;
 mod gossip;
