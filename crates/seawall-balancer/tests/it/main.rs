@@ -18,6 +18,7 @@ mod forward;
 mod gateways;
 mod geodns;
 mod health;
+mod import;
 mod l4;
 mod live;
 mod pool_rules;
