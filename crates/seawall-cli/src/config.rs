@@ -272,6 +272,7 @@ impl Config {
             return Err(Failure::Config(problems));
         }
         let mut config = config.map_err(|error| Failure::Config(vec![error]))?;
+        config.agent.fill_from_files();
         config.warnings = policies::format_problems(&loaded.warnings);
         config.warnings.extend(config.operator.alerts.warnings());
         config.warnings.extend(config.balancer.route_warnings());
@@ -325,6 +326,7 @@ impl Config {
 
     fn check_agent(&self, is_beside_registry: bool) -> Vec<String> {
         let (mut problems, port) = (self.agent.check(), self.agent.listen.port());
+        problems.extend(self.agent.check_files().err().map(|error| format!("agent.config_dir: {error}")));
         if !is_beside_registry {
             // Its limits apply to the agent too.
             problems.extend(self.registry.check());

@@ -23,6 +23,9 @@ pub(crate) fn check(systems: &[System], source: &ConfigSource, json: bool) -> Re
             }
             config.warnings.extend(unusable);
         }
+        if systems.contains(&System::Agent) {
+            config.warnings.extend(config.agent.check_files().unwrap_or_default());
+        }
         config
     });
     if !json {

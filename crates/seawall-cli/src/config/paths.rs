@@ -88,6 +88,7 @@ fn resolved(text: &str, key: &[&str], dir: &Path) -> Option<String> {
         ["registry", "backup", "dir"] | ["app", _, "dir"] | ["operator", "scaling", "group", _, "dir"] => {
             Some(join(text))
         }
+        ["agent", "config_dir"] => Some(join(text)),
         ["backup", "url"] | [_, "files", "url"] => (!text.contains("://")).then(|| join(text)),
         _ => names_input_file(key).then(|| join(text)),
     }

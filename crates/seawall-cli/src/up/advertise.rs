@@ -13,7 +13,9 @@ pub(super) fn address(config: &Config, systems: &[System]) -> Result<Option<IpAd
         Ok(ip) if ip.is_unspecified() => Err(format!("{ip} is not an address that other machines can call")),
         Ok(ip) => Ok(Some(ip)),
         Err(_) if !name.is_empty() => resolve(name).map(Some),
-        Err(_) if systems.contains(&System::Agent) => toward(&config.agent.servers).map(Some),
+        Err(_) if systems.contains(&System::Agent) => {
+            config.agent.advertise.map_or_else(|| toward(&config.agent.servers), Ok).map(Some)
+        }
         Err(_) if listens_everywhere(config, systems) => own_addresses().and_then(only_one).map(Some),
         Err(_) => Ok(None),
     };

@@ -194,7 +194,8 @@ fn deps<C: PartialEq + Send + Sync + 'static>(
             let next = section(&live_config.borrow_and_update());
             config_tx.send_if_modified(|current| {
                 // For the balancer, an unchanged file still ends a rollback and retries a rejected change.
-                let changed = **current != next || system == System::Balancer;
+                // The agent reads its configuration directory again.
+                let changed = **current != next || matches!(system, System::Balancer | System::Agent);
                 if changed {
                     *current = Arc::new(next);
                 }

@@ -139,14 +139,17 @@ impl Agent {
         self.confirmations.insert(key, self.local.now());
     }
 
-    /// Learns the rights of the agent's own token, and with them what needs no token, before an outage.
+    /// Learns the rights of the agent's own tokens, and with them what needs no token, before an outage.
     pub(super) async fn refresh_own_rights(&self) {
-        let secret = self.upstream.token();
-        let confirmed = self.confirmations.get(&rights_key(&secret));
-        if confirmed.is_none_or(|at| self.local.now().since(at) >= HEARTBEAT_AGE_MAX)
-            && let Ok(answer) = self.ask(&secret).await
+        for secret in
+            HashSet::from([self.upstream.token(), self.upstream.default_token(), self.upstream.dns_token()])
         {
-            drop(self.learn(&secret, answer).await);
+            let confirmed = self.confirmations.get(&rights_key(&secret));
+            if confirmed.is_none_or(|at| self.local.now().since(at) >= HEARTBEAT_AGE_MAX)
+                && let Ok(answer) = self.ask(&secret).await
+            {
+                drop(self.learn(&secret, answer).await);
+            }
         }
     }
 
@@ -213,7 +216,7 @@ impl Agent {
     }
 
     /// The rights without the servers, if there are any.
-    fn last_known(&self, secret: &Secret) -> Option<Token> {
+    pub(super) fn last_known(&self, secret: &Secret) -> Option<Token> {
         if let Some(rights) = self.remembered(secret) {
             return rights.into_token();
         }

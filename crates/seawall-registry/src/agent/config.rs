@@ -8,12 +8,16 @@ use seawall_net::resolve::is_host_and_port;
 use seawall_policy::size;
 use serde::{Deserialize, Serialize};
 
+use super::files::{self, Contents, FileError};
 use crate::dns::DnsConfig;
 
 /// Maximum length of a node or datacenter name, in bytes.
 const NAME_MAX: usize = 255;
 /// Consul's limits on `Meta`, less the pair that the agent adds: pairs, and bytes of a key and of a value.
 const META_MAX: (usize, usize, usize) = (63, 128, 512);
+const META_ADVICE: &str = "agent.node_meta: use at most 63 keys of 128 bytes, with values of 512";
+/// Each may have a process running.
+const SCRIPTS_MAX: usize = 256;
 const HOST_NAME_FILES: [&str; 2] = ["/proc/sys/kernel/hostname", "/etc/hostname"];
 
 /// The agent's servers, ports and identity.
@@ -34,6 +38,13 @@ pub struct Config {
     /// Maximum total size of the responses that are kept for an outage of the servers.
     #[serde(with = "size")]
     pub cache_max: u64,
+    /// Consul's configuration directory, or one such file; empty means none.
+    pub config_dir: PathBuf,
+    /// Whether checks in `config_dir` may run programs.
+    pub script_checks: bool,
+    /// The address that `config_dir` gives this machine. `up.advertise` takes precedence.
+    #[serde(skip)]
+    pub advertise: Option<IpAddr>,
     pub dns: DnsConfig,
 }
 
@@ -48,6 +59,9 @@ impl Default for Config {
             node_meta: BTreeMap::new(),
             datacenter: "dc1".into(),
             cache_max: 64 << 20,
+            config_dir: PathBuf::new(),
+            script_checks: false,
+            advertise: None,
             dns: DnsConfig::default(),
         }
     }
@@ -57,8 +71,6 @@ impl Config {
     /// Validates the section. Returns every problem with its fix; empty if valid.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let (pairs_max, key_max, value_max) = META_MAX;
-        let fits = |(key, value): (&String, &String)| key.len() <= key_max && value.len() <= value_max;
         let rules = [
             (
                 !self.servers.is_empty() && self.servers.iter().all(|server| is_host_and_port(server)),
@@ -73,10 +85,7 @@ impl Config {
                 "agent.plain_http: use it only with a loopback address in agent.listen",
             ),
             (self.node_name.len() <= NAME_MAX, "agent.node_name: use at most 255 bytes"),
-            (
-                self.node_meta.len() <= pairs_max && self.node_meta.iter().all(fits),
-                "agent.node_meta: use at most 63 keys of 128 bytes, with values of 512",
-            ),
+            (fits_meta(&self.node_meta), META_ADVICE),
             (
                 (1..=NAME_MAX).contains(&self.datacenter.len()),
                 "agent.datacenter: use 1 to 255 bytes, like \"dc1\"",
@@ -84,6 +93,59 @@ impl Config {
         ];
         let dns = self.dns.check().into_iter().map(|problem| problem.replacen("registry.", "agent.", 1));
         rules.into_iter().filter(|(ok, _)| !ok).map(|(_, message)| message.to_owned()).chain(dns).collect()
+    }
+
+    /// Takes the keys that have their default value from `config_dir`, unless [`Config::check_files`] fails to read it. Blocks.
+    pub fn fill_from_files(&mut self) {
+        if let Ok(contents) = self.read_files() {
+            contents.settings.fill(self);
+        }
+    }
+
+    /// Validates `config_dir`, and returns what has no effect in it. Blocks.
+    ///
+    /// # Errors
+    /// The first fault.
+    pub fn check_files(&self) -> Result<Vec<String>, FileError> {
+        let contents = self.read_files()?;
+        self.check_contents(&contents)?;
+        Ok(contents.warnings)
+    }
+
+    pub(super) fn has_files(&self) -> bool {
+        !self.config_dir.as_os_str().is_empty()
+    }
+
+    /// Blocks.
+    pub(super) fn read_files(&self) -> Result<Contents, FileError> {
+        if !self.has_files() {
+            return Ok(Contents::default());
+        }
+        files::read(std::slice::from_ref(&self.config_dir))
+    }
+
+    pub(super) fn check_contents(&self, contents: &Contents) -> Result<(), FileError> {
+        if !fits_meta(&self.node_meta_with(contents)) && !contents.settings.node_meta.is_empty() {
+            return Err(FileError::invalid(&self.config_dir, META_ADVICE.to_owned()));
+        }
+
+        let allowed = if self.script_checks { SCRIPTS_MAX } else { 0 };
+        let Some(excess) = contents.checks.iter().filter(|check| check.is_script()).nth(allowed) else {
+            return Ok(());
+        };
+        let reason = if self.script_checks {
+            format!("at most {SCRIPTS_MAX} checks may run a script")
+        } else {
+            "scripts are disabled; start the agent with `enable_local_script_checks` or agent.script_checks"
+                .to_owned()
+        };
+        Err(FileError::invalid(&excess.file, format!("check {:?}: {reason}", excess.spec.id)))
+    }
+
+    pub(super) fn node_meta_with(&self, contents: &Contents) -> BTreeMap<String, String> {
+        let mut meta = contents.settings.node_meta.clone();
+        meta.extend(self.node_meta.clone());
+        meta
     }
 
     fn is_own_port(&self, server: &str) -> bool {
@@ -116,6 +178,12 @@ impl Config {
             .map(|token| Some(token.to_owned()))
             .ok_or_else(|| format!("agent.token_file: {file} contains no token"))
     }
+}
+
+fn fits_meta(meta: &BTreeMap<String, String>) -> bool {
+    let (pairs_max, key_max, value_max) = META_MAX;
+    meta.len() <= pairs_max
+        && meta.iter().all(|(key, value)| key.len() <= key_max && value.len() <= value_max)
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ impl Agent {
     fn token_for(&self, head: &Parts, query: &Query, grant: &Grant) -> Result<Secret, ApiError> {
         let token = match presented_token(head, query, grant) {
             Some(token) => Some(Arc::from(token)),
-            None => self.upstream.token().filter(|_| grant.is_open() && is_local(head)),
+            None => self.upstream.default_token().filter(|_| grant.is_open() && is_local(head)),
         };
         // The port does not look at the token of a read that it allows anonymously, but the cache would serve it.
         let authenticate = |secret: &str| {

@@ -64,7 +64,7 @@ impl Agent {
             "Address": node.address,
             "Datacenter": node.datacenter,
             "TaggedAddresses": node.tagged,
-            "NodeMeta": node.meta,
+            "NodeMeta": self.node_meta(),
         });
         let token = self.upstream.token();
         match self.upstream.send(&token, Method::PUT, route::AGENTS, body.to_string().into(), TIMEOUT).await {

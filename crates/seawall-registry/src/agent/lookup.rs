@@ -1,4 +1,4 @@
-//! The catalog for DNS, from the same cache as HTTP reads. Lookups use the agent's own token.
+//! The catalog for DNS, from the same cache as HTTP reads.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use super::reads::REFRESH_FOR;
 use super::upstream::{Secret, success};
 use super::{Agent, Handle, escape};
 use crate::addresses::Owner;
+use crate::api::retain_instances;
 use crate::decode;
 use crate::lookup::{Execution, Lookup, LookupError};
 use crate::machine::catalog::InstanceView;
@@ -71,9 +72,17 @@ impl Agent {
         path: String,
         refresh: bool,
     ) -> Result<Arc<Snapshot>, LookupError> {
-        let token = self.upstream.token();
+        let token = self.upstream.dns_token();
         let entry = self.cache.entry(Key::new(path, &token), self.local.wall());
         Ok(self.resolve(&entry, &token, refresh).await?.0)
+    }
+
+    /// This node's instances, if `token` may read a usable one. An empty answer would deny that other machines have any.
+    fn own_instances(&self, service: &str, token: &Secret) -> Option<Vec<InstanceView>> {
+        let caller = self.last_known(token).filter(|_| self.expiry(token).is_none())?;
+        let mut instances: Vec<_> = self.local.state.machine().instances_of(service).collect();
+        retain_instances(&mut instances, Some(&caller));
+        self.has_usable(&instances).then_some(instances)
     }
 
     fn has_usable(&self, instances: &[InstanceView]) -> bool {
@@ -84,7 +93,7 @@ impl Agent {
     /// The instances in another datacenter that the servers' `dns_fallback` leads to, if any.
     async fn fallback_instances(self: &Arc<Self>, service: &str) -> Result<Vec<InstanceView>, LookupError> {
         let path = format!("/v1/health/service/{}?fallback=dns&stale", escape(&service.to_ascii_lowercase()));
-        let (token, now) = (self.upstream.token(), self.local.wall());
+        let (token, now) = (self.upstream.dns_token(), self.local.wall());
         let entry = self.cache.entry(Key::new(path, &token), now);
         let Contents { snapshot, confirmed, .. } = entry.contents.borrow().clone();
         let snapshot = match snapshot {
@@ -109,9 +118,15 @@ impl Agent {
 #[async_trait]
 impl Lookup for Handle {
     async fn instances(&self, datacenter: &str, service: &str) -> Result<Vec<InstanceView>, LookupError> {
-        let (agent, datacenter, token) = (&self.0, self.0.other(datacenter), self.0.upstream.token());
-        let (snapshot, is_current) =
-            agent.resolve(&agent.service_entry(datacenter, service, &token), &token, true).await?;
+        let (agent, datacenter, token) = (&self.0, self.0.other(datacenter), self.0.upstream.dns_token());
+        let entry = agent.service_entry(datacenter, service, &token);
+        let (snapshot, is_current) = match agent.resolve(&entry, &token, true).await {
+            Err(error) if datacenter.is_empty() && agent.upstream.is_away() => {
+                return agent.own_instances(service, &token).ok_or(error);
+            }
+            resolved => resolved?,
+        };
+
         let instances = match is_current || !datacenter.is_empty() {
             true => snapshot.instances().map(<[_]>::to_vec),
             false => agent.with_own_instances(&snapshot, service),
@@ -125,7 +140,7 @@ impl Lookup for Handle {
     }
 
     fn service_index(&self, datacenter: &str, service: &str) -> Option<u64> {
-        let (agent, token) = (&self.0, self.0.upstream.token());
+        let (agent, token) = (&self.0, self.0.upstream.dns_token());
         let entry = agent.service_entry(agent.other(datacenter), service, &token);
         // Without a usable instance, the result may come from another datacenter.
         let snapshot =

@@ -43,7 +43,7 @@ impl Agent {
         let Ok(mut description @ Value::Object(_)) = serde_json::from_slice(&response.body) else { return };
         description["Config"]["Server"] = false.into();
         description["Config"]["NodeID"] = self.node.id.as_str().into();
-        description["Meta"] = json!(self.node.meta);
+        description["Meta"] = json!(self.node_meta());
         if let Some(node) = self.local.state.machine().node(&self.node.name) {
             description["Member"] = membership::member(node, true);
         }

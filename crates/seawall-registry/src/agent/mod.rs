@@ -4,7 +4,7 @@
 //! node alive on the servers (`membership` is their side), `callers` learns from them what a token may do,
 //! `writes` lets them judge each change, and `sync` copies the services and checks there. `delegate` passes
 //! every other request on. `reads` and `lookup` keep the responses in the `cache`, where `watches` keeps them current
-//! and `outage` finds them when no server responds.
+//! and `outage` finds them when no server responds. [`files`] reads Consul's configuration directory, and `reload` applies it.
 
 mod cache;
 mod cache_file;
@@ -12,6 +12,7 @@ mod callers;
 mod config;
 mod delegate;
 mod diff;
+pub mod files;
 mod heartbeat;
 mod lookup;
 mod members;
@@ -19,13 +20,14 @@ pub(crate) mod membership;
 mod metrics;
 mod outage;
 mod reads;
+mod reload;
 mod request;
 mod sync;
 mod upstream;
 mod watches;
 mod writes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -37,15 +39,17 @@ use seawall_net::host::{Fault, Host, Running, Starting, State as Readiness, chai
 use seawall_net::listeners::{Listeners, Purpose};
 use seawall_net::tasks::Tasks;
 use seawall_policy::inflight::Limit;
-use tokio::sync::{RwLock, watch};
+use tokio::sync::{RwLock, mpsc, watch};
 
 use self::cache::Cache;
 pub use self::config::Config;
+use self::files::{Contents, FileError};
 use self::heartbeat::Standing;
 use self::metrics::Metrics;
 use self::upstream::Upstream;
 use crate::api::Api;
 use crate::api::options::ParseOptions;
+use crate::error::RegistryError;
 use crate::machine::{Command, NodeSpec, Registration};
 use crate::servers::node_id;
 use crate::service::Registry;
@@ -59,12 +63,16 @@ pub(crate) const CACHE_FILE: &str = "agent/cache";
 
 struct Agent {
     config: Arc<Config>,
+    /// As at the start. A reload may change its metadata: see [`Agent::node_meta`].
     node: NodeSpec,
     local: Arc<Registry>,
     /// The API of `local`, without this delegate.
     api: Arc<Api>,
     /// Read-locked while a client's change and its token are stored.
     writing: RwLock<()>,
+    reloads: mpsc::Sender<reload::Reply>,
+    /// The tokens of the configuration directory's checks, by id.
+    check_tokens: Mutex<BTreeMap<String, String>>,
     upstream: Upstream,
     standing: watch::Sender<Standing>,
     /// The result of the last attempt to sync; `None` before the first.
@@ -91,11 +99,13 @@ struct Handle(Arc<Agent>);
 /// Starts the agent; returns once it accepts connections, whether or not a server responds. The limits and the check
 /// settings of `registry` apply to its private registry.
 pub fn start(config: Config, registry: crate::Config, deps: Deps<Config>) -> Starting {
-    Box::pin(run(Arc::new(config), registry, deps))
+    Box::pin(run(config, registry, deps))
 }
 
-async fn run(config: Arc<Config>, registry: crate::Config, deps: Deps<Config>) -> Result<Running, Fault> {
-    let Deps { host, files, .. } = deps;
+async fn run(config: Config, registry: crate::Config, deps: Deps<Config>) -> Result<Running, Fault> {
+    let Deps { host, files, config: hangups, .. } = deps;
+    let (config, contents) = read_config_dir(config, &host).await?;
+
     let fault = |error: StartError| Fault::new(chain(&error));
     let bound = host.listeners.tcp("agent.listen", config.listen, Purpose::Api).map_err(|error| {
         Fault::new(format!("{} (a machine that runs a registry server needs no agent)", chain(&error)))
@@ -118,7 +128,8 @@ async fn run(config: Arc<Config>, registry: crate::Config, deps: Deps<Config>) -
     let registry = crate::Config { listen: config.listen, advertise, node_name, datacenter, dns, ..registry };
     let addr = SocketAddr::new(ip, bound.addr.port());
     let opened = local::open(&registry, LOG_DIR, None, addr, &files, &host).await.map_err(fault)?;
-    let node = register_node(&opened.registry, &config).await.map_err(fault)?;
+    let node = register_node(&opened.registry, config.node_meta_with(&contents)).await;
+    let node = node.map_err(StartError::CatchUp).map_err(fault)?;
     if !registry.federation.dns_fallback.is_empty() {
         tracing::warn!(
             "registry.federation.dns_fallback has no effect on an agent; the servers' setting applies"
@@ -126,11 +137,14 @@ async fn run(config: Arc<Config>, registry: crate::Config, deps: Deps<Config>) -
     }
     let options =
         ParseOptions { datacenter: config.datacenter.clone(), kv_value_max: registry.kv_value_max as usize };
+    let (reloads, reload_requests) = mpsc::channel(reload::QUEUED_MAX);
     let agent = Arc::new(Agent {
         node,
         local: opened.registry.clone(),
         api: Api::new(opened.registry.clone(), options, None),
         writing: RwLock::default(),
+        reloads,
+        check_tokens: Mutex::default(),
         upstream: Upstream::new(config.servers.clone(), &host),
         standing: watch::Sender::new(Standing::Unknown),
         synced: watch::Sender::new(None),
@@ -148,6 +162,10 @@ async fn run(config: Arc<Config>, registry: crate::Config, deps: Deps<Config>) -
     });
     agent.upstream.set_token(token);
 
+    let loader = reload::Loader::start(agent.clone(), &contents).await;
+    let loader = loader.map_err(|error| Fault::new(format!("agent.config_dir: {}", error.message)))?;
+    agent.spawn("agent reloads", loader.run(reload_requests, hangups));
+
     let handle = Arc::new(Handle(agent.clone()));
     let dns = dns::start("agent.dns.listen", &registry, handle.clone(), &host).map_err(fault)?;
     opened.report_dns(dns.as_ref());
@@ -161,6 +179,17 @@ async fn run(config: Arc<Config>, registry: crate::Config, deps: Deps<Config>) -
     Ok(Running::new([http].into_iter().chain(dns).collect(), readiness, &host.tasks))
 }
 
+async fn read_config_dir(mut config: Config, host: &Host) -> Result<(Arc<Config>, Contents), Fault> {
+    let read = move || {
+        let contents = config.read_files()?;
+        contents.settings.fill(&mut config);
+        config.check_contents(&contents)?;
+        Ok::<_, FileError>((Arc::new(config), contents))
+    };
+    let result = host.tasks.blocking(read).await.map_err(|panic| Fault::new(panic.to_string()))?;
+    result.map_err(|error| Fault::new(format!("agent.config_dir: {error}")))
+}
+
 /// The same host and tokens, for a port that speaks plain HTTP.
 fn without_tls(host: &Host) -> Host {
     let mut node = host.node().clone();
@@ -169,11 +198,11 @@ fn without_tls(host: &Host) -> Host {
 }
 
 /// Gives the private registry's node the form that it has on the servers.
-async fn register_node(local: &Registry, config: &Config) -> Result<NodeSpec, StartError> {
+async fn register_node(local: &Registry, meta: BTreeMap<String, String>) -> Result<NodeSpec, RegistryError> {
     let mut node = local.me.node(&local.me.node_name);
     // The log's id is random and lasts as long as the data directory.
     node.id = node_id(&local.me.id, &node.name);
-    node.meta.extend(config.node_meta.clone());
+    node.meta.extend(meta);
     let checks = vec![membership::alive_check(&node)];
     let registration = Registration {
         node: node.clone(),
@@ -182,11 +211,15 @@ async fn register_node(local: &Registry, config: &Config) -> Result<NodeSpec, St
         checks,
         replace_checks: false,
     };
-    local.propose(Command::Register(Box::new(registration))).await.map_err(StartError::CatchUp)?;
+    local.propose(Command::Register(Box::new(registration))).await?;
     Ok(node)
 }
 
 impl Agent {
+    fn node_meta(&self) -> BTreeMap<String, String> {
+        self.local.state.machine().node(&self.node.name).map_or(&self.node.meta, |node| &node.meta).clone()
+    }
+
     /// Runs `task` until it ends or the agent has drained, so that heartbeats and changes still go out meanwhile.
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let local = self.local.clone();

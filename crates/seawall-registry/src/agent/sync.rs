@@ -123,17 +123,10 @@ impl Agent {
             self.read_back(mirror, &accepted.node).await?;
             mirror.read = Some((accepted.version, now));
         }
-        let (machine, node) = (self.settled_state().await, &self.node.name);
+        let machine = self.settled_state().await;
         let mut by_token = BTreeMap::<Secret, BTreeSet<Id>>::new();
         for id in std::mem::take(&mut mirror.pending) {
-            // A removed service has no token any more. The agent's may remove anything from its node.
-            let own = match id.owner(&machine, node) {
-                Id::Service(service) => {
-                    machine.service(node, &service).and_then(|_| token_of(&machine, &service))
-                }
-                Id::Check(_) => None,
-            };
-            by_token.entry(own.or(self.upstream.token())).or_default().insert(id);
+            by_token.entry(self.token_to_sync(&machine, &id)).or_default().insert(id);
         }
         let mut refused = BTreeMap::new();
         for (token, ids) in &by_token {
@@ -151,6 +144,19 @@ impl Agent {
         reasons
             .extend((refused.len() > REPORTED_MAX).then(|| format!("{} more", refused.len() - REPORTED_MAX)));
         if reasons.is_empty() { Ok(()) } else { Err(reasons.join("; ")) }
+    }
+
+    fn token_to_sync(&self, machine: &Machine, id: &Id) -> Secret {
+        let node = &self.node.name;
+        let token = match id.owner(machine, node) {
+            Id::Service(service) if machine.service(node, &service).is_some() => {
+                token_of(machine, &service).or_else(|| self.upstream.default_token())
+            }
+            Id::Check(check) => self.check_tokens.lock().get(&check).map(|token| Arc::from(token.as_str())),
+            // A removed service has no token any more. The agent's may remove anything from its node.
+            Id::Service(_) => None,
+        };
+        token.or_else(|| self.upstream.token())
     }
 
     /// Sends the records `ids`. A refused transaction is repeated for each service in it, so that one holds up no other.

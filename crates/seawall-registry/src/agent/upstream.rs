@@ -14,6 +14,7 @@ use seawall_net::exchange::InlineResponse;
 use seawall_net::host::Host;
 use tokio::sync::watch;
 
+use super::files;
 use crate::api::error::ApiError;
 use crate::api::response::KNOWN_LEADER;
 
@@ -45,6 +46,7 @@ pub(super) struct Upstream {
     tokens: Arc<Tokens>,
     /// From `agent.token_file`.
     token: Mutex<Secret>,
+    file_tokens: Mutex<files::Tokens>,
     /// Counts the responses of servers that have a leader.
     responses: AtomicU64,
     /// No server with a leader responds.
@@ -59,6 +61,7 @@ impl Upstream {
             registries: Registries::at(servers, host),
             tokens: host.node().tokens.clone(),
             token: Mutex::default(),
+            file_tokens: Mutex::default(),
             responses: AtomicU64::new(0),
             is_away: watch::Sender::new(false),
             is_silent: watch::Sender::new(false),
@@ -69,10 +72,29 @@ impl Upstream {
         *self.token.lock() = token.map(Arc::from);
     }
 
+    pub(super) fn set_file_tokens(&self, tokens: files::Tokens) {
+        *self.file_tokens.lock() = tokens;
+    }
+
     /// The agent's own token.
     pub(super) fn token(&self) -> Secret {
         let own = self.token.lock().clone();
-        own.or_else(|| self.tokens.configured().map(Arc::from))
+        let files = self.file_tokens.lock();
+        own.or_else(|| files.agent.as_deref().or(files.default.as_deref()).map(Arc::from))
+            .or_else(|| self.tokens.configured().map(Arc::from))
+    }
+
+    /// The token of a local program that has none. As in Consul, `acl.tokens.agent` is never lent.
+    pub(super) fn default_token(&self) -> Secret {
+        let own = self.token.lock().clone();
+        let files = self.file_tokens.lock();
+        let token: Secret = files.default.as_deref().map(Arc::from).or(own);
+        token.or_else(|| self.tokens.configured().filter(|_| files.agent.is_none()).map(Arc::from))
+    }
+
+    pub(super) fn dns_token(&self) -> Secret {
+        let token: Secret = self.file_tokens.lock().dns.as_deref().map(Arc::from);
+        token.or_else(|| self.default_token())
     }
 
     pub(super) fn is_away(&self) -> bool {

@@ -23,7 +23,7 @@ use crate::api::transaction::OPERATIONS_MAX;
 use crate::machine::{CheckSpec, Command, Machine};
 
 /// Followed by a service's id.
-const TOKEN_PREFIX: &str = "token/";
+pub(super) const TOKEN_PREFIX: &str = "token/";
 /// After this long, the caller's scopes alone decide.
 const JUDGE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -50,6 +50,9 @@ impl Agent {
 
         // The servers' refusal could name a service that the caller may not read.
         self.api.authorize_as(&request.call, grant, &caller).await?;
+        if matches!(request.call, Call::Tool(ToolCall::Reload)) {
+            return self.request_reload().await;
+        }
         if let Some(refusal) = self.refusal(&request.call, token).await {
             return Ok(refusal);
         }
@@ -58,7 +61,12 @@ impl Agent {
             _ => None,
         };
         let _writing = self.writing.read().await;
+        let marks = self.marks_replaced_by(&request.call);
         let response = Box::pin(self.api.run_as(request, grant, &caller, None)).await?;
+        for key in marks {
+            self.local.propose(Command::Delete { key, cas: None }).await?;
+        }
+
         let Some(key) = key else { return Ok(response) };
         let stored = self.local.state.machine().key(&key).map(|entry| entry.value.to_vec());
         let command = match presented.map(String::into_bytes) {
@@ -116,7 +124,7 @@ impl Agent {
         };
         // A service's own token was judged with its registration, so its heartbeats need no request.
         let is_own =
-            |id: &str| !is_registration && *token == token_of(&machine, id).or(self.upstream.token());
+            |id: &str| !is_registration && *token == token_of(&machine, id).or(self.upstream.default_token());
         let existing_service = |id: &str| {
             machine.service(node, id).filter(|_| !is_own(id)).map(|found| service(id, &found.name))
         };

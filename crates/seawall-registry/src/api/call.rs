@@ -117,6 +117,7 @@ pub enum ToolCall {
     Version,
     Metrics { as_prometheus: bool },
     WanMembers,
+    Reload,
     FireEvent(Event),
     ListEvents(EventQuery),
     AutopilotHealth,
@@ -126,7 +127,7 @@ pub enum ToolCall {
 
 impl ToolCall {
     pub(super) fn is_read(&self) -> bool {
-        !matches!(self, ToolCall::SetNodeMaintenance { .. } | ToolCall::FireEvent(_))
+        !matches!(self, ToolCall::SetNodeMaintenance { .. } | ToolCall::FireEvent(_) | ToolCall::Reload)
     }
 }
 

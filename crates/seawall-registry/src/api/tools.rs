@@ -35,11 +35,7 @@ pub(super) fn parse(endpoint: ToolEndpoint, rest: String, query: &Query, body: V
         ToolEndpoint::Metrics => {
             ToolCall::Metrics { as_prometheus: query.get("format") == Some("prometheus") }
         }
-        ToolEndpoint::Reload => {
-            return Err(ApiError::bad_request(
-                "Reloading over HTTP is not supported; send the process SIGHUP",
-            ));
-        }
+        ToolEndpoint::Reload => ToolCall::Reload,
         ToolEndpoint::EventFire => ToolCall::FireEvent(events::parse_fire(rest, query, body)?),
         ToolEndpoint::EventList => ToolCall::ListEvents(events::parse_list(query)?),
         ToolEndpoint::AutopilotHealth => ToolCall::AutopilotHealth,
@@ -98,6 +94,8 @@ impl Api {
                 registry.set_node_maintenance(enable, &reason).await?;
                 return Ok(InlineResponse::default());
             }
+            // Only an agent has a configuration directory, and it handles this call itself.
+            ToolCall::Reload => return Ok(InlineResponse::default()),
             ToolCall::Version => json!({ "HumanVersion": encode::VERSION, "SHA": "seawall", "FIPS": "" }),
             ToolCall::Metrics { as_prometheus } => {
                 let text = registry.metrics.scope.encode_text();

@@ -3,7 +3,7 @@
 //! Every server derives from the replicated catalog which checks are its own (`placement`) and keeps them in one timer
 //! queue (`scheduler`). A `run` probes the target (`prober`), has a failure confirmed by another server (`relay`),
 //! applies the thresholds (`tracker`), and proposes a command only if something changed. Alias checks need no network,
-//! so the leader evaluates them all (`alias`).
+//! so the leader evaluates them all (`alias`). Only an agent runs a `script`.
 
 mod alias;
 mod config;
@@ -16,6 +16,7 @@ mod reachability;
 mod relay;
 mod run;
 mod scheduler;
+pub(crate) mod script;
 mod tls;
 mod tracker;
 pub(crate) mod url;

@@ -17,7 +17,7 @@ use crate::machine::probe::Probe;
 use crate::machine::{Check, Shared};
 
 /// A new check first runs within this time.
-const FIRST_RUN_MAX: Duration = Duration::from_secs(1);
+pub(super) const FIRST_RUN_MAX: Duration = Duration::from_secs(1);
 /// Checks that are taken over come in large numbers, and are spread over their interval, up to this.
 const TAKEOVER_MAX: Duration = Duration::from_secs(30);
 /// A run without a recorded result is repeated after its interval, or after this if that is shorter.

@@ -43,10 +43,11 @@ pub async fn open(
         log_bytes_max: LOG_BYTES_MAX,
     };
     let raft = RaftSetup { dir, config: node, listener: None, secret: None };
+    let is_agent = catalog.is_none();
     let opened = Opened::open(config, Role::Local { catalog }, raft, addr, files, host).await?;
     let registry = &opened.registry;
     registry.catch_up().await.map_err(StartError::CatchUp)?;
-    let commands = move_to(&registry.state.machine(), &registry.me.node(&registry.me.node_name));
+    let commands = move_to(&registry.state.machine(), &registry.me.node(&registry.me.node_name), is_agent);
     for command in commands {
         registry.propose(command).await.map_err(StartError::CatchUp)?;
     }
@@ -54,14 +55,17 @@ pub async fn open(
 }
 
 /// The commands that make `node` the only node. Its name or address may have changed since the last start.
-fn move_to(machine: &Machine, node: &NodeSpec) -> Vec<Command> {
+fn move_to(machine: &Machine, node: &NodeSpec, is_agent: bool) -> Vec<Command> {
     let register = |service, checks| {
         let (node, skip_node_update, replace_checks) = (node.clone(), false, false);
         Command::Register(Box::new(Registration { node, skip_node_update, service, checks, replace_checks }))
     };
     let mut commands = vec![register(None, Vec::new())];
     // A node that a client registered in a gossip node's catalog has other metadata, and stays.
-    for old in machine.nodes().filter(|old| old.name != node.name && old.meta.keys().eq(node.meta.keys())) {
+    for old in machine
+        .nodes()
+        .filter(|old| old.name != node.name && (is_agent || old.meta.keys().eq(node.meta.keys())))
+    {
         commands.extend(
             machine.services_on(&old.name).map(|service| register(Some((&**service).into()), Vec::new())),
         );
@@ -81,8 +85,9 @@ mod tests {
     #[test]
     fn renamed_node_keeps_its_services_and_checks() {
         let mut machine = Machine::new();
-        machine.apply(2, &register(node("old"), Some(web("web-1")), vec![check("alive", "web-1")]));
-        for command in move_to(&machine, &node("new")) {
+        let old = NodeSpec { meta: [("rack".to_owned(), "r1".to_owned())].into(), ..node("old") };
+        machine.apply(2, &register(old, Some(web("web-1")), vec![check("alive", "web-1")]));
+        for command in move_to(&machine, &node("new"), true) {
             machine.apply(machine.index() + 1, &command);
         }
         assert_eq!((machine.nodes_count(), machine.instance("new", "web-1").unwrap().checks.len()), (1, 1));

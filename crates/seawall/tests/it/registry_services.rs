@@ -69,13 +69,38 @@ fn instances_are_registered_listed_and_deregistered() {
     assert_exit(&run(&site, "deregister db"), 1, &["cannot deregister db", "404", "--node"]);
     assert_exit(&run(&site, "deregister db --node registry-1"), 1, &["no such instance"]);
     ok(&site, "deregister web-1 --node registry-1");
-    for (content, cause) in
-        [("service { name = \"a\" }", "not HCL"), (r#"{"services":[{"name":"a"},{}]}"#, "service 2")]
-    {
+    for (content, cause) in [
+        ("{", "line 1"),
+        ("{}", "no service or check"),
+        (r#"{"service":{"name":"a","check":{"args":["true"],"interval":"1s"}}}"#, "runs a script"),
+        (r#"{"services":[{"name":"a"},{}]}"#, "service 2"),
+    ] {
         fs::write(&file, content).unwrap();
         assert_exit(&run(&site, &format!("register {file}")), 1, &[cause]);
     }
     assert_eq!(ok(&site, "services"), "service  tags\nconsul");
+}
+
+#[test]
+fn directory_of_definitions_is_registered_and_deregistered() {
+    let site = Site::temporary();
+    let _up = site.start(&["registry"]);
+    let dir = site.dir.join("consul.d");
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("web.hcl"), r#"ui = true  service { name = "web" }"#).unwrap();
+    let checks = json!({"checks": [
+        {"name": "disk", "ttl": "1h", "status": "passing"},
+        {"name": "beat", "ttl": "1h", "status": "warning", "service_id": "web"},
+    ]});
+    fs::write(dir.join("checks.json"), checks.to_string()).unwrap();
+
+    let registered = run(&site, &format!("register {}", dir.display()));
+    assert_exit(&registered, 0, &["web.hcl: `ui` is not supported"]);
+    assert!(ok(&site, "services web").contains("warning"));
+    assert_eq!(
+        ok(&site, &format!("deregister --file {}", dir.display())),
+        "deregistered web\nderegistered disk"
+    );
 }
 
 #[test]

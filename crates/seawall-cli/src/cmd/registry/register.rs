@@ -1,27 +1,28 @@
 //! `seawall registry register|deregister`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Args};
 use http::StatusCode;
 use seawall_cluster::registry::{RegistryApi, Request};
-use serde_json::{Map, Value, json};
+use seawall_registry::agent::files::{self, Check, Contents};
+use serde_json::{Value, json};
 
 use super::client::{RegistryClient, decode};
-use super::{positive_duration, text};
-use crate::cmd::http::encode_segment;
+use super::positive_duration;
+use crate::cmd::http::{bearer, encode_segment};
 use crate::cmd::terminal::escape;
 use crate::exit::Failure;
-use crate::input::read_text;
 
 /// Of an active check without `--interval`.
 const INTERVAL_DEFAULT: &str = "10s";
+const REGISTER_SERVICE: &str = "/v1/agent/service/register?replace-existing-checks";
 
 #[derive(Args)]
 #[command(group(ArgGroup::new("check").args(["ttl", "http", "tcp", "grpc"]).conflicts_with("files")))]
 pub(super) struct RegisterArgs {
-    /// Consul's service definitions in JSON, with `service` or `services`
+    /// Consul's service and check definitions in JSON or HCL, or a directory of them
     #[arg(value_name = "FILE", required_unless_present = "name")]
     #[arg(conflicts_with_all = ["name", "id", "address", "port", "tag", "meta", "interval", "deregister_after"])]
     files: Vec<PathBuf>,
@@ -68,7 +69,7 @@ pub(super) struct DeregisterArgs {
     /// Instance ids
     #[arg(value_name = "ID", required_unless_present = "file")]
     ids: Vec<String>,
-    /// Deregister the instances in this service definition file (repeatable)
+    /// Deregister the services and checks in this file or directory (repeatable)
     #[arg(long, value_name = "FILE")]
     file: Vec<PathBuf>,
     /// The instances' node, if they were imported or registered through the catalog
@@ -95,24 +96,70 @@ impl RegisterArgs {
 }
 
 pub(super) async fn register(registry: &RegistryClient, args: &RegisterArgs) -> Result<ExitCode, Failure> {
-    let definitions = if args.files.is_empty() { vec![args.definition()] } else { read_all(&args.files)? };
-    for definition in definitions {
-        let sent =
-            registry.put("/v1/agent/service/register?replace-existing-checks", definition.to_string()).await;
-        report(registry, "register", id_of(&definition), sent)?;
+    if args.files.is_empty() {
+        let id = args.id.as_deref().filter(|id| !id.is_empty()).or(args.name.as_deref());
+        let sent = registry.put(REGISTER_SERVICE, args.definition().to_string()).await;
+        report(registry, "register", id.unwrap_or_default(), sent)?;
+    } else {
+        register_all(registry, &read_all(&args.files)?).await?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn register_all(registry: &RegistryClient, contents: &Contents) -> Result<(), Failure> {
+    if let Some(check) = contents.checks.iter().find(|check| check.is_script()) {
+        return Err(Failure::Failed(format!(
+            "{}: check {:?} runs a script, which the API never accepts; put the file in agent.config_dir",
+            check.file.display(),
+            check.spec.id
+        )));
+    }
+    for warning in &contents.warnings {
+        eprintln!("seawall: warning: {}", escape(warning));
+    }
+
+    for service in &contents.services {
+        let checks = contents.checks.iter().filter(|check| check.spec.service_id == service.spec.id);
+        let mut body = service.body.clone();
+        body["checks"] = checks.map(|check| check.body.clone()).collect();
+
+        let client = with_token(registry, service.token.as_deref())?;
+        let sent = client.put(REGISTER_SERVICE, body.to_string()).await;
+        report(registry, "register", &service.spec.id, sent)?;
+    }
+
+    for check in separate_checks(contents) {
+        let client = with_token(registry, check.token.as_deref())?;
+        let sent = client.put("/v1/agent/check/register", check.body.to_string()).await;
+        report(registry, "register", &check.spec.id, sent)?;
+    }
+    Ok(())
 }
 
 pub(super) async fn deregister(
     registry: &RegistryClient,
     args: &DeregisterArgs,
 ) -> Result<ExitCode, Failure> {
-    let definitions = read_all(&args.file)?;
-    for id in args.ids.iter().map(String::as_str).chain(definitions.iter().map(id_of)) {
+    let contents = read_all(&args.file)?;
+    let named = args.ids.iter().map(|id| (id, None));
+    let defined = contents.services.iter().map(|service| (&service.spec.id, service.token.as_deref()));
+    for (id, token) in named.chain(defined) {
+        let client = with_token(registry, token)?;
         let sent = match &args.node {
-            Some(node) => deregister_on(registry, node, id).await,
-            None => deregister_here(registry, id).await,
+            Some(node) => deregister_on(&client, node, id).await,
+            None => deregister_here(&client, id).await,
+        };
+        report(registry, "deregister", id, sent)?;
+    }
+
+    for check in separate_checks(&contents) {
+        let id = &check.spec.id;
+        let client = with_token(registry, check.token.as_deref())?;
+        let sent = match &args.node {
+            Some(node) => {
+                client.put("/v1/catalog/deregister", json!({"Node": node, "CheckID": id}).to_string()).await
+            }
+            None => client.put(&format!("/v1/agent/check/deregister/{}", encode_segment(id)), "").await,
         };
         report(registry, "deregister", id, sent)?;
     }
@@ -148,44 +195,34 @@ fn report(
     registry.print(&json!({ format!("{verb}ed"): id }), || format!("{verb}ed {}", escape(id)))
 }
 
-/// Field names may be in any case.
-fn field<'a>(definition: &'a Value, name: &str) -> &'a str {
-    let mut fields = definition.as_object().into_iter().flatten();
-    fields.find(|(key, _)| key.eq_ignore_ascii_case(name)).map_or("", |(_, value)| text(value))
-}
-
-fn id_of(definition: &Value) -> &str {
-    Some(field(definition, "id")).filter(|id| !id.is_empty()).unwrap_or(field(definition, "name"))
-}
-
 /// Reads every file before anything is sent.
-fn read_all(files: &[PathBuf]) -> Result<Vec<Value>, Failure> {
-    let read = |file: &Path| {
-        definitions(&read_text(file)?).map_err(|cause| Failure::cannot_read(file, escape(&cause)))
-    };
-    Ok(files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?.concat())
+fn read_all(paths: &[PathBuf]) -> Result<Contents, Failure> {
+    let unreadable =
+        |error: files::FileError| Failure::Failed(format!("cannot read {}", escape(&error.to_string())));
+    let contents = files::read(paths).map_err(unreadable)?;
+    if !paths.is_empty() && contents.services.is_empty() && contents.checks.is_empty() {
+        let causes = contents.warnings.iter().map(|warning| escape(warning));
+        let lines: Vec<_> = ["found no service or check".to_owned()].into_iter().chain(causes).collect();
+        return Err(Failure::Failed(lines.join("; ")));
+    }
+    Ok(contents)
 }
 
-/// Also accepts the body of `/v1/agent/service/register`.
-fn definitions(content: &str) -> Result<Vec<Value>, String> {
-    let invalid = |error| format!("{error}; expected a service definition in JSON, not HCL");
-    let file: Map<String, Value> = serde_json::from_str(content).map_err(invalid)?;
-    if file.keys().any(|key| key.eq_ignore_ascii_case("name")) {
-        return Ok(vec![file.into()]);
-    }
-    let mut found = Vec::new();
-    for (key, value) in file {
-        match (key.to_ascii_lowercase().as_str(), value) {
-            ("service" | "services", Value::Array(list)) => found.extend(list),
-            ("service" | "services", one) => found.push(one),
-            _ => return Err(format!("only `service` and `services` are supported, not `{key}`")),
-        }
-    }
-    match found.iter().position(|definition| field(definition, "name").is_empty()) {
-        Some(index) => Err(format!("service {} has no name", index + 1)),
-        None if found.is_empty() => Err("it defines no service".to_owned()),
-        None => Ok(found),
-    }
+/// The checks of the node, and of services that the files do not define.
+fn separate_checks(contents: &Contents) -> impl Iterator<Item = &Check> {
+    let services = &contents.services;
+    contents
+        .checks
+        .iter()
+        .filter(move |check| services.iter().all(|service| service.spec.id != check.spec.service_id))
+}
+
+/// A definition's own token replaces the command's.
+fn with_token(registry: &RegistryClient, token: Option<&str>) -> Result<RegistryClient, Failure> {
+    Ok(RegistryClient(match token {
+        Some(token) => registry.0.with_token(Some(bearer(token, "the definition")?)),
+        None => registry.0.clone(),
+    }))
 }
 
 fn pair(text: &str) -> Result<(String, String), &'static str> {

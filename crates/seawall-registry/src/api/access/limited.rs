@@ -72,6 +72,7 @@ impl Limited<'_> {
                 ToolCall::SetNodeMaintenance { .. } => nodes.try_for_each(Catalog::change_node),
                 ToolCall::WanMembers if self.sees_all(RuleKind::Node) => Ok(()),
                 ToolCall::WanMembers => self.need(Level::Read, Resource::Whole),
+                ToolCall::Reload => self.need(Level::Write, Resource::Agent(own_node)),
                 ToolCall::Metrics { .. } => self.need(Level::Metrics, Resource::Agent(own_node)),
                 ToolCall::AutopilotHealth | ToolCall::AutopilotState | ToolCall::AutopilotConfiguration => {
                     self.need(Level::Read, Resource::Operator)

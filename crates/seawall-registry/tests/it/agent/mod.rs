@@ -1,5 +1,6 @@
 //! Agents with a real server.
 
+mod files;
 mod model;
 mod reads;
 mod sync;
