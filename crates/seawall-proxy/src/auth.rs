@@ -20,7 +20,8 @@ fn is_connection_bound(value: &[u8]) -> bool {
 
 /// Whether a request with these fields may log in its connection.
 pub(crate) fn has_login(fields: &Fields) -> bool {
-    fields.get_all("authorization").chain(fields.get_all("proxy-authorization")).any(is_connection_bound)
+    fields.get_all("authorization").any(is_connection_bound)
+        || fields.get_all("proxy-authorization").any(is_connection_bound)
 }
 
 pub(crate) fn is_challenge(response: &Response) -> bool {

@@ -68,6 +68,7 @@ impl Buffer {
     }
 
     /// Reads once into a buffer that is not full. Returns 0 at the end of the stream.
+    #[inline]
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<io::Result<usize>> {
         if let Stream::Tcp(socket) = stream {
             return self.poll_recv(cx, socket);

@@ -21,6 +21,13 @@ pub struct Fields {
     /// `Name: value\r\n` for each field.
     lines: Vec<u8>,
     entries: Vec<Entry>,
+    /// The [`length_bit`] of each name. Most look-ups are for absent fields, and end here.
+    lengths: u64,
+}
+
+#[inline]
+fn length_bit(name_len: usize) -> u64 {
+    1 << (name_len % 64)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,6 +47,7 @@ impl Entry {
         &lines[self.start + self.name_len + 2..self.end - 2]
     }
 
+    #[inline]
     fn is(self, lines: &[u8], name: &str) -> bool {
         self.name_len == name.len() && self.name(lines).eq_ignore_ascii_case(name.as_bytes())
     }
@@ -52,7 +60,7 @@ impl Fields {
         let (mut lines, mut entries) = POOL.with_borrow_mut(Vec::pop).unwrap_or_default();
         lines.reserve_exact(bytes + 160);
         entries.reserve_exact(count + 4);
-        Fields { lines, entries }
+        Fields { lines, entries, lengths: 0 }
     }
 
     /// Appends a field. The caller must have validated it: see [`is_token`] and [`is_value`].
@@ -70,6 +78,7 @@ impl Fields {
         self.lines.extend_from_slice(value);
         self.lines.extend_from_slice(b"\r\n");
         self.entries.push(Entry { start, name_len: name.len(), end: self.lines.len() });
+        self.lengths |= length_bit(name.len());
     }
 
     /// Replaces all fields of this name.
@@ -80,12 +89,16 @@ impl Fields {
 
     /// Removes all fields of this name.
     pub fn remove(&mut self, name: &str) {
-        self.retain(|other| !other.eq_ignore_ascii_case(name.as_bytes()));
+        if self.contains(name) {
+            self.retain(|other| !other.eq_ignore_ascii_case(name.as_bytes()));
+        }
     }
 
     /// Keeps the fields whose name passes `keep`.
     pub fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
-        let (lines, mut len) = (&mut self.lines, 0);
+        let lines = &mut self.lines;
+        let mut len = 0;
+        let mut lengths = 0;
         self.entries.retain_mut(|entry| {
             if !keep(entry.name(lines)) {
                 return false;
@@ -95,15 +108,26 @@ impl Fields {
                 (entry.start, entry.end) = (len, len + entry.end - entry.start);
             }
             len = entry.end;
+            lengths |= length_bit(entry.name_len);
             true
         });
         lines.truncate(len);
+        self.lengths = lengths;
+    }
+
+    /// The entries to search for `name`.
+    #[inline]
+    fn candidates(&self, name: &str) -> &[Entry] {
+        if self.lengths & length_bit(name.len()) == 0 { &[] } else { &self.entries }
     }
 
     /// The value of the first field of this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&[u8]> {
-        self.entries.iter().find(|entry| entry.is(&self.lines, name)).map(|entry| entry.value(&self.lines))
+        self.candidates(name)
+            .iter()
+            .find(|entry| entry.is(&self.lines, name))
+            .map(|entry| entry.value(&self.lines))
     }
 
     /// Like [`Fields::get`]; a value that is not UTF-8 reads as empty.
@@ -114,7 +138,7 @@ impl Fields {
 
     /// The values of all fields of this name.
     pub fn get_all(&self, name: &str) -> impl DoubleEndedIterator<Item = &[u8]> {
-        self.entries
+        self.candidates(name)
             .iter()
             .filter(move |entry| entry.is(&self.lines, name))
             .map(|entry| entry.value(&self.lines))
@@ -210,18 +234,27 @@ pub(crate) enum Managed {
 
 impl Managed {
     pub(crate) fn of(name: &[u8]) -> Option<Managed> {
+        // The usual spellings of the usual fields compare faster as they are.
+        if name == b"Content-Length".as_slice() {
+            return Some(Managed::ContentLength);
+        }
+        if name == b"Connection".as_slice() {
+            return Some(Managed::Connection);
+        }
+
         let is = |expected: &str, kind| name.eq_ignore_ascii_case(expected.as_bytes()).then_some(kind);
-        match name.len() {
-            2 => is("te", Managed::Te),
-            4 => is("host", Managed::Host),
-            6 => is("expect", Managed::Expect),
-            7 => is("upgrade", Managed::Upgrade),
-            10 => is("connection", Managed::Connection).or_else(|| is("keep-alive", Managed::HopByHop)),
+        match (name.len(), name.first()?.to_ascii_lowercase()) {
+            (2, b't') => is("te", Managed::Te),
+            (4, b'h') => is("host", Managed::Host),
+            (6, b'e') => is("expect", Managed::Expect),
+            (7, b'u') => is("upgrade", Managed::Upgrade),
+            (10, b'c') => is("connection", Managed::Connection),
+            (10, b'k') => is("keep-alive", Managed::HopByHop),
             // CGI and WSGI servers read `_` as `-`.
-            14 => is("content-length", Managed::ContentLength)
+            (14, b'c') => is("content-length", Managed::ContentLength)
                 .or_else(|| is("content_length", Managed::HopByHop)),
-            16 => is("proxy-connection", Managed::HopByHop),
-            17 => is("transfer-encoding", Managed::TransferEncoding)
+            (16, b'p') => is("proxy-connection", Managed::HopByHop),
+            (17, b't') => is("transfer-encoding", Managed::TransferEncoding)
                 .or_else(|| is("transfer_encoding", Managed::HopByHop)),
             _ => None,
         }

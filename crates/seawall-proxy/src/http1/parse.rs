@@ -80,6 +80,7 @@ impl<'a> Sorted<'a> {
                 Some(Managed::Expect) => sorted.expects_continue |= message::expects_continue(value),
                 Some(Managed::Te) => sorted.trailers |= fields::elements(value).any(|te| is(te, "trailers")),
                 Some(Managed::HopByHop) => {}
+                Some(Managed::Connection) if value == b"keep-alive" => sorted.keep_alive = true,
                 Some(Managed::Connection) => {
                     for option in fields::elements(value) {
                         match option {

@@ -150,7 +150,7 @@ fn escape_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let (text, is_huffman) = block.string()?;
     let is_refused = |byte: u8| matches!(byte, b'"' | b'<' | b'>' | b'`');
     let path = match is_huffman {
-        true if huffman::symbols(text).any(is_refused) => huffman::decode(text)?,
+        true if huffman::has_rare(text, is_refused) => huffman::decode(text)?,
         false if text.iter().copied().any(is_refused) => text.to_vec(),
         _ => return None,
     };

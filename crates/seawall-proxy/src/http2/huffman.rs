@@ -28,16 +28,45 @@ const CODES: &[(u32, &[u8])] = &[
     (30, b"\x0a\x0d\x16"),
 ];
 
+/// The length of the code that starts with each byte, if it has at most 8 bits.
+static SHORT_LENGTHS: [u8; 256] = {
+    let mut lengths = [u8::MAX; 256];
+    let mut byte = 0;
+    while byte < 0xfe {
+        lengths[byte] = match byte {
+            0x00..0x50 => 5,
+            0x50..0xb8 => 6,
+            0xb8..0xf8 => 7,
+            _ => 8,
+        };
+        byte += 1;
+    }
+    lengths
+};
+
 /// The symbols of a string, up to its padding or its first error.
-pub(super) struct Symbols<'a> {
+struct Symbols<'a> {
     input: &'a [u8],
     /// Holds `len` unread bits at its high end.
     bits: u64,
     len: u32,
 }
 
-pub(super) fn symbols(input: &[u8]) -> Symbols<'_> {
+fn symbols(input: &[u8]) -> Symbols<'_> {
     Symbols { input, bits: 0, len: 0 }
+}
+
+/// Whether a symbol with a code of over 8 bits passes `test`, which no other may pass. Faster than decoding.
+pub(super) fn has_rare(input: &[u8], test: impl Fn(u8) -> bool) -> bool {
+    let mut rest = symbols(input);
+    loop {
+        rest.skip_short();
+        match rest.next() {
+            Some(symbol) if test(symbol) => return true,
+            Some(_) => {}
+            None => return false,
+        }
+    }
 }
 
 /// `None` if the string is invalid.
@@ -47,9 +76,25 @@ pub(super) fn decode(input: &[u8]) -> Option<Vec<u8>> {
     (rest.len < 8 && rest.bits.leading_ones() == rest.len).then_some(text)
 }
 
+impl Symbols<'_> {
+    /// Skips the short codes among the bits that are loaded.
+    #[inline]
+    fn skip_short(&mut self) {
+        loop {
+            let len = u32::from(SHORT_LENGTHS[(self.bits >> 56) as usize]);
+            if len > self.len {
+                return;
+            }
+            self.bits <<= len;
+            self.len -= len;
+        }
+    }
+}
+
 impl Iterator for Symbols<'_> {
     type Item = u8;
 
+    #[inline]
     fn next(&mut self) -> Option<u8> {
         while self.len <= 56
             && let Some((byte, rest)) = self.input.split_first()
@@ -74,7 +119,19 @@ impl Iterator for Symbols<'_> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn skipping_misses_no_rare_symbol(input in prop::collection::vec(any::<u8>(), 0..200)) {
+            for wanted in *b"\"?<>`" {
+                let is_wanted = |symbol: u8| symbol == wanted;
+                prop_assert_eq!(has_rare(&input, is_wanted), symbols(&input).any(is_wanted));
+            }
+        }
+    }
 
     #[test]
     fn valid_strings_are_decoded() {
