@@ -71,6 +71,8 @@ pub struct InstanceFilter {
     pub tags: Vec<String>,
     /// Only instances whose checks all pass.
     pub passing: bool,
+    /// Also the instances on servers that have been silent for long.
+    pub departed: bool,
     pub node_meta: NodeMeta,
 }
 
@@ -267,6 +269,7 @@ fn select(machine: &Machine, filter: &InstanceFilter) -> Vec<InstanceView> {
         let has_tag = |tag: &String| i.service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
         filter.tags.iter().all(has_tag)
             && (!filter.passing || worst_status(&i.checks) == Status::Passing)
+            && (filter.departed || !crate::servers::has_departed(i))
             && matches_meta(&i.node, &filter.node_meta)
     };
     let mut instances: Vec<_> = machine.instances_of(&filter.name).filter(is_match).collect();

@@ -21,7 +21,9 @@ use crate::cluster::ForwardedRequest;
 use crate::error::{RegistryError, Result};
 use crate::ids::uuid;
 use crate::machine::model::{OWN_CHECK, OWN_SERVICE};
-use crate::machine::{CheckSpec, Command, Machine, NodeSpec, Registration, ServiceSpec, Status, Weights};
+use crate::machine::{
+    CheckSpec, Command, InstanceView, Machine, NodeSpec, Registration, ServiceSpec, Status, Weights,
+};
 use crate::service::Registry;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +31,10 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// server failed.
 const MISSED_MAX: u32 = 5;
 pub(crate) const FAILED_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(MISSED_MAX);
+/// Missed intervals before a voter counts as departed. A restart takes less.
+const DEPARTED_AFTER: u32 = 30;
+/// The output of a departed server's `serfHealth`.
+const DEPARTED_OUTPUT: &str = "Agent not live or unreachable; its services are unlisted until it returns";
 
 /// The commands and fields that this build applies. 1 adds active checks, prepared queries and events.
 pub(crate) const FEATURE_LEVEL: u32 = 2;
@@ -284,6 +290,26 @@ fn plan_failure(machine: &Machine, record: &ServerRecord, is_voter: bool) -> Vec
     failed.into_iter().chain((!is_voter).then(|| deregister(node))).collect()
 }
 
+/// Marks a server that has been silent for long. Its next heartbeat overwrites the mark.
+///
+/// Consul removes a dead server with its services, and clients that ignore health, as Spring does by default, rely on
+/// that. Here the catalog has the only copy of those services, so they are unlisted instead.
+fn plan_departure(machine: &Machine, node: &str) -> Option<Command> {
+    let check = machine.check(node, OWN_CHECK)?;
+    (check.output != DEPARTED_OUTPUT).then(|| Command::UpdateCheck {
+        node: node.to_owned(),
+        id: OWN_CHECK.into(),
+        status: Status::Critical,
+        output: DEPARTED_OUTPUT.into(),
+    })
+}
+
+/// Whether the instance is on a departed server. The server's own entry stays, because it is still a voter.
+pub(crate) fn has_departed(instance: &InstanceView) -> bool {
+    instance.service.id != OWN_SERVICE
+        && instance.checks.iter().any(|check| check.id == OWN_CHECK && check.output == DEPARTED_OUTPUT)
+}
+
 impl Registry {
     /// Sends the leader one heartbeat; returns once this server is in the catalog.
     pub(crate) async fn send_heartbeat(&self) -> Result<()> {
@@ -364,6 +390,9 @@ impl Registry {
                 if missed > MISSED_MAX {
                     commands.extend(plan_failure(&machine, &record, self.is_voter(id)));
                 }
+                if missed > DEPARTED_AFTER && self.is_voter(id) {
+                    commands.extend(plan_departure(&machine, &record.node));
+                }
             }
         }
         self.propose_all(commands).await
@@ -433,6 +462,36 @@ pub(crate) mod tests {
     fn plan_and_apply(machine: &mut Machine, plan: impl Fn(&Machine) -> Vec<Command>) {
         let commands = plan(machine);
         apply(machine, commands);
+    }
+
+    #[test]
+    fn departed_servers_services_are_unlisted_until_it_returns() {
+        use crate::result::{InstanceFilter, ReadQuery, ReadResult, collect};
+
+        let listed = |machine: &Machine, name: &str, departed| {
+            let filter = InstanceFilter {
+                name: name.into(),
+                tags: vec![],
+                passing: false,
+                departed,
+                node_meta: vec![],
+            };
+            matches!(collect(machine, &ReadQuery::HealthService(filter)), ReadResult::HealthService(all) if all.len() == 1)
+        };
+        let mut machine = Machine::new();
+        let web = crate::machine::tests::web("web-1");
+        register_all(&mut machine, &[server(1, "a")]);
+        apply(&mut machine, vec![register(server(1, "a").node("a"), Some(web), false)]);
+        assert!(listed(&machine, "web", false));
+
+        plan_and_apply(&mut machine, |machine| Vec::from_iter(plan_departure(machine, "a")));
+        assert_eq!(plan_departure(&machine, "a"), None);
+        assert_eq!(machine.index_of(&crate::machine::Topic::Service("web".into())), machine.index());
+        assert!(!listed(&machine, "web", false));
+        assert!(listed(&machine, "web", true) && listed(&machine, OWN_SERVICE, false));
+
+        register_all(&mut machine, &[server(1, "a")]);
+        assert!(listed(&machine, "web", false));
     }
 
     #[test]

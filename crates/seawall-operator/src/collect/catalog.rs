@@ -123,7 +123,7 @@ impl Registry<'_> {
     }
 
     async fn instances(&self, system: &'static str) -> Result<Vec<Registered>, String> {
-        let entries = self.get(&format!("/v1/health/service/{system}?stale")).await?;
+        let entries = self.get(&format!("/v1/health/service/{system}?stale&departed")).await?;
         let instance = |entry: &Value| {
             let (host, port) = location(entry)?;
             let is_passing = items(&entry["Checks"]).all(|check| check["Status"] == "passing");

@@ -194,7 +194,8 @@ impl Scraper {
     /// `None` without a service, or while the registry cannot be read, which the collector reports.
     async fn registered(&self) -> Option<Vec<String>> {
         let service = Some(&self.job.service).filter(|service| !service.is_empty())?;
-        let path = format!("/v1/health/service/{}?stale", utf8_percent_encode(service, NON_ALPHANUMERIC));
+        let path =
+            format!("/v1/health/service/{}?stale&departed", utf8_percent_encode(service, NON_ALPHANUMERIC));
         let entries = self.context.peers.registry_json(&path).await.ok()?;
         Some(items(&entries).filter_map(location).map(|(host, port)| with_port(&host, port)).collect())
     }

@@ -90,7 +90,7 @@ pub(super) async fn service(page: &Page) -> Response {
     {
         return page.error(&problem);
     }
-    let path = format!("/v1/health/service/{}?stale", view::encoded(name));
+    let path = format!("/v1/health/service/{}?stale&departed", view::encoded(name));
     let response = in_time(page.console.context.peers.registry_json(&path)).await;
     let instances = response.as_ref().map(|entries| {
         let readable =

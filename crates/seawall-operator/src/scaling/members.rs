@@ -44,7 +44,7 @@ pub(super) async fn list(context: &Context, service: &str) -> Result<Vec<Member>
     let mut members: Vec<Member> = if SYSTEMS.contains(&service) {
         cluster.instances_of(service).filter_map(of_system).collect()
     } else {
-        let entries = context.peers.registry_json(&format!("/v1/health/service/{service}")).await?;
+        let entries = context.peers.registry_json(&format!("/v1/health/service/{service}?departed")).await?;
         items(&entries).filter_map(of_service).collect()
     };
     for member in &mut members {

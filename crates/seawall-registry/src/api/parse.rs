@@ -139,6 +139,7 @@ fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call> {
     let instances = |name: String, passing| InstanceFilter {
         name,
         tags: query.all("tag"),
+        departed: endpoint == Endpoint::CatalogService || query.flag("departed"),
         passing,
         node_meta: query.node_meta(),
     };

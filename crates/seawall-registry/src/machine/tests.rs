@@ -363,6 +363,7 @@ fn queries() -> Vec<ReadQuery> {
         let filter = |passing| InstanceFilter {
             name: format!("s{i}"),
             tags: vec!["t1".into()],
+            departed: false,
             passing,
             node_meta: vec![],
         };

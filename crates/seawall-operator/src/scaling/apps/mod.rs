@@ -138,7 +138,7 @@ impl App {
 
     /// The service's health entries in the registry.
     async fn registrations(&self) -> Result<Value, RecordError> {
-        let path = format!("/v1/health/service/{}", self.service());
+        let path = format!("/v1/health/service/{}?departed", self.service());
         self.context().peers.registry_json(&path).await.map_err(RecordError::Registry)
     }
 
