@@ -1,6 +1,6 @@
 //! The files and keys that differ between hosts.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
@@ -29,6 +29,7 @@ const SCOPES: [&str; 6] =
     ["registry:write", "balancer:write", "chat:admin", "graph:admin", "feed:admin", "all:metrics"];
 /// The operators of different regions ask each other what they can reach.
 const REGION_SCOPE: &str = "operator:read";
+const BALANCER_ADMIN_PORT: u16 = 8081;
 /// Of RFC 5280.
 const COMMON_NAME_LEN_MAX: usize = 64;
 
@@ -123,6 +124,12 @@ pub fn own_keys(shared: &Table, host: &str, hosts: &[String]) -> Vec<(&'static s
         let port = port("operator.listen", seawall_operator::Config::default().listener.listen);
         let operators: Vec<_> = hosts.iter().map(|host| with_port(host, port)).collect();
         keys.push(("balancer.pool.operator.backends", operators.into()));
+    }
+    // A directory without the key may belong to hosts whose release would refuse it.
+    if get("balancer.rate_peers").is_some() {
+        let port = port("balancer.admin.listen", (Ipv4Addr::LOCALHOST, BALANCER_ADMIN_PORT).into());
+        let balancers: Vec<_> = hosts.iter().map(|host| with_port(host, port)).collect();
+        keys.push(("balancer.rate_peers", balancers.into()));
     }
     if get("backup.url").is_some() {
         keys.push(("backup.host", plain_name(host).into()));

@@ -38,12 +38,15 @@ const POLICY_KEYS: [(&str, &str); 10] = [
     ("rate", "rate"),
 ];
 
-/// `config` as a TOML document with every key.
+/// `config` as a TOML document with every key but `rate_peers`. Those change with the cluster's hosts, after which a
+/// document that repeats them would be rejected.
 ///
 /// # Errors
 /// A value has no TOML form, such as a path that is not UTF-8.
 pub fn render(config: &Config) -> Result<String, String> {
-    let root = Table::from_iter([("balancer".to_owned(), Value::Table(to_table(config)?))]);
+    let mut keys = to_table(config)?;
+    keys.remove("rate_peers");
+    let root = Table::from_iter([("balancer".to_owned(), Value::Table(keys))]);
     toml::to_string(&root).map_err(|error| error.to_string())
 }
 
@@ -115,10 +118,11 @@ fn merge(file: &Config, mut keys: Table) -> Result<Config, Vec<String>> {
     refuse(config.check()).map(|()| config)
 }
 
-/// The inverse of [`render`], with the keys that need a restart as in `running`.
+/// The inverse of [`render`], with `rate_peers` and the keys that need a restart as in `running`.
 pub(super) fn restore(text: &str, running: &Config) -> Result<Config, Vec<String>> {
     let mut config = from_table(section(text)?).map_err(|error| vec![error])?;
     keep_restart_keys(&mut config, running);
+    config.rate_peers.clone_from(&running.rate_peers);
     running.pinned.add_to(&mut config);
     refuse(config.check()).map(|()| config)
 }
@@ -233,6 +237,15 @@ mod tests {
     }
 
     #[test]
+    fn rendered_configuration_outlasts_a_change_of_rate_peers() {
+        let [old, new] =
+            ["a.test:1", "b.test:1"].map(|peer| Config { rate_peers: vec![peer.into()], ..file() });
+        let text = render(&old).unwrap();
+        assert_eq!(overlay(&new, &text).as_ref(), Ok(&new));
+        assert_eq!(restore(&text, &new).as_ref(), Ok(&new));
+    }
+
+    #[test]
     fn pinned_entries_survive_a_document_and_a_rollback() {
         let mut file = file();
         file.pinned.pools = file.pool.clone();
@@ -262,6 +275,7 @@ mod tests {
             ),
             ("[balancer.kubernetes]\nurl = 'http://127.0.0.1:1'", "balancer.kubernetes: cannot be set"),
             ("[[balancer.route]]\nservice = 'kubernetes:shop:80'", "the port's name"),
+            ("[balancer]\nrate_peers = ['a.test:1']", "balancer.rate_peers: cannot be set"),
             ("[balancer.access_log]\npath = 'log'", "balancer.access_log: cannot be set"),
             ("[balancer.acme]\ndns_hook = '/hook'", "balancer.dns_hook: a document may use"),
             ("[balancer.acme]\nshared_key_file = 'key'", "balancer.shared_key_file: a document may use"),

@@ -35,6 +35,7 @@ const PER_HOST: &[&str] = &[
     "registry.cluster.votes",
     "balancer.anycast",
     "balancer.kernel_l4",
+    "balancer.rate_peers",
     "balancer.workers",
     "balancer.zone",
     "links.redirect_only",

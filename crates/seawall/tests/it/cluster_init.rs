@@ -1,5 +1,6 @@
 //! The files that `seawall cluster init`, `add` and `renew` write. Nothing here opens a connection.
 
+mod rates;
 mod regions;
 mod secrets;
 
