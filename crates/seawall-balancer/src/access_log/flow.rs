@@ -18,8 +18,8 @@ use crate::pool::Pool;
 /// What is known about a flow so far.
 #[derive(Clone)]
 pub(crate) struct FlowRecord {
-    client: IpAddr,
-    listener: Arc<str>,
+    pub(crate) client: IpAddr,
+    pub(crate) listener: Arc<str>,
     server_name: Option<Box<str>>,
     pub(crate) pool: Option<Arc<Pool>>,
     /// The index of the last member of `pool` that was tried.

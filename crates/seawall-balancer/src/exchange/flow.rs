@@ -8,7 +8,9 @@
 //! A failure to connect, a refused datagram, and a reset before the backend has sent anything. A later reset
 //! is an ordinary way for a connection to end.
 
+use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -40,6 +42,8 @@ pub struct FlowSession {
     started: Mono,
     is_established: bool,
     record: FlowRecord,
+    /// The generation of the last table whose access rules allowed the client. `None` once they deny it.
+    allowed_in: Cell<Option<u64>>,
 }
 
 /// The addresses to send to the backends of `pool`, if it sends a PROXY header.
@@ -107,6 +111,7 @@ impl FlowSession {
             started: now,
             is_established: false,
             record,
+            allowed_in: Cell::new(Some(view.generation)),
         };
         let target = flow.target(Duration::ZERO);
         Some((flow, target))
@@ -122,6 +127,20 @@ impl FlowSession {
             number: self.attempts.number(),
             client: self.addresses.clone(),
         }
+    }
+
+    /// Applies changed access rules to a UDP session, which would otherwise last as long as its client keeps sending.
+    fn is_denied(&self) -> bool {
+        let generation = self.balancer.generation.load(Ordering::Acquire);
+        if self.allowed_in.get() == Some(generation) {
+            return false;
+        }
+
+        let table = self.balancer.table();
+        let route = table.l4_routes.get(&*self.record.listener);
+        let is_allowed = route.is_none_or(|route| route.access.allows(self.record.client));
+        self.allowed_in.set(is_allowed.then_some(generation));
+        !is_allowed
     }
 
     fn report(&mut self, outcome: Outcome, refused: bool, now: Mono) {
@@ -201,7 +220,7 @@ impl Flow for FlowSession {
 
     fn should_move(&self, now: Mono) -> bool {
         let backend = &self.pool.members[self.assigned.member].backend;
-        if backend.is_drained() || backend.is_removed() {
+        if backend.is_drained() || backend.is_removed() || self.is_denied() {
             return true;
         }
         // In panic mode the new session could go to a backend that is down too, and move with every datagram.
@@ -216,6 +235,7 @@ impl Flow for FlowSession {
         self.record.attempts = self.attempts.tried().len();
         self.record.duration = now.since(self.started);
         let end = match end {
+            _ if self.allowed_in.get().is_none() => FlowOutcome::Denied,
             _ if self.assigned.is_closed() => FlowOutcome::BackendDown,
             FlowEnd::Unreachable if self.assigned.is_queued() => FlowOutcome::PoolFull,
             FlowEnd::Closed => FlowOutcome::Closed,

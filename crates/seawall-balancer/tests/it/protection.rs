@@ -71,6 +71,25 @@ fn buffered_response_frees_its_slot_while_the_client_stalls() {
 }
 
 #[test]
+fn close_on_down_ends_requests_streams_and_tunnels() {
+    const UPGRADE: &str = "connection: upgrade\r\nupgrade: websocket\r\n";
+    let agent = Backend::start(Behavior::Respond);
+    let probe = format!("kind = 'http', port = {}", agent.addr.port());
+    let script = Script::start(&format!("pool.app.close_on_down = true\npool.app.probe = {{ {probe} }}"));
+
+    let (mut request, _silent) = script.forward("POST /", "");
+    let (mut stream, mut streaming) = script.forward("GET /", "");
+    streaming.send("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n");
+    let (mut tunnel, mut upgraded) = script.forward("GET /", UPGRADE);
+    upgraded.send(&format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}\r\n"));
+    assert_eq!([stream.status(), tunnel.status()], [200, 101]);
+
+    agent.set_behavior(Behavior::Unavailable);
+    assert_eq!(request.status(), 502);
+    assert_eq!([stream.rest(), streaming.rest(), tunnel.rest(), upgraded.rest()], [""; 4]);
+}
+
+#[test]
 fn requests_at_one_balancer_count_once_at_each_despite_a_dead_peer() {
     let backend = Backend::start(Behavior::Respond);
     let admins = [(); 3].map(|()| free_address().unwrap());

@@ -5,6 +5,7 @@ use std::net::UdpSocket;
 
 use seawall_testkit::needs;
 use seawall_testkit::servers::{postgres, redis};
+use seawall_testkit::wait::HANG;
 use tokio::runtime::Runtime;
 
 use super::{Origin, assert_closed, assert_receives, assert_relays, connect, single, wait_for_ends};
@@ -30,13 +31,20 @@ fn access_rules_judge_the_client_that_a_proxy_names() {
 }
 
 #[test]
-fn denied_datagram_is_dropped() {
+fn new_rule_ends_a_udp_session_and_drops_its_datagram() {
     let [client, origin] = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
-    let config = single("udp", "access = [{ deny = '127.0.0.0/8' }]", &[origin.local_addr().unwrap()], "");
-    let fixture = Fixture::from_toml(&config);
-
+    let config = |keys: &str| single("udp", keys, &[origin.local_addr().unwrap()], "");
+    let fixture = Fixture::from_toml(&config(""));
     client.send_to(b"ping", fixture.listener(0)).unwrap();
-    wait_for_ends(&fixture, "Denied", 1);
+    origin.set_read_timeout(Some(HANG)).unwrap();
+    origin.recv(&mut [0; 4]).unwrap();
+
+    let denying = parse(&config("access = [{ deny = '127.0.0.0/8' }]"));
+    fixture.reconfigure(|config| config.listener[0].access = denying.listener[0].access.clone());
+    fixture.wait_for_metric("_config_changes_total 1\n");
+    client.send_to(b"ping", fixture.listener(0)).unwrap();
+    // The old session, and the one that this datagram would have started.
+    wait_for_ends(&fixture, "Denied", 2);
     origin.set_nonblocking(true).unwrap();
     assert!(origin.recv(&mut [0; 4]).is_err());
 }
