@@ -36,6 +36,12 @@ impl From<FileError> for ApiError {
 impl Agent {
     /// The reload has its own task, so a client that leaves cannot interrupt it.
     pub(super) async fn request_reload(&self) -> Result<InlineResponse, ApiError> {
+        if !self.config.has_files() {
+            return Err(ApiError::bad_request(
+                "This agent has nothing to reload; start it with agent.config_dir",
+            ));
+        }
+
         let (reply, result) = oneshot::channel();
         let busy =
             |_| ApiError::new(StatusCode::TOO_MANY_REQUESTS, "Too many reloads are waiting; try again");

@@ -94,8 +94,13 @@ impl Api {
                 registry.set_node_maintenance(enable, &reason).await?;
                 return Ok(InlineResponse::default());
             }
-            // Only an agent has a configuration directory, and it handles this call itself.
-            ToolCall::Reload => return Ok(InlineResponse::default()),
+            // An agent handles this call itself.
+            ToolCall::Reload => {
+                return Err(ApiError::bad_request(
+                    "A server reads no configuration directory; run `seawall registry register DIR` for its \
+                     services, or send SIGHUP to reload seawall.toml",
+                ));
+            }
             ToolCall::Version => json!({ "HumanVersion": encode::VERSION, "SHA": "seawall", "FIPS": "" }),
             ToolCall::Metrics { as_prometheus } => {
                 let text = registry.metrics.scope.encode_text();

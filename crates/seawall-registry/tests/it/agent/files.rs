@@ -75,6 +75,17 @@ async fn refused_reload_names_its_cause_and_changes_nothing() {
 }
 
 #[tokio::test]
+async fn reload_without_a_directory_is_refused() {
+    let server = Process::server().await;
+    let agent = server.agent("a").await;
+
+    for (process, advice) in [(&server, "seawall registry register"), (&agent, "agent.config_dir")] {
+        let response = process.call("PUT", RELOAD, "", "").await;
+        assert!(response.status == 400 && response.text().contains(advice), "{}", response.text());
+    }
+}
+
+#[tokio::test]
 async fn scripts_report_their_exit_code_and_output() {
     let cases = [
         ("echo a; echo b >&2", "1m", "passing", "a\nb\n"),
