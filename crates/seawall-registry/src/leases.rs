@@ -286,7 +286,7 @@ fn reap_delay(check: &Check) -> Option<Duration> {
     Some(if delay < TICK { Duration::ZERO } else { delay })
 }
 
-fn is_expired(check: &Check) -> bool {
+pub(crate) fn is_expired(check: &Check) -> bool {
     check.status == Status::Critical && check.output == TTL_EXPIRED
 }
 

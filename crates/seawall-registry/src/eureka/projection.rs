@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use seawall_policy::Mono;
 
-use super::instance::Instance;
+use super::instance::{Instance, lease_id};
 use super::listing::{Entry, Listing};
 use super::raft::NODE;
 use crate::gossip::claim::{Key, Slot};
+use crate::leases::is_expired;
 use crate::machine::catalog::InstanceView;
 use crate::machine::model::OWN_SERVICE;
 use crate::machine::{Machine, Topic};
@@ -34,7 +35,7 @@ impl Projection {
             }
             for new in current.instances_of(name).filter(|new| !contains(&self.shown, new)) {
                 let key = key_of(&new);
-                self.listing.set(&key, entry(&key, &new), now);
+                self.listing.set(&key, entry(&key, new), now);
             }
         }
 
@@ -62,15 +63,18 @@ fn key_of(view: &InstanceView) -> Key {
     Key::fixed(&Slot::new(&view.node.name, &view.service.id))
 }
 
-fn entry(key: &Key, view: &InstanceView) -> Option<Entry> {
+fn entry(key: &Key, mut view: InstanceView) -> Option<Entry> {
     if view.service.id == OWN_SERVICE {
         return None;
     }
     if view.node.name == NODE {
-        return Entry::new(key, view, Instance::in_catalog(view));
+        // An expired instance is deregistered at once, unless self-preservation holds it. Eureka lists those unchanged.
+        let lease = lease_id(&view.service.id);
+        view.checks.retain(|check| check.id != lease || !is_expired(check));
+        return Entry::new(key, &view, Instance::in_catalog(&view));
     }
 
-    let mut entry = Entry::new(key, view, None)?;
+    let mut entry = Entry::new(key, &view, None)?;
     entry.node = Some(view.node.name.clone());
     Some(entry)
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::acl::{ROOT, secured};
 use crate::cluster::{start_cluster, start_stable_cluster};
 use crate::gossip::eureka::{PATH, basic, instance, read, register, status};
-use crate::harness::{TestRegistry, registry, registry_in};
+use crate::harness::{TestRegistry, registry, registry_in, registry_with};
 
 async fn hash(server: &TestRegistry) -> Value {
     read(server, "/eureka/apps/delta").await["applications"]["apps__hashcode"].clone()
@@ -51,6 +51,29 @@ async fn instance_outlives_its_server_and_is_listed_without_a_leader() {
 
     servers.remove(0).stop().await;
     assert_eq!(hash(&servers[0]).await, "UP_1_");
+}
+
+#[tokio::test]
+async fn mass_loss_stays_listed() {
+    let mut config = Config::default();
+    config.self_preservation.probe = false;
+    let server = registry_with(config).await;
+
+    for seconds in [3600, 2] {
+        let mut instances = vec![instance(); 20];
+        for (number, instance) in instances.iter_mut().enumerate() {
+            instance["instanceId"] = number.to_string().into();
+            instance["leaseInfo"] = json!({"durationInSecs": seconds});
+        }
+        join_all(instances.iter().map(|instance| register(&server, instance))).await;
+    }
+
+    eventually("the leases end", async || server.count("/v1/health/service/web?passing").await == 0).await;
+    eventually("the held instances are listed", async || {
+        let held = server.count("/v1/health/service/web").await;
+        hash(&server).await == format!("UP_{held}_")
+    })
+    .await;
 }
 
 #[tokio::test]
