@@ -241,6 +241,15 @@ groups:
           summary: "{{ $labels.instance }}: datacenter {{ $labels.peer }} is unavailable, and look-ups cannot fall back to it"
           action: "Run `seawall registry datacenters`, which names the cause. See docs/troubleshooting.md#the-registry-lists-the-wrong-instances"
 
+      - alert: SeawallAclReplication
+        expr: |
+          seawall_registry_acl_replication_age_seconds > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: ACL changes and revocations in the primary datacenter do not arrive"
+          action: "Read the cause at /v1/acl/replication on that server, and revoke urgent tokens there with `seawall token revoke`. See docs/troubleshooting.md#the-registry-lists-the-wrong-instances"
+
       - alert: SeawallAgentOutOfSync
         expr: |
           seawall_agent_in_sync == 0

@@ -352,7 +352,13 @@ tests:
     input_series:
       - {series: 'seawall_registry_datacenter_up{instance="a", peer="dc2"}', values: '1x9 0'}
       - {series: 'seawall_registry_datacenter_up{instance="a", peer="dc3"}', values: '1x5 0x4'}
+      - {series: 'seawall_registry_acl_replication_age_seconds{instance="a"}', values: '32x10'}
+      - {series: 'seawall_registry_acl_replication_age_seconds{instance="b"}', values: '0+60x10'}
     promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertstate="firing", alertname="SeawallAclReplication"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{instance="b"}', value: 1}
       - expr: count by (peer) (ALERTS{alertstate="firing", alertname="SeawallDatacenter"})
         eval_time: 10m
         exp_samples:

@@ -37,7 +37,10 @@ fn is_ours(name: &str) -> bool {
     let (stem, suffix) = name.split_at(name.find(['-', '.']).unwrap_or(name.len()));
     let is_system = System::ALL.iter().any(|system| system.name() == stem) || systems::of_set(stem).is_some();
     matches!(name, "format" | "agent" | "backup" | "discovery" | "witness" | "seawall.pid" | "reserve.tmp")
-        || matches!(name, "registry-gossip" | "forgotten" | "installation.json" | "installation.lock")
+        || matches!(
+            name,
+            "registry-acl" | "registry-gossip" | "forgotten" | "installation.json" | "installation.lock"
+        )
         || (is_system && suffix == ".not-restored")
         || (is_system && (suffix.is_empty() || suffix.contains(".db") || suffix.ends_with(".lock")))
 }

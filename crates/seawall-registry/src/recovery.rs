@@ -14,6 +14,7 @@ use seawall_consensus::{SnapshotWriter, StateMachine};
 use seawall_log::disk::Directory;
 use serde::Serialize;
 
+use crate::api::ACL_KEY_DIR;
 pub use crate::backup::archive::{ArchiveError, unpack};
 use crate::config::Config;
 use crate::machine::format::decode;
@@ -23,7 +24,7 @@ use crate::storage::{RAFT_DIR, snapshot_writer};
 use crate::{agent, gossip, restored};
 
 /// The subdirectories of the data directory in which a server, a gossip node and an agent keep their state.
-pub const DIRECTORIES: [&str; 3] = [RAFT_DIR, gossip::DIR, agent::DIR];
+pub const DIRECTORIES: [&str; 4] = [RAFT_DIR, ACL_KEY_DIR, gossip::DIR, agent::DIR];
 
 /// The highest index accepted from a backup: JSON numbers are exact up to here, and it leaves room to grow.
 const INDEX_MAX: u64 = 1 << 53;

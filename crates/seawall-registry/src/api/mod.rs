@@ -51,7 +51,7 @@ pub mod transaction;
 
 pub(crate) use access::{check_not_narrowed, retain_instances, retain_members};
 pub use acl::Acls;
-pub(crate) use acl::Primary;
+pub(crate) use acl::{KEY_DIR as ACL_KEY_DIR, Primary};
 use error::ApiError;
 use options::ParseOptions;
 use response_cache::ResponseCache;

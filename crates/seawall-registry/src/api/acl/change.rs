@@ -10,6 +10,7 @@ use super::encode;
 use super::ids::check_uuid;
 use super::read::unsupported_endpoint;
 use super::records::{AuthMethod, Linked, Policy, Role};
+use super::secrets::Key;
 use super::service::Acls;
 use super::store::Store;
 use crate::api::error::ApiError;
@@ -96,13 +97,19 @@ impl<'a> Change<'a> {
     }
 
     /// Commits the change, and returns the response once this process applies it.
-    pub(super) async fn run(&self, acls: &Acls, caller: Option<&Token>, body: &[u8]) -> Result<Value> {
+    pub(super) async fn run(
+        &self,
+        acls: &Acls,
+        caller: Option<&Token>,
+        caller_key: Option<&Key>,
+        body: &[u8],
+    ) -> Result<Value> {
         acls.check_writable().await?;
         let has_secret = matches!(
             self,
             Change::Bootstrap | Change::SetToken(_) | Change::CloneToken(_) | Change::Login(_)
         );
-        if has_secret && acls.is_alone() {
+        if has_secret {
             acls.key_source.ensure_key(&acls.registry.tasks).await?;
         }
         let bytes_max = if matches!(self, Change::Login(_)) { LOGIN_BYTES_MAX } else { STORED_BYTES_MAX };
@@ -110,6 +117,7 @@ impl<'a> Change<'a> {
         let turn = acls.writes.lock().await;
         for _ in 0..ATTEMPTS_MAX {
             let mut edit = Edit::begin(acls, caller).await?;
+            edit.caller_key = caller_key.filter(|_| !acls.key_source.has_cluster_key());
             let edited = self.apply(&mut edit, body)?;
 
             let (before, after) = edit.store.size();

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::secrets::Keys;
+use super::secrets::{Key, Keys};
 use super::service::Acls;
-use super::store::{SECRETS, Store, secret_key};
+use super::store::{SECRETS, Store, creator_copy_key, secret_key};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A token is deleted once two sweeps in a row have found it expired, so a brief error of the clock deletes nothing.
@@ -18,6 +18,14 @@ pub(super) async fn run(acls: &Acls) {
     acls.keys();
 
     while acls.registry.tasks.sleep(INTERVAL).await {
+        // A restore or replication brings secrets without a request that would create the key.
+        if acls.keys().current.is_none()
+            && !acls.store().names(SECRETS).is_empty()
+            && let Err(error) = acls.key_source.ensure_key(&acls.registry.tasks).await
+        {
+            tracing::debug!(error = error.message, "cannot create the key of the ACL secrets");
+        }
+
         let _turn = acls.writes.lock().await;
         let mut store = acls.store();
         let is_leader = acls.is_leader();
@@ -26,6 +34,9 @@ pub(super) async fn run(acls: &Acls) {
         if acls.registry.now().since(swept_at) >= SWEEP_INTERVAL {
             swept_at = acls.registry.now();
             expired = if is_leader { sweep(&mut store, &expired) } else { BTreeSet::new() };
+            if let Some(key) = acls.keys().current {
+                delete_orphaned_copies(&mut store, &key);
+            }
         }
 
         // The next round finds the same work.
@@ -45,7 +56,7 @@ fn reseal(store: &mut Store, keys: &Keys, is_leader: bool) {
         let key = secret_key(&sha256);
         let sealed = store.bytes(&key).unwrap_or_default();
         if !kept.iter().any(|key| key.has_sealed(&sealed))
-            && let Some(secret) = keys.open(&sha256, &sealed)
+            && let Some(secret) = keys.open(store, &sha256)
             && let Ok(sealed) = current.seal(&sha256, &secret)
         {
             store.set_bytes(&key, Some(sealed));
@@ -69,9 +80,21 @@ fn sweep(store: &mut Store, earlier: &BTreeSet<String>) -> BTreeSet<String> {
     for sha256 in store.names(SECRETS) {
         if store.bytes(&sha256).is_none() {
             store.set_bytes(&secret_key(&sha256), None);
+            store.set_bytes(&creator_copy_key(&sha256), None);
         }
     }
     expired
+}
+
+/// A revoked token must not open the secrets in later snapshots. Its copy stays while `key` cannot open the other.
+fn delete_orphaned_copies(store: &mut Store, key: &Key) {
+    let valid: BTreeSet<String> = store.visible_tokens().iter().map(|token| store.accessor(token)).collect();
+    for (token, info) in store.acl_tokens() {
+        let sealed = store.bytes(&secret_key(&token.sha256)).unwrap_or_default();
+        if !valid.contains(&info.creator) && key.has_sealed(&sealed) {
+            store.set_bytes(&creator_copy_key(&token.sha256), None);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -82,6 +105,26 @@ mod tests {
     use super::*;
     use crate::api::acl::records::TokenInfo;
     use crate::machine::Machine;
+
+    #[test]
+    fn copy_goes_with_its_creator_unless_the_other_is_unreadable() {
+        for (creator, sealed_with, is_kept) in
+            [("a", "own", true), ("gone", "lost", true), ("gone", "own", false)]
+        {
+            let mut store = Store::new(Machine::new(), Vec::new(), Wall(0));
+            let token = Token::new("a", "secret", Vec::new());
+            let copy = creator_copy_key(&token.sha256);
+            store.set_token(&token, &TokenInfo { creator: creator.to_owned(), ..TokenInfo::default() });
+            store.set_bytes(
+                &secret_key(&token.sha256),
+                Key::derive(sealed_with).seal(&token.sha256, "secret").ok(),
+            );
+            store.set_bytes(&copy, Some(vec![1]));
+
+            delete_orphaned_copies(&mut store, &Key::derive("own"));
+            assert_eq!(store.bytes(&copy).is_some(), is_kept, "{creator}, {sealed_with}");
+        }
+    }
 
     #[test]
     fn token_is_deleted_only_by_the_second_sweep_in_a_row() {

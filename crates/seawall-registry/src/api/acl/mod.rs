@@ -44,6 +44,8 @@ use records::{Policy, Role};
 pub(crate) use replication::Primary;
 use replication::{AT_PRIMARY, EXPORT};
 use rules::{Right, Rules};
+pub(crate) use secrets::KEY_DIR;
+use secrets::Key;
 pub use service::Acls;
 use store::Store;
 
@@ -89,9 +91,10 @@ impl Api {
             caller = request.authorize(level)?;
         }
 
+        request.learn_key(acls, &caller);
         let index = acls.index();
         let store = acls.store();
-        if let Some(primary) = acls.primary().filter(|_| needs_remote_secret(&store, path, &caller)) {
+        if let Some(primary) = acls.primary().filter(|_| needs_remote_secret(acls, &store, path, &caller)) {
             let response = primary.pass_on(head, AT_PRIMARY, Bytes::new()).await;
             return Ok(self.read_headers(response, index, consistency));
         }
@@ -121,7 +124,9 @@ async fn write(acls: &Acls, request: &Request<'_>, body: &[u8]) -> Result<Inline
         }
     }
 
-    let mut response = json_of(&change.run(acls, caller.as_deref(), body).await?, query.flag("pretty"));
+    let caller_key = caller.as_ref().and_then(|caller| request.learn_key(acls, caller));
+    let result = change.run(acls, caller.as_deref(), caller_key.as_ref(), body).await?;
+    let mut response = json_of(&result, query.flag("pretty"));
     if query.flag(AT_PRIMARY) {
         response.headers.insert(INDEX, acls.index().into());
     }
@@ -142,13 +147,21 @@ fn check_parameters(query: &Query, acls: &Acls) -> Result<()> {
     Ok(())
 }
 
-/// Whether the response should hold a secret that only the primary datacenter has.
-fn needs_remote_secret(store: &Store, path: &str, caller: &Token) -> bool {
+/// Whether the response should hold a secret that only the primary datacenter can open.
+fn needs_remote_secret(acls: &Acls, store: &Store, path: &str, caller: &Token) -> bool {
     let accessor = path.strip_prefix("token/").filter(|_| writes_acls(caller));
-    accessor.and_then(|accessor| store.find_token(accessor)).is_some_and(|token| store.is_replica(&token))
+    let token =
+        accessor.and_then(|accessor| store.find_token(accessor)).filter(|token| !token.is_anonymous());
+    token.is_some_and(|token| store.is_replica(&token) && acls.keys().open(store, &token.sha256).is_none())
 }
 
 impl Request<'_> {
+    /// Lets this server open the secrets that were encrypted for `caller`.
+    fn learn_key(&self, acls: &Acls, caller: &Token) -> Option<Key> {
+        let key = Key::of_caller(caller, &self.head.headers, &self.query).filter(|_| writes_acls(caller));
+        key.inspect(|key| acls.key_source.remember(key))
+    }
+
     /// The token that has `level` on the ACLs. Even callers that may do everything else without a token need one,
     /// unless the anonymous token's rules give that level.
     fn authorize(&self, level: Option<Level>) -> Result<Arc<Token>> {

@@ -8,7 +8,7 @@ use super::encode;
 use super::ids::check_uuid;
 use super::records::{Linked, Record};
 use super::rules::check_held;
-use super::secrets::{KEY_FILE, Keys};
+use super::secrets::{KEY_DIR, KEY_FILE, Keys};
 use super::store::{Store, secret_key};
 use crate::api::access::denial::SYSTEM;
 use crate::api::error::ApiError;
@@ -71,10 +71,14 @@ impl Reader<'_> {
         let secret = self.secret(&token);
 
         // Terraform would hand out the placeholder as the token.
-        if secret.is_none() && self.sealed_secret(&token).is_some() {
+        if secret.is_none()
+            && self.could_create(&token)
+            && self.store.bytes(&secret_key(&token.sha256)).is_some()
+        {
             return Err(ApiError::internal(format!(
-                "This server lacks the key that encrypted the token's secret. Put the former cluster key or {KEY_FILE} \
-                 into the data directory as {KEY_FILE} and restart, update the token with its SecretID, or replace it"
+                "This server lacks the key that encrypted the token's secret. Several servers need \
+                 registry.cluster.key_file. After a restore, add the former key to {KEY_DIR}/{KEY_FILE} in the data \
+                 directory; see docs/registry/acl.md#secrets"
             )));
         }
         Ok(encode::token(&self.store, &token, secret.as_deref()))
@@ -89,15 +93,12 @@ impl Reader<'_> {
     }
 
     fn secret(&self, token: &Token) -> Option<String> {
-        self.keys.open(&token.sha256, &self.sealed_secret(token)?)
+        let may_read = token.sha256 == self.caller.sha256 || self.could_create(token);
+        may_read.then(|| self.keys.open(&self.store, &token.sha256)).flatten()
     }
 
-    /// `None` unless the caller has this token, or could create one like it.
-    fn sealed_secret(&self, token: &Token) -> Option<Vec<u8>> {
-        let could_create = writes_acls(self.caller) && check_held(self.caller, token).is_ok();
-        self.store
-            .bytes(&secret_key(&token.sha256))
-            .filter(|_| could_create || token.sha256 == self.caller.sha256)
+    fn could_create(&self, token: &Token) -> bool {
+        writes_acls(self.caller) && check_held(self.caller, token).is_ok()
     }
 
     /// Applies the query parameters that narrow a list.

@@ -152,6 +152,9 @@ pub(super) struct TokenInfo {
     pub(super) links: Links,
     pub(super) local: bool,
     pub(super) created_ms: i64,
+    /// The accessor id of the token for which a copy of the secret was encrypted, if any.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) creator: String,
     /// Empty unless a login created the token.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) auth_method: String,

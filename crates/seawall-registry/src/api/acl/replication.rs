@@ -2,16 +2,19 @@
 //!
 //! The leader of each other datacenter follows one blocking query that returns all of them, and commits the difference
 //! as one transaction. It derives each token's rules itself, because a policy may apply to some datacenters only.
-//! Secrets stay in the primary, so the federation token needs no more than read access.
+//! Secrets stay encrypted with the primary's key, so the federation token needs no more than read access.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::request::Parts;
 use seawall_net::access::{Level, Resource, Token};
 use seawall_net::exchange::InlineResponse;
+use seawall_net::telemetry::Gauge;
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -20,8 +23,9 @@ use super::change::{ATTEMPTS_MAX, overtaken};
 use super::edit::Edit;
 use super::read::writes_acls;
 use super::records::{Linked, Links, Policy, Role, TokenInfo};
+use super::secrets::Keys;
 use super::service::Acls;
-use super::store::{REPLICATION, REVISION, Store};
+use super::store::{REPLICATION, REVISION, Store, secret_key};
 use crate::api::access::denial::{SYSTEM, denied};
 use crate::api::error::ApiError;
 use crate::api::fields::Result;
@@ -62,6 +66,8 @@ struct GlobalToken {
     accessor: String,
     expires_ms: Option<i64>,
     info: TokenInfo,
+    /// In base64. With the key, a datacenter that replaces the primary can read it.
+    sealed_secret: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -90,7 +96,9 @@ pub(super) fn export(store: &Store, index: u64, caller: &Token) -> Result<Value>
     let mut tokens = BTreeMap::new();
     for (token, info) in store.acl_tokens().into_iter().filter(|(_, info)| !info.local) {
         let info = TokenInfo { is_replica: true, ..info };
-        tokens.insert(token.sha256, GlobalToken { accessor: token.name, expires_ms: token.expires_ms, info });
+        let sealed_secret = store.bytes(&secret_key(&token.sha256)).map(|sealed| STANDARD.encode(sealed));
+        let global = GlobalToken { accessor: token.name, expires_ms: token.expires_ms, info, sealed_secret };
+        tokens.insert(token.sha256, global);
     }
     let export = Export {
         index,
@@ -169,6 +177,21 @@ pub(super) async fn run(acls: &Acls) {
     }
 }
 
+/// Runs beside [`run`], so that an attempt that hangs shows too.
+pub(super) async fn report_age(acls: &Acls, age: &Gauge) {
+    let mut last_success = None;
+    let mut confirmed_at = acls.registry.now();
+    while acls.registry.tasks.sleep(RETRY_INTERVAL).await {
+        let now = acls.registry.now();
+        let success = acls.progress.lock().succeeded_at;
+        if success != last_success || acls.primary().is_none() || !acls.is_leader() {
+            last_success = success;
+            confirmed_at = now;
+        }
+        age.set(now.since(confirmed_at).as_secs().try_into().unwrap_or(i64::MAX));
+    }
+}
+
 impl Progress {
     fn record(&mut self, result: Result<()>, now: Wall) {
         let Err(error) = result else {
@@ -222,7 +245,7 @@ async fn copy(acls: &Acls, primary: &dyn Primary) -> Result<()> {
 fn apply(edit: &mut Edit<'_>, export: &Export) -> Result<()> {
     copy_records(&mut edit.store, &export.policies);
     copy_records(&mut edit.store, &export.roles);
-    copy_tokens(&mut edit.store, &export.tokens);
+    copy_tokens(&mut edit.store, &edit.keys, &export.tokens);
     if !export.has_acls && edit.store.has_changes() {
         return Err(ApiError::internal("the primary datacenter has no ACLs; restore it from a backup"));
     }
@@ -253,7 +276,7 @@ fn copy_records<R: Linked>(store: &mut Store, records: &[R]) {
     records.iter().for_each(|record| store.put(record));
 }
 
-fn copy_tokens(store: &mut Store, tokens: &BTreeMap<String, GlobalToken>) {
+fn copy_tokens(store: &mut Store, keys: &Keys, tokens: &BTreeMap<String, GlobalToken>) {
     for (token, info) in store.acl_tokens() {
         if info.is_replica && !tokens.contains_key(&token.sha256) {
             store.delete_token(token);
@@ -272,5 +295,10 @@ fn copy_tokens(store: &mut Store, tokens: &BTreeMap<String, GlobalToken>) {
         token.sha256.clone_from(sha256);
         token.expires_ms = global.expires_ms;
         store.set_token(&token, &global.info);
+
+        if keys.open(store, sha256).is_none() {
+            let sealed = global.sealed_secret.as_ref().and_then(|sealed| STANDARD.decode(sealed).ok());
+            store.set_bytes(&secret_key(sha256), sealed);
+        }
     }
 }

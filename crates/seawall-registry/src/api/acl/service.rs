@@ -9,6 +9,7 @@ use seawall_cluster::tokens::PREFIX;
 use seawall_consensus::Secret;
 use seawall_net::access::{Token, Tokens};
 use seawall_net::host::Host;
+use seawall_net::telemetry::Gauge;
 
 use super::jwt::KeySets;
 use super::replication::{Primary, Progress};
@@ -55,15 +56,19 @@ impl Acls {
             progress: Mutex::default(),
         });
         if !registry.is_isolated {
-            host.tasks.critical("registry acls", acls.clone().run());
+            let help =
+                "Time for which this leader has not confirmed its copy of the primary datacenter's ACLs";
+            let age = host.metrics.gauge("acl_replication_age_seconds", help);
+            host.tasks.critical("registry acls", acls.clone().run(age));
         }
         acls
     }
 
-    async fn run(self: Arc<Acls>) {
+    async fn run(self: Arc<Acls>, replication_age: Gauge) {
         tokio::select! {
             () = maintenance::run(&self) => {}
             () = replication::run(&self) => {}
+            () = replication::report_age(&self, &replication_age) => {}
             _ = self.registry.tasks.stopping() => {}
         }
     }
@@ -88,11 +93,7 @@ impl Acls {
     }
 
     pub(super) fn keys(&self) -> Keys {
-        self.key_source.keys(self.is_alone())
-    }
-
-    pub(super) fn is_alone(&self) -> bool {
-        self.registry.cluster().members.0.len() == 1
+        self.key_source.keys(self.is_leader() && self.registry.cluster().members.0.len() == 1)
     }
 
     pub(super) fn is_leader(&self) -> bool {

@@ -5,6 +5,7 @@
 //! | `SHA256` | the [`Token`] that every process checks requests against |
 //! | `acl/token/SHA256` | its [`TokenInfo`], if it was created through this API |
 //! | `acl/secret/SHA256` | its encrypted secret |
+//! | `acl/secret/creator/SHA256` | the same, encrypted for the token that created it |
 //! | `acl/KIND/ID` | a [`Record`] |
 //! | `acl/bootstrap` | present once the bootstrap token was created |
 //! | `acl/revision` | rewritten with compare-and-set by every client's change, which serialises them |
@@ -185,7 +186,8 @@ impl Store {
     pub(super) fn delete_token(&mut self, mut token: Token) {
         token.revoked = true;
         if self.info(&token).is_some() {
-            for key in [token.sha256.clone(), info_key(&token), secret_key(&token.sha256)] {
+            let sha256 = &token.sha256;
+            for key in [sha256.clone(), info_key(&token), secret_key(sha256), creator_copy_key(sha256)] {
                 self.set_bytes(&key, None);
             }
         } else {
@@ -249,4 +251,8 @@ pub(super) fn info_key(token: &Token) -> String {
 
 pub(super) fn secret_key(sha256: &str) -> String {
     format!("{SECRETS}{sha256}")
+}
+
+pub(super) fn creator_copy_key(sha256: &str) -> String {
+    format!("{SECRETS}creator/{sha256}")
 }

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use seawall_net::clock::SystemClock;
 use seawall_testkit::fault::proxy::Proxy;
 use seawall_testkit::fault::{Stream, Toxic};
+use seawall_testkit::http;
 use seawall_testkit::wait::eventually;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
+use super::secrets::restore;
 use super::{assert_refused, config, gets, path_of, put};
 use crate::acl::{ROOT, Secured, rule, secured, secured_with};
 
@@ -79,12 +81,33 @@ async fn secondary_serves_its_copy_while_the_primary_is_silent() {
 }
 
 #[tokio::test]
+async fn copy_without_a_primary_shows_no_placeholder_as_a_secret() {
+    let pair = pair(ROOT).await;
+    let global = put(&pair.primary, "token", json!({})).await;
+    gets(&pair.secondary, &global, 200, "GET acl/token/self").await;
+
+    let promoted = secured(None, false).await;
+    restore(&pair.secondary, &promoted).await;
+    assert_refused(&promoted, ROOT, &format!("GET {}", path_of(&global)), 500, "lacks the key").await;
+}
+
+async fn replication_age(registry: &Secured) -> u64 {
+    let header = format!("Authorization: Bearer {ROOT}\r\n");
+    let page = http::request(registry.addr, "GET", "/metrics", &header, b"").await;
+    let name = "seawall_registry_acl_replication_age_seconds ";
+    page.text().lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap()
+}
+
+#[tokio::test]
 async fn replication_needs_a_token_and_the_true_primary() {
     let pair = pair("unknown").await;
     eventually("the refusal is reported", async || {
         pair.secondary.ok("GET acl/replication").await["LastErrorMessage"].to_string().contains("status 403")
     })
     .await;
+
+    eventually("the age of the copy grows", async || replication_age(&pair.secondary).await > 1).await;
+    assert_eq!(replication_age(&pair.primary).await, 0);
 
     let reader = pair.primary.secret("reader", r#"acl = "read""#).await;
     assert_refused(&pair.primary, &reader, "GET acl/replication/records", 403, "hashes").await;

@@ -16,7 +16,7 @@ async fn with_key(file: &Path) -> Secured {
     secured_with(config, false).await
 }
 
-async fn restore(from: &Secured, to: &Secured) {
+pub(super) async fn restore(from: &Secured, to: &Secured) {
     let snapshot = from.call(ROOT, "GET snapshot").await.body;
     let response = http::request(to.addr, "PUT", &format!("/v1/snapshot?token={ROOT}"), "", &snapshot).await;
     assert_eq!(response.status, 200, "{}", response.text());
@@ -79,4 +79,24 @@ async fn backup_without_its_key_keeps_the_token_valid_and_the_secret_unreadable(
 
     new.ok(&format!("PUT {path} {token}")).await;
     assert_eq!(new.ok(&format!("GET {path}")).await["SecretID"], token["SecretID"]);
+}
+
+#[tokio::test]
+async fn creator_reads_its_secrets_from_a_restored_snapshot() {
+    let old = secured(None, false).await;
+    let (_, creator) = old.token(&["global-management"]).await;
+    let (_, other) = old.token(&["global-management"]).await;
+    let token = old.call(&creator, "PUT acl/token {}").await.json();
+    let read = format!("GET {}", path_of(&token));
+
+    let new = secured(None, false).await;
+    restore(&old, &new).await;
+    gets(&new, &token, 200, "GET acl/token/self").await;
+    assert_refused(&new, &other, &read, 500, "lacks the key").await;
+
+    let before = acl_index(&new).await;
+    for caller in [&creator, &other] {
+        assert_eq!(new.call(caller, &read).await.json()["SecretID"], token["SecretID"]);
+    }
+    eventually("the secret is encrypted again", async || acl_index(&new).await > before).await;
 }

@@ -12,7 +12,7 @@ use seawall_net::access::Token;
 use super::ids::{check_uuid, new_uuid};
 use super::records::{AuthMethod, BindingRule, Links, MANAGEMENT_ID, Policy, Record, Role, TokenInfo};
 use super::rules::{self, Rules};
-use super::secrets::Keys;
+use super::secrets::{Key, Keys};
 use super::service::Acls;
 use super::store::Store;
 use crate::api::error::ApiError;
@@ -49,7 +49,9 @@ pub(super) struct Edit<'a> {
     datacenter: &'a str,
     is_secondary: bool,
     has_older_servers: bool,
-    keys: Keys,
+    pub(super) keys: Keys,
+    /// Set if a new secret gets a copy for the caller.
+    pub(super) caller_key: Option<&'a Key>,
     /// Parsed rules by policy id, so policies must be changed before any token is derived.
     rules: BTreeMap<String, Rules>,
 }
@@ -65,6 +67,7 @@ impl<'a> Edit<'a> {
             is_secondary: acls.primary().is_some(),
             has_older_servers,
             keys: acls.keys(),
+            caller_key: None,
             rules: BTreeMap::new(),
         })
     }

@@ -8,7 +8,7 @@ use crate::api::acl::encode::{ANONYMOUS_SECRET, HIDDEN};
 use crate::api::acl::ids::{check_uuid, new_uuid};
 use crate::api::acl::input;
 use crate::api::acl::records::{Links, MANAGEMENT_ID, Role, TokenInfo};
-use crate::api::acl::store::{BOOTSTRAP, Store, secret_key};
+use crate::api::acl::store::{BOOTSTRAP, Store, creator_copy_key, secret_key};
 use crate::api::error::ApiError;
 use crate::api::fields::{Fields, Result};
 
@@ -40,7 +40,7 @@ impl Draft {
             local: fields.flag("local")?,
             created_ms: input::time(&mut fields, "CreateTime")?.unwrap_or(store.now.0),
             auth_method: fields.string("authmethod")?,
-            is_replica: false,
+            ..TokenInfo::default()
         };
 
         let accessor = fields.string("accessorid")?;
@@ -92,7 +92,7 @@ fn import(edit: &mut Edit<'_>, draft: Draft) -> Result<Edited> {
 }
 
 fn add(edit: &mut Edit<'_>, draft: Draft) -> Result<Edited> {
-    let Draft { accessor, secret, expires_ms, info } = draft;
+    let Draft { accessor, secret, expires_ms, mut info } = draft;
     check_uuid("AccessorID", &accessor)?;
     if expires_ms.is_some() {
         edit.require_upgrade("Tokens that expire")?;
@@ -107,20 +107,19 @@ fn add(edit: &mut Edit<'_>, draft: Draft) -> Result<Edited> {
         return Err(invalid("SecretID is already in use"));
     }
 
-    let token = edit.save(token, &info)?;
-    keep_secret(edit, &token, &secret)?;
-    Ok(Edited::Token(token, Some(secret)))
+    keep_secret(edit, &token.sha256, &mut info, &secret)?;
+    Ok(Edited::Token(edit.save(token, &info)?, Some(secret)))
 }
 
-fn keep_secret(edit: &mut Edit<'_>, token: &Token, secret: &str) -> Result<()> {
-    let sealed = edit.keys.shared.first().map(|key| key.seal(&token.sha256, secret)).transpose()?;
-    if sealed.is_none() && edit.caller.is_some() {
-        tracing::warn!(
-            token = token.name,
-            "the token's secret cannot be read back; set registry.cluster.key_file"
-        );
+fn keep_secret(edit: &mut Edit<'_>, sha256: &str, info: &mut TokenInfo, secret: &str) -> Result<()> {
+    for (name, key) in
+        [(secret_key(sha256), edit.keys.current.as_ref()), (creator_copy_key(sha256), edit.caller_key)]
+    {
+        edit.store.set_bytes(&name, key.map(|key| key.seal(sha256, secret)).transpose()?);
     }
-    edit.store.set_bytes(&secret_key(&token.sha256), sealed);
+
+    let creator = edit.caller_key.and(edit.caller);
+    info.creator = creator.map(|caller| edit.store.accessor(caller)).unwrap_or_default();
     Ok(())
 }
 
@@ -151,20 +150,15 @@ fn update(edit: &mut Edit<'_>, accessor: &str, draft: Draft) -> Result<Edited> {
         }
     }
 
-    let info = TokenInfo { created_ms: old.created_ms, auth_method: old.auth_method, ..draft.info };
-    let token = edit.save(token, &info)?;
-    let secret = repair_secret(edit, &token, has_secret.then_some(draft.secret))?;
-    Ok(Edited::Token(token, secret))
-}
-
-/// Returns the token's secret. One that is not stored, or whose key is lost, is replaced with `given`.
-fn repair_secret(edit: &mut Edit<'_>, token: &Token, given: Option<String>) -> Result<Option<String>> {
-    let sealed = edit.store.bytes(&secret_key(&token.sha256));
-    let stored = sealed.and_then(|sealed| edit.keys.open(&token.sha256, &sealed));
-    if let (None, Some(secret)) = (&stored, &given) {
-        keep_secret(edit, token, secret)?;
+    let mut info =
+        TokenInfo { description: draft.info.description, links: draft.info.links, is_replica: false, ..old };
+    let mut secret = edit.keys.open(&edit.store, &token.sha256);
+    // The secret was never stored, or its key is lost.
+    if secret.is_none() && has_secret {
+        keep_secret(edit, &token.sha256, &mut info, &draft.secret)?;
+        secret = Some(draft.secret);
     }
-    Ok(stored.or(given))
+    Ok(Edited::Token(edit.save(token, &info)?, secret))
 }
 
 pub(in crate::api::acl) fn clone(edit: &mut Edit<'_>, accessor: &str, body: &[u8]) -> Result<Edited> {

@@ -18,7 +18,7 @@ use rustls::{ClientConfig, RootCertStore};
 use seawall_net::client::Client;
 use seawall_net::host::Host;
 use seawall_net::resolve::Resolver;
-use seawall_net::tls::{ClientOptions, client_config};
+use seawall_net::tls::{ClientOptions, client_config, install_default_provider};
 use seawall_net::transport::Connector;
 use seawall_policy::Mono;
 use seawall_policy::inflight::Limit;
@@ -97,10 +97,8 @@ impl Location {
         let config = match self.roots()? {
             None => client_config(&ClientOptions::default()).map_err(transport)?,
             Some(roots) => {
-                let builder =
-                    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-                let builder = builder.with_safe_default_protocol_versions().map_err(transport)?;
-                Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
+                install_default_provider();
+                Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
             }
         };
         let host = target.host().unwrap_or_default().trim_matches(['[', ']']);
