@@ -114,7 +114,7 @@ impl<H: Handler> Port<H> {
         let share = SESSIONS_MAX.min(counts.max.load(Ordering::Relaxed) / 2)
             / counts.udp_sockets.load(Ordering::Relaxed).max(1);
         let is_full = self.sessions.borrow().len() >= share.max(1) || !self.worker.has_room();
-        if is_full && !self.evict() {
+        if is_full && self.sessions.borrow().is_empty() {
             if self.worker.may_warn() {
                 tracing::warn!(listener = %self.addr, "connections_max is reached, dropping datagrams");
             }
@@ -122,6 +122,10 @@ impl<H: Handler> Port<H> {
         }
         let client = Client::new(peer, self.addr, self.name.borrow().clone());
         let (flow, target) = self.handler.on_flow(&client, None, now)?;
+        // Only now, so that a denied client evicts nobody.
+        if is_full {
+            self.evict();
+        }
         let session = Session::start(self, peer, flow, &target, now)?;
         self.sessions.borrow_mut().insert(peer, session.clone());
         self.by_age.borrow_mut().insert((now, peer));
@@ -130,14 +134,14 @@ impl<H: Handler> Port<H> {
 
     /// Ends the session that has been idle longest. DNS clients use a new port for each query, so refusing
     /// new sessions instead would cap the rate of queries.
-    fn evict(&self) -> bool {
+    fn evict(&self) {
         loop {
-            let Some((listed_at, peer)) = self.by_age.borrow_mut().pop_first() else { return false };
+            let Some((listed_at, peer)) = self.by_age.borrow_mut().pop_first() else { return };
             let Some(session) = self.sessions.borrow().get(&peer).cloned() else { continue };
             let active_at = session.active_at.get();
             if active_at == listed_at {
                 self.close(&session, FlowEnd::Evicted);
-                return true;
+                return;
             }
             session.listed_at.set(active_at);
             self.by_age.borrow_mut().insert((active_at, peer));
