@@ -20,10 +20,9 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::ForwardedRequest;
 use crate::error::{RegistryError, Result};
 use crate::ids::uuid;
+use crate::machine::catalog::InstanceView;
 use crate::machine::model::{OWN_CHECK, OWN_SERVICE};
-use crate::machine::{
-    CheckSpec, Command, InstanceView, Machine, NodeSpec, Registration, ServiceSpec, Status, Weights,
-};
+use crate::machine::{CheckSpec, Command, Machine, NodeSpec, Registration, ServiceSpec, Status, Weights};
 use crate::service::Registry;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
