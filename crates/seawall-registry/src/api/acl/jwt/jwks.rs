@@ -12,6 +12,7 @@ use http::header::{HOST, LOCATION, USER_AGENT};
 use http::{Request, Response, StatusCode, Uri};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -98,7 +99,10 @@ impl Location {
             None => client_config(&ClientOptions::default()).map_err(transport)?,
             Some(roots) => {
                 install_default_provider();
-                Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
+                let provider = CryptoProvider::get_default().ok_or(FetchError::Ca)?;
+                let builder = ClientConfig::builder_with_provider(provider.clone());
+                let builder = builder.with_safe_default_protocol_versions().map_err(transport)?;
+                Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
             }
         };
         let host = target.host().unwrap_or_default().trim_matches(['[', ']']);
