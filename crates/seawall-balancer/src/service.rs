@@ -111,11 +111,11 @@ impl Service {
                 "{subject} returns 404 no_route: none of {route_count} routes matches"
             ));
         };
-        if table.evades_rules(route_index, &request, listener) {
+        let Ok(aliases) = table.aliases(route_index, &request, listener) else {
             return Explanation::rejected(format!(
                 "{subject} returns 400: a backend could read this path as one that is restricted"
             ));
-        }
+        };
 
         let entry = &table.routes[route_index];
         let (mut candidates, mut others, mut destinations) = (Vec::new(), Vec::new(), Vec::new());
@@ -141,6 +141,9 @@ impl Service {
             ));
         }
         let mut steps = describe_rules(&entry.config);
+        if let Some(alias) = aliases.first() {
+            steps.push(format!("(subject to the rules of route {})", table.routes[alias.route]));
+        }
         steps.push(destinations.join("; and "));
         let decision = format!("{subject} matches route {entry} {}", steps.join(" ").trim_end());
         Explanation { decision, route: Some(route_view(&table, entry)), candidates, others }

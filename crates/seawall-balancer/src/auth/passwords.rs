@@ -86,7 +86,7 @@ impl Passwords {
     /// As in nginx, a third field is a comment and a user's first line counts.
     pub(super) fn parse(text: &str) -> Result<Passwords, LoadError> {
         let mut users = BTreeMap::new();
-        for (i, line) in text.lines().map(str::trim).enumerate() {
+        for (i, line) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }

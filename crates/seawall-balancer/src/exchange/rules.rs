@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use http::StatusCode;
+use percent_encoding::percent_encode;
 use seawall_net::problem::Problem;
 use seawall_policy::Mono;
 use seawall_proxy::handler::Decision;
@@ -12,11 +13,13 @@ use seawall_proxy::{Reply, Request};
 use super::authentication::{Authentication, Identity};
 use super::outcome::Refusal;
 use super::routed::Routed;
+use super::variables::{PATH, split_target};
 use super::{Records, RequestSession, Stop, View, rewrite, serve};
 use crate::access_log::RequestInfo;
-use crate::config::{Respond, Satisfy};
+use crate::config::{Respond, Route, Satisfy};
 use crate::metrics::RequestOutcome;
 use crate::static_files::Found;
+use crate::table::Alias;
 
 /// What a request keeps while it waits for authentication or for a file. It keeps its table too, so that a reload
 /// cannot apply the verdict to another route.
@@ -87,11 +90,44 @@ fn check_access(routed: &Routed<'_>, request: &Request) -> Result<Access, Refusa
         return Ok(Access::Granted);
     }
 
-    let route = &routed.route.config;
-    if routed.view.table.evades_rules(routed.route_index, request, &routed.client.listener) {
-        return Err(Refusal::bad("bad_target", "a backend could read this path as one that is restricted"));
-    }
+    let access = check_address(routed, &routed.route.config)?;
 
+    // Python's frameworks read `delete` as `DELETE`.
+    if request.method.as_str().bytes().any(|byte| byte.is_ascii_lowercase()) {
+        return Err(Refusal::bad("bad_request", "the method must be in upper case"));
+    }
+    let aliases = routed.view.table.aliases(routed.route_index, request, &routed.client.listener);
+    for alias in aliases.map_err(|_| ambiguous_path())? {
+        check_alias(routed, &alias, request)
+            .map_err(|refusal| if alias.is_ambiguous { ambiguous_path() } else { refusal })?;
+    }
+    Ok(access)
+}
+
+/// Applies the rules of another path for the same resource. A client that has to authenticate is redirected to it,
+/// because only that path's route limits guesses and replaces the headers that carry an identity.
+pub(super) fn check_alias(routed: &Routed<'_>, alias: &Alias, request: &Request) -> Result<(), Refusal> {
+    let route = &routed.view.table.routes[alias.route].config;
+    let access = check_address(routed, route)?;
+    let error = route.respond.as_ref().filter(|respond| respond.status >= 400);
+
+    match (access, error) {
+        (Access::Granted, None) => Ok(()),
+        (Access::Granted, Some(error)) => Err(Refusal::with(RequestOutcome::Responded, fixed_reply(error))),
+        (Access::NeedsAuthentication, _) if request.method.is_safe() => {
+            let location =
+                format!("{}{}", percent_encode(&alias.path, PATH), split_target(&request.target).1);
+            Err(Refusal::with(RequestOutcome::Denied, rewrite::redirect_to(StatusCode::FOUND, &location)))
+        }
+        (Access::NeedsAuthentication, _) => Err(ambiguous_path()),
+    }
+}
+
+fn ambiguous_path() -> Refusal {
+    Refusal::bad("bad_target", "a backend could read this path as one that is restricted")
+}
+
+fn check_address(routed: &Routed<'_>, route: &Route) -> Result<Access, Refusal> {
     let either_suffices = route.satisfy == Some(Satisfy::Any) && route.authenticates();
     match route.access.decide(routed.origin.ip) {
         Some(true) if either_suffices => Ok(Access::Granted),

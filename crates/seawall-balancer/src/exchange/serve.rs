@@ -11,7 +11,7 @@ use seawall_proxy::{Reply, Request};
 use super::outcome::Refusal;
 use super::routed::Routed;
 use super::variables::split_target;
-use super::{Records, RequestSession, Resumed, Stop, View, rewrite, target};
+use super::{Records, RequestSession, Resumed, Stop, View, rewrite, rules, target};
 use crate::access_log::Completion;
 use crate::config::Timeout;
 use crate::metrics::RequestOutcome;
@@ -37,6 +37,18 @@ pub(super) fn file(
         Ok(found) => respond(routed, &found, request, records).map(Some),
         Err(pending) => wait(routed, pending, request, records).map(Some),
     }
+}
+
+/// Applies the rules on the file that `index` or `try` has led to.
+fn check_file(routed: &Routed<'_>, found: &Found, request: &Request) -> Result<(), Refusal> {
+    let Found::File(asset) = found else { return Ok(()) };
+    let Some(file) = &asset.other_path else { return Ok(()) };
+
+    let target = target::rewritten(&routed.route.config, &routed.variables(request))?;
+    let (searched, _) = split_target(&target);
+    let alias =
+        routed.view.table.file_alias(routed.route_index, searched, file, request, &routed.client.listener);
+    alias.map_or(Ok(()), |alias| rules::check_alias(routed, &alias, request))
 }
 
 fn wait(
@@ -65,6 +77,10 @@ fn respond(
 ) -> Result<Decision<RequestSession>, Stop> {
     let Routed { view, route, now, .. } = *routed;
     let permits = routed.admit(request)?;
+    if route.host_is_restricted {
+        check_file(routed, found, request)?;
+    }
+
     let Served { mut reply, parts, encoder } = found.respond(request, route.config.compress.as_ref());
     if let Some(identity) = routed.identity() {
         identity.set_cookies(&mut reply.fields);

@@ -17,13 +17,18 @@ pub(super) fn rewritten<'a>(route: &Route, variables: &Variables<'a>) -> Result<
     }
 
     let (path, query) = split_target(variables.target);
-    let target = match &route.rewrite {
+    let mut target = match &route.rewrite {
         Some(Rewrite { regex: Some(pattern), .. }) if !pattern.regex().is_match(&path::match_key(path)) => {
             return Ok(unchanged);
         }
         Some(rewrite) => substitute(rewrite, variables, query),
         None => replace_prefix(route, path) + query,
     };
+
+    // WHATWG URL parsers would take the first segment for a host.
+    if target.starts_with("/\\") {
+        target.replace_range(1..2, "%5C");
+    }
 
     let is_resolved = matches!(path::resolve(split_target(&target).0), Ok(Cow::Borrowed(_)));
     if !is_resolved {

@@ -12,6 +12,8 @@ use crate::config::{Encoding, StaticFiles};
 
 /// A file that is ready to be sent.
 pub(crate) struct Asset {
+    /// Its path under the root, unless that is the path that was looked up.
+    pub(crate) other_path: Option<Vec<u8>>,
     pub(super) body: Body,
     pub(super) validators: Validators,
     pub(super) content_type: &'static str,
@@ -96,6 +98,7 @@ impl Search<'_> {
     ) -> io::Result<Found> {
         let body = self.root.body(file, metadata.len())?;
         Ok(Found::File(Arc::new(Asset {
+            other_path: (path != self.query.path.as_slice()).then(|| path.to_vec()),
             validators: Validators::new(metadata.mtime(), body.length(), encoding),
             body,
             content_type: content_type(path),

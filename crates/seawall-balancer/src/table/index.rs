@@ -28,6 +28,9 @@ pub(super) struct Paths {
     all: Range<usize>,
     regexes: Range<usize>,
     search: Search,
+    /// The exact paths and prefixes of the routes that refuse clients.
+    pub(super) restricted: Vec<Vec<u8>>,
+    pub(super) has_restricted_regex: bool,
 }
 
 /// The cheapest search that serves all of a host's routes.
@@ -62,6 +65,12 @@ impl Index {
                 HostPattern::Any => &mut index.any,
             };
             let key = path::match_key(config.path_pattern()).into_owned();
+            if config.is_restricted() && config.path_regex.is_some() {
+                paths.has_restricted_regex = true;
+            } else if config.is_restricted() && key.len() > 1 {
+                paths.restricted.push(key.clone());
+            }
+
             let range = if config.path.is_some() {
                 paths.exact.entry(key).or_default()
             } else if config.path_regex.is_some() {

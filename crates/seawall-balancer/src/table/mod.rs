@@ -9,6 +9,7 @@
 //! method match, the most headers, the most query parameters, and then the order in the file. As in nginx, regular
 //! expressions come between exact paths and prefixes, unless the longest prefix has `before_regex`.
 
+mod alias;
 mod builder;
 mod index;
 mod l4;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use percent_encoding::percent_decode_str;
 use seawall_proxy::{Request, fields};
 
+pub(crate) use self::alias::Alias;
 pub use self::builder::TableBuilder;
 use self::index::Index;
 use self::l4::L4Route;
@@ -172,13 +174,18 @@ impl Table {
         self.find_path(request, || request.path(), listener)
     }
 
+    #[inline]
+    fn is_internal(&self, listener: &str) -> bool {
+        self.config.listener.iter().any(|own| own.internal && own.name == listener)
+    }
+
     fn find_path<'a>(
         &self,
         request: &Request,
         path: impl FnOnce() -> &'a str,
         listener: &str,
     ) -> Option<usize> {
-        let is_internal = self.config.listener.iter().any(|own| own.internal && own.name == listener);
+        let is_internal = self.is_internal(listener);
         // Only the routes for `*` match an empty host.
         let host = if is_internal { "" } else { request.host() };
 

@@ -1,34 +1,14 @@
 //! Paths that a backend may read differently from the routes.
 
 use seawall_proxy::Request;
+use seawall_proxy::path::Ambiguous;
 
 use super::Table;
 
+/// Each reading of a path costs route lookups.
+const READINGS_MAX: usize = 16;
+
 impl Table {
-    /// Whether some backends would read the request's path as one that another route restricts differently. Servlet
-    /// containers drop `;parameters`, Windows and WHATWG parsers read `\` as `/`, and in PCRE and Python `$` matches
-    /// before a final newline.
-    pub(crate) fn evades_rules(&self, route: usize, request: &Request, listener: &str) -> bool {
-        let path = request.path();
-        if !path.contains([';', '\\', '%']) {
-            return false;
-        }
-
-        let with_slashes = replace_backslashes(path);
-        let bare = remove_parameters(path);
-        let one_line = path.strip_suffix("%0A").or(path.strip_suffix("%0a")).unwrap_or(path).to_owned();
-        let readings =
-            [remove_parameters(&with_slashes), replace_backslashes(&bare), with_slashes, bare, one_line];
-
-        let own = &self.routes[route].config;
-        readings
-            .iter()
-            .filter(|reading| *reading != path)
-            .filter_map(|reading| self.find_path(request, || reading.as_str(), listener))
-            .map(|other| &self.routes[other].config)
-            .any(|other| other.is_restricted() && !other.has_same_restrictions(own))
-    }
-
     /// Finds the route of a request whose dot segments have been resolved. Puts the target back as it was `sent` if
     /// the route preserves paths and would match whether or not its backend resolves them.
     #[cold]
@@ -43,6 +23,7 @@ impl Table {
         if self.routes[route].config.preserves_path()
             && has_one_resolution(path)
             && self.find_path(request, || path, listener) == Some(route)
+            && self.aliases(route, request, listener).is_ok_and(|aliases| aliases.is_empty())
         {
             request.target = sent;
         }
@@ -50,8 +31,59 @@ impl Table {
     }
 }
 
+/// The other paths that backends may parse `path` as.
+pub(super) fn readings(path: &str) -> Result<Vec<String>, Ambiguous> {
+    const STEPS: [fn(&str) -> String; 7] = [
+        // Node's `new URL(request.url, base)`.
+        remove_authority,
+        // Windows and WHATWG URL parsers.
+        replace_backslashes,
+        // A rewrite with groups, or a further proxy.
+        |path| replace_escape(path, "%3B", ";"),
+        // Servlet containers.
+        remove_parameters,
+        replace_backslashes,
+        // Routers that split a path before they decode it.
+        |path| replace_escape(path, "%2F", "%252F"),
+        // In PCRE and Python, `$` matches before a final newline.
+        |path| path.strip_suffix("%0A").or(path.strip_suffix("%0a")).unwrap_or(path).to_owned(),
+    ];
+
+    if !path.contains([';', '\\', '%']) && !path.starts_with("//") {
+        return Ok(Vec::new());
+    }
+    let mut readings = vec![path.to_owned()];
+    for step in STEPS {
+        for earlier in 0..readings.len() {
+            let reading = step(&readings[earlier]);
+            if !readings.contains(&reading) {
+                readings.push(reading);
+            }
+        }
+        if readings.len() > READINGS_MAX {
+            return Err(Ambiguous);
+        }
+    }
+    Ok(readings.split_off(1))
+}
+
+fn replace_escape(path: &str, escape: &str, with: &str) -> String {
+    path.replace(escape, with).replace(&escape.to_ascii_lowercase(), with)
+}
+
+fn remove_authority(path: &str) -> String {
+    const SLASHES: [char; 2] = ['/', '\\'];
+
+    let rest = path.trim_start_matches(SLASHES);
+    if path.len() - rest.len() < 2 {
+        return path.to_owned();
+    }
+    let (_, rest) = rest.split_once(SLASHES).unwrap_or_default();
+    format!("/{rest}")
+}
+
 fn replace_backslashes(path: &str) -> String {
-    path.replace('\\', "/").replace("%5C", "/").replace("%5c", "/")
+    replace_escape(path, "%5C", "/").replace('\\', "/")
 }
 
 fn remove_parameters(path: &str) -> String {

@@ -20,7 +20,7 @@ fn basic(credentials: &str) -> String {
 /// One route with the user [`ANN`] and these further keys.
 fn with_passwords(keys: &str) -> (Backend, Fixture, NamedTempFile) {
     let file = NamedTempFile::new().unwrap();
-    fs::write(&file, "# staff\nann:$apr1$saltsalt$X1.VTZvgn5r359jiGyLkN/:Ann\n").unwrap();
+    fs::write(&file, "\u{feff}# staff\nann:$apr1$saltsalt$X1.VTZvgn5r359jiGyLkN/:Ann\n").unwrap();
     let (backend, fixture) = start(&format!(
         "trusted_proxies = ['127.0.0.1']\n[[route]]\npool = 'app'\nbasic_auth.user_file = '{}'\n{keys}",
         file.path().display()
@@ -75,6 +75,32 @@ fn satisfy_combines_addresses_and_passwords() {
         ));
         let statuses = [(1, "a:b"), (1, ANN), (2, "a:b"), (2, ANN)].map(|(client, credentials)| {
             get(&fixture, "/", &format!("x-forwarded-for: 192.0.2.{client}\r\n{}", basic(credentials))).status
+        });
+        assert_eq!(statuses, expected, "{satisfy}");
+    }
+}
+
+#[test]
+fn another_spelling_is_redirected_to_the_route_that_authenticates() {
+    let (backend, fixture, _file) = with_passwords("path_prefix = '/admin/'\n[[route]]\npool = 'app'");
+    for (target, location) in [("/admin?a", "/admin/?a"), ("//ADMIN/A%20b", "/admin/A%20b")] {
+        let response = fixture.get(target);
+        assert_eq!((response.status, response.header("location")), (302, Some(location)));
+    }
+    assert_eq!(backend.requests(), 0);
+}
+
+#[test]
+fn satisfy_combines_passwords_and_the_service() {
+    let (_backend, service) =
+        start("route = [{ headers.cookie = 's=1', respond = {} }, { respond.status = 403 }]");
+    for (satisfy, expected) in [("all", [401, 401, 403, 200]), ("any", [401, 200, 200, 200])] {
+        let (_backend, fixture, _file) = with_passwords(&format!(
+            "satisfy = '{satisfy}'\nforward_auth = {{ pool = 'sso', path = '/' }}\n[pool.sso]\nbackends = ['{}']",
+            service.data
+        ));
+        let statuses = [("a:b", 0), ("a:b", 1), (ANN, 0), (ANN, 1)].map(|(credentials, session)| {
+            get(&fixture, "/", &format!("cookie: s={session}\r\n{}", basic(credentials))).status
         });
         assert_eq!(statuses, expected, "{satisfy}");
     }
