@@ -42,6 +42,7 @@ pub mod metrics;
 pub mod preservation;
 mod queries;
 pub mod recovery;
+pub mod reload;
 pub mod removed;
 mod restored;
 pub mod result;
@@ -85,7 +86,16 @@ pub enum StartError {
 }
 
 /// Starts the registry; returns once it accepts connections.
-pub fn start(mut config: Config, mut deps: Deps<Config>) -> Starting<StartError> {
+pub fn start(config: Config, deps: Deps<Config>) -> Starting<StartError> {
+    start_with_reloads(config, deps, None)
+}
+
+/// Like [`start()`]. A server passes `consul reload` on to `reloads`, and refuses it without them.
+pub fn start_with_reloads(
+    mut config: Config,
+    mut deps: Deps<Config>,
+    reloads: Option<reload::Sender>,
+) -> Starting<StartError> {
     if deps.host.node().is_isolated {
         config.cluster.join.clear();
         config.federation = Default::default();
@@ -93,5 +103,5 @@ pub fn start(mut config: Config, mut deps: Deps<Config>) -> Starting<StartError>
         // No reload may bring them back.
         deps.config = tokio::sync::watch::channel(config.clone().into()).1;
     }
-    gossip::start(config, deps)
+    gossip::start(config, deps, reloads)
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::filter::{Filter, Kind, Record};
 use crate::machine::catalog::InstanceView;
 use crate::machine::{Check, Entry, Machine, Node, Service, Session, Shared, Status, Topic, reserved};
+use crate::servers::departure;
 
 /// A node metadata filter; every pair must match.
 pub type NodeMeta = Vec<(String, String)>;
@@ -172,7 +173,7 @@ impl ReadQuery {
     /// Turns what [`collect`] returned into the result.
     #[must_use]
     pub fn refine(&self, mut result: ReadResult, own_node: &dyn Fn() -> String) -> ReadResult {
-        let Self::Refined(refined) = self else { return result };
+        let Self::Refined(refined) = self else { return self.without_departed(result) };
         if let Some(filter) = &refined.filter {
             result.retain(filter);
         }
@@ -185,8 +186,18 @@ impl ReadQuery {
             ReadResult::CatalogService(instances) if refined.has_filtered_names() => {
                 ReadResult::Names(service_names(&instances))
             }
-            result => result,
+            result => refined.read.without_departed(result),
         }
+    }
+
+    /// Comes after all filters, because it depends on which other instances the caller gets.
+    fn without_departed(&self, mut result: ReadResult) -> ReadResult {
+        if let Self::HealthService(InstanceFilter { departed: false, passing: false, .. }) = self
+            && let ReadResult::HealthService(instances) = &mut result
+        {
+            departure::unlist(instances);
+        }
+        result
     }
 }
 
@@ -269,7 +280,6 @@ fn select(machine: &Machine, filter: &InstanceFilter) -> Vec<InstanceView> {
         let has_tag = |tag: &String| i.service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
         filter.tags.iter().all(has_tag)
             && (!filter.passing || worst_status(&i.checks) == Status::Passing)
-            && (filter.departed || !crate::servers::has_departed(i))
             && matches_meta(&i.node, &filter.node_meta)
     };
     let mut instances: Vec<_> = machine.instances_of(&filter.name).filter(is_match).collect();

@@ -8,6 +8,7 @@
 //! name, it is that of their *shared node*, which belongs to no machine and never fails, and each server's node takes
 //! its member name.
 
+pub(crate) mod departure;
 mod naming;
 
 use std::collections::{BTreeMap, HashMap};
@@ -20,7 +21,6 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::ForwardedRequest;
 use crate::error::{RegistryError, Result};
 use crate::ids::uuid;
-use crate::machine::catalog::InstanceView;
 use crate::machine::model::{OWN_CHECK, OWN_SERVICE};
 use crate::machine::{CheckSpec, Command, Machine, NodeSpec, Registration, ServiceSpec, Status, Weights};
 use crate::service::Registry;
@@ -30,10 +30,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// server failed.
 const MISSED_MAX: u32 = 5;
 pub(crate) const FAILED_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(MISSED_MAX);
-/// Missed intervals before a voter counts as departed. A restart takes less.
-const DEPARTED_AFTER: u32 = 30;
-/// The output of a departed server's `serfHealth`.
-const DEPARTED_OUTPUT: &str = "Agent not live or unreachable; its services are unlisted until it returns";
+const FAILED_OUTPUT: &str = "Agent not live or unreachable";
 
 /// The commands and fields that this build applies. 1 adds active checks, prepared queries and events.
 pub(crate) const FEATURE_LEVEL: u32 = 2;
@@ -210,7 +207,7 @@ impl ServerRecord {
 pub(crate) fn register(node: NodeSpec, service: Option<ServiceSpec>, is_alive: bool) -> Command {
     let (status, output) = match is_alive {
         true => (Status::Passing, "Agent alive and reachable"),
-        false => (Status::Critical, "Agent not live or unreachable"),
+        false => (Status::Critical, FAILED_OUTPUT),
     };
     let check = CheckSpec {
         id: OWN_CHECK.into(),
@@ -287,26 +284,6 @@ fn plan_failure(machine: &Machine, record: &ServerRecord, is_voter: bool) -> Vec
     }
     let failed = record.is_alive.then(|| ServerRecord { is_alive: false, ..record.clone() }.register());
     failed.into_iter().chain((!is_voter).then(|| deregister(node))).collect()
-}
-
-/// Marks a server that has been silent for long. Its next heartbeat overwrites the mark.
-///
-/// Consul removes a dead server with its services, and clients that ignore health, as Spring does by default, rely on
-/// that. Here the catalog has the only copy of those services, so they are unlisted instead.
-fn plan_departure(machine: &Machine, node: &str) -> Option<Command> {
-    let check = machine.check(node, OWN_CHECK)?;
-    (check.output != DEPARTED_OUTPUT).then(|| Command::UpdateCheck {
-        node: node.to_owned(),
-        id: OWN_CHECK.into(),
-        status: Status::Critical,
-        output: DEPARTED_OUTPUT.into(),
-    })
-}
-
-/// Whether the instance is on a departed server. The server's own entry stays, because it is still a voter.
-pub(crate) fn has_departed(instance: &InstanceView) -> bool {
-    instance.service.id != OWN_SERVICE
-        && instance.checks.iter().any(|check| check.id == OWN_CHECK && check.output == DEPARTED_OUTPUT)
 }
 
 impl Registry {
@@ -389,8 +366,8 @@ impl Registry {
                 if missed > MISSED_MAX {
                     commands.extend(plan_failure(&machine, &record, self.is_voter(id)));
                 }
-                if missed > DEPARTED_AFTER && self.is_voter(id) {
-                    commands.extend(plan_departure(&machine, &record.node));
+                if self.is_voter(id) {
+                    commands.extend(departure::plan(&machine, &record.node, missed));
                 }
             }
         }
@@ -440,14 +417,14 @@ pub(crate) mod tests {
         }
     }
 
-    fn apply(machine: &mut Machine, commands: Vec<Command>) {
+    pub(super) fn apply(machine: &mut Machine, commands: Vec<Command>) {
         for command in commands {
             machine.apply(machine.index() + 1, &command);
         }
     }
 
     /// Registers the servers in turn, and checks that a second heartbeat from each changes nothing.
-    fn register_all(machine: &mut Machine, servers: &[ServerInfo]) -> Vec<String> {
+    pub(super) fn register_all(machine: &mut Machine, servers: &[ServerInfo]) -> Vec<String> {
         let is_present = |id: &str| servers.iter().any(|server| server.id == id);
         for server in servers {
             apply(machine, plan_registration(machine, server, &is_present, servers.len()));
@@ -458,39 +435,9 @@ pub(crate) mod tests {
         server_records(machine).into_iter().map(|record| record.node).collect()
     }
 
-    fn plan_and_apply(machine: &mut Machine, plan: impl Fn(&Machine) -> Vec<Command>) {
+    pub(super) fn plan_and_apply(machine: &mut Machine, plan: impl Fn(&Machine) -> Vec<Command>) {
         let commands = plan(machine);
         apply(machine, commands);
-    }
-
-    #[test]
-    fn departed_servers_services_are_unlisted_until_it_returns() {
-        use crate::result::{InstanceFilter, ReadQuery, ReadResult, collect};
-
-        let listed = |machine: &Machine, name: &str, departed| {
-            let filter = InstanceFilter {
-                name: name.into(),
-                tags: vec![],
-                passing: false,
-                departed,
-                node_meta: vec![],
-            };
-            matches!(collect(machine, &ReadQuery::HealthService(filter)), ReadResult::HealthService(all) if all.len() == 1)
-        };
-        let mut machine = Machine::new();
-        let web = crate::machine::tests::web("web-1");
-        register_all(&mut machine, &[server(1, "a")]);
-        apply(&mut machine, vec![register(server(1, "a").node("a"), Some(web), false)]);
-        assert!(listed(&machine, "web", false));
-
-        plan_and_apply(&mut machine, |machine| Vec::from_iter(plan_departure(machine, "a")));
-        assert_eq!(plan_departure(&machine, "a"), None);
-        assert_eq!(machine.index_of(&crate::machine::Topic::Service("web".into())), machine.index());
-        assert!(!listed(&machine, "web", false));
-        assert!(listed(&machine, "web", true) && listed(&machine, OWN_SERVICE, false));
-
-        register_all(&mut machine, &[server(1, "a")]);
-        assert!(listed(&machine, "web", false));
     }
 
     #[test]

@@ -94,6 +94,8 @@ pub struct Registry {
     pub(crate) leader_lost: watch::Sender<bool>,
     /// Unset if this process does not serve DNS.
     pub(crate) dns_address: OnceLock<SocketAddr>,
+    /// Unset if the API may not reload this process.
+    pub(crate) reloads: OnceLock<crate::reload::Sender>,
     pub me: ServerInfo,
     pub metrics: Metrics,
 }
@@ -143,6 +145,7 @@ impl Registry {
             has_caught_up: AtomicBool::new(host.plants.has("empty-stale-reads")),
             leader_lost: watch::Sender::new(false),
             dns_address: OnceLock::new(),
+            reloads: OnceLock::new(),
             me,
             metrics,
         })

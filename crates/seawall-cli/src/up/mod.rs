@@ -161,6 +161,7 @@ impl Up {
             &discovery,
             listeners.node(),
         );
+        let (reloads_tx, reloads) = mpsc::channel(1);
         let shared = Arc::new(Shared {
             systems: systems.clone(),
             launch: launch::of(&self, &config, &systems),
@@ -174,6 +175,7 @@ impl Up {
             failpoints,
             workers: config.up.workers,
             file_problems: watch::Sender::new(Vec::new()),
+            reloads: (systems == [System::Registry]).then_some(reloads_tx),
             backup_metrics: seawall_backup::Metrics::default(),
         });
         let predecessor = Predecessor::inherit(&shared.listeners).map_err(Failure::Failed)?;
@@ -201,7 +203,8 @@ impl Up {
         let copier = uploads::start_copier(&live_config.borrow(), &self.data, &shared.storage);
         let copier = copier.map_err(Failure::Failed)?;
         let operator = shared.operator.clone();
-        let outcome = runtime.block_on(self.supervise_all(systems, live_config, shared, predecessor));
+        let outcome =
+            runtime.block_on(self.supervise_all(systems, live_config, shared, predecessor, reloads));
         if let Some(copier) = copier {
             copier.flush(backup::STOP_TIMEOUT);
         }
@@ -246,6 +249,7 @@ impl Up {
         live_config: watch::Sender<Arc<Config>>,
         shared: Arc<Shared>,
         mut predecessor: Option<Predecessor>,
+        mut reloads: mpsc::Receiver<seawall_registry::reload::Request>,
     ) -> Result<ExitCode, Failure> {
         let config = live_config.borrow().clone();
         let (drain, clock) = (config.up.drain, shared.clock.clone());
@@ -330,6 +334,11 @@ impl Up {
                     SignalAction::Upgrade if upgrading.is_terminated() => is_upgrade_requested = true,
                     SignalAction::Upgrade => tracing::warn!("an upgrade is already in progress"),
                 },
+                Some(reply) = reloads.recv() => {
+                    let are_files_valid = node::reload(&config, shared.listeners.node());
+                    self.reload(&systems, &live_config, &shared);
+                    _ = reply.send(are_files_valid && shared.file_problems.borrow().is_empty());
+                }
                 failure = &mut following => {
                     outcome = Err(failure);
                     break;
@@ -349,6 +358,8 @@ impl Up {
                 },
             }
         }
+        // A waiting reload would delay the drain.
+        drop(reloads);
         // Kills a successor that is still starting.
         drop(upgrading);
         if self.stops_apps {

@@ -92,13 +92,18 @@ pub(super) fn follow_shared_tokens(shared: &Shared) -> Result<(), String> {
 }
 
 /// Reads the files of the start-up configuration again. What is invalid keeps its last valid contents.
-pub(super) fn reload(config: &Config, node: &Node) {
-    if let Some(Err(error)) = node.tls.as_ref().map(|tls| tls.reload()) {
+/// Returns whether all were valid.
+pub(super) fn reload(config: &Config, node: &Node) -> bool {
+    let certificate = node.tls.as_ref().map_or(Ok(()), |tls| tls.reload());
+    if let Err(error) = &certificate {
         tracing::error!(%error, "certificate rejected, keeping the last valid one");
     }
-    if let Err(error) = load_tokens(config, node) {
+
+    let tokens = load_tokens(config, node);
+    if let Err(error) = &tokens {
         tracing::error!(error, "tokens rejected, keeping the last valid ones");
     }
+    certificate.is_ok() && tokens.is_ok()
 }
 
 /// Calls [`reload`] whenever one of the files has changed.

@@ -64,6 +64,8 @@ pub(super) struct Shared {
     pub(super) workers: usize,
     /// Why the last reload of the file was rejected; empty if it was not.
     pub(super) file_problems: watch::Sender<Vec<String>>,
+    /// For `consul reload`. `None` beside other systems, which a registry token must not reconfigure.
+    pub(super) reloads: Option<seawall_registry::reload::Sender>,
     pub(super) backup_metrics: seawall_backup::Metrics,
 }
 

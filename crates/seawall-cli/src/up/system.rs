@@ -128,7 +128,8 @@ impl System {
             }
             System::Registry => {
                 let deps = deps(self, host, shared, live_config, |c| c.registry.clone());
-                seawall_registry::start(current.registry.clone().on_host(&current.up.advertise), deps)
+                let config = current.registry.clone().on_host(&current.up.advertise);
+                seawall_registry::start_with_reloads(config, deps, shared.reloads.clone())
                     .await
                     .map_err(|e| Fault::new(chain(&e)))
             }

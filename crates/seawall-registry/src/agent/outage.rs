@@ -20,7 +20,8 @@ use crate::machine::{INDEX_EMPTY, Status};
 use crate::result::{ReadResult, worst_status};
 
 /// The parameters with which a [`ServiceRead`] can be evaluated here. `near` only orders the result.
-const KNOWN: [&str; 8] = ["dc", "max_stale", "near", "node-meta", "passing", "pretty", "stale", "tag"];
+const KNOWN: [&str; 9] =
+    ["dc", "departed", "max_stale", "near", "node-meta", "passing", "pretty", "stale", "tag"];
 
 /// A read of one local service's instances. All such reads can be answered from one entry, which has every instance.
 pub(super) struct ServiceRead {

@@ -1,4 +1,4 @@
-//! `/v1/operator/autopilot`: the servers' health in Consul's formats.
+//! `/v1/operator/autopilot`: the servers' health in Consul's formats, and the one setting that can be changed.
 //!
 //! Only the leader's Raft thread knows each server's log position and last contact, so those fields are left out.
 
@@ -6,9 +6,14 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::call::ToolCall;
 use super::cluster::{display_name, find_record, is_voter_alive};
 use super::encode::VERSION;
-use crate::servers::FAILED_AFTER;
+use super::error::ApiError;
+use super::fields::{Fields, Result};
+use super::query::Query;
+use crate::machine::Machine;
+use crate::servers::{FAILED_AFTER, departure};
 use crate::service::Registry;
 
 struct Server {
@@ -107,13 +112,30 @@ pub(super) fn state(registry: &Registry) -> Value {
     state
 }
 
-/// What the registry does, in terms of Consul's settings. None can be changed.
-pub(super) fn configuration() -> Value {
+/// What the registry does, in terms of Consul's settings. The indexes are 0 until the first change.
+pub(super) fn configuration(machine: &Machine) -> Value {
+    let stored = machine.key(departure::SWITCH_KEY);
     json!({
-        "CleanupDeadServers": false,
+        "CleanupDeadServers": departure::is_enabled(machine),
         "LastContactThreshold": format!("{}s", FAILED_AFTER.as_secs()),
         "MinQuorum": 0,
         "ServerStabilizationTime": "0s",
         "DisableUpgradeMigration": false,
+        "CreateIndex": stored.as_ref().map_or(0, |entry| entry.created),
+        "ModifyIndex": stored.as_ref().map_or(0, |entry| entry.modified),
     })
+}
+
+/// Clients send back the whole configuration, so the fixed settings are accepted at their values.
+pub(super) fn parse_update(query: &Query, body: &[u8]) -> Result<ToolCall> {
+    let mut fields = Fields::parse(body)?;
+    let cleanup = fields.flag("cleanupdeadservers")?;
+
+    let is_rest_unchanged = fields.duration("lastcontactthreshold")?.is_none_or(|time| time == FAILED_AFTER)
+        && fields.duration("serverstabilizationtime")?.is_none_or(|time| time.is_zero())
+        && fields.finish(&[]).is_ok();
+    if !is_rest_unchanged {
+        return Err(ApiError::bad_request("Only CleanupDeadServers can be changed; omit the other settings"));
+    }
+    Ok(ToolCall::SetServerCleanup { enable: cleanup, cas: query.number("cas", "Invalid cas index")? })
 }

@@ -123,11 +123,18 @@ pub enum ToolCall {
     AutopilotHealth,
     AutopilotState,
     AutopilotConfiguration,
+    SetServerCleanup { enable: bool, cas: Option<u64> },
 }
 
 impl ToolCall {
     pub(super) fn is_read(&self) -> bool {
-        !matches!(self, ToolCall::SetNodeMaintenance { .. } | ToolCall::FireEvent(_) | ToolCall::Reload)
+        !matches!(
+            self,
+            ToolCall::SetNodeMaintenance { .. }
+                | ToolCall::FireEvent(_)
+                | ToolCall::Reload
+                | ToolCall::SetServerCleanup { .. }
+        )
     }
 }
 

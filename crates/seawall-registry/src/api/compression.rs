@@ -2,6 +2,8 @@
 //!
 //! Go's and Java's clients accept gzip by default, so a change would otherwise cost one compression per watcher.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, VARY};
 use http::{HeaderMap, HeaderValue};
@@ -43,7 +45,7 @@ impl Weighter<BodyId, Compressed> for ByBytes {
 
 pub(super) struct Compressor {
     cache: Cache<BodyId, Compressed, ByBytes>,
-    threads: Semaphore,
+    threads: Arc<Semaphore>,
 }
 
 impl Default for Compressor {
@@ -57,7 +59,7 @@ impl Default for Compressor {
         let options = options.expect("the capacities are set");
         let cache =
             Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default());
-        Compressor { cache, threads: Semaphore::new(THREADS_MAX) }
+        Compressor { cache, threads: Arc::new(Semaphore::new(THREADS_MAX)) }
     }
 }
 
@@ -89,8 +91,13 @@ impl Compressor {
             return Ok(work());
         }
 
-        let _permit = self.threads.acquire().await;
-        tokio::task::spawn_blocking(work).await
+        // The thread holds the permit, because it goes on when the client leaves.
+        let permit = self.threads.clone().acquire_owned().await;
+        let task = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            work()
+        });
+        task.await
     }
 }
 

@@ -148,7 +148,7 @@ async fn dispatch(
     if route::without_extra_slashes(path) != path {
         return Ok(Dispatched::Done(response::redirect(&parts)));
     }
-    refuse_unsupported(path, || api.registry.is_server && access.grant.tokens().is_empty())?;
+    refuse_unsupported(method, path, || api.registry.is_server && access.grant.tokens().is_empty())?;
 
     let mut response = match api.delegate(&parts.method, path, query) {
         Some(delegate) => delegate.handle(&parts, body, access.grant).await?,

@@ -39,8 +39,18 @@ impl ApiError {
 }
 
 /// Refuses the endpoints of Consul that have no counterpart here. Clients such as py-consul raise no error for a 404.
-pub(super) fn refuse_unsupported(path: &str, are_acls_off: impl Fn() -> bool) -> Result<(), ApiError> {
+pub(super) fn refuse_unsupported(
+    method: &str,
+    path: &str,
+    are_acls_off: impl Fn() -> bool,
+) -> Result<(), ApiError> {
+    const MESH: [&str; 3] = ["/v1/config", "/v1/connect/", "/v1/peering"];
+
     let message = match path {
+        _ if method != "GET" && MESH.iter().any(|prefix| path.starts_with(prefix)) => {
+            "This registry has no service mesh and no peering"
+        }
+        "/v1/coordinate/update" => "This registry has no network coordinates",
         "/v1/agent/monitor" => "Streaming the log is not supported; read the process's output",
         "/v1/operator/keyring" => "There is no gossip keyring; servers use registry.cluster.key_file",
         _ if !path.starts_with("/v1/agent/token/") => return Ok(()),

@@ -63,7 +63,7 @@ pub fn parse(
         Endpoint::Caller => Call::Caller,
         Endpoint::Snapshot if method == "PUT" => Call::Restore(body),
         Endpoint::Snapshot => Call::Snapshot { consistency: consistency(&query)? },
-        Endpoint::Tool(endpoint) => tools::parse(endpoint, rest, &query, body)?,
+        Endpoint::Tool(endpoint) => tools::parse(method, endpoint, rest, &query, body)?,
         _ if matches!(method, "PUT" | "POST") => parse_write(endpoint, rest, &query, &body, options)?,
         _ => parse_read(endpoint, rest, &query)?,
     };
@@ -139,7 +139,7 @@ fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call> {
     let instances = |name: String, passing| InstanceFilter {
         name,
         tags: query.all("tag"),
-        departed: endpoint == Endpoint::CatalogService || query.flag("departed"),
+        departed: query.flag("departed"),
         passing,
         node_meta: query.node_meta(),
     };

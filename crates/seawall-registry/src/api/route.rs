@@ -130,7 +130,7 @@ const TABLE: &[(&str, &str, Endpoint)] = &[
     ("/v1/event/list", "GET", Tool(ToolEndpoint::EventList)),
     ("/v1/operator/autopilot/health", "GET", Tool(ToolEndpoint::AutopilotHealth)),
     ("/v1/operator/autopilot/state", "GET", Tool(ToolEndpoint::AutopilotState)),
-    ("/v1/operator/autopilot/configuration", "GET", Tool(ToolEndpoint::AutopilotConfiguration)),
+    ("/v1/operator/autopilot/configuration", "GET,PUT", Tool(ToolEndpoint::AutopilotConfiguration)),
     ("/v1/coordinate/datacenters", "GET", Tool(ToolEndpoint::Coordinates)),
     ("/v1/coordinate/nodes", "GET", Tool(ToolEndpoint::Coordinates)),
     ("/v1/coordinate/node/", "GET", Tool(ToolEndpoint::NodeCoordinates)),
@@ -207,7 +207,7 @@ pub fn level(method: &str, path: &str) -> Level {
     }
     match find(path).map(|(.., endpoint)| endpoint) {
         Some(Snapshot | RaftPeer | RaftTransfer | Leave | ForceLeave | Join) => Level::Admin,
-        Some(PreservationRelease) => Level::Admin,
+        Some(PreservationRelease | Tool(ToolEndpoint::AutopilotConfiguration)) => Level::Admin,
         Some(Transaction | Caller) => Level::Read,
         // A JWT authorises a login, and any token its own logout.
         Some(Acl) if matches!(path, "/v1/acl/login" | "/v1/acl/logout") => Level::Read,

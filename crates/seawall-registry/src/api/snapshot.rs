@@ -1,4 +1,4 @@
-//! Gives Consul's CLI a snapshot in the container that it verifies.
+//! Gives Consul's clients a snapshot in the gzip archive that they expect.
 //!
 //! Other clients get the plain backup, which every release can read. The process that the client called does the
 //! packing, so agents and other datacenters pass on only the plain form.
@@ -9,11 +9,12 @@ use http::{HeaderValue, Method, StatusCode};
 use seawall_net::exchange::InlineResponse;
 use seawall_net::tasks::Tasks;
 
+use super::compression;
 use super::error::ApiError;
 use super::response::INDEX;
 use crate::backup::archive;
 
-/// Go's default, which Consul's CLI and library leave as it is. Nothing else in their request identifies them.
+/// Go's default, which Consul's CLI and library leave as it is. A proxy may remove their `Accept-Encoding`.
 const GO_CLIENT: &[u8] = b"Go-http-client/";
 
 /// Packs the response to a request for `/v1/snapshot`, if its client needs that.
@@ -23,7 +24,8 @@ pub(super) async fn finish(
     tasks: &Tasks,
 ) -> Result<(), ApiError> {
     let is_go = head.headers.get(USER_AGENT).is_some_and(|name| name.as_bytes().starts_with(GO_CLIENT));
-    if !is_go || head.method != Method::GET || response.status != StatusCode::OK {
+    let wants_archive = is_go || compression::is_accepted(&head.headers);
+    if !wants_archive || head.method != Method::GET || response.status != StatusCode::OK {
         return Ok(());
     }
 

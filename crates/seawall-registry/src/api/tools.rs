@@ -19,11 +19,19 @@ use super::response::{json_of, with_content_type};
 use super::route::ToolEndpoint;
 use super::{Api, autopilot, cluster, encode, stats};
 use crate::filter::{Filter, Kind};
+use crate::reload;
 use crate::result::{ReadQuery, Refinement};
+use crate::servers::departure;
 
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub(super) fn parse(endpoint: ToolEndpoint, rest: String, query: &Query, body: Vec<u8>) -> Result<Call> {
+pub(super) fn parse(
+    method: &str,
+    endpoint: ToolEndpoint,
+    rest: String,
+    query: &Query,
+    body: Vec<u8>,
+) -> Result<Call> {
     let not_found = |message: String| Err(ApiError::new(StatusCode::NOT_FOUND, message));
     let empty = || read_call(ReadQuery::Empty, query, false);
     Ok(Call::Tool(match endpoint {
@@ -40,6 +48,7 @@ pub(super) fn parse(endpoint: ToolEndpoint, rest: String, query: &Query, body: V
         ToolEndpoint::EventList => ToolCall::ListEvents(events::parse_list(query)?),
         ToolEndpoint::AutopilotHealth => ToolCall::AutopilotHealth,
         ToolEndpoint::AutopilotState => ToolCall::AutopilotState,
+        ToolEndpoint::AutopilotConfiguration if method == "PUT" => autopilot::parse_update(query, &body)?,
         ToolEndpoint::AutopilotConfiguration => ToolCall::AutopilotConfiguration,
         ToolEndpoint::NodeServices => {
             let read = ReadQuery::NodeServices(required("node name", rest)?);
@@ -96,10 +105,8 @@ impl Api {
             }
             // An agent handles this call itself.
             ToolCall::Reload => {
-                return Err(ApiError::bad_request(
-                    "A server reads no configuration directory; run `seawall registry register DIR` for its \
-                     services, or send SIGHUP to reload seawall.toml",
-                ));
+                reload::request(registry.reloads.get()).await?;
+                return Ok(InlineResponse::default());
             }
             ToolCall::Version => json!({ "HumanVersion": encode::VERSION, "SHA": "seawall", "FIPS": "" }),
             ToolCall::Metrics { as_prometheus } => {
@@ -127,7 +134,17 @@ impl Api {
                 registry.catch_up().await?;
                 autopilot::state(registry)
             }
-            ToolCall::AutopilotConfiguration => autopilot::configuration(),
+            ToolCall::AutopilotConfiguration => {
+                // Operators also read it during an outage.
+                if !registry.has_lost_leader() {
+                    registry.catch_up().await?;
+                }
+                autopilot::configuration(&registry.state.machine())
+            }
+            ToolCall::SetServerCleanup { enable, cas } => registry
+                .put(departure::SWITCH_KEY.to_owned(), enable.to_string().into_bytes(), 0, cas)
+                .await?
+                .into(),
         };
         Ok(json_of(&body, pretty))
     }

@@ -27,7 +27,7 @@ use crate::start::{local, registration, server};
 use crate::state::State;
 use crate::storage::RAFT_DIR;
 use crate::watch::WatchHub;
-use crate::{Config, StartError, dns, preservation, servers};
+use crate::{Config, StartError, dns, preservation, reload, servers};
 
 /// The private registry's subdirectory.
 pub(crate) const DIR: &str = "registry-gossip";
@@ -43,7 +43,11 @@ const PEER_PATIENCE_INTERVALS: u32 = 10;
 const FORGET_AFTER_MIN: Duration = Duration::from_secs(3600);
 
 /// Starts the registry in the configured mode, unless the data directory has the other mode's data.
-pub(crate) fn start(config: Config, deps: Deps<Config>) -> Starting<StartError> {
+pub(crate) fn start(
+    config: Config,
+    deps: Deps<Config>,
+    reloads: Option<reload::Sender>,
+) -> Starting<StartError> {
     let has_data = |name: &Path| name.is_file() || !seawall_consensus::recovery::is_empty(name);
     let (others, other_mode) = match config.mode {
         Mode::Raft => (&[DIR][..], "gossip"),
@@ -57,7 +61,7 @@ pub(crate) fn start(config: Config, deps: Deps<Config>) -> Starting<StartError> 
         return Box::pin(std::future::ready(Err(failure("registry.mode", advice))));
     }
     match config.mode {
-        Mode::Raft => Box::pin(server::start(config, deps)),
+        Mode::Raft => Box::pin(server::start(config, deps, reloads)),
         Mode::Gossip => Box::pin(start_node(config, deps)),
     }
 }

@@ -13,7 +13,11 @@ use crate::service::Role;
 use crate::storage::{RAFT_DIR, RaftSetup};
 use crate::{Config, StartError, dns};
 
-pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running, StartError> {
+pub(crate) async fn start(
+    config: Config,
+    deps: Deps<Config>,
+    reloads: Option<crate::reload::Sender>,
+) -> Result<Running, StartError> {
     let Deps { host, files, discovery, config: updates } = deps;
     // Bind first: a second process must fail on the port before it touches the data directory.
     let bound = host.listeners.tcp("registry.listen", config.listen, Purpose::Api)?;
@@ -22,6 +26,9 @@ pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running,
     let cluster_key = raft.secret.clone();
     let opened = Opened::open(&config, Role::Server, raft, addr, &files, &host).await?;
     let registry = opened.registry.clone();
+    if let Some(reloads) = reloads {
+        registry.reloads.get_or_init(|| reloads);
+    }
     if !registry.is_isolated {
         host.tasks.critical("registry heartbeats", registry.clone().run_heartbeats());
         host.tasks.critical("registry failed agents", registry.clone().remove_failed_agents());

@@ -82,10 +82,37 @@ async fn unsupported_endpoints_are_errors_and_not_empty_results() {
     for (method, path, status) in [
         ("GET", "/v1/agent/monitor", 400),
         ("POST", "/v1/operator/keyring", 400),
+        ("PUT", "/v1/config", 400),
+        ("PUT", "/v1/connect/intentions/exact", 400),
         ("PUT", "/v1/agent/token/default", 401),
     ] {
         assert_eq!(r.call(method, path, b"").await.status, status, "{path}");
     }
+}
+
+#[tokio::test]
+async fn only_autopilots_cleanup_can_be_changed() {
+    const PATH: &str = "/v1/operator/autopilot/configuration";
+    let r = registry().await;
+    for (query, body, status, cleanup) in [
+        ("?cas=1000", r#"{"CleanupDeadServers":false}"#, 200, true),
+        ("", r#"{"MinQuorum":3}"#, 400, true),
+        ("", r#"{"LastContactThreshold":"200ms"}"#, 400, true),
+        ("?cas=0", r#"{"CleanupDeadServers":false,"LastContactThreshold":"5s"}"#, 200, false),
+        ("?cas=0", r#"{"CleanupDeadServers":true}"#, 200, false),
+    ] {
+        assert_eq!(r.put(&format!("{PATH}{query}"), body).await.status, status, "{body}");
+        assert_eq!(r.get(PATH).await.json()["CleanupDeadServers"], cleanup, "{query} {body}");
+    }
+    assert_eq!(r.get("/v1/kv/?keys").await.json(), json!([]));
+}
+
+#[tokio::test]
+async fn snapshot_is_an_archive_for_a_client_that_accepts_gzip() {
+    let r = registry().await;
+    let response = http::request(r.addr, "GET", "/v1/snapshot", "Accept-Encoding: gzip\r\n", b"").await;
+    assert!(response.body.starts_with(b"\x1f\x8b") && response.header("Content-Encoding").is_none());
+    assert_eq!(r.call("PUT", "/v1/snapshot", &response.body).await.status, 200);
 }
 
 #[tokio::test]

@@ -62,6 +62,7 @@ async fn cli_describes_the_cluster() {
         ("members -detailed", "role=consul"),
         ("info", "state = Leader"),
         ("operator raft list-peers", "leader true 3"),
+        ("operator autopilot set-config -cleanup-dead-servers=false", "Configuration updated"),
         ("operator autopilot get-config", "CleanupDeadServers = false LastContactThreshold = 5s"),
         ("catalog datacenters", "dc1"),
     ] {

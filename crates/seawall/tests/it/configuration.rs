@@ -4,6 +4,8 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
+use seawall_testkit::http::blocking::request;
+
 use crate::harness::{
     Site, UpProcess, assert_contains, assert_exit, binary, eventually, http_get, seawall, stdout_of,
 };
@@ -145,6 +147,27 @@ fn environment_names_the_file_and_sets_keys() {
     assert_contains(&stdout_of(&explain("chat.shards", shards)), &["now     2"]);
     let misspelt = explain("links.shards", ("SEAWALL_STORE__PASSWORD", "s3cret"));
     assert!(!assert_exit(&misspelt, 78, &["SEAWALL_STORE__PASSWORD", "`password_file`"]).contains("s3cret"));
+}
+
+#[test]
+fn consul_reload_reads_the_file_only_where_the_registry_runs_alone() {
+    for (systems, valid, invalid) in
+        [(&["registry"][..], 200, 500), (&["registry", "balancer"][..], 400, 400)]
+    {
+        let site = Site::temporary();
+        let file = site.dir.join("seawall.toml");
+        fs::write(&file, "").unwrap();
+        let _up = site.start(&[systems, &["--config", file.to_str().unwrap()]].concat());
+
+        for (text, status) in [("[registry]\nnonsense = 1\n", invalid), ("", valid)] {
+            fs::write(&file, text).unwrap();
+            assert_eq!(
+                request(site.registry, "PUT", "/v1/agent/reload", "", b"").status,
+                status,
+                "{systems:?}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -39,7 +39,7 @@ impl Selection {
     }
 
     pub(super) fn path(&self, service: &str) -> String {
-        format!("/v1/health/service/{}?{}", encode_segment(service), self.query())
+        format!("/v1/health/service/{}?{}departed", encode_segment(service), self.query())
     }
 }
 

@@ -74,6 +74,7 @@ impl Limited<'_> {
                 ToolCall::WanMembers => self.need(Level::Read, Resource::Whole),
                 ToolCall::Reload => self.need(Level::Write, Resource::Agent(own_node)),
                 ToolCall::Metrics { .. } => self.need(Level::Metrics, Resource::Agent(own_node)),
+                ToolCall::SetServerCleanup { .. } => self.need(Level::Admin, Resource::Operator),
                 ToolCall::AutopilotHealth | ToolCall::AutopilotState | ToolCall::AutopilotConfiguration => {
                     self.need(Level::Read, Resource::Operator)
                 }
