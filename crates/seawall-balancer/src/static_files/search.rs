@@ -114,6 +114,7 @@ fn content_type(path: &[u8]) -> &'static str {
         // The crate has obsolete types for these.
         "m3u8" => "application/vnd.apple.mpegurl",
         "ts" => "video/mp2t",
+        "m4a" => "audio/mp4",
         "mjs" => "text/javascript",
         "otf" => "font/otf",
         "woff" => "font/woff",
