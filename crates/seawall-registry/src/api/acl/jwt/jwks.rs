@@ -17,7 +17,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use seawall_net::client::Client;
-use seawall_net::host::Host;
+use seawall_net::host::{Host, chain};
 use seawall_net::resolve::Resolver;
 use seawall_net::tls::{ClientOptions, client_config, install_default_provider};
 use seawall_net::transport::Connector;
@@ -227,7 +227,7 @@ impl KeySets {
         for address in self.resolver.resolve(&url::address(target)).await.map_err(transport)? {
             match client.call(address, request.clone(), FETCH_TIMEOUT, BODY_BYTES_MAX).await {
                 Ok(response) => return Ok(response),
-                Err(error) => failure = transport(error),
+                Err(error) => failure = transport(chain(&error)),
             }
         }
         Err(failure)
