@@ -68,7 +68,7 @@ impl Import<'_> {
         // A lookup ignores case, so it returns the instances of every spelling.
         let names = names.as_object().into_iter().flat_map(|names| names.keys());
         for name in BTreeSet::from_iter(names.map(|name| name.to_ascii_lowercase())) {
-            let path = format!("/v1/health/service/{}", encode_segment(&name));
+            let path = format!("/v1/health/service/{}?departed", encode_segment(&name));
             let (theirs, ours) =
                 (consul.get(&path, &mut self.report).await?, self.registry.get(&path).await?);
             let ours: HashMap<_, _> =
