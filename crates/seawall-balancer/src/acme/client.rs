@@ -8,10 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{HOST, RETRY_AFTER, USER_AGENT};
 use http::uri::PathAndQuery;
-use http::{Request, Uri};
+use http::{HeaderMap, Request, Uri};
 use http_body_util::{BodyExt, Limited};
 use hyper_util::rt::TokioIo;
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use seawall_net::host::chain;
@@ -31,16 +32,22 @@ pub(super) struct Client {
     tls: Arc<ClientConfig>,
     /// In seconds. `instant-acme` does not report the header with an error.
     retry_after: Arc<AtomicU64>,
+    response: Arc<Mutex<Option<(HeaderMap, Bytes)>>>,
 }
 
 impl Client {
     pub(super) fn new(tls: Arc<ClientConfig>) -> Client {
-        Client { tls, retry_after: Arc::default() }
+        Client { tls, retry_after: Arc::default(), response: Arc::default() }
     }
 
     /// The `Retry-After` of the last response, or zero.
     pub(super) fn retry_after(&self) -> Duration {
         Duration::from_secs(self.retry_after.load(Ordering::Relaxed))
+    }
+
+    /// The headers and the body of the last response.
+    pub(super) fn take_response(&self) -> Option<(HeaderMap, Bytes)> {
+        self.response.lock().take()
     }
 
     /// Reads a resource that needs no account.
@@ -90,6 +97,7 @@ impl Client {
         if parts.status.as_u16() >= 400 && !body.trim_ascii_start().starts_with(b"{") {
             return Err(format!("status {} without an ACME error", parts.status).into());
         }
+        *self.response.lock() = Some((parts.headers.clone(), body.clone()));
         Ok(BytesResponse { parts, body: Box::new(body) })
     }
 }

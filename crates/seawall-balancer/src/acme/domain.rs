@@ -44,6 +44,8 @@ pub(super) struct Issued {
 #[serde(default)]
 pub(super) struct Progress {
     pub(super) schedule: Schedule,
+    /// Saved before the CA is contacted, because it may accept an order whose URL is then never saved.
+    pub(super) is_ordering: bool,
     pub(super) order: Option<PendingOrder>,
 }
 

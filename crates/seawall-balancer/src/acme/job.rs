@@ -144,6 +144,7 @@ impl Job<'_> {
             Err(Err(error)) => self.failed(error, choices.len(), client.retry_after()).await,
         }
         self.domain.progress.order = None;
+        self.domain.progress.is_ordering = false;
 
         // First, because it fails for a former holder, which must not withdraw its successor's challenge.
         self.save(lease).await?;
@@ -161,7 +162,11 @@ impl Job<'_> {
         lease: Option<&Lease<'_>>,
         published: &mut Option<Proof>,
     ) -> Result<Issued, BoxError> {
-        let (mut order, pending) = self.issuer.open_order(client, &self.domain, challenge).await?;
+        let was_interrupted = std::mem::replace(&mut self.domain.progress.is_ordering, true);
+        self.save(lease).await?;
+
+        let (mut order, pending) =
+            self.issuer.open_order(client, &self.domain, challenge, was_interrupted).await?;
         self.domain.progress.order = Some(pending.clone());
         self.save(lease).await?;
 

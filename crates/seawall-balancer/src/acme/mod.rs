@@ -17,6 +17,7 @@ mod hook;
 mod job;
 mod lease;
 mod order;
+mod recovery;
 mod renewal;
 mod schedule;
 mod shared;

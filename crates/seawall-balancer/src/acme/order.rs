@@ -19,7 +19,7 @@ use super::client::{BoxError, Client};
 use super::domain::{Domain, Issued};
 use super::shared::Shared;
 use super::store::Store;
-use super::{hook, renewal};
+use super::{hook, recovery, renewal};
 use crate::config::{Acme, Challenge};
 
 /// Validation and issuance each take seconds, unless the CA waits for a domain that does not respond.
@@ -61,6 +61,7 @@ impl Issuer {
         client: &Client,
         domain: &Domain,
         challenge: Challenge,
+        was_interrupted: bool,
     ) -> Result<(Order, PendingOrder), BoxError> {
         let account = self.account(client).await?;
         if let Some(pending) = domain.unfinished_order() {
@@ -79,7 +80,12 @@ impl Issuer {
 
         // `Order::finalize` would choose P-384, which makes every handshake many times as expensive.
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();
-        let order = place(&account, client, domain).await?;
+        let order =
+            if was_interrupted && let Some(lost) = recovery::find(&account, client, &domain.name).await {
+                lost
+            } else {
+                place(&account, client, domain).await?
+            };
         let pending = PendingOrder { url: order.url().to_owned(), key, challenge };
         Ok((order, pending))
     }
@@ -184,7 +190,8 @@ async fn place(account: &Account, client: &Client, domain: &Domain) -> Result<Or
     if let Some(replaced) = domain.pem().and_then(renewal::identifier) {
         // This fails if the CA lacks ARI, or the certificate has been replaced before or is another account's.
         let result = account.new_order(&NewOrder::new(&identifiers).replaces(replaced)).await;
-        if result.is_ok() || !client.retry_after().is_zero() {
+        let is_limited = matches!(result, Err(Error::Api(_))) && !client.retry_after().is_zero();
+        if result.is_ok() || is_limited {
             return result;
         }
     }

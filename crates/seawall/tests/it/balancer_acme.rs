@@ -168,6 +168,7 @@ fn others_complete_the_orders_of_a_killed_balancer() {
         ordering.log().matches("ordering a certificate").count() == ORDERS_MAX
     });
     ordering.process.kill().unwrap();
+    eventually("its port is closed", || TcpStream::connect(first.site.balancer).is_err());
     gate.call_once(|| ());
 
     for (balancer, up) in others.iter().zip(&mut processes) {

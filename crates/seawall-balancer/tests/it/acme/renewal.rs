@@ -1,4 +1,4 @@
-//! Renewal information, and the backoff across restarts.
+//! Renewal information, and the backoff and open orders across restarts.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -91,4 +91,36 @@ fn backoff_survives_a_restart() {
     assert_eq!(metric(&fixture, "acme_failures_total"), 0);
     clock.advance_wall(Duration::from_secs(5 * 60));
     eventually_blocking("the name is tried again", || metric(&fixture, "acme_failures_total") == 1);
+}
+
+#[test]
+fn orders_whose_urls_were_not_saved_are_found_at_the_ca() {
+    needs!(CURL, OPENSSL, PEBBLE);
+    let pebble = Pebble::start().unwrap();
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    // Pebble lists three orders on a page.
+    let names = ["a.test", "b.test", "c.test", "d.test"];
+    let start = |keys: &str| {
+        let text = format!("{}{}\n{keys}", listeners(pebble.http, pebble.https, ""), pebble.section(&names));
+        Fixture::launch_in(parse(&text), Default::default(), dir.clone(), TestClock::new())
+    };
+
+    let fixture = start("dns_hook = '/bin/true'\ndns_delay = '1h'");
+    eventually_blocking("the orders are placed", || pebble.orders().unwrap() == names.len());
+    fixture.stop(Duration::ZERO);
+    fixture.wait_for_exit();
+
+    let store = dir.path().join("data/balancer/acme").read_dir().unwrap().next().unwrap().unwrap().path();
+    for name in names {
+        let file = store.join(format!("{name}.dat"));
+        let mut progress: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+        progress["order"] = Value::Null;
+        std::fs::write(file, progress.to_string()).unwrap();
+    }
+
+    let fixture = start("");
+    for name in names {
+        wait_until_trusted(&fixture, &pebble, name, &[]);
+    }
+    assert_eq!(pebble.orders().unwrap(), names.len());
 }
