@@ -83,7 +83,13 @@ pub(super) fn request(
     let templates = route.request_headers.iter().flat_map(HeaderChanges::values);
     let values = templates.map(|template| variables.render(template)).collect();
 
-    if let Cow::Owned(target) = target {
+    if let Cow::Owned(mut target) = target {
+        // WHATWG URL parsers read `//x/admin` as `/admin`.
+        if target.starts_with("//")
+            && routed.view.table.has_rules_under(route, request, &routed.client.listener)
+        {
+            target = format!("/{}", target.trim_start_matches(['/', '\\']));
+        }
         request.target = target;
     }
     if route.strip_prefix {

@@ -33,7 +33,7 @@ impl Table {
             return Ok(aliases);
         }
 
-        let paths = self.index.paths(if self.is_internal(listener) { "" } else { request.host() });
+        let paths = self.paths(request, listener);
         let readings = if has_backends { readings(request.path())? } else { Vec::new() };
         let others = readings.iter().map(|path| (path.as_str(), true));
         for (path, is_ambiguous) in [(request.path(), false)].into_iter().chain(others) {
@@ -81,6 +81,18 @@ impl Table {
         let is_index = key.ends_with(b"/") && alias.path.starts_with(&key);
         let is_renamed = !is_index && other.respond.as_ref().is_some_and(|respond| respond.status == 404);
         (!is_exception && !is_renamed).then_some(alias)
+    }
+
+    /// Whether a rule may name a path under the route's prefix.
+    pub(crate) fn has_rules_under(&self, route: &Route, request: &Request, listener: &str) -> bool {
+        let paths = self.paths(request, listener);
+        let prefix = match_key(route.prefix().unwrap_or("/"));
+        let is_under = |named: &Vec<u8>| named.len() > prefix.len() && named.starts_with(&prefix);
+        paths.has_restricted_regex || paths.restricted.iter().any(is_under)
+    }
+
+    fn paths(&self, request: &Request, listener: &str) -> &Paths {
+        self.index.paths(if self.is_internal(listener) { "" } else { request.host() })
     }
 
     fn alias(&self, own: usize, path: Vec<u8>, request: &Request, listener: &str) -> Option<Alias> {

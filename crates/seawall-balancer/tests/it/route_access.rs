@@ -57,6 +57,7 @@ fn no_spelling_of_a_path_passes_a_deny_rule() {
         ("/a//../admin", "/a/admin"),
         ("/a/../admin/%2e%2e/b", "/b"),
         ("/../a", "/a"),
+        ("/api/a/heapDump", "/a/heapDump"),
         (r"/api\a/heapDump", "/%5Ca/heapDump"),
     ] {
         assert_eq!(fixture.get(target).status, 200, "{target}");
