@@ -143,6 +143,9 @@ impl Files {
         let Some(acme) = &config.acme else { return };
         self.acme = self.accept("acme.ca_file", acme_tls(acme, state), previous.acme.as_ref());
 
+        if let Some(program) = &acme.dns_hook {
+            self.accept("acme.dns_hook", crate::acme::check_hook(program), None);
+        }
         if let Some(file) = &acme.shared_key_file {
             let loaded = crate::acme::read_shared_key(file);
             self.acme_key = self.accept("acme.shared_key_file", loaded, previous.acme_key.as_ref());

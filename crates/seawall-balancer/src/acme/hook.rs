@@ -1,6 +1,7 @@
 //! Runs `dns_hook`, with the arguments that lego passes to its `exec` provider.
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -21,6 +22,16 @@ pub(super) enum HookError {
     Timeout,
     #[error("dns_hook failed ({status}): {stderr}")]
     Failed { status: ExitStatus, stderr: String },
+}
+
+/// A wrong path would otherwise go unnoticed until the next renewal. Blocks.
+pub(crate) fn check_hook(program: &Path) -> io::Result<()> {
+    let problem = match program.metadata() {
+        Ok(file) if file.is_file() && file.mode() & 0o111 != 0 => return Ok(()),
+        Ok(_) => "it is not an executable file".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(io::Error::other(format!("cannot run {}: {problem}", program.display())))
 }
 
 /// Adds or removes a TXT record.
@@ -53,6 +64,13 @@ pub(super) async fn run(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hook_must_be_an_executable_file() {
+        let plain = tempfile::NamedTempFile::new().unwrap();
+        let paths = [Path::new("/bin/sh"), Path::new("/bin"), Path::new("/no/hook"), plain.path()];
+        assert_eq!(paths.map(|path| check_hook(path).is_ok()), [true, false, false, false]);
+    }
 
     #[tokio::test]
     async fn failure_has_the_status_and_the_start_of_a_long_output() {

@@ -40,6 +40,7 @@ use tokio::time::timeout;
 pub(crate) use self::challenge::{HttpTokens, Responder};
 pub(crate) use self::cipher::read_shared_key;
 use self::domain::Domain;
+pub(crate) use self::hook::check_hook;
 use self::job::Job;
 use self::order::Issuer;
 use self::shared::Shared;
