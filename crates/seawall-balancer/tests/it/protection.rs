@@ -84,7 +84,7 @@ fn close_on_down_ends_requests_streams_and_tunnels() {
     upgraded.send(&format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}\r\n"));
     assert_eq!([stream.status(), tunnel.status()], [200, 101]);
 
-    agent.set_behavior(Behavior::Unavailable);
+    agent.set_ready(false);
     assert_eq!(request.status(), 502);
     assert_eq!([stream.rest(), streaming.rest(), tunnel.rest(), upgraded.rest()], [""; 4]);
 }

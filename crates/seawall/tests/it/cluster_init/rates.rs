@@ -28,13 +28,15 @@ fn start(operator: &Operator, host: &str, site: &Site, fleet: &[(&str, Site)]) -
         format!("--config={}", file.display()),
         format!("--set=balancer.admin.listen={}", site.admin),
         format!("--set=discovery.registry=['{}']", site.registry),
+        // No registry runs, so only the token file counts.
+        "--set=exposure.shared_tokens=false".to_owned(),
         "--set=up.advertise=127.0.0.1".to_owned(),
     ];
     site.up_with(&["balancer"], settings)
 }
 
 #[test]
-fn balancers_share_a_rate_limit_even_without_the_registry() {
+fn balancers_share_a_rate_limit() {
     needs!(CURL);
     let operator = Operator::new();
     let postgres = format!("postgres://app@{}/app?sslmode=disable", free_address().unwrap());
