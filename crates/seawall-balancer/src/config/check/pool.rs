@@ -51,6 +51,14 @@ impl Pool {
         );
         report.positive("latency_objective", self.latency_objective);
         report.positive("connect_timeout", self.connect_timeout);
+        if let Some(ProbeKind::Postgres | ProbeKind::Mysql | ProbeKind::Redis | ProbeKind::Expect) =
+            self.probe.kind
+        {
+            report.require(
+                self.probe.path.is_none(),
+                "probe.path: this kind of probe has no path; remove path or kind",
+            );
+        }
         report.positive("queue_timeout", self.queue_timeout);
         report.require(
             self.limits_backends() || (self.queue_max.is_none() && self.queue_timeout.is_none()),

@@ -42,6 +42,7 @@ fn each_mistake_is_one_error_at_its_key() {
         (UDP, "", "backend_in_flight_max = 1", "pool.p.backend_in_flight_max"),
         (TCP, "", "queue_max = 1", "pool.p.backend_in_flight_max"),
         (TCP, "", "close_on_down = true\nprobe.kind = 'none'", "pool.p.close_on_down"),
+        (TCP, "", "probe = { kind = 'postgres', path = '/primary' }", "pool.p.probe.path"),
         (TCP, "", "probe.kind = 'mysql'", "pool.p.probe.user"),
         (TCP, "", "probe.kind = 'expect'", "pool.p.probe.expect"),
         (TCP, "", "probe.send = 'PING'", "pool.p.probe.kind"),
