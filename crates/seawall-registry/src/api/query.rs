@@ -34,7 +34,7 @@ impl Query {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             // A check's output may be in any encoding, and must not cost the heartbeat.
             let value = if name == "note" {
-                percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().into_owned()
+                String::from_utf8_lossy(&decode_bytes(value, true)?).into_owned()
             } else {
                 decode(value, true)?
             };
@@ -135,6 +135,11 @@ impl Query {
 /// # Errors
 /// 400 for a `%` without two hex digits, or invalid UTF-8.
 pub fn decode(text: &str, plus_is_space: bool) -> Result<String, ApiError> {
+    String::from_utf8(decode_bytes(text, plus_is_space)?)
+        .map_err(|_| ApiError::bad_request("The URL does not decode to UTF-8 text"))
+}
+
+fn decode_bytes(text: &str, plus_is_space: bool) -> Result<Vec<u8>, ApiError> {
     let bytes = text.as_bytes();
     for (at, _) in bytes.iter().enumerate().filter(|(_, byte)| **byte == b'%') {
         let digits = bytes.get(at + 1..at + 3).unwrap_or_default();
@@ -144,10 +149,7 @@ pub fn decode(text: &str, plus_is_space: bool) -> Result<String, ApiError> {
         }
     }
     let spaced = if plus_is_space { text.replace('+', " ") } else { text.to_owned() };
-    match percent_decode_str(&spaced).decode_utf8() {
-        Ok(decoded) => Ok(decoded.into_owned()),
-        Err(_) => Err(ApiError::bad_request("The URL does not decode to UTF-8 text")),
-    }
+    Ok(percent_decode_str(&spaced).collect())
 }
 
 pub(super) fn consistency(query: &Query) -> Result<&'static str, ApiError> {
