@@ -142,7 +142,20 @@ impl Config {
         set: &[String],
         systems: &[System],
     ) -> Result<Config, Failure> {
-        Config::load_checked(file, &Environment::of_process(), set, |config| config.check_start(systems))
+        let mut config = Config::load_checked(file, &Environment::of_process(), set, |config| {
+            config.check_start(systems)
+        })?;
+        if config.ignores_config_dir(systems) {
+            let warning = "agent.config_dir: a server does not read it; use `seawall registry register DIR`, or run an agent";
+            config.warnings.push(warning.to_owned());
+        }
+        Ok(config)
+    }
+
+    pub(crate) fn ignores_config_dir(&self, systems: &[System]) -> bool {
+        !self.agent.config_dir.as_os_str().is_empty()
+            && systems.contains(&System::Registry)
+            && !systems.contains(&System::Agent)
     }
 
     /// Like [`Config::load_to_start`], for a file that another machine will run: this one's environment is ignored.
@@ -326,7 +339,13 @@ impl Config {
 
     fn check_agent(&self, is_beside_registry: bool) -> Vec<String> {
         let (mut problems, port) = (self.agent.check(), self.agent.listen.port());
-        problems.extend(self.agent.check_files().err().map(|error| format!("agent.config_dir: {error}")));
+        if let Err(error) = self.agent.check_files() {
+            // The files may name the servers.
+            problems
+                .retain(|problem| !(self.agent.servers.is_empty() && problem.starts_with("agent.servers")));
+            problems.push(format!("agent.config_dir: {error}"));
+        }
+
         if !is_beside_registry {
             // Its limits apply to the agent too.
             problems.extend(self.registry.check());

@@ -11,8 +11,8 @@ pub type Sender = mpsc::Sender<Request>;
 pub(crate) async fn request(process: Option<&Sender>) -> Result<(), ApiError> {
     let Some(process) = process else {
         return Err(ApiError::bad_request(
-            "Only a process that runs just a Raft server reloads over HTTP; send SIGHUP to reload seawall.toml, or \
-             run `seawall registry register DIR` for service files",
+            "Only a process that runs just a Raft server reloads over HTTP, and not with agent.config_dir; \
+             send SIGHUP to reload seawall.toml, or run `seawall registry register DIR` for service files",
         ));
     };
 

@@ -175,7 +175,8 @@ impl Up {
             failpoints,
             workers: config.up.workers,
             file_problems: watch::Sender::new(Vec::new()),
-            reloads: (systems == [System::Registry]).then_some(reloads_tx),
+            reloads: (systems == [System::Registry] && !config.ignores_config_dir(&systems))
+                .then_some(reloads_tx),
             backup_metrics: seawall_backup::Metrics::default(),
         });
         let predecessor = Predecessor::inherit(&shared.listeners).map_err(Failure::Failed)?;

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 
 use seawall_rig::fault::process::{Process, Spec};
+use seawall_testkit::http::blocking::request;
 use serde_json::json;
 
 use crate::harness::{HANG, Site, assert_exit, binary, eventually, json_lines_of, seawall, trimmed_stdout};
@@ -101,6 +102,28 @@ fn directory_of_definitions_is_registered_and_deregistered() {
         ok(&site, &format!("deregister --file {}", dir.display())),
         "deregistered web\nderegistered disk"
     );
+}
+
+#[test]
+fn configuration_directory_is_never_ignored_silently() {
+    let site = Site::temporary();
+    let file = site.dir.join("consul.hcl");
+    let setting = format!("agent.config_dir={}", file.display());
+
+    for (system, text, code, message) in [
+        ("agent", "retry_join = [\"127.0.0.2\"]  ui = true", 0, "`ui` is not supported"),
+        ("agent", "retry_join = [", 78, "has 1 problem"),
+        ("registry", "", 0, "a server does not read it"),
+    ] {
+        fs::write(&file, text).unwrap();
+        let output = seawall(&["config", "check", system, "--set", &setting]);
+        assert_exit(&output, code, &[]);
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(printed.contains(message), "{printed}");
+    }
+
+    let _up = site.start(&["registry", "--set", &setting]);
+    assert_eq!(request(site.registry, "PUT", "/v1/agent/reload", "", b"").status, 400);
 }
 
 #[test]
