@@ -94,8 +94,7 @@ fn demoted_primary_loses_its_connections_only_with_close_on_down() {
 
 #[test]
 fn probes_recognise_real_servers() {
-    needs!(POSTGRES);
-    needs!(REDIS);
+    needs!(POSTGRES, REDIS);
     let runtime = Runtime::new().unwrap();
     let database = runtime.block_on(postgres::start(None, None)).unwrap();
     let cache = runtime.block_on(redis::start(None, None, None)).unwrap();
