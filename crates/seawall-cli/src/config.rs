@@ -134,6 +134,7 @@ impl Config {
         systems: &[System],
     ) -> Result<Config, Failure> {
         Config::load_checked(file, &Environment::of_process(), set, |config| config.check(systems))
+            .map(|config| config.with_warnings_for(systems))
     }
 
     /// Like [`Config::load_for`], but also reports the addresses and files that would keep `systems` from starting.
@@ -142,14 +143,16 @@ impl Config {
         set: &[String],
         systems: &[System],
     ) -> Result<Config, Failure> {
-        let mut config = Config::load_checked(file, &Environment::of_process(), set, |config| {
-            config.check_start(systems)
-        })?;
-        if config.ignores_config_dir(systems) {
+        Config::load_checked(file, &Environment::of_process(), set, |config| config.check_start(systems))
+            .map(|config| config.with_warnings_for(systems))
+    }
+
+    fn with_warnings_for(mut self, systems: &[System]) -> Config {
+        if self.ignores_config_dir(systems) {
             let warning = "agent.config_dir: a server does not read it; use `seawall registry register DIR`, or run an agent";
-            config.warnings.push(warning.to_owned());
+            self.warnings.push(warning.to_owned());
         }
-        Ok(config)
+        self
     }
 
     pub(crate) fn ignores_config_dir(&self, systems: &[System]) -> bool {
