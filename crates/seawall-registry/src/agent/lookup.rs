@@ -13,7 +13,6 @@ use super::reads::REFRESH_FOR;
 use super::upstream::{Secret, success};
 use super::{Agent, Handle, escape};
 use crate::addresses::Owner;
-use crate::api::retain_instances;
 use crate::decode;
 use crate::lookup::{Execution, Lookup, LookupError};
 use crate::machine::catalog::InstanceView;
@@ -79,9 +78,8 @@ impl Agent {
 
     /// This node's instances, if `token` may read a usable one. An empty answer would deny that other machines have any.
     fn own_instances(&self, service: &str, token: &Secret) -> Option<Vec<InstanceView>> {
-        let caller = self.last_known(token).filter(|_| self.expiry(token).is_none())?;
-        let mut instances: Vec<_> = self.local.state.machine().instances_of(service).collect();
-        retain_instances(&mut instances, Some(&caller));
+        let own = self.local.state.machine().instances_of(service).collect();
+        let instances = self.readable(own, token);
         self.has_usable(&instances).then_some(instances)
     }
 
@@ -129,7 +127,7 @@ impl Lookup for Handle {
 
         let instances = match is_current || !datacenter.is_empty() {
             true => snapshot.instances().map(<[_]>::to_vec),
-            false => agent.with_own_instances(&snapshot, service),
+            false => agent.with_own_instances(&snapshot, service, &token),
         };
         let instances = instances.map_err(LookupError::Unavailable)?;
         if !datacenter.is_empty() || agent.has_usable(&instances) {

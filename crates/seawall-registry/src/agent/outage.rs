@@ -11,10 +11,10 @@ use super::cache::{Contents, Entry, Key, Snapshot, elapsed};
 use super::request::target;
 use super::upstream::Secret;
 use super::{Agent, escape};
-use crate::api::encode;
 use crate::api::error::ApiError;
 use crate::api::query::{Query, decode};
 use crate::api::response::{CONSISTENCY, INDEX, KNOWN_LEADER, LAST_CONTACT, json};
+use crate::api::{encode, retain_instances};
 use crate::machine::catalog::InstanceView;
 use crate::machine::{INDEX_EMPTY, Status};
 use crate::result::{ReadResult, worst_status};
@@ -81,12 +81,28 @@ impl Agent {
         &self,
         snapshot: &Snapshot,
         service: &str,
+        token: &Secret,
     ) -> Result<Vec<InstanceView>, String> {
-        let others = snapshot.instances()?.iter().filter(|instance| instance.node.id != self.node.id);
-        let mut all: Vec<_> =
-            others.cloned().chain(self.local.state.machine().instances_of(service)).collect();
+        let (shown, mut all): (Vec<_>, Vec<_>) =
+            snapshot.instances()?.iter().cloned().partition(|instance| instance.node.id == self.node.id);
+
+        // The servers filter the list, so it proves the right to read only what it shows.
+        let mut own: Vec<_> = self.local.state.machine().instances_of(service).collect();
+        let is_shown = |new: &mut InstanceView| shown.iter().any(|old| old.service.name == new.service.name);
+        all.extend(own.extract_if(.., is_shown));
+        all.extend(self.readable(own, token));
+
         all.sort_by(|a, b| (&a.node.name, &a.service.id).cmp(&(&b.node.name, &b.service.id)));
         Ok(all)
+    }
+
+    /// The instances that `token` may read by its last known rights.
+    pub(super) fn readable(&self, mut instances: Vec<InstanceView>, token: &Secret) -> Vec<InstanceView> {
+        let Some(caller) = self.last_known(token).filter(|_| self.expiry(token).is_none()) else {
+            return Vec::new();
+        };
+        retain_instances(&mut instances, Some(&caller));
+        instances
     }
 
     /// The best response for `entry` without the servers, if there is one.
@@ -108,7 +124,7 @@ impl Agent {
                 Some((_, at)) if *at > confirmed => return None,
                 _ => confirmed,
             };
-            let body = read.evaluate(self.with_own_instances(&all, &read.name).ok()?);
+            let body = read.evaluate(self.with_own_instances(&all, &read.name, token).ok()?);
             Some((
                 InlineResponse { status: StatusCode::OK, headers: all.headers.clone(), body },
                 all.index,
