@@ -171,7 +171,7 @@ async fn limited_token_sees_and_changes_only_its_part() {
         let (path, header) = (format!("/v1/{path}"), format!("X-Consul-Token: {secret}\r\n"));
         http::request(server.addr, method, &path, &header, body.as_bytes()).await
     };
-    let rules = r#"service "web" { policy = "write" } event "web" { policy = "write" }"#;
+    let rules = r#"service "web" { policy = "write" } event "web" { policy = "write" } node "registry-1" { policy = "read" }"#;
     call("root", "PUT", "acl/policy", &json!({"Name": "web", "Rules": rules}).to_string()).await;
     let token = call("root", "PUT", "acl/token", r#"{"Policies":[{"Name":"web"}]}"#).await.json();
     let secret = token["SecretID"].as_str().unwrap();
@@ -189,13 +189,12 @@ async fn limited_token_sees_and_changes_only_its_part() {
     let services = get("catalog/node-services/registry-1?filter=Port==0").await.json();
     assert_eq!(pluck(&services["Services"], "/ID"), json!(["web"]));
     assert_eq!(pluck(&get("event/list").await.json(), "/Name"), json!(["web"]));
-    assert_eq!(get("agent/self").await.json()["Stats"], Value::Null);
+    assert_eq!(get("health/service/db?filter=Service.Port==0").await.json(), json!([]));
     for (status, method, path) in [
         (200, "PUT", "event/fire/web"),
         (403, "PUT", "event/fire/db"),
         (403, "PUT", "agent/maintenance?enable=true"),
-        (403, "GET", "health/service/db?filter=Service.Port==0"),
-        (403, "GET", "catalog/nodes?near=_agent"),
+        (403, "GET", "agent/self"),
         (403, "GET", "operator/autopilot/health"),
         (403, "GET", "agent/members?wan=1"),
         (403, "GET", "agent/metrics"),
