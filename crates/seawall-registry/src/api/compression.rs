@@ -10,8 +10,8 @@ use http::{HeaderMap, HeaderValue};
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use seawall_net::exchange::InlineResponse;
+use seawall_net::tasks::{Panicked, Tasks};
 use tokio::sync::Semaphore;
-use tokio::task::JoinError;
 
 use crate::eureka::gzip;
 
@@ -72,11 +72,11 @@ impl Compressor {
     }
 
     /// Leaves the response as it is if the runtime is shutting down.
-    pub(super) async fn compress(&self, response: &mut InlineResponse) {
+    pub(super) async fn compress(&self, tasks: &Tasks, response: &mut InlineResponse) {
         // Only a body that some cache holds can be sent again.
         let is_shared = !response.body.is_unique();
         let id = id_of(&response.body);
-        let work = self.encode(response.body.clone());
+        let work = self.encode(tasks, response.body.clone());
 
         let entry = if is_shared { self.cache.get_or_insert_async(&id, work).await } else { work.await };
         if let Ok(entry) = entry {
@@ -84,7 +84,7 @@ impl Compressor {
         }
     }
 
-    async fn encode(&self, original: Bytes) -> Result<Compressed, JoinError> {
+    async fn encode(&self, tasks: &Tasks, original: Bytes) -> Result<Compressed, Panicked> {
         let is_small = original.len() <= INLINE_BYTES_MAX;
         let work = move || Compressed { gzip: gzip::compress(&original).into(), original };
         if is_small {
@@ -93,7 +93,7 @@ impl Compressor {
 
         // The thread holds the permit, because it goes on when the client leaves.
         let permit = self.threads.clone().acquire_owned().await;
-        let task = tokio::task::spawn_blocking(move || {
+        let task = tasks.blocking(move || {
             let _permit = permit;
             work()
         });
@@ -131,14 +131,15 @@ mod tests {
 
     #[tokio::test]
     async fn shared_body_is_compressed_once_and_a_private_one_is_not_kept() {
+        let tasks = Tasks::new(tokio::runtime::Handle::current());
         let compressor = Compressor::default();
-        compressor.compress(&mut json(vec![b'1'; BODY_BYTES_MIN].into())).await;
+        compressor.compress(&tasks, &mut json(vec![b'1'; BODY_BYTES_MIN].into())).await;
         assert!(compressor.cache.is_empty());
 
         let body = Bytes::from(vec![b'1'; INLINE_BYTES_MAX + 1]);
         let [mut first, mut second, mut third] = [(); 3].map(|()| json(body.clone()));
         assert!(!compressor.reuse(&mut third));
-        tokio::join!(compressor.compress(&mut first), compressor.compress(&mut second));
+        tokio::join!(compressor.compress(&tasks, &mut first), compressor.compress(&tasks, &mut second));
         assert!(compressor.reuse(&mut third));
 
         assert!(first.body.len() < body.len());

@@ -30,7 +30,7 @@ pub(super) async fn handle(
         None => dispatch::handle(&api, &grant, request).await,
     };
     if accepts_gzip && compression::is_worthwhile(&response) {
-        Box::pin(api.compressor.compress(&mut response)).await;
+        Box::pin(api.compressor.compress(&api.registry.tasks, &mut response)).await;
     }
     response.into()
 }
