@@ -51,6 +51,10 @@ def silence(host: str) -> None:
     ip(f"link set {host} nomaster")
 
 
+def reconnect(host: str) -> None:
+    ip(f"link set {host} master hub")
+
+
 def on(host: str | None, command: list[str]) -> list[str]:
     return ["nsenter", f"--net=/run/netns/{host}", *command] if host else command
 

@@ -31,7 +31,8 @@ def start_agent(settings: str) -> None:
 
     as_user = ["setpriv", f"--reuid={UNPRIVILEGED}", f"--regid={UNPRIVILEGED}", "--clear-groups"]
     agent = [f"{home}/nomad", "agent", "-dev", f"-config={home}/agent.hcl"]
-    Process("nomad", [*as_user, "env", f"TMPDIR={home}", *agent])
+    # Nomad looks for Docker's socket even if that driver is not allowed.
+    Process("nomad", [*as_user, "env", f"TMPDIR={home}", f"DOCKER_HOST=unix://{home}/no-docker", *agent])
     wait_for("Nomad is ready", lambda: [node["Status"] for node in request(f"{NOMAD}/v1/nodes")], ["ready"])
 
 

@@ -6,7 +6,7 @@ from functools import partial
 
 import build
 import registries
-from fixture import HOSTS, HUB, Process, on, request, silence, wait_for
+from fixture import HOSTS, HUB, Process, on, reconnect, request, silence, wait_for
 
 SURVIVORS = ["host-1", "host-2"]
 # Spring's watch pauses for 1 s. One that is stuck on an empty prefix takes up to 55 s.
@@ -61,6 +61,9 @@ def with_consul_api(kind: str) -> None:
 
     silence("host-3")
     expect_instances(SURVIVORS)
+    if kind == "seawall":
+        reconnect("host-3")
+        expect_instances(list(HOSTS))
 
 
 def start_eureka(kind: str) -> tuple[Process, str]:
