@@ -13,14 +13,20 @@ pub enum HostPattern {
     Exact(String),
     /// Every name with this suffix, which starts with a dot.
     Suffix(String),
+    /// Every name with this prefix, which ends with a dot.
+    Prefix(String),
     Any,
 }
 
 impl HostPattern {
-    /// Parses `links.localhost`, `*.example.org` or `*`; `None` for anything else.
+    /// Parses `links.localhost`, `*.example.org`, `www.*` or `*`; `None` for anything else.
     #[must_use]
     pub fn parse(text: &str) -> Option<HostPattern> {
         let lower = text.to_ascii_lowercase();
+        if let Some(start) = lower.strip_suffix(".*") {
+            return is_host_name(start).then(|| HostPattern::Prefix(format!("{start}.")));
+        }
+
         match lower.strip_prefix('*') {
             Some("") => Some(HostPattern::Any),
             Some(rest) => is_host_name(rest.strip_prefix('.')?).then(|| HostPattern::Suffix(rest.to_owned())),
@@ -38,6 +44,7 @@ impl fmt::Display for HostPattern {
         match self {
             HostPattern::Exact(host) => f.write_str(host),
             HostPattern::Suffix(suffix) => write!(f, "*{suffix}"),
+            HostPattern::Prefix(prefix) => write!(f, "{prefix}*"),
             HostPattern::Any => f.write_str("*"),
         }
     }

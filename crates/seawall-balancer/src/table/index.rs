@@ -14,6 +14,8 @@ pub(super) struct Index {
     exact: HashMap<String, Paths>,
     /// By suffix, with its leading dot.
     suffixes: HashMap<String, Paths>,
+    /// By prefix, with its final dot.
+    prefixes: HashMap<String, Paths>,
     any: Paths,
 }
 
@@ -62,6 +64,7 @@ impl Index {
             let paths = match host {
                 HostPattern::Exact(name) => index.exact.entry(name.clone()).or_default(),
                 HostPattern::Suffix(suffix) => index.suffixes.entry(suffix.clone()).or_default(),
+                HostPattern::Prefix(prefix) => index.prefixes.entry(prefix.clone()).or_default(),
                 HostPattern::Any => &mut index.any,
             };
             let key = path::match_key(config.path_pattern()).into_owned();
@@ -104,8 +107,19 @@ impl Index {
         } else {
             host
         };
-        let wildcard = || host.match_indices('.').find_map(|(at, _)| self.suffixes.get(&host[at..]));
-        self.exact.get(host).or_else(wildcard).unwrap_or(&self.any)
+        self.exact.get(host).or_else(|| self.wildcard(host)).unwrap_or(&self.any)
+    }
+
+    fn wildcard(&self, host: &str) -> Option<&Paths> {
+        if self.suffixes.is_empty() && self.prefixes.is_empty() {
+            return None;
+        }
+
+        let by_suffix = host.match_indices('.').find_map(|(at, _)| self.suffixes.get(&host[at..]));
+        if by_suffix.is_some() || self.prefixes.is_empty() {
+            return by_suffix;
+        }
+        host.rmatch_indices('.').find_map(|(at, _)| self.prefixes.get(&host[..=at]))
     }
 }
 

@@ -117,8 +117,10 @@ fn host_pattern_accepts_names_addresses_and_wildcards() {
     {
         assert!(HostPattern::parse(good).is_some(), "{good}");
     }
-    for bad in ["", "*.", "**", "*x.org", "a.*.org", "a b", "a..b", ".a", "a:80", "[::1]:80", "ü.org", "a/b"]
-    {
+    for bad in [
+        "", "*.", "**", "*x.org", "a.*.org", "*.a.*", ".*", "a b", "a..b", ".a", "a:80", "[::1]:80", "ü.org",
+        "a/b",
+    ] {
         assert_eq!(HostPattern::parse(bad), None, "{bad}");
     }
 }
