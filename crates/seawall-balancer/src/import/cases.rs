@@ -10,6 +10,8 @@ use super::variables::header_of;
 /// Each header at least doubles a location's routes. Conditions on further headers stay undecided.
 const CASES_MAX: usize = 64;
 const METHODS_MAX: usize = 32;
+const KNOWN_METHODS: &str =
+    "GET HEAD POST PUT DELETE OPTIONS PATCH TRACE MKCOL COPY MOVE PROPFIND PROPPATCH LOCK UNLOCK";
 /// Stands for a method or a value that no condition names.
 pub(super) const OTHER: &str = "\0";
 
@@ -63,10 +65,17 @@ impl<'a> Condition<'a> {
     pub(super) fn methods(&self) -> Option<Vec<String>> {
         let text = self.right.replace("(?:", "(").to_ascii_uppercase();
         let words = text.split(['^', '$', '(', ')', '|']).filter(|word| !word.is_empty());
-        let methods: Vec<String> = words.map(str::to_owned).collect();
+        let mut methods: Vec<String> = words.map(str::to_owned).collect();
         let is_list = methods
             .iter()
             .all(|method| method.len() >= 3 && method.bytes().all(|byte| byte.is_ascii_uppercase()));
+
+        // Without anchors, a word also matches the methods that contain it.
+        if self.operator.starts_with('~') {
+            let contains_word = |known: &&str| methods.iter().any(|word| known.contains(word.as_str()));
+            let longer: Vec<&str> = KNOWN_METHODS.split(' ').filter(contains_word).collect();
+            methods.extend(longer.into_iter().map(str::to_owned));
+        }
         (self.left == "$request_method" && is_list).then_some(methods)
     }
 }

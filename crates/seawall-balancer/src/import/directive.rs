@@ -29,6 +29,11 @@ impl Directive {
         self.block.iter().filter(move |child| child.name == name).inspect(|child| child.is_read.set(true))
     }
 
+    /// Does not mark them as read.
+    pub(super) fn descendants(&self) -> Vec<&Directive> {
+        self.block.iter().flat_map(|child| std::iter::once(child).chain(child.descendants())).collect()
+    }
+
     pub(super) fn is(&self, other: &Directive) -> bool {
         std::ptr::eq(self, other)
     }

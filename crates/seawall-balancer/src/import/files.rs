@@ -1,7 +1,7 @@
 //! `root`, `alias`, `index` and `try_files`.
 //!
 //! nginx serves an index file or a fallback through another location, with that location's rules. The balancer stays
-//! in the route, so such a file is carried over only if that adds no access to it.
+//! in the route. It applies most of those rules itself (`table::alias`), but would send a file that nginx proxies.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -109,9 +109,7 @@ fn index(request: &Request<'_>, root: &Directive, route: &Route) -> Vec<String> 
     names.retain(|name| {
         let is_served = |directory: &String| serves_index(request, cause, route, directory, name);
         let is_kept = !name.contains(['/', '$']) && directories.iter().all(is_served);
-        if is_kept {
-            report_rules(request, name);
-        } else {
+        if !is_kept {
             cause
                 .refuse(format!("{name} is no index file, because another location handles or restricts it"));
         }
@@ -141,9 +139,11 @@ fn serves_index(
         return true;
     }
 
-    let Ok(target) = request.internal(cause, &path, Purpose::Fallback) else { return false };
+    // The balancer exempts a route inside a restricted prefix, and cannot trace a file back through every rewrite.
+    let is_guarded = !route.rewrites_path() && found.is_some_and(|found| found.prefix().is_none());
+    let Ok(target) = request.internal(cause, &path, Purpose::Fallback) else { return is_guarded };
     report_headers(cause, route, &target, "the directory's");
-    target.files.is_some() && covers(route, &target)
+    target.files.is_some() && (is_guarded || covers(route, &target))
 }
 
 fn is_own(request: &Request<'_>, path: &str) -> bool {
@@ -173,28 +173,6 @@ fn directories(request: &Request<'_>) -> BTreeSet<String> {
         directories.insert(format!("{}/", target.start));
     }
     directories
-}
-
-/// Reports the rules that may cover an index file in a directory that was not examined.
-fn report_rules(request: &Request<'_>, name: &str) {
-    for location in request.site.server.root.descendants() {
-        let Match::Regex(regex) = &location.matches else { continue };
-        let block = location.scope.block;
-        let is_named = name.split('.').any(|word| regex.as_str().contains(word));
-        let has_rule = block
-            .block
-            .iter()
-            .any(|child| matches!(child.name.as_str(), "deny" | "auth_basic" | "auth_request" | "return"));
-        if is_named
-            && has_rule
-            && !block.is(request.location.scope.block)
-            && pattern::may_match(regex, &request.variables.target.start)
-        {
-            block.differs(format!(
-                "if it matches DIRECTORY/{name}, it does not apply to a request for DIRECTORY/"
-            ));
-        }
-    }
 }
 
 /// `None` if the last argument cannot be carried over.

@@ -10,6 +10,9 @@ use super::request::{Purpose, Request};
 use super::variables::{header_of, template};
 use crate::config::{HeaderChanges, Route, Template};
 
+/// The balancer has values of its own for these.
+const FORWARDED: [&str; 3] = ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host"];
+
 /// `module` is `proxy` or `grpc`. `proxy_host` is the default `Host`.
 pub(super) fn request(
     request: &Request<'_>,
@@ -28,6 +31,8 @@ pub(super) fn request(
             auth.copy_headers.push(if source == name { name } else { format!("{source}>{name}") });
         } else if is_automatic(directive, &name) {
             changes.set.remove(&name);
+        } else if FORWARDED.contains(&name.as_str()) && request.variables.expand(directive.arg(1)).is_err() {
+            directive.differs("the balancer's own value is sent; see trusted_proxies");
         } else {
             let value = request_value(request, directive)?;
             if !value.is_empty() {

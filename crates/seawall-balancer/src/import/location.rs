@@ -56,6 +56,11 @@ impl<'a> Location<'a> {
                 return Location::parse_regex(scope, source, modifier == "~*");
             }
             ("", name) if name.starts_with('@') => Match::Named(name),
+            ("" | "^~", "") => {
+                block.refuse("its prefix is empty; write /");
+                let matches = Match::Prefix { start: "/", before_regex: true };
+                return Some(Location { scope, matches, nested: Vec::new(), is_refused: true });
+            }
             (_, path)
                 if !path.starts_with('/')
                     || ["//", "/./", "/../"].iter().any(|text| path.contains(*text)) =>

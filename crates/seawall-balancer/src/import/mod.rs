@@ -16,6 +16,7 @@ mod classes;
 mod directive;
 mod files;
 mod headers;
+mod initial;
 mod location;
 mod notes;
 mod options;

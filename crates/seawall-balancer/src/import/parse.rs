@@ -8,8 +8,8 @@ use std::str::Chars;
 
 use glob::MatchOptions;
 
-use super::Error;
 use super::directive::Directive;
+use super::{Error, Severity};
 
 /// Of blocks and includes together. It also ends a file that includes itself.
 const DEPTH_MAX: usize = 32;
@@ -24,6 +24,9 @@ const STOCK_FILES: [&str; 6] = [
     "uwsgi_params",
     "options-ssl-nginx.conf",
 ];
+/// Stock directories whose files only load modules.
+const MODULE_DIRS: [&str; 2] = ["nginx/modules", "modules-enabled"];
+const WILDCARDS: [char; 3] = ['*', '?', '['];
 
 /// Returns a nameless block. An `include` stays in the tree, after what it included.
 pub(super) fn read(file: &Path, config_dir: &Path) -> Result<Directive, Error> {
@@ -105,7 +108,7 @@ impl Reader<'_> {
 
     fn matching_files(&self, include: &Directive) -> io::Result<Vec<PathBuf>> {
         let name = include.arg(0);
-        if !name.contains(['*', '?', '[']) {
+        if !name.contains(WILDCARDS) {
             return Ok(vec![self.config_dir.join(name)]);
         }
 
@@ -113,10 +116,28 @@ impl Reader<'_> {
         let options = MatchOptions { require_literal_leading_dot: true, ..MatchOptions::new() };
         let found = glob::glob_with(&base.join(name).to_string_lossy(), options).map_err(io::Error::other)?;
         let files = found.collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?;
-        if files.is_empty() && !self.config_dir.join(name).parent().is_some_and(Path::is_dir) {
-            include.differs(format!("the directory of {name} is not on this machine"));
+        if files.is_empty() {
+            self.report_no_match(include);
         }
         Ok(files)
+    }
+
+    /// nginx accepts a pattern without matches, but this may be a copy that lacks the files.
+    fn report_no_match(&self, include: &Directive) {
+        let is_literal = |dir: &&Path| !dir.to_string_lossy().contains(WILDCARDS);
+        let literal = Path::new(include.arg(0)).ancestors().find(is_literal).unwrap_or(Path::new(""));
+        let dir = self.config_dir.join(literal);
+
+        if !dir.is_dir() && !MODULE_DIRS.iter().any(|name| dir.ends_with(name)) {
+            include.refuse(format!(
+                "{} is missing and may hold access rules; copy it, or create it empty if nginx has none",
+                dir.display()
+            ));
+        } else if dir.starts_with(self.config_dir) {
+            include.remark(Severity::Unneeded, "it matches no file");
+        } else {
+            include.differs("it matches no file on this machine");
+        }
     }
 }
 

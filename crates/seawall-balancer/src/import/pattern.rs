@@ -1,7 +1,11 @@
 //! From PCRE to the balancer's regular expressions, which have no look-around.
 
+use std::collections::BTreeMap;
+
 use crate::config::Pattern;
 
+/// Spelling one out takes the square of its length.
+const LOOK_AHEAD_LEN_MAX: usize = 1024;
 const IGNORE_CASE: &str = "(?i)";
 const LOOK_AROUNDS: [&str; 4] = ["(?!", "(?=", "(?<!", "(?<="];
 pub(super) const UNSUPPORTED: &str =
@@ -9,7 +13,7 @@ pub(super) const UNSUPPORTED: &str =
 
 /// A pattern that matches the same paths.
 pub(super) fn translate(source: &str, ignores_case: bool) -> Option<Pattern> {
-    compile(source, ignores_case).or_else(|| compile(&expand_look_ahead(source)?, ignores_case))
+    compile(source, ignores_case).or_else(|| compile(&expand_look_ahead(source, ignores_case)?, ignores_case))
 }
 
 /// A pattern that matches at least the same paths.
@@ -80,18 +84,32 @@ fn compile(source: &str, ignores_case: bool) -> Option<Pattern> {
     Pattern::try_from(text).ok()
 }
 
-/// Spells out a final `(?!TEXT)`, as in the common `/\.(?!well-known).*`.
-fn expand_look_ahead(source: &str) -> Option<String> {
+/// Spells out a final `(?!TEXT|TEXT)`, as in the common `/\.(?!well-known).*`.
+fn expand_look_ahead(source: &str, ignores_case: bool) -> Option<String> {
     let source = source.strip_suffix(".*").or(source.strip_suffix(".*$")).unwrap_or(source);
     let (head, excluded) = source.strip_suffix(')')?.rsplit_once("(?!")?;
+    let is_folded = ignores_case || head.starts_with(IGNORE_CASE);
+    let excluded = if is_folded { excluded.to_ascii_lowercase() } else { excluded.to_owned() };
 
-    let mut alternatives = Vec::new();
-    let mut matched = String::new();
-    for token in tokens(excluded) {
-        let c = regex::escape(&token.literal()?.to_string());
-        alternatives.push(format!("{matched}(?:$|[^{c}])"));
-        matched.push_str(&c);
+    let literal = |text: &str| tokens(text).iter().map(Token::literal).collect::<Option<String>>();
+    let words: Vec<String> = excluded.split('|').map(literal).collect::<Option<_>>()?;
+    if excluded.len() > LOOK_AHEAD_LEN_MAX || words.iter().any(String::is_empty) {
+        return None;
     }
+
+    // After each start of a word, the characters that continue one.
+    let mut following: BTreeMap<&str, String> = BTreeMap::new();
+    for word in &words {
+        for (at, c) in word.char_indices() {
+            following.entry(&word[..at]).or_default().push(c);
+        }
+    }
+    following.retain(|start, _| !words.iter().any(|word| start.starts_with(word.as_str())));
+
+    let alternatives: Vec<String> = following
+        .iter()
+        .map(|(start, next)| format!("{}(?:$|[^{}])", regex::escape(start), regex::escape(next)))
+        .collect();
     Some(format!("{head}(?:{})", alternatives.join("|")))
 }
 

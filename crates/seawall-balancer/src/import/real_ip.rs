@@ -54,7 +54,7 @@ pub(super) fn require_same_address(
     }
     match scope.all(&["allow", "deny"]).into_iter().find(|rule| !rule.has("all")) {
         Some(rule) => {
-            Err(rule.refuse("it would see another client address, because set_real_ip_from differs"))
+            Err(rule.refuse("it would see another client address, unless all servers have the same set_real_ip_from, with X-Forwarded-For or the PROXY protocol"))
         }
         None => Ok(()),
     }

@@ -48,10 +48,13 @@ pub(super) fn respond(status: u16) -> Route {
 }
 
 impl<'a> Request<'a> {
-    pub(super) fn new(site: &'a Site<'a>, class: &'a Class<'a>, case: &'a Case) -> Request<'a> {
-        let mut variables = Variables::new(class.target.clone());
-        variables.set("server_name", Some(site.server.primary_name.clone()));
-        variables.set("https", Some(if site.is_https() { "on" } else { "" }.to_owned()));
+    pub(super) fn new(
+        site: &'a Site<'a>,
+        class: &'a Class<'a>,
+        case: &'a Case,
+        mut variables: Variables,
+    ) -> Request<'a> {
+        variables.target = class.target.clone();
 
         let location = &site.server.root;
         Request {
@@ -138,7 +141,8 @@ impl<'a> Request<'a> {
         let is_external = self.purpose == Purpose::Client && !self.variables.target.is_rewritten;
         if let Some(internal) = self.scope.get("internal").filter(|_| is_external) {
             if proxy::directive(block).is_none() {
-                internal.differs("clients get 404, but X-Accel-Redirect and error_page do not lead here");
+                internal
+                    .differs("clients get 404, but X-Accel-Redirect, error_page and index do not lead here");
             }
             return self.reply(respond(404));
         }

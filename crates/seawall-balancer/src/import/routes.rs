@@ -8,7 +8,8 @@ use super::directive::Refused;
 use super::location::Match;
 use super::request::Request;
 use super::server::Server;
-use super::{Context, empty_config};
+use super::variables::Variables;
+use super::{Context, empty_config, initial};
 use crate::config::{Listener, ListenerProtocol, Respond, Route};
 
 pub(super) struct Site<'a> {
@@ -35,13 +36,15 @@ impl Site<'_> {
         let text = template
             .replace("{scheme}", if self.is_https() { "https" } else { "http" })
             .replace("{port}", &self.listener.listen.port().to_string());
-        if self.host.starts_with('*') { text } else { text.replace("{host}", self.host) }
+        if self.host.contains('*') { text } else { text.replace("{host}", self.host) }
     }
 
     /// Without hosts and listeners.
     pub(super) fn routes(&self) -> Vec<Route> {
         let classes = classes::of(&self.server.root);
-        let mut routes: Vec<Route> = classes.iter().flat_map(|class| self.class_routes(class)).collect();
+        let variables = initial::variables(self);
+        let mut routes: Vec<Route> =
+            classes.iter().flat_map(|class| self.class_routes(class, &variables)).collect();
 
         // Of two equal regular expressions, the first gets the requests.
         let mut seen = HashSet::new();
@@ -68,12 +71,12 @@ impl Site<'_> {
         cases::all(&blocks)
     }
 
-    fn class_routes(&self, class: &Class<'_>) -> Vec<Route> {
+    fn class_routes(&self, class: &Class<'_>, variables: &Variables) -> Vec<Route> {
         let cases = self.cases(class);
         let mut outcomes = Vec::new();
         let mut is_needed = class.test.is_none();
         for case in &cases {
-            let mut request = Request::new(self, class, case);
+            let mut request = Request::new(self, class, case, variables.clone());
             let route = request.run().and_then(|route| validate(&request, with_path(route, class)));
             is_needed |= request.has_tested_regex;
             outcomes.push((case, route.unwrap_or_else(|Refused| with_path(refusal(), class))));

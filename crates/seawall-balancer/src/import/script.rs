@@ -8,6 +8,8 @@ use super::request::{Request, respond};
 use super::variables::{Target, header_of, template};
 use crate::config::{Pattern, Redirect, Respond, Route};
 
+const CHALLENGES: &str = "/.well-known/acme-challenge/";
+
 pub(super) enum Flow {
     Continue,
     /// Stay in the location.
@@ -23,7 +25,14 @@ pub(super) fn path_test(directive: &Directive) -> Option<Pattern> {
         return pattern::translate(directive.arg(0), false);
     }
 
-    let condition = Condition::of(directive).filter(|condition| condition.left == "$uri")?;
+    // Nginx Proxy Manager exempts a challenge from its redirect to HTTPS. Elsewhere, a query or an escape may matter.
+    let condition = Condition::of(directive)?;
+    let is_challenge = condition.left == "$request_uri"
+        && condition.constant().is_some_and(|uri| uri.starts_with(CHALLENGES) && !uri.contains(['?', '%']));
+    if condition.left != "$uri" && !is_challenge {
+        return None;
+    }
+
     match condition.operator {
         "~" | "~*" => pattern::translate(condition.right, condition.operator == "~*"),
         _ => pattern::translate(&format!("^{}$", regex::escape(condition.constant()?)), false),
@@ -98,7 +107,11 @@ fn skip(request: &mut Request<'_>, directive: &Directive) -> Result<Flow, Refuse
             "set" if child.arg(0) != "$args" => request.variables.set(child.arg(0), None),
             "add_header" | "expires" | "access_log" | "gzip" => {}
             name if matches!(catalog::kind(name), Kind::Tuning | Kind::Omitted(_)) => {}
-            _ => return Err(directive.refuse(REASON)),
+            _ => {
+                return Err(
+                    directive.refuse(format!("{REASON}; to serve without it, remove it and import again"))
+                );
+            }
         }
         child.differs("its condition was not carried over");
     }
@@ -136,7 +149,7 @@ fn subject(request: &Request<'_>, condition: &Condition<'_>) -> Option<String> {
 
     // Each host that is compared with has routes of its own, so a wildcard stands for the others.
     let names_host = condition.constant().is_some() || condition.right == "$server_name";
-    if condition.left == "$host" && names_host && request.site.host.starts_with('*') {
+    if condition.left == "$host" && names_host && request.site.host.contains('*') {
         return Some(OTHER.to_owned());
     }
     known_value(request, condition.left)

@@ -21,6 +21,14 @@ pub(super) struct Server<'a> {
     pub(super) addresses: Vec<(SocketAddr, &'a Directive)>,
 }
 
+/// The greatest wins. A wildcard has the length of its text.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Closeness {
+    Prefix(usize),
+    Suffix(usize),
+    Exact,
+}
+
 fn host(name: &str) -> Option<String> {
     HostPattern::parse(name).filter(|host| *host != HostPattern::Any).map(|host| host.to_string())
 }
@@ -32,7 +40,7 @@ impl<'a> Server<'a> {
         let mut unsupported_name = None;
         for directive in block.children("server_name") {
             for name in directive.words().into_iter().filter(|name| !matches!(*name, "" | "_")) {
-                if name.starts_with(['~', '$']) || name.ends_with(".*") {
+                if name.starts_with(['~', '$']) {
                     unsupported_name = Some(directive);
                 } else if let Some(domain) = name.strip_prefix('.') {
                     names.extend(host(domain).into_iter().chain(host(&format!("*{name}"))));
@@ -64,11 +72,12 @@ impl<'a> Server<'a> {
         self.names.iter().cloned().chain(compared).collect()
     }
 
-    /// How closely one of its names matches; higher is closer.
-    pub(super) fn closeness(&self, host: &str) -> Option<usize> {
-        let of_name = |name: &String| match name.strip_prefix('*') {
-            Some(suffix) => host.ends_with(suffix).then_some(suffix.len()),
-            None => (name == host).then_some(usize::MAX),
+    /// How closely one of its names matches.
+    pub(super) fn closeness(&self, host: &str) -> Option<Closeness> {
+        let of_name = |name: &String| match (name.strip_prefix('*'), name.strip_suffix('*')) {
+            (Some(suffix), _) => host.ends_with(suffix).then_some(Closeness::Suffix(suffix.len())),
+            (_, Some(prefix)) => host.starts_with(prefix).then_some(Closeness::Prefix(prefix.len())),
+            _ => (name == host).then_some(Closeness::Exact),
         };
         self.names.iter().filter_map(of_name).max()
     }

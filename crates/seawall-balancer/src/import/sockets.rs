@@ -26,6 +26,11 @@ impl<'a> Socket<'a> {
         self.servers.iter().any(|(_, listen)| listen.has(parameter))
     }
 
+    fn rejects_all(&self) -> bool {
+        self.has("ssl")
+            && self.servers.iter().all(|(server, _)| server.root.scope.flag("ssl_reject_handshake", false))
+    }
+
     fn default_server(&self) -> Option<&'a Server<'a>> {
         let marked =
             self.servers.iter().find(|(_, listen)| listen.has("default_server") || listen.has("default"));
@@ -63,10 +68,16 @@ impl<'a> Socket<'a> {
         let default = self.default_server().ok_or(Refused)?;
         let others = self.servers.iter().filter(|(server, _)| !std::ptr::eq(*server, default));
         let mut result = Ok(default);
-        for name in others.filter_map(|(server, _)| server.unsupported_name) {
-            result = Err(name.refuse(
-                "a route cannot match this pattern, so all unlisted hosts are refused; list the names",
-            ));
+        for (server, listen) in others {
+            if let Some(name) = server.unsupported_name {
+                result = Err(name.refuse(
+                    "a route cannot match this pattern, so all unlisted hosts are refused; list the names",
+                ));
+            } else if host.starts_with("*.") && server.names.iter().any(|name| name.ends_with('*')) {
+                result = Err(listen.refuse(format!(
+                    "{host}, of another port, may overlap this server's names, so it is refused here; list the names"
+                )));
+            }
         }
         result
     }
@@ -115,6 +126,14 @@ fn sockets<'a>(servers: &'a [Server<'a>]) -> BTreeMap<SocketAddr, Socket<'a>> {
         }
         sockets.insert(wildcard, socket);
     }
+
+    // Such a port serves nothing, and may have no certificate.
+    for (_, listen) in
+        sockets.values().filter(|socket| socket.rejects_all()).flat_map(|socket| &socket.servers)
+    {
+        listen.differs("all its servers reject handshakes, so the port stays closed");
+    }
+    sockets.retain(|_, socket| !socket.rejects_all());
     sockets
 }
 

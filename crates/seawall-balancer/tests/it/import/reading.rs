@@ -48,6 +48,9 @@ fn malformed_file_is_an_error_with_its_line() {
 fn rule_that_cannot_be_translated_refuses_all_that_inherit_it() {
     for rule in [
         "include missing.conf;",
+        "include missing/*.conf;",
+        "include missing/*/rules.conf;",
+        "if ($arg_a) { return 403; } set $arg_a 1;",
         "modsecurity on;",
         "access_by_lua_block { if x == '}' then return {} end }",
         "allow office.test; deny all;",
@@ -67,4 +70,11 @@ fn rule_that_cannot_be_translated_refuses_all_that_inherit_it() {
             routes.into_iter().map(|route| route.respond.map(|respond| respond.status)).collect();
         assert_eq!(statuses, [Some(403); 2], "{rule}");
     }
+}
+
+#[test]
+fn port_that_rejects_all_handshakes_needs_no_certificate() {
+    let text = "server { listen 80; } server { listen 443 ssl; ssl_reject_handshake on; }";
+    let imported = import_file(&directory(&[("nginx.conf", text)]), "nginx.conf");
+    assert_eq!(parse(&section(&imported)).listener.len(), 1);
 }
