@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use super::catalog::{self, Kind};
 use super::classes::encode;
 use super::directive::{Directive, Refused};
 use super::location::{self, Match};
@@ -141,9 +142,16 @@ fn serves_index(
 
     // The balancer exempts a route inside a restricted prefix, and cannot trace a file back through every rewrite.
     let is_guarded = !route.rewrites_path() && found.is_some_and(|found| found.prefix().is_none());
-    let Ok(target) = request.internal(cause, &path, Purpose::Fallback) else { return is_guarded };
+    let Ok(target) = request.internal(cause, &path, Purpose::Fallback) else {
+        // The route for FastCGI and the like refuses all. Another may proxy the file for some requests.
+        return is_guarded && found.is_some_and(|found| has_handler(found.scope.block));
+    };
     report_headers(cause, route, &target, "the directory's");
     target.files.is_some() && (is_guarded || covers(route, &target))
+}
+
+fn has_handler(location: &Directive) -> bool {
+    location.block.iter().any(|child| catalog::kind(&child.name) == Kind::Handler)
 }
 
 fn is_own(request: &Request<'_>, path: &str) -> bool {
