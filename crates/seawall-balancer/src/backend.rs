@@ -127,6 +127,8 @@ struct ColdState {
     ejections: u32,
     /// Checks in a row that got no response, with no successful request between them.
     silent_checks: u32,
+    /// When the last check that passed had started.
+    passed_at: Mono,
 }
 
 /// State changes caused by a finished attempt; the caller logs each.
@@ -339,6 +341,14 @@ impl Backend {
             self.breaker.store(Arc::new(Breaker::new(self.breaker.load().policy().clone())));
         }
         Some(changed)
+    }
+
+    pub(crate) fn passed_at(&self) -> Mono {
+        self.cold().passed_at
+    }
+
+    pub(crate) fn set_passed_at(&self, at: Mono) {
+        self.cold().passed_at = at;
     }
 
     /// Records whether a check got no response. After `fall` of them, with no successful request between them, aborts

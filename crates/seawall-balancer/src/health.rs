@@ -8,7 +8,7 @@
 //!
 //! A check leaves the backend's state unchanged if this machine has no route, free port or file descriptor,
 //! or if the check ran far past its timeout because this process was paused. So does a default TCP check that times
-//! out while the backend is serving requests.
+//! out while the backend is serving requests, and an HTTP check that times out because all its workers are busy.
 //!
 //! ## Removed gateways
 //!
@@ -48,6 +48,8 @@ const SCAN_INTERVAL_MAX: Duration = Duration::from_millis(250);
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// How long after the start the systems of the default routes may still be registering.
 const REGISTRATION_TIME: Duration = Duration::from_secs(5);
+/// How long a backend at its limit may be silent before it counts as hung. gunicorn gives a worker as long.
+const BUSY_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Why a pool makes `/-/ready` report `degraded`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -174,6 +176,7 @@ impl HealthChecker {
                 return;
             }
             let started = clock.now();
+            let was_busy = is_busy(&pool, index, started);
             let timed = timeout(probe.timeout, check(&member.endpoint, probe)).await;
             let was_paused = clock.now().since(started) > probe.timeout * 2;
             let mut policy = probe.policy();
@@ -193,12 +196,16 @@ impl HealthChecker {
                 Err(_) if is_default_probe && pool.is_backlogged(index, clock.now()) => {
                     Err((CheckResult::Unknown, "its listen queue is full".to_owned()))
                 }
+                Err(_) if was_busy => Err((CheckResult::Unknown, "all its workers are busy".to_owned())),
                 Err(_) if probe.kind == ProbeKind::Expect => Err((
                     CheckResult::Fail,
                     format!("no response with probe.expect within {:?}", probe.timeout),
                 )),
                 Err(_) => Err((CheckResult::Fail, format!("no response within {:?}", probe.timeout))),
             };
+            if result.is_ok() {
+                member.backend.set_passed_at(started);
+            }
             let reason = result.as_ref().err().map(|(_, reason)| reason.clone());
             let backend = member.backend.address();
             let change = member.backend.record_check(&policy, result);
@@ -276,6 +283,21 @@ impl HealthChecker {
     }
 }
 
+/// Whether a check may have to wait for a worker. A full backend gets no requests anyway, so only a pool that fails
+/// over needs to know at once whether it hangs.
+fn is_busy(pool: &Pool, index: usize, now: Mono) -> bool {
+    let member = &pool.members[index];
+    if pool.queue.as_ref().is_none_or(|queue| queue.has_room(member)) {
+        return false;
+    }
+
+    let probe = &pool.settings.probe;
+    let needs_worker = probe.kind == ProbeKind::Http && probe.port.is_none();
+    let fails_over = pool.settings.own.close_on_down || pool.members.iter().any(|other| other.is_backup);
+    let last_alive = member.backend.passed_at().max(member.backend.responsive_until());
+    needs_worker && !fails_over && now < last_alive + BUSY_TIME_MAX
+}
+
 /// Whether `close_on_down` applies after a check. Later checks catch a session that began as the backend went down,
 /// except in panic mode, which sends sessions there on purpose.
 fn should_close_sessions(pool: &Pool, member: usize, has_changed: bool, now: Mono) -> bool {
@@ -345,5 +367,27 @@ fn connect_failure(failure: Failure) -> probe::Failure {
     probe::Failure {
         result: if failure.kind == FailureKind::Local { CheckResult::Unknown } else { CheckResult::Fail },
         reason: failure.detail,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{NOW, table};
+
+    #[test]
+    fn full_backend_counts_as_busy_for_a_limited_time() {
+        const POOL: &str =
+            "[pool.p]\nbackends = ['127.0.0.1:1']\nbackend_in_flight_max = 1\nprobe.path = '/'\n";
+        for (key, expected) in [("", true), ("probe.port = 2", false), ("close_on_down = true", false)] {
+            let pool = table(&format!("{POOL}{key}")).pools.pop().unwrap();
+            let member = &pool.members[0];
+            member.backend.set_passed_at(NOW);
+            assert!(!is_busy(&pool, 0, NOW));
+
+            let _slot = pool.queue.as_ref().unwrap().try_acquire(member).unwrap();
+            assert_eq!(is_busy(&pool, 0, NOW), expected, "{key}");
+            assert!(!is_busy(&pool, 0, NOW + BUSY_TIME_MAX));
+        }
     }
 }
