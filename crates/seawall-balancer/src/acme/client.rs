@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,12 +32,18 @@ pub(super) struct Client {
     tls: Arc<ClientConfig>,
     /// In seconds. `instant-acme` does not report the header with an error.
     retry_after: Arc<AtomicU64>,
+    has_connected: Arc<AtomicBool>,
     response: Arc<Mutex<Option<(HeaderMap, Bytes)>>>,
 }
 
 impl Client {
     pub(super) fn new(tls: Arc<ClientConfig>) -> Client {
-        Client { tls, retry_after: Arc::default(), response: Arc::default() }
+        Client { tls, retry_after: Arc::default(), has_connected: Arc::default(), response: Arc::default() }
+    }
+
+    /// Whether any request may have reached the CA.
+    pub(super) fn has_connected(&self) -> bool {
+        self.has_connected.load(Ordering::Relaxed)
     }
 
     /// The `Retry-After` of the last response, or zero.
@@ -77,6 +83,8 @@ impl Client {
                 "TLS handshake failed: {error}; for a private CA, set ca_file in [balancer.acme] to its root"
             )
         })?;
+        self.has_connected.store(true, Ordering::Relaxed);
+
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let exchange = async {
             let (parts, body) = sender.send_request(request).await?.into_parts();

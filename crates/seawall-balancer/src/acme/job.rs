@@ -141,7 +141,7 @@ impl Job<'_> {
         match result.map_err(|error| error.downcast::<SharedError>()) {
             Ok(issued) => self.succeeded(issued).await,
             Err(Ok(error)) => return Err(*error),
-            Err(Err(error)) => self.failed(error, choices.len(), client.retry_after()).await,
+            Err(Err(error)) => self.failed(error, choices.len(), &client).await,
         }
         self.domain.progress.order = None;
         self.domain.progress.is_ordering = false;
@@ -195,10 +195,14 @@ impl Job<'_> {
         self.domain.install(issued, &self.issuer.store).await;
     }
 
-    async fn failed(&mut self, error: BoxError, choices: usize, retry_after: Duration) {
+    async fn failed(&mut self, error: BoxError, choices: usize, client: &Client) {
         let issuer = self.issuer;
         let schedule = &mut self.domain.progress.schedule;
-        let retry_in = schedule.failed(issuer.settings, choices, retry_after, issuer.clock.wall());
+        let retry_in = if client.has_connected() {
+            schedule.failed(issuer.settings, choices, client.retry_after(), issuer.clock.wall())
+        } else {
+            schedule.unreachable(issuer.settings, issuer.clock.wall())
+        };
 
         issuer.failures.inc();
         tracing::error!(domain = self.domain.name, reason = %error, ?retry_in, "cannot obtain a certificate");

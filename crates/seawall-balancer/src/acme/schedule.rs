@@ -14,6 +14,8 @@ use crate::config::{Acme, Challenge};
 /// orders start after 0, 0, 5, 15, 35 and 75 minutes, and in the end twice a day.
 const BACKOFF_BASE: Duration = Duration::from_secs(5 * 60);
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(12 * 3600);
+/// An attempt that never reached the CA counts toward none of its limits. The delay doubles up to [`BACKOFF_BASE`].
+const RECONNECT_BASE: Duration = Duration::from_secs(5);
 /// The longest `Retry-After` that is honoured: the longest window of Let's Encrypt's rate limits.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A wait that starts further in the future was recorded by a wrong clock, and is ignored.
@@ -42,6 +44,8 @@ pub(super) struct Schedule {
     failed_settings: Vec<u64>,
     /// Consecutive failures.
     failures: usize,
+    /// Consecutive attempts that did not reach the CA.
+    reconnects: u32,
     /// Advances with each failure, so a renewal starts with the challenge that last worked.
     turn: usize,
 }
@@ -78,10 +82,8 @@ impl Schedule {
         retry_after: Duration,
         wall: Wall,
     ) -> Duration {
-        if self.is_untried(settings) {
-            self.failed_settings.push(settings);
-            self.failures = 0;
-        }
+        self.mark_tried(settings);
+        self.reconnects = 0;
         self.failures += 1;
         self.turn += 1;
 
@@ -96,6 +98,25 @@ impl Schedule {
         self.retry_at = after(wall.0, delay);
         self.limited_until = after(wall.0, retry_after);
         delay
+    }
+
+    /// Returns the delay after an attempt that did not reach the CA.
+    pub(super) fn unreachable(&mut self, settings: u64, wall: Wall) -> Duration {
+        self.mark_tried(settings);
+        let delay = RECONNECT_BASE.saturating_mul(1 << self.reconnects.min(31)).min(BACKOFF_BASE);
+        self.reconnects = self.reconnects.saturating_add(1);
+
+        self.ended_at = wall.0;
+        self.retry_at = after(wall.0, delay);
+        self.limited_until = wall.0;
+        delay
+    }
+
+    fn mark_tried(&mut self, settings: u64) {
+        if self.is_untried(settings) {
+            self.failed_settings.push(settings);
+            self.failures = 0;
+        }
     }
 
     /// Returns false, and backs off, if the new certificate is itself due for renewal. A clock that is far ahead
@@ -133,6 +154,17 @@ mod tests {
 
         assert!(schedule.succeeded(Wall(i64::MAX), wall));
         assert_eq!(schedule.failed(1, 1, Duration::ZERO, wall), BACKOFF_BASE);
+    }
+
+    #[test]
+    fn unreachable_ca_is_retried_soon_and_uses_up_no_challenge() {
+        let mut schedule = Schedule::default();
+        for seconds in [5, 10, 20, 40, 80, 160, 300, 300] {
+            assert_eq!(schedule.unreachable(1, Wall(0)).as_secs(), seconds);
+            assert!(!schedule.allows(1, Wall(1)));
+            assert_eq!(schedule.challenge(&BOTH), Some(BOTH[0]));
+        }
+        assert_eq!(schedule.failed(1, BOTH.len(), Duration::ZERO, Wall(0)), Duration::ZERO);
     }
 
     #[test]
