@@ -37,6 +37,12 @@ pub struct StaticFiles {
     pub index: Vec<String>,
     /// The compressed copies to look for beside a file, in order of preference.
     pub precompressed: Vec<Encoding>,
+    /// The file under the root that is the body of a 404.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_found: Option<String>,
+    /// Declared in the `Content-Type` of `text/*` files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub charset: Option<String>,
 }
 
 impl Default for StaticFiles {
@@ -46,6 +52,8 @@ impl Default for StaticFiles {
             candidates: vec!["{path}".to_owned(), "{path}/".to_owned()],
             index: vec!["index.html".to_owned()],
             precompressed: Vec::new(),
+            not_found: None,
+            charset: None,
         }
     }
 }
@@ -70,11 +78,17 @@ impl StaticFiles {
         if has_duplicate(&self.precompressed) {
             problems.push("files.precompressed: list each encoding once".to_owned());
         }
+        if self.not_found.as_ref().is_some_and(|path| !is_plain_path(path) || path.ends_with('/')) {
+            problems.push(
+                "files.not_found: use the path of a file under the root, such as \"/404.html\"".to_owned(),
+            );
+        }
+        if self.charset.as_ref().is_some_and(|name| !is_token(name.as_bytes())) {
+            problems.push("files.charset: use a name such as \"utf-8\"".to_owned());
+        }
 
         for candidate in &self.candidates {
-            let example = candidate.replacen(Self::PATH, "/a", 1);
-            let has_dots = example.split('/').any(|segment| matches!(segment, "." | ".."));
-            if !example.starts_with('/') || has_dots || example.contains(['{', '$', '?', '\0']) {
+            if !is_plain_path(&candidate.replacen(Self::PATH, "/a", 1)) {
                 problems.push(format!(
                     "files.try: invalid entry {candidate:?}; use a path such as \"{{path}}.html\" or \"/index.html\""
                 ));
@@ -87,6 +101,11 @@ impl StaticFiles {
         }
         problems
     }
+}
+
+fn is_plain_path(path: &str) -> bool {
+    let has_dots = path.split('/').any(|segment| matches!(segment, "." | ".."));
+    path.starts_with('/') && !has_dots && !path.contains(['{', '$', '?', '\0'])
 }
 
 /// A content coding.

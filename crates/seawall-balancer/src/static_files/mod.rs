@@ -71,6 +71,8 @@ pub(crate) enum Found {
     /// A directory that was requested without a final slash.
     Directory,
     Missing,
+    /// Missing, with the `not_found` page.
+    ErrorPage(Arc<Asset>),
     /// An unreadable file, or a directory without an index file.
     Forbidden,
     /// The disk failed or stalled, so the file may exist.
@@ -131,12 +133,16 @@ impl Site {
         Ok(found)
     }
 
-    fn search_blocking(&self, query: &Query) -> io::Result<Found> {
+    fn search_blocking(&self, query: &Query, now: Mono) -> io::Result<Found> {
         let file_system = FileSystem::of(&self.config.root_dir);
         self.file_system.store(file_system.0, Ordering::Relaxed);
 
         let root = Root { path: &self.config.root_dir, file_system, may_block: true };
-        Search { root, config: &self.config, query }.run()
+        let found = Search { root, config: &self.config, query }.run()?;
+        if found.is_missing() && !self.config.root_dir.is_dir() {
+            self.warn(query, &io::Error::other("root_dir does not exist or is not a directory"), now);
+        }
+        Ok(found)
     }
 
     fn warn(&self, query: &Query, error: &io::Error, now: Mono) {
@@ -181,10 +187,11 @@ impl Pending {
 
         let site = self.site.clone();
         let query = self.query.clone();
+        let started = self.started;
         let searching = tasks.blocking(move || {
             // The thread stays busy even if the request ends.
             let _permits = (site_permit, permit);
-            site.search_blocking(&query)
+            site.search_blocking(&query, started)
         });
         searching.await.map_err(io::Error::other)?
     }

@@ -31,6 +31,7 @@ impl Found {
     pub(crate) fn respond(&self, request: &Request, compression: Option<&Compress>) -> Served {
         match self {
             Found::Missing => Served::complete(Problem::not_found("no such file")),
+            Found::ErrorPage(asset) => asset.not_found(),
             Found::Forbidden => {
                 let message = "the file is not readable, or the directory has no index file";
                 Served::complete(Problem::new(StatusCode::FORBIDDEN, "forbidden", message))
@@ -63,7 +64,7 @@ impl Asset {
     fn respond(&self, request: &Request, compression: Option<&Compress>) -> Served {
         let length = self.body.length();
         let compression = compression.filter(|config| {
-            self.encoding.is_none() && compress::applies_to(config, self.content_type, Some(length))
+            self.encoding.is_none() && compress::applies_to(config, &self.content_type, Some(length))
         });
         let chosen = compression.and_then(|config| compress::choose(config, Accepted::of(request)));
 
@@ -86,7 +87,7 @@ impl Asset {
             return Served::head(StatusCode::RANGE_NOT_SATISFIABLE, fields);
         }
 
-        fields.push("content-type", self.content_type);
+        fields.push("content-type", &*self.content_type);
         fields.push("accept-ranges", "bytes");
         if let Some(encoding) = self.encoding {
             fields.push("content-encoding", encoding.name());
@@ -105,6 +106,19 @@ impl Asset {
                 single(StatusCode::OK, fields, self.part(&(0..length)), encoder)
             }
         }
+    }
+
+    /// Conditions and ranges concern the missing file, so they do not apply.
+    fn not_found(&self) -> Served {
+        let mut fields = Fields::default();
+        fields.push("content-type", &*self.content_type);
+        if self.varies {
+            compress::add_vary(&mut fields);
+        }
+        if let Some(encoding) = self.encoding {
+            fields.push("content-encoding", encoding.name());
+        }
+        single(StatusCode::NOT_FOUND, fields, self.part(&(0..self.body.length())), None)
     }
 
     fn multipart(&self, mut fields: Fields, ranges: &[Range<u64>]) -> Served {

@@ -1,5 +1,6 @@
 //! Finds the file for a request, as nginx's `try_files`, `index` and `gzip_static` do.
 
+use std::borrow::Cow;
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -16,7 +17,7 @@ pub(crate) struct Asset {
     pub(crate) other_path: Option<Vec<u8>>,
     pub(super) body: Body,
     pub(super) validators: Validators,
-    pub(super) content_type: &'static str,
+    pub(super) content_type: Cow<'static, str>,
     /// Set for a precompressed copy.
     pub(super) encoding: Option<Encoding>,
     /// Whether another client may get another copy.
@@ -49,7 +50,12 @@ impl Search<'_> {
                 return Ok(found);
             }
         }
-        Ok(Found::Missing)
+
+        let Some(page) = &self.config.not_found else { return Ok(Found::Missing) };
+        Ok(match self.file(page.as_bytes())? {
+            Found::File(asset) => Found::ErrorPage(asset),
+            other => other,
+        })
     }
 
     /// `path` ends with a slash.
@@ -101,14 +107,22 @@ impl Search<'_> {
             other_path: (path != self.query.path.as_slice()).then(|| path.to_vec()),
             validators: Validators::new(metadata.mtime(), body.length(), encoding),
             body,
-            content_type: content_type(path),
+            content_type: content_type(path, self.config.charset.as_deref()),
             encoding,
             varies: !self.config.precompressed.is_empty(),
         })))
     }
 }
 
-fn content_type(path: &[u8]) -> &'static str {
+fn content_type(path: &[u8], charset: Option<&str>) -> Cow<'static, str> {
+    let media_type = media_type(path);
+    match charset {
+        Some(charset) if media_type.starts_with("text/") => format!("{media_type}; charset={charset}").into(),
+        _ => media_type.into(),
+    }
+}
+
+fn media_type(path: &[u8]) -> &'static str {
     let extension = path.rsplit(|byte| *byte == b'.').next().unwrap_or_default();
     match str::from_utf8(extension).unwrap_or_default() {
         // The crate has obsolete types for these.

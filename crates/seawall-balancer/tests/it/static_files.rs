@@ -75,6 +75,28 @@ fn paths_lead_to_files_indexes_redirects_and_fallbacks() {
 }
 
 #[test]
+fn missing_file_gets_the_whole_page_and_text_gets_the_charset() {
+    let (dir, script) = serve(
+        &["404.html", "a.txt", "a.png"],
+        "{ files = { ROOT, not_found = '/404.html', charset = 'utf-8' } }",
+    );
+    let conditions = format!("Range: bytes=0-1\r\nIf-Modified-Since: {MODIFIED}\r\n");
+
+    for (path, headers, status, file, content_type) in [
+        ("/a.txt", "", 200, "a.txt", "text/plain; charset=utf-8"),
+        ("/a.png", "", 200, "a.png", "image/png"),
+        ("/none", conditions.as_str(), 404, "404.html", "text/html; charset=utf-8"),
+    ] {
+        let response = script.fixture.client().call("GET", path, headers, b"").unwrap();
+        assert_eq!((response.status, response.text()), (status, file));
+        assert_eq!(response.header("content-type"), Some(content_type));
+    }
+
+    fs::remove_file(dir.path().join("www/404.html")).unwrap();
+    assert_eq!(script.fixture.get("/none").error_code(), "not_found");
+}
+
+#[test]
 fn request_without_a_file_reaches_the_backend_with_its_body() {
     let (_dir, script) = serve(&["a.txt"], "{ pool = 'app', files = { ROOT, try = ['{path}'] } }");
 

@@ -158,6 +158,14 @@ impl Route {
             self.files.is_none() || (self.redirect.is_none() && self.respond.is_none()),
             "files: only backends can be the fallback; remove redirect or respond",
         );
+        let has_backends = self.service.is_some()
+            || !self.backends.is_empty()
+            || self.pool.is_some()
+            || !self.split.is_empty();
+        report.require(
+            !has_backends || self.files.as_ref().is_none_or(|files| files.not_found.is_none()),
+            "files.not_found: the backends answer for missing files; remove it",
+        );
         self.files.iter().flat_map(StaticFiles::check).for_each(|problem| report.error(problem));
         self.compress.iter().flat_map(Compress::check).for_each(|problem| report.error(problem));
         report.positive("idle_timeout", self.idle_timeout);
