@@ -32,6 +32,10 @@ pub(super) fn apply(request: &Request<'_>, route: &mut Route) -> Result<(), Refu
             for (name, encoding) in [("brotli_static", Encoding::Br), ("gzip_static", Encoding::Gzip)] {
                 files.precompressed.extend(request.scope.flag(name, false).then_some(encoding));
             }
+            files.charset = charset(request);
+            if let Some(default) = request.scope.block.children("default_type").next() {
+                default.differs("a file of an unknown type is application/octet-stream");
+            }
             route.files = Some(files);
         }
         None => {
@@ -47,7 +51,60 @@ pub(super) fn apply(request: &Request<'_>, route: &mut Route) -> Result<(), Refu
     {
         try_files.refuse("a missing file gets 404: the fallback must be a file under the same root and rules, or a named location that proxies the same path");
     }
+
+    if request.purpose == Purpose::Client
+        && route.pool.is_none()
+        && let Some(page) = not_found(request, route)
+        && let Some(files) = &mut route.files
+    {
+        files.not_found = Some(page);
+    }
     Ok(())
+}
+
+fn charset(request: &Request<'_>) -> Option<String> {
+    let directive = request.scope.enabled("charset")?;
+    directive.differs("only a constant name is declared, and only for text files");
+    Some(directive.arg(0).to_owned()).filter(|name| !name.is_empty() && !name.contains('$'))
+}
+
+/// The file of `error_page 404`, if it is under the route's root and rules.
+fn not_found(request: &Request<'_>, route: &Route) -> Option<String> {
+    let root_dir = &route.files.as_ref()?.root_dir;
+    let block = request.scope.owner(&["error_page"])?;
+    let page = block.block.iter().find(|child| child.name == "error_page" && child.has("404"))?;
+    let uri = page.args.last()?;
+    let changes_status = page.args.iter().any(|arg| arg.starts_with('=') && arg != "=404");
+    if changes_status || !uri.starts_with('/') || uri.ends_with('/') || uri.contains(['$', '?', '%', '{']) {
+        return None;
+    }
+
+    let target = request.internal(page, uri, Purpose::Fallback).ok()?;
+    let path = Target::rewritten(target.rewrite.as_ref()?.to.as_str());
+    if target.files.as_ref()?.root_dir != *root_dir || !path.is_exact() || !covers(route, &target) {
+        return None;
+    }
+    page.differs("the page is sent only for a file that is missing under the same root");
+    Some(path.path)
+}
+
+/// Makes browsers revalidate the route's files if they may not keep its fallback. They would otherwise go on running
+/// the previous release of a single-page application.
+fn keep_revalidation(try_files: &Directive, route: &mut Route, target: &Route) -> Result<(), Refused> {
+    let expires_at_once =
+        |value: &str| ["no-cache", "no-store", "max-age=0"].into_iter().any(|word| value.contains(word));
+    if cache_control(route).next().is_none() && cache_control(target).any(expires_at_once) {
+        route.success_headers.set.insert("cache-control".to_owned(), template(try_files, "no-cache")?);
+        try_files.differs("its fallback is not to be cached, so all its files get Cache-Control: no-cache");
+    }
+    Ok(())
+}
+
+fn cache_control(route: &Route) -> impl Iterator<Item = &str> {
+    [&route.response_headers, &route.success_headers]
+        .into_iter()
+        .flat_map(|changes| [&changes.set, &changes.add])
+        .filter_map(|values| Some(values.get("cache-control")?.as_str()))
 }
 
 /// Also makes the route rewrite the path to one below the directory.
@@ -205,6 +262,7 @@ fn fallback(request: &Request<'_>, try_files: &Directive, route: &mut Route) -> 
         return None;
     }
     report_headers(try_files, route, &target, "this one's");
+    keep_revalidation(try_files, route, &target).ok()?;
     route.files.as_mut()?.candidates.push(path.path);
     Some(())
 }

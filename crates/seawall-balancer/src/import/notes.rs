@@ -78,6 +78,12 @@ fn describe_unread(directive: &Directive) -> (Severity, &'static str) {
     if directive.name == "map" && directive.arg(0) == "$http_upgrade" {
         return (Severity::Unneeded, "upgrades are always forwarded");
     }
+    if matches!(
+        (directive.name.as_str(), directive.arg(0)),
+        ("limit_req_status", "429") | ("gzip_proxied", "any") | ("autoindex", "off")
+    ) {
+        return (Severity::Unneeded, "the balancer does the same");
+    }
 
     match catalog::kind(&directive.name) {
         Kind::Translated => (Severity::Unneeded, "no imported route depends on it"),

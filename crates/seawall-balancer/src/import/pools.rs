@@ -16,10 +16,20 @@ const NAME_LEN_MAX: usize = 56;
 pub(super) struct Pools(RefCell<BTreeMap<String, Pool>>);
 
 impl Pools {
-    /// Returns its name. An upstream that is used with different settings becomes several pools.
-    pub(super) fn add(&self, authority: &str, pool: Pool) -> String {
+    /// Returns its name. An upstream that is used with different settings becomes several pools, except that
+    /// one with `max_conns` keeps its longest connect timeout, since each pool would count for itself.
+    pub(super) fn add(&self, authority: &str, mut pool: Pool) -> String {
         let base = name(authority);
         let mut pools = self.0.borrow_mut();
+        if pool.limits_backends()
+            && let Some(first) = pools.get_mut(&base)
+            && first.backends == pool.backends
+        {
+            let timeouts = first.connect_timeout.into_iter().chain(pool.connect_timeout);
+            pool.connect_timeout = timeouts.max_by_key(|timeout| timeout.0);
+            first.connect_timeout = pool.connect_timeout;
+        }
+
         let mut name = base.clone();
         let mut number = 1;
         while pools.get(&name).is_some_and(|other| *other != pool) {

@@ -78,8 +78,12 @@ pub(super) fn apply(request: &mut Request<'_>, pass: &Directive, route: &mut Rou
 fn pool(request: &Request<'_>, pass: &Directive, module: &str, url: &Url<'_>) -> Result<String, Refused> {
     let context = request.site.context;
     let mut pool = pools::backends(context, pass, url.authority, if url.is_tls { 443 } else { 80 })?;
-    pool.connect_timeout =
-        request.scope.get(&format!("{module}_connect_timeout")).map(Directive::timeout).transpose()?;
+    if let Some(timeout) = request.scope.get(&format!("{module}_connect_timeout")) {
+        pool.connect_timeout = Some(timeout.timeout()?);
+        if pool.limits_backends() {
+            timeout.differs("all locations of an upstream with max_conns use the longest that is set");
+        }
+    }
     if module == "grpc" {
         pool.protocol = PoolProtocol::Http2;
     }

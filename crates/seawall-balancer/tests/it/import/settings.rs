@@ -4,7 +4,16 @@ use super::{directory, import_file};
 
 #[test]
 fn directives_become_their_keys() {
-    let cases: [(&str, &[&str]); 6] = [
+    let cases: [(&str, &[&str]); 8] = [
+        (
+            "server { root /www; charset utf-8; error_page 404 /404.html; location = /404.html { internal; } }",
+            &["not_found = \"/404.html\"", "charset = \"utf-8\""],
+        ),
+        (
+            "server { root /www; location / { try_files $uri /index.html; }
+                      location = /index.html { add_header Cache-Control no-store; } }",
+            &["cache-control = \"no-cache\""],
+        ),
         (
             "upstream app { least_conn; server a:1 weight=3 max_conns=4; server b backup; }
              server { location / { proxy_pass http://app; } }",
@@ -53,4 +62,15 @@ fn directives_become_their_keys() {
             assert!(toml.contains(*part), "{part} is not in {toml}");
         }
     }
+}
+
+#[test]
+fn locations_share_the_limit_of_their_upstream() {
+    let text = "upstream app { server a:1 max_conns=4; }
+                server { location /a { proxy_pass http://app; proxy_connect_timeout 7; }
+                         location /b { proxy_pass http://app; } }";
+    let toml = import_file(&directory(&[("nginx.conf", text)]), "nginx.conf").toml;
+
+    assert_eq!(toml.matches("in_flight_max = 4").count(), 1, "{toml}");
+    assert!(toml.contains("connect_timeout = \"7s\""), "{toml}");
 }
