@@ -94,7 +94,8 @@ fn keep_revalidation(try_files: &Directive, route: &mut Route, target: &Route) -
     let expires_at_once =
         |value: &str| ["no-cache", "no-store", "max-age=0"].into_iter().any(|word| value.contains(word));
     if cache_control(route).next().is_none() && cache_control(target).any(expires_at_once) {
-        route.success_headers.set.insert("cache-control".to_owned(), template(try_files, "no-cache")?);
+        let headers = route.success_headers.get_or_insert_default();
+        headers.set.insert("cache-control".to_owned(), template(try_files, "no-cache")?);
         try_files.differs("its fallback is not to be cached, so all its files get Cache-Control: no-cache");
     }
     Ok(())
@@ -103,6 +104,7 @@ fn keep_revalidation(try_files: &Directive, route: &mut Route, target: &Route) -
 fn cache_control(route: &Route) -> impl Iterator<Item = &str> {
     [&route.response_headers, &route.success_headers]
         .into_iter()
+        .flatten()
         .flat_map(|changes| [&changes.set, &changes.add])
         .filter_map(|values| Some(values.get("cache-control")?.as_str()))
 }
