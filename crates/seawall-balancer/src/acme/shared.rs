@@ -79,8 +79,16 @@ impl Shared {
         self.write(self.put(&record_name(domain), record)?.cas(index)).await
     }
 
+    /// Tries twice: a request that is repeated at another server conflicts with its own first attempt.
     pub(super) async fn publish(&self, proof: &Proof) -> Result<(), SharedError> {
-        self.write(self.put(&challenge_name(&proof.domain), proof)?).await.map(drop)
+        let name = challenge_name(&proof.domain);
+        for _ in 0..2 {
+            let (index, _) = self.read::<Proof>(&name).await?;
+            if self.write(self.put(&name, proof)?.cas(index)).await? {
+                return Ok(());
+            }
+        }
+        Err(SharedError::LeaseLost)
     }
 
     pub(super) async fn withdraw(&self, domain: &str) -> Result<(), SharedError> {
@@ -108,7 +116,7 @@ impl Shared {
         Ok(entries.first().map_or((0, None), |entry| (entry.modify_index, self.decode(entry))))
     }
 
-    /// The request that stores `value`.
+    /// The request that stores `value`. The registry declines it without `cas`.
     pub(super) fn put(&self, name: &str, value: &impl Serialize) -> Result<Request, SharedError> {
         let key = format!("{}{name}", self.prefix);
         let sealed = serde_json::to_vec(value).ok().and_then(|json| self.cipher.seal(&key, json));

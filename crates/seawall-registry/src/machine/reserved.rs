@@ -14,7 +14,8 @@ pub const TOKENS: &str = seawall_cluster::tokens::PREFIX;
 /// The records that only `/v1/acl` shows.
 pub const ACL: &str = "seawall/tokens/acl/";
 const ACL_REVISION: &str = "seawall/tokens/acl/revision";
-const DIRECTORIES: [&str; 3] = [TOKENS, seawall_cluster::shards::PREFIX, "seawall/operator/"];
+const DIRECTORIES: [&str; 4] =
+    [TOKENS, seawall_cluster::shards::PREFIX, "seawall/operator/", "seawall/acme/"];
 
 /// The directory of the tombstones of removed hosts.
 pub(crate) const REMOVED: &str = "seawall/tokens/removed/";

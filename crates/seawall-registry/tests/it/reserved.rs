@@ -28,6 +28,7 @@ async fn parents_neither_list_nor_delete_the_records() {
     let secret = registry.secret("app", &rule("key a", "read")).await;
     registry.ok(&format!("PUT {SHARDS}?cas=0 1")).await;
     registry.ok("PUT kv/seawall/operator/regions?cas=0 1").await;
+    registry.ok("PUT kv/seawall/acme/a?cas=0 1").await;
 
     for prefix in ["", "se", "seawall/"] {
         let after = registry.call("", &format!("GET kv/{prefix}?recurse")).await;
@@ -49,6 +50,7 @@ async fn parents_neither_list_nor_delete_the_records() {
             (200, &format!("GET {}", key_of(&secret))),
             (200, &format!("GET {SHARDS}")),
             (200, "GET kv/seawall/operator/?recurse"),
+            (200, "GET kv/seawall/acme/?recurse"),
         ];
         registry.expect(ROOT, &cases).await;
     }
@@ -108,7 +110,12 @@ async fn only_a_scope_that_names_a_directory_writes_it() {
     let all = registry.secret("all", &rule("key_prefix ", "write")).await;
     let named = registry.secret("named", &rule("key_prefix seawall/", "write")).await;
 
-    for request in ["PUT kv/seawall/operator/a?cas=0 1", "DELETE kv/seawall/shards/?recurse"] {
+    for request in [
+        "PUT kv/seawall/operator/a?cas=0 1",
+        "PUT kv/seawall/acme/a?cas=0 1",
+        "DELETE kv/seawall/acme/a",
+        "DELETE kv/seawall/shards/?recurse",
+    ] {
         registry.expect(&all, &[(403, request)]).await;
         registry.expect(&named, &[(200, request)]).await;
     }
