@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::read::writes_acls;
 use super::secrets::{Key, Keys};
 use super::service::Acls;
 use super::store::{SECRETS, Store, creator_copy_key, secret_key};
@@ -86,9 +87,11 @@ fn sweep(store: &mut Store, earlier: &BTreeSet<String>) -> BTreeSet<String> {
     expired
 }
 
-/// A revoked token must not open the secrets in later snapshots. Its copy stays while `key` cannot open the other.
+/// A token that may no longer read secrets must not open those in later snapshots.
+/// Its copy stays while `key` cannot open the other.
 fn delete_orphaned_copies(store: &mut Store, key: &Key) {
-    let valid: BTreeSet<String> = store.visible_tokens().iter().map(|token| store.accessor(token)).collect();
+    let valid: BTreeSet<String> =
+        store.visible_tokens().into_iter().filter(writes_acls).map(|token| token.sha256).collect();
     for (token, info) in store.acl_tokens() {
         let sealed = store.bytes(&secret_key(&token.sha256)).unwrap_or_default();
         if !valid.contains(&info.creator) && key.has_sealed(&sealed) {
@@ -108,13 +111,18 @@ mod tests {
 
     #[test]
     fn copy_goes_with_its_creator_unless_the_other_is_unreadable() {
-        for (creator, sealed_with, is_kept) in
-            [("a", "own", true), ("gone", "lost", true), ("gone", "own", false)]
-        {
-            let mut store = Store::new(Machine::new(), Vec::new(), Wall(0));
+        let in_file = |secret: &str, scope: &str| Token::new("line-1", secret, vec![scope.parse().unwrap()]);
+        for (secret, scope, sealed_with, is_kept) in [
+            ("first", "all:admin", "own", true),
+            ("first", "registry:read", "own", false),
+            ("rotated", "all:admin", "own", false),
+            ("rotated", "all:admin", "lost", true),
+        ] {
+            let creator = in_file("first", "all:admin").sha256;
+            let mut store = Store::new(Machine::new(), vec![in_file(secret, scope)], Wall(0));
             let token = Token::new("a", "secret", Vec::new());
             let copy = creator_copy_key(&token.sha256);
-            store.set_token(&token, &TokenInfo { creator: creator.to_owned(), ..TokenInfo::default() });
+            store.set_token(&token, &TokenInfo { creator, ..TokenInfo::default() });
             store.set_bytes(
                 &secret_key(&token.sha256),
                 Key::derive(sealed_with).seal(&token.sha256, "secret").ok(),
@@ -122,7 +130,7 @@ mod tests {
             store.set_bytes(&copy, Some(vec![1]));
 
             delete_orphaned_copies(&mut store, &Key::derive("own"));
-            assert_eq!(store.bytes(&copy).is_some(), is_kept, "{creator}, {sealed_with}");
+            assert_eq!(store.bytes(&copy).is_some(), is_kept, "{secret}, {scope}, {sealed_with}");
         }
     }
 

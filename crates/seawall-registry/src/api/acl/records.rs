@@ -152,7 +152,7 @@ pub(super) struct TokenInfo {
     pub(super) links: Links,
     pub(super) local: bool,
     pub(super) created_ms: i64,
-    /// The accessor id of the token for which a copy of the secret was encrypted, if any.
+    /// The hash of the token for which a copy of the secret was encrypted, if any. An accessor id can outlive its secret.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) creator: String,
     /// Empty unless a login created the token.

@@ -95,7 +95,7 @@ pub(super) fn export(store: &Store, index: u64, caller: &Token) -> Result<Value>
 
     let mut tokens = BTreeMap::new();
     for (token, info) in store.acl_tokens().into_iter().filter(|(_, info)| !info.local) {
-        let info = TokenInfo { is_replica: true, ..info };
+        let info = TokenInfo { is_replica: true, creator: String::new(), ..info };
         let sealed_secret = store.bytes(&secret_key(&token.sha256)).map(|sealed| STANDARD.encode(sealed));
         let global = GlobalToken { accessor: token.name, expires_ms: token.expires_ms, info, sealed_secret };
         tokens.insert(token.sha256, global);

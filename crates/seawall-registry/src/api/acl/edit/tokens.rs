@@ -119,7 +119,7 @@ fn keep_secret(edit: &mut Edit<'_>, sha256: &str, info: &mut TokenInfo, secret: 
     }
 
     let creator = edit.caller_key.and(edit.caller);
-    info.creator = creator.map(|caller| edit.store.accessor(caller)).unwrap_or_default();
+    info.creator = creator.map(|caller| caller.sha256.clone()).unwrap_or_default();
     Ok(())
 }
 
