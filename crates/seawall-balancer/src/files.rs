@@ -273,13 +273,13 @@ fn paths(config: &Config) -> impl Iterator<Item = &PathBuf> {
     let certificates = config.certificate.iter().flat_map(|c| c.key_file.iter().chain([&c.cert_file]));
     let authorities = config.listener.iter().filter_map(|listener| listener.client_ca_file.as_ref());
     let pools = config.pool.values().filter_map(|pool| pool.tls.as_ref()).flat_map(pool_paths);
-    let acme = config.acme.iter().flat_map(|acme| acme.ca_file.iter().chain(&acme.shared_key_file));
+    let acme = config.acme.iter().flat_map(|acme| [&acme.ca_file, &acme.shared_key_file, &acme.dns_hook]);
     let pools = pools.chain(error_page::paths(config).map(|(_, path)| path));
     let pools = pools.chain(config.geodns.iter().flat_map(|geodns| geodns.paths()));
     certificates
         .chain(authorities)
         .chain(pools)
-        .chain(acme)
+        .chain(acme.flatten())
         .chain(auth::paths(config))
         .chain([&config.ticket_key_file])
 }

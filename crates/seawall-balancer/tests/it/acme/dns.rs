@@ -11,7 +11,7 @@ use crate::backend::{Backend, Behavior};
 use crate::fixture::Fixture;
 
 /// The CA cannot reach the listeners.
-fn obtain_both(pebble: &Pebble, keys: &str) {
+fn obtain_both(pebble: &Pebble, keys: &str) -> Fixture {
     let listeners = listeners(free_address().unwrap(), free_address().unwrap(), "");
     let section = pebble.section(&["z.test", "*.z.test"]);
     let fixture = Fixture::from_toml(&format!("{listeners}{section}\n{keys}"));
@@ -20,6 +20,7 @@ fn obtain_both(pebble: &Pebble, keys: &str) {
         wait_until_trusted(&fixture, pebble, name, &[]);
     }
     assert_eq!(metric(&fixture, "acme_failures_total"), 0);
+    fixture
 }
 
 #[test]
@@ -55,9 +56,15 @@ fn hook_adds_and_removes_the_records() {
     fs::write(&hook, script).unwrap();
     fs::set_permissions(&hook, Permissions::from_mode(0o700)).unwrap();
 
-    obtain_both(&pebble, &format!("dns_hook = {hook:?}\ndns_delay = '0s'"));
+    let fixture = obtain_both(&pebble, &format!("dns_hook = {hook:?}\ndns_delay = '0s'"));
 
     let [added, removed] =
         ["present", "cleanup"].map(|action| fs::read_to_string(hook.with_extension(action)).unwrap());
     assert_eq!(added.lines().filter(|record| removed.contains(record)).count(), 2, "{added}{removed}");
+
+    // A hook that breaks is reported before a renewal needs it.
+    for (mode, rejected) in [(0o600, 1), (0o700, 0)] {
+        fs::set_permissions(&hook, Permissions::from_mode(mode)).unwrap();
+        fixture.wait_for_metric(&format!("\nseawall_balancer_files_rejected {rejected}"));
+    }
 }
