@@ -7,6 +7,7 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use seawall_net::access::Token;
 use seawall_net::resolve::with_port;
 use seawall_net::tls::PEER_NAME;
+use seawall_operator::regions::topology::BALANCER_ADMIN_PORT;
 use toml::{Table, Value};
 
 use crate::authority::Authority;
@@ -29,7 +30,6 @@ const SCOPES: [&str; 6] =
     ["registry:write", "balancer:write", "chat:admin", "graph:admin", "feed:admin", "all:metrics"];
 /// The operators of different regions ask each other what they can reach.
 const REGION_SCOPE: &str = "operator:read";
-const BALANCER_ADMIN_PORT: u16 = 8081;
 /// Of RFC 5280.
 const COMMON_NAME_LEN_MAX: usize = 64;
 
