@@ -154,11 +154,18 @@ impl<R> PendingRequests<R> {
         self.next_batch.push(id);
     }
 
-    /// Returns one ReadIndex request for all queued reads, unless a batch is still in flight.
+    /// Returns one ReadIndex request for all queued reads, unless a batch is still in flight. An overdue one is repeated.
     pub(super) fn start_read_batch(&mut self, now: Mono, leader: NodeId, retry_at: Mono) -> Option<Message> {
-        if let Some(lost) = self.read_batch.take_if(|batch| now >= batch.retry_at) {
-            self.next_batch.extend(lost.reads);
+        if let Some(overdue) = self.read_batch.take_if(|batch| now >= batch.retry_at) {
+            // The response may only be slow, so the id stays. No read is added: the index may be older than it.
+            if overdue.leader == leader {
+                let request_id = overdue.request_id;
+                self.read_batch = Some(ReadBatch { retry_at, ..overdue });
+                return Some(Message::Request { request_id, request: Request::ReadIndex });
+            }
+            self.next_batch.extend(overdue.reads);
         }
+
         if self.read_batch.is_some() || self.next_batch.is_empty() {
             return None;
         }
@@ -314,5 +321,41 @@ impl<R> PendingRequests<R> {
 
     pub(super) fn report_outcomes(&mut self, on_outcome: &mut impl FnMut(u64, Outcome<R>)) {
         std::mem::take(&mut self.outcomes).into_iter().for_each(|(id, outcome)| on_outcome(id, outcome));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEADER: NodeId = NodeId(1);
+
+    /// Adds a read at the time `id`, when the previous request is overdue. Returns the id of the request that is sent.
+    fn read(pending: &mut PendingRequests<()>, id: u64) -> u64 {
+        pending.insert(Mono(id), id, Request::ReadIndex, None);
+        assert_eq!(pending.take_ready(Mono(id), LEADER).len(), 1);
+        pending.batch_read(id);
+
+        match pending.start_read_batch(Mono(id), LEADER, Mono(id + 1)) {
+            Some(Message::Request { request_id, .. }) => request_id,
+            _ => panic!("no request was sent"),
+        }
+    }
+
+    fn respond(pending: &mut PendingRequests<()>, request_id: u64) -> Vec<(u64, Outcome<()>)> {
+        pending.on_response(Mono(0), LEADER, request_id, Response::ReadIndex(0), 0);
+        std::mem::take(&mut pending.outcomes)
+    }
+
+    #[test]
+    fn slow_read_index_releases_only_the_reads_before_its_request() {
+        let mut pending = PendingRequests::new(0);
+        let first = read(&mut pending, 1);
+        let repeated = read(&mut pending, 2);
+        assert_eq!(respond(&mut pending, first), [(1, Outcome::ReadReady)]);
+
+        let next = read(&mut pending, 3);
+        assert!(respond(&mut pending, repeated).is_empty());
+        assert_eq!(respond(&mut pending, next), [(2, Outcome::ReadReady), (3, Outcome::ReadReady)]);
     }
 }
