@@ -56,7 +56,8 @@ pub(super) fn refuse_unsupported(
         _ if !path.starts_with("/v1/agent/token/") => return Ok(()),
         _ if are_acls_off() => return Err(ApiError::new(StatusCode::UNAUTHORIZED, "ACL support disabled")),
         _ => {
-            "Setting a token over HTTP is not supported; a server needs none, and an agent reads agent.token_file"
+            "Setting a token over HTTP is not supported; a server needs none, and an agent reads agent.token_file, \
+             or acl.tokens in agent.config_dir"
         }
     };
     Err(ApiError::bad_request(message))

@@ -180,7 +180,10 @@ fn advice(key: &str) -> &'static str {
         | "verify_incoming" | "verify_outgoing" => {
             "is not supported; traffic is encrypted only if [tls] is set"
         }
-        "acl.enabled" | "acl.default_policy" => "is not supported; the servers decide what needs a token",
+        "acl.enabled" | "acl.default_policy" => "has no effect here; the servers decide what needs a token",
+        "acl.enable_token_persistence" => {
+            "is not supported; copy the tokens from acl-tokens.json in Consul's data_dir to `acl.tokens`"
+        }
         _ => "is not supported",
     }
 }

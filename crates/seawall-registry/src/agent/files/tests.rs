@@ -94,3 +94,9 @@ fn settings_fill_default_keys_and_the_rest_is_named() {
     assert_eq!(named, ["acl.tokens.master", "enable_script_checks", "ports.grpc", "retry_join"]);
     assert!(!contents.warnings.concat().contains("hidden"));
 }
+
+#[test]
+fn persisted_tokens_are_pointed_out() {
+    let contents = load("acl { enable_token_persistence = true }").unwrap();
+    assert!(contents.warnings.concat().contains("acl-tokens.json"));
+}
