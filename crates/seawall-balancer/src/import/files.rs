@@ -27,7 +27,7 @@ pub(super) fn apply(request: &Request<'_>, route: &mut Route) -> Result<(), Refu
                 files.candidates = candidates(request, try_files)?;
             }
             if request.purpose == Purpose::Client && files.candidates.iter().any(|name| name.ends_with('/')) {
-                files.index = index(request, root, route);
+                files.index = index(request, root, &Route { files: Some(files.clone()), ..route.clone() });
             }
             for (name, encoding) in [("brotli_static", Encoding::Br), ("gzip_static", Encoding::Gzip)] {
                 files.precompressed.extend(request.scope.flag(name, false).then_some(encoding));
@@ -206,6 +206,13 @@ fn serves_index(
         return is_guarded && found.is_some_and(|found| has_handler(found.scope.block));
     };
     report_headers(cause, route, &target, "the directory's");
+    if let Some(files) = &target.files {
+        let has_same_root = route.files.as_ref().is_some_and(|own| own.root_dir == files.root_dir);
+        let has_same_path = target.rewrite.as_ref().is_some_and(|rewrite| rewrite.to.as_str() == path);
+        if !has_same_root || !(has_same_path || route.rewrites_path()) {
+            cause.differs(format!("{path} leads to another file, but {directory} gets its own {name}"));
+        }
+    }
     target.files.is_some() && (is_guarded || covers(route, &target))
 }
 

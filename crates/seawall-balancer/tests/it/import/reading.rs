@@ -78,3 +78,12 @@ fn port_that_rejects_all_handshakes_needs_no_certificate() {
     let imported = import_file(&directory(&[("nginx.conf", text)]), "nginx.conf");
     assert_eq!(parse(&section(&imported)).listener.len(), 1);
 }
+
+#[test]
+fn index_that_leads_to_another_file_is_reported() {
+    for (step, count) in [("root /other;", 1), ("rewrite ^ /b.html;", 1), ("", 0)] {
+        let text = format!("server {{ root /srv; location = /index.html {{ {step} }} }}");
+        let imported = import_file(&directory(&[("nginx.conf", text.as_str())]), "nginx.conf");
+        assert_eq!(places(&imported, Severity::Differs).len(), count, "{step}");
+    }
+}
