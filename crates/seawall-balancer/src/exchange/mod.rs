@@ -375,6 +375,7 @@ impl Handler for Router {
     fn on_queue_wait(&self, wait: Duration) {
         self.view().balancer.admission.observe_external_wait(wait);
         self.view().balancer.spike.count(self.requests.take());
+        crate::static_files::close_recent();
     }
 }
 

@@ -1,7 +1,7 @@
 //! Static files.
 //!
 //! ```text
-//! recent.rs      small files that this worker has just read
+//! recent.rs      files that this worker has just found
 //! search.rs      tries the candidates, index files and compressed copies
 //! open.rs        opens and reads one file, without leaving the root
 //! respond.rs     builds the response, by conditions.rs: validators and ranges
@@ -30,6 +30,7 @@ use seawall_proxy::{Reply, Request};
 use tokio::sync::Semaphore;
 
 use self::open::{FileSystem, Root};
+pub(crate) use self::recent::close_recent;
 use self::search::{Asset, Search};
 use crate::compress::Accepted;
 use crate::config::StaticFiles;

@@ -1,7 +1,6 @@
-//! Lets a worker's requests for one small file share a read.
+//! Lets a worker's requests for one file share a search.
 //!
-//! All entries expire together, soon enough that a deployment needs no invalidation. Large files are not kept, so an
-//! idle balancer holds no file open.
+//! All entries expire together, soon enough that a deployment needs no invalidation.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -17,6 +16,8 @@ use super::{Found, Query};
 const WINDOW: Duration = Duration::from_millis(10);
 /// At most 4 MiB of content.
 const ENTRIES_MAX: usize = 256;
+/// A large file stays open, so only this many of the first entries may be one.
+const OPEN_FILES_MAX: usize = 8;
 
 #[derive(Default)]
 struct Recent {
@@ -41,12 +42,20 @@ pub(super) fn get(query: &Query, now: Mono) -> Option<Arc<Asset>> {
 /// Keeps the result of a search, unless it `started` before the current window.
 pub(super) fn insert(query: Query, found: &Found, started: Mono) {
     let Found::File(asset) = found else { return };
+    let entries_max = match asset.body {
+        Body::Memory(_) => ENTRIES_MAX,
+        Body::Disk { is_remote: false, .. } => OPEN_FILES_MAX,
+        Body::Disk { is_remote: true, .. } => return,
+    };
+
     RECENT.with_borrow_mut(|recent| {
-        if matches!(asset.body, Body::Memory(_))
-            && started >= recent.since
-            && recent.assets.len() < ENTRIES_MAX
-        {
+        if started >= recent.since && recent.assets.len() < entries_max {
             recent.assets.insert(query, asset.clone());
         }
     });
+}
+
+/// Empties this worker's entries. Call it regularly, so that an idle worker holds no file open.
+pub(crate) fn close_recent() {
+    RECENT.with_borrow_mut(|recent| recent.assets.clear());
 }

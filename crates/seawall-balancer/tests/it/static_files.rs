@@ -284,3 +284,14 @@ fn curl_downloads_files_in_each_protocol_and_encoding() {
         }
     }
 }
+
+#[test]
+fn idle_balancer_holds_no_file_open() {
+    let (dir, script) = serve(&[], "{ files = { ROOT } }");
+    let path = dir.path().canonicalize().unwrap().join("www/large");
+    write(&path, &"x".repeat(50_000));
+    assert_eq!(script.fixture.get("/large").status, 200);
+
+    let is_file = |entry: fs::DirEntry| fs::read_link(entry.path()).is_ok_and(|target| target == path);
+    wait_until("the file is closed", || !fs::read_dir("/proc/self/fd").unwrap().flatten().any(is_file));
+}
