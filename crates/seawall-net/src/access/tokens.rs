@@ -1,10 +1,10 @@
 //! The tokens that a process currently accepts, and the one that it presents to other systems.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use seawall_policy::Wall;
 
@@ -12,10 +12,10 @@ use super::token::{ANONYMOUS_HASH, hash};
 use super::{Token, TokenFile};
 use crate::auth;
 
-const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+const SYNC_NAME: &str = "x-seawall-token-sync";
 
 /// The header of the requests by which a process fetches its shared tokens. See [`Tokens::set_sync_key`].
-pub const SYNC_HEADER: HeaderName = HeaderName::from_static("x-seawall-token-sync");
+pub const SYNC_HEADER: HeaderName = HeaderName::from_static(SYNC_NAME);
 
 /// Why a presented token is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -54,10 +54,26 @@ pub enum Suspension {
 #[derive(Default)]
 pub struct Tokens {
     sources: Mutex<Sources>,
-    by_hash: ArcSwap<HashMap<Vec<u8>, Arc<Token>>>,
+    by_hash: ArcSwap<ByHash>,
     suspended: ArcSwapOption<Suspension>,
     /// The value of [`SYNC_HEADER`], as a token.
     sync_key: ArcSwapOption<Token>,
+}
+
+type ByHash = HashMap<Vec<u8>, Arc<Token>, BuildHasherDefault<FirstDigits>>;
+
+/// The keys are hashes already, so spreading their first digits over a word is enough.
+#[derive(Default)]
+struct FirstDigits(u64);
+
+impl Hasher for FirstDigits {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.first_chunk::<8>().map_or(0, |first| u64::from_le_bytes(*first));
+    }
+
+    fn finish(&self) -> u64 {
+        self.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(26)
+    }
 }
 
 #[derive(Default)]
@@ -103,11 +119,10 @@ impl Tokens {
     /// Whether a request has the key of [`Tokens::set_sync_key`].
     #[must_use]
     pub fn is_sync_request(&self, headers: &HeaderMap) -> bool {
-        self.sync_token(headers).is_some()
+        headers.get(SYNC_HEADER).is_some_and(|key| self.sync_token(key).is_some())
     }
 
-    fn sync_token(&self, headers: &HeaderMap) -> Option<Arc<Token>> {
-        let key = headers.get(SYNC_HEADER)?;
+    fn sync_token(&self, key: &HeaderValue) -> Option<Arc<Token>> {
         self.sync_key.load_full().filter(|token| token.sha256.as_bytes() == hash(key.as_bytes()))
     }
 
@@ -124,7 +139,7 @@ impl Tokens {
     fn update(&self, change: impl FnOnce(&mut Sources)) {
         let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut sources);
-        let mut by_hash: HashMap<Vec<u8>, Arc<Token>> = HashMap::new();
+        let mut by_hash = ByHash::default();
         let process = sources.process.iter().map(|(_, token)| token);
         for token in sources.file.tokens.iter().chain(sources.shared.iter().flatten()).chain(process) {
             if token.revoked || !by_hash.contains_key(token.sha256.as_bytes()) {
@@ -161,14 +176,15 @@ impl Tokens {
         headers: &HeaderMap,
         uri: &Uri,
     ) -> impl Iterator<Item = Result<Arc<Token>, TokenError>> {
-        let sync = self.sync_token(headers);
+        let [authorization, consul, sync] = token_headers(headers);
+        let sync = sync.and_then(|key| self.sync_token(key));
         let find = if sync.is_some() { Tokens::find_known } else { Tokens::find };
         let authenticate = move |secret: &[u8]| find(self, &hash(secret));
 
-        let in_headers = [AUTHORIZATION, CONSUL_TOKEN].into_iter().filter_map(|name| headers.get(name));
-        let in_headers = in_headers
-            .map(HeaderValue::as_bytes)
-            .map(move |value| authenticate(basic_secret(value).as_deref().unwrap_or(auth::parse(value).1)));
+        let in_headers =
+            authorization.into_iter().chain(consul).map(HeaderValue::as_bytes).map(move |value| {
+                authenticate(basic_secret(value).as_deref().unwrap_or(auth::parse(value).1))
+            });
         let in_query = std::iter::once(uri).filter_map(query_token);
         // The key comes last, because an agent passes on the token that admitted the request.
         in_headers.chain(in_query.map(move |secret| authenticate(&secret))).chain(sync.map(Ok))
@@ -243,10 +259,26 @@ impl Tokens {
     }
 }
 
+/// The first `Authorization`, `X-Consul-Token` and [`SYNC_HEADER`]. One pass costs less than hashing these names.
+fn token_headers(headers: &HeaderMap) -> [Option<&HeaderValue>; 3] {
+    let mut found = [None; 3];
+    for (name, value) in headers {
+        let at: usize = match name.as_str() {
+            "authorization" => 0,
+            "x-consul-token" => 1,
+            SYNC_NAME => 2,
+            _ => continue,
+        };
+        found[at].get_or_insert(value);
+    }
+    found
+}
+
 /// Whether a request has a token, valid or not. Consul's clients may send an empty one, or `anonymous`, for none.
 pub(crate) fn presents_token(headers: &HeaderMap, uri: &Uri) -> bool {
     let is_token = |secret: &[u8]| !matches!(secret, b"" | b"anonymous");
-    let mut in_headers = [AUTHORIZATION, CONSUL_TOKEN].into_iter().filter_map(|name| headers.get(name));
+    let [authorization, consul, _] = token_headers(headers);
+    let mut in_headers = authorization.into_iter().chain(consul);
     in_headers.any(|value| is_token(auth::parse(value.as_bytes()).1))
         || query_token(uri).is_some_and(|secret| is_token(&secret))
 }
@@ -274,6 +306,8 @@ impl std::fmt::Debug for Tokens {
 
 #[cfg(test)]
 mod tests {
+    use http::header::AUTHORIZATION;
+
     use super::*;
 
     #[test]
