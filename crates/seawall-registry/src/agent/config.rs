@@ -142,6 +142,22 @@ impl Config {
         Err(FileError::invalid(&excess.file, format!("check {:?}: {reason}", excess.spec.id)))
     }
 
+    /// Refuses files that demand TLS, unless the process has `[tls]`.
+    pub(super) fn check_tls(&self, contents: &Contents, has_tls: bool) -> Result<(), FileError> {
+        let demands = &contents.settings.tls_demands;
+        if has_tls || demands.is_empty() {
+            return Ok(());
+        }
+
+        let keys: Vec<_> = demands.iter().map(|key| format!("`{key}`")).collect();
+        let message = format!(
+            "the files demand TLS, but tokens would reach the servers unencrypted; set tls.cert_file, tls.key_file \
+             and tls.ca_file in seawall.toml and start the agent again, or remove {}",
+            keys.join(", ")
+        );
+        Err(FileError::invalid(&self.config_dir, message))
+    }
+
     pub(super) fn node_meta_with(&self, contents: &Contents) -> BTreeMap<String, String> {
         let mut meta = contents.settings.node_meta.clone();
         meta.extend(self.node_meta.clone());

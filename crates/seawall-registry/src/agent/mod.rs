@@ -74,6 +74,8 @@ struct Agent {
     /// The tokens of the configuration directory's checks, by id.
     check_tokens: Mutex<BTreeMap<String, String>>,
     upstream: Upstream,
+    /// Whether connections to the servers use TLS.
+    has_tls: bool,
     standing: watch::Sender<Standing>,
     /// The result of the last attempt to sync; `None` before the first.
     synced: watch::Sender<Option<Result<(), String>>>,
@@ -146,6 +148,7 @@ async fn run(config: Config, registry: crate::Config, deps: Deps<Config>) -> Res
         reloads,
         check_tokens: Mutex::default(),
         upstream: Upstream::new(config.servers.clone(), &host),
+        has_tls: host.node().tls.is_some(),
         standing: watch::Sender::new(Standing::Unknown),
         synced: watch::Sender::new(None),
         rounds: sync::Rounds::default(),
@@ -180,10 +183,12 @@ async fn run(config: Config, registry: crate::Config, deps: Deps<Config>) -> Res
 }
 
 async fn read_config_dir(mut config: Config, host: &Host) -> Result<(Arc<Config>, Contents), Fault> {
+    let has_tls = host.node().tls.is_some();
     let read = move || {
         let contents = config.read_files()?;
         contents.settings.fill(&mut config);
         config.check_contents(&contents)?;
+        config.check_tls(&contents, has_tls)?;
         Ok::<_, FileError>((Arc::new(config), contents))
     };
     let result = host.tasks.blocking(read).await.map_err(|panic| Fault::new(panic.to_string()))?;

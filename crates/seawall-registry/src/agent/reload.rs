@@ -107,6 +107,7 @@ impl Loader {
         let read = self.agent.tasks.blocking(move || config.read_files()).await;
         let contents = read.map_err(|panic| ApiError::internal(panic.to_string()))??;
         self.agent.config.check_contents(&contents)?;
+        self.agent.config.check_tls(&contents, self.agent.has_tls)?;
 
         self.apply(&contents).await?;
         if settings_of(&contents) != self.initial {

@@ -1,6 +1,6 @@
 //! The keys of Consul's files that configure the agent itself. A later file replaces a value and extends a list.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -18,6 +18,9 @@ const DNS_PORT: u16 = 8600;
 /// The blocks that have supported keys.
 const BLOCKS: [&str; 6] =
     ["acl", "acl.tokens", "dns_config", "dns_config.service_ttl", "dns_config.soa", "ports"];
+/// The blocks that have keys which demand TLS.
+const TLS_BLOCKS: [&str; 6] =
+    ["auto_encrypt", "tls", "tls.defaults", "tls.grpc", "tls.https", "tls.internal_rpc"];
 
 /// `acl.tokens`.
 #[derive(Clone, Default)]
@@ -34,6 +37,8 @@ pub(crate) struct Settings {
     pub(crate) config: Config,
     pub(crate) node_meta: BTreeMap<String, String>,
     pub(crate) tokens: Tokens,
+    /// The keys that demand TLS and are true.
+    pub(crate) tls_demands: BTreeSet<String>,
     bind: Option<IpAddr>,
     local_scripts: Option<bool>,
 }
@@ -71,7 +76,7 @@ impl Settings {
         let mut warnings = Vec::new();
         for (name, value) in block.into_iter().filter(|(_, value)| !is_unset(value)) {
             let key = format!("{prefix}{}", name.to_ascii_lowercase());
-            if BLOCKS.contains(&key.as_str()) {
+            if BLOCKS.contains(&key.as_str()) || TLS_BLOCKS.contains(&key.as_str()) {
                 for inner in blocks(&key, value)? {
                     warnings.extend(self.add(&format!("{key}."), inner)?);
                 }
@@ -118,6 +123,13 @@ impl Settings {
             }
             "dns_config.recursor_timeout" => config.dns.recursor_timeout = duration(key, value)?,
 
+            _ if demands_tls(key) => {
+                if flag(key, value)? {
+                    self.tls_demands.insert(key.to_owned());
+                    return Ok(false);
+                }
+                self.tls_demands.remove(key);
+            }
             _ if is_misspelt_definition(key, &value) => {
                 return Err(Cause::Invalid(format!("unknown key `{key}`; use `service` or `check`")));
             }
@@ -153,6 +165,12 @@ impl Settings {
     }
 }
 
+fn demands_tls(key: &str) -> bool {
+    key == "auto_encrypt.tls"
+        || key.starts_with("verify_")
+        || (key.starts_with("tls.") && key.contains(".verify_"))
+}
+
 /// With only a warning, a reload would deregister the service.
 fn is_misspelt_definition(key: &str, value: &Value) -> bool {
     let first = value.get(0).unwrap_or(value).as_object();
@@ -176,8 +194,11 @@ fn advice(key: &str) -> &'static str {
         "log_level" => "is not supported; set log.level",
         "watches" => "is not supported; use `seawall registry watch`",
         "connect" | "peering" => "is not supported: there is no service mesh",
-        "tls" | "ca_file" | "cert_file" | "key_file" | "auto_encrypt" | "encrypt" | "ports.https"
-        | "verify_incoming" | "verify_outgoing" => {
+        _ if key.contains("verify_incoming") => {
+            "is not supported; with [tls], a client certificate is optional and tokens control access"
+        }
+        _ if demands_tls(key) || key.starts_with("tls.") => "has no effect; only [tls] configures TLS",
+        "ca_file" | "cert_file" | "key_file" | "encrypt" | "ports.https" => {
             "is not supported; traffic is encrypted only if [tls] is set"
         }
         "acl.enabled" | "acl.default_policy" => "has no effect here; the servers decide what needs a token",

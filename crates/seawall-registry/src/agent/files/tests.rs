@@ -96,6 +96,28 @@ fn settings_fill_default_keys_and_the_rest_is_named() {
 }
 
 #[test]
+fn demand_for_tls_is_found_in_every_form() {
+    for (first, later, is_refused) in [
+        ("verify_outgoing = true", "", true),
+        ("verify_incoming = true", "verify_outgoing = false", true),
+        ("verify_incoming_rpc = true", "", true),
+        ("verify_server_hostname = true", "", true),
+        ("auto_encrypt { tls = true }", "", true),
+        ("tls { defaults { verify_outgoing = true } }", "", true),
+        ("tls { https { verify_incoming = true } }", "", true),
+        (r#"{"tls": {"internal_rpc": {"verify_server_hostname": true}}}"#, "", true),
+        ("verify_outgoing = true", "verify_outgoing = false", false),
+        (r#"tls { defaults { ca_file = "a" verify_incoming = false } }"#, "", false),
+    ] {
+        let mut contents = load(first).unwrap();
+        contents.add(Path::new("b.hcl"), later).unwrap();
+
+        assert_eq!(Config::default().check_tls(&contents, false).is_err(), is_refused, "{first}");
+        assert!(Config::default().check_tls(&contents, true).is_ok(), "{first}");
+    }
+}
+
+#[test]
 fn persisted_tokens_are_pointed_out() {
     let contents = load("acl { enable_token_persistence = true }").unwrap();
     assert!(contents.warnings.concat().contains("acl-tokens.json"));

@@ -3,7 +3,9 @@
 use std::fs;
 
 use seawall_net::access::{Token, TokenFile};
+use seawall_net::tls::NodeTls;
 use seawall_registry::dns::Listen;
+use seawall_testkit::tls::Authority;
 use serde_json::json;
 
 use super::*;
@@ -65,6 +67,7 @@ async fn refused_reload_names_its_cause_and_changes_nothing() {
             r#"enable_local_script_checks = true  check { name = "a" args = ["true"] interval = "1s" }"#,
             "scripts are disabled",
         ),
+        ("verify_outgoing = true", "or remove `verify_outgoing`"),
         (many.as_str(), "limit of 300"),
     ] {
         fs::write(dir.path().join("z.hcl"), text).unwrap();
@@ -72,6 +75,27 @@ async fn refused_reload_names_its_cause_and_changes_nothing() {
         assert!(response.status >= 500 && response.text().contains(cause), "{}", response.text());
         assert_eq!(agent.get("/v1/agent/services").await.json(), before);
     }
+}
+
+#[tokio::test]
+async fn files_that_demand_tls_start_only_an_agent_with_tls() {
+    let dir = tempfile::tempdir().unwrap();
+    let config_dir = dir.path().join("main.hcl");
+    fs::write(&config_dir, "tls { defaults { verify_outgoing = true } }").unwrap();
+    let plain = deps(dir.path(), agent::Config::default());
+
+    let ca = Authority::new();
+    let mut node = Node::default();
+    node.tls = Some(NodeTls::load(seawall_testkit::node::files(&ca), plain.host.clock.clone()).unwrap());
+    let server = Process::start(node.clone(), None).await;
+    let config = agent::Config { config_dir, plain_http: true, ..server.agent_config("a") };
+
+    let fault = agent::start(config.clone(), Config::default(), plain).await.err().unwrap();
+    assert!(format!("{fault:?}").contains("set tls.cert_file"), "{fault:?}");
+
+    let agent = Process::start(node, Some(config)).await;
+    agent.wait_for_metric("in_sync", 1).await;
+    agent.put(RELOAD, "").await;
 }
 
 #[tokio::test]
