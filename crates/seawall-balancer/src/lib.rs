@@ -191,7 +191,7 @@ async fn start_engine(config: &Config, host: &Host, balancer: Arc<Balancer>) -> 
 /// An application's public route, or else the first route with a host name.
 fn example_route(config: &Config) -> Option<&config::Route> {
     let of_application = config.pinned.routes.iter().find(|route| route.listeners.is_empty());
-    let named = config.route.iter().find(|route| !route.hosts()[0].starts_with('*'));
+    let named = config.route.iter().find(|route| !route.hosts()[0].contains('*'));
     of_application.or(named)
 }
 
