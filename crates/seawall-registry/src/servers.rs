@@ -33,9 +33,13 @@ pub(crate) const FAILED_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(MISS
 const FAILED_OUTPUT: &str = "Agent not live or unreachable";
 
 /// The commands and fields that this build applies. 1 adds active checks, prepared queries and events.
-pub(crate) const FEATURE_LEVEL: u32 = 2;
+pub(crate) const FEATURE_LEVEL: u32 = 3;
 /// Adds the commands that spare Seawall's own records, and the owners of sessions.
 pub(crate) const RESERVED_KEYS_LEVEL: u32 = 2;
+/// Adds tokens with rules, roles, expiry, logins and the replication of ACLs.
+pub(crate) const ACL_RULES_LEVEL: u32 = 3;
+/// Adds the balancers' shared certificates to the records that a recursive delete spares.
+pub(crate) const ACME_KEYS_LEVEL: u32 = 3;
 
 /// The node of a server that runs alone. Up to 0.2.0 it was the default of every server.
 pub(crate) const DEFAULT_NAME: &str = "registry-1";

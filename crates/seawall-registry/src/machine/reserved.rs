@@ -14,8 +14,10 @@ pub const TOKENS: &str = seawall_cluster::tokens::PREFIX;
 /// The records that only `/v1/acl` shows.
 pub const ACL: &str = "seawall/tokens/acl/";
 const ACL_REVISION: &str = "seawall/tokens/acl/revision";
-const DIRECTORIES: [&str; 4] =
-    [TOKENS, seawall_cluster::shards::PREFIX, "seawall/operator/", "seawall/acme/"];
+/// The balancers' shared certificates.
+pub(crate) const ACME: &str = "seawall/acme/";
+/// A new one changes what commands do, so it needs a feature level.
+const DIRECTORIES: [&str; 4] = [TOKENS, seawall_cluster::shards::PREFIX, "seawall/operator/", ACME];
 
 /// The directory of the tombstones of removed hosts.
 pub(crate) const REMOVED: &str = "seawall/tokens/removed/";

@@ -6,9 +6,9 @@
 use super::Registry;
 use crate::error::Result;
 use crate::machine::Machine;
-use crate::machine::reserved::{self, ACL, TOKENS, TokenRecord};
+use crate::machine::reserved::{self, ACL, ACME, TOKENS, TokenRecord};
 use crate::machine::transaction::{Operation, WriteOp};
-use crate::servers::RESERVED_KEYS_LEVEL;
+use crate::servers::{ACME_KEYS_LEVEL, RESERVED_KEYS_LEVEL};
 
 /// What becomes of a write to a reserved key.
 pub(crate) enum ReservedPut {
@@ -69,7 +69,8 @@ impl Registry {
     pub(crate) async fn can_spare(&self, directories: &[&str], feature: &str) -> Result<bool> {
         self.catch_up().await?;
         let is_empty = |directory: &&str| self.state.machine().keys(directory).next().is_none();
-        match self.require_level(RESERVED_KEYS_LEVEL, feature).await {
+        let level = if directories.contains(&ACME) { ACME_KEYS_LEVEL } else { RESERVED_KEYS_LEVEL };
+        match self.require_level(level, feature).await {
             Ok(()) => Ok(true),
             Err(_) if directories.iter().all(is_empty) => Ok(false),
             Err(error) => Err(error),

@@ -141,21 +141,41 @@ async fn new_registry_takes_the_acls_of_the_latest_backup_that_it_restores() {
     }
 }
 
+/// The catalog entry of a learner; release 0.2.0 has level 1. It is removed when its heartbeats stay out.
+fn older_server(level: &str) -> serde_json::Value {
+    let meta = json!({
+        "seawall-id": "old", "seawall-node-name": "old", "seawall-member-name": "old",
+        "seawall-peer-address": "old", "seawall-features": level,
+    });
+    json!({
+        "Node": "old", "Address": "127.0.0.1", "NodeMeta": {"seawall-version": "0.2.0"},
+        "Service": {"Service": "consul", "Meta": meta}, "Check": {"CheckID": "serfHealth", "Status": "passing"},
+    })
+}
+
+#[tokio::test]
+async fn roles_and_deletes_above_the_certificates_wait_for_every_server() {
+    for level in ["1", "2"] {
+        let registry = secured(None, false).await;
+        registry.ok("PUT kv/seawall/acme/a?cas=0 1").await;
+
+        for request in [r#"PUT acl/role {"Name":"app"}"#, "DELETE kv/?recurse"] {
+            eventually(request, async || {
+                registry.call(ROOT, &format!("PUT catalog/register {}", older_server(level))).await;
+                registry.call(ROOT, request).await.text().contains("upgrade")
+            })
+            .await;
+        }
+    }
+}
+
 #[tokio::test]
 async fn commands_that_an_older_server_would_apply_to_the_records_are_refused() {
     let registry = secured(None, false).await;
     registry.policy("app", "").await;
     let snapshot = registry.call(ROOT, "GET snapshot").await.body;
 
-    // The catalog entry of a learner that runs release 0.2.0. It is removed when its heartbeats stay out.
-    let meta = json!({
-        "seawall-id": "old", "seawall-node-name": "old", "seawall-member-name": "old",
-        "seawall-peer-address": "old", "seawall-features": "1",
-    });
-    let old = json!({
-        "Node": "old", "Address": "127.0.0.1", "NodeMeta": {"seawall-version": "0.2.0"},
-        "Service": {"Service": "consul", "Meta": meta}, "Check": {"CheckID": "serfHealth", "Status": "passing"},
-    });
+    let old = older_server("1");
     for (method, path, body) in [("DELETE", "/v1/kv/?recurse", &[][..]), ("PUT", "/v1/snapshot", &snapshot)] {
         eventually("the request is refused", async || {
             registry.call(ROOT, &format!("PUT catalog/register {old}")).await;

@@ -20,7 +20,7 @@ use crate::api::error::ApiError;
 use crate::api::fields::Result;
 use crate::error::RegistryError;
 use crate::machine::Topic;
-use crate::servers::RESERVED_KEYS_LEVEL;
+use crate::servers::ACL_RULES_LEVEL;
 use crate::service::Registry;
 
 /// How long a write waits for this process to see its result.
@@ -109,9 +109,9 @@ impl Acls {
         Ok(self.registry.require_feature("ACL tokens and policies").await?)
     }
 
-    /// Whether a server runs release 0.2.0, which knows only policies and tokens.
+    /// Whether a server knows only policies and tokens, as release 0.2.0 does.
     pub(super) async fn has_older_servers(&self) -> Result<bool> {
-        match self.registry.require_level(RESERVED_KEYS_LEVEL, "Roles").await {
+        match self.registry.require_level(ACL_RULES_LEVEL, "Roles").await {
             Err(error @ RegistryError::Raft(_)) => Err(error.into()),
             result => Ok(result.is_err()),
         }
