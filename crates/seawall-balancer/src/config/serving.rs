@@ -62,6 +62,13 @@ impl StaticFiles {
     /// Stands for the request's path in a candidate.
     pub(crate) const PATH: &str = "{path}";
 
+    /// Whether a request for `path` may get the file of that name.
+    pub(crate) fn tries(&self, path: &[u8]) -> bool {
+        self.candidates
+            .iter()
+            .any(|candidate| candidate.trim_start_matches('/') == Self::PATH || candidate.as_bytes() == path)
+    }
+
     /// The problems, each starting with its key in the route.
     #[must_use]
     pub fn check(&self) -> Vec<String> {

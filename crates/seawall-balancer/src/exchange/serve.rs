@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
+use seawall_net::problem::Problem;
 use seawall_policy::{Mono, Outcome};
 use seawall_proxy::content::Content;
 use seawall_proxy::handler::{Decision, End};
@@ -46,9 +47,20 @@ fn check_file(routed: &Routed<'_>, found: &Found, request: &Request) -> Result<(
 
     let target = target::rewritten(&routed.route.config, &routed.variables(request))?;
     let (searched, _) = split_target(&target);
-    let alias =
-        routed.view.table.file_alias(routed.route_index, searched, file, request, &routed.client.listener);
-    alias.map_or(Ok(()), |alias| rules::check_alias(routed, &alias, request))
+    let table = &routed.view.table;
+    let listener = &routed.client.listener;
+    if routed.route.host_is_restricted
+        && let Some(alias) = table.file_alias(routed.route_index, searched, file, request, listener)
+    {
+        rules::check_alias(routed, &alias, request)?;
+    }
+
+    if table.withholds_file(routed.route_index, searched, file, asset.is_index, request, listener) {
+        let message = "the route for the index or fallback file's own path does not serve that file";
+        let problem = Problem::new(StatusCode::FORBIDDEN, "forbidden", message);
+        return Err(Refusal::with(RequestOutcome::Denied, problem));
+    }
+    Ok(())
 }
 
 fn wait(
@@ -77,9 +89,7 @@ fn respond(
 ) -> Result<Decision<RequestSession>, Stop> {
     let Routed { view, route, now, .. } = *routed;
     let permits = routed.admit(request)?;
-    if route.host_is_restricted {
-        check_file(routed, found, request)?;
-    }
+    check_file(routed, found, request)?;
 
     let Served { mut reply, parts, encoder } = found.respond(request, route.config.compress.as_ref());
     if let Some(identity) = routed.identity() {

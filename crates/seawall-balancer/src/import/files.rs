@@ -1,7 +1,7 @@
 //! `root`, `alias`, `index` and `try_files`.
 //!
 //! nginx serves an index file or a fallback through another location, with that location's rules. The balancer stays
-//! in the route. It applies most of those rules itself (`table::alias`), but would send a file that nginx proxies.
+//! in the route. It applies most of those rules itself (`table::alias`), and withholds a file that nginx proxies.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -81,7 +81,8 @@ fn not_found(request: &Request<'_>, route: &Route) -> Option<String> {
 
     let target = request.internal(page, uri, Purpose::Fallback).ok()?;
     let path = Target::rewritten(target.rewrite.as_ref()?.to.as_str());
-    if target.files.as_ref()?.root_dir != *root_dir || !path.is_exact() || !covers(route, &target) {
+    let files = target.files.as_ref().filter(|files| files.tries(path.path.as_bytes()))?;
+    if files.root_dir != *root_dir || !path.is_exact() || !covers(route, &target) {
         return None;
     }
     page.differs("the page is sent only for a file that is missing under the same root");
@@ -166,7 +167,15 @@ fn index(request: &Request<'_>, root: &Directive, route: &Route) -> Vec<String> 
     }
 
     let directories = directories(request);
+    let target = &request.variables.target;
     names.retain(|name| {
+        // nginx finds the file's location by the rewritten path, and the balancer its route by the client's.
+        let is_page = matches!(name.rsplit('.').next(), Some("html" | "htm"));
+        if target.is_rewritten && !target.is_exact() && !is_page {
+            cause.refuse(format!("{name} is no index file after a rewrite, because it may be a script"));
+            return false;
+        }
+
         let is_served = |directory: &String| serves_index(request, cause, route, directory, name);
         let is_kept = !name.contains(['/', '$']) && directories.iter().all(is_served);
         if !is_kept {
@@ -213,7 +222,8 @@ fn serves_index(
             cause.differs(format!("{path} leads to another file, but {directory} gets its own {name}"));
         }
     }
-    target.files.is_some() && (is_guarded || covers(route, &target))
+    target.files.as_ref().is_some_and(|files| files.tries(path.as_bytes()))
+        && (is_guarded || covers(route, &target))
 }
 
 fn has_handler(location: &Directive) -> bool {
@@ -266,7 +276,8 @@ fn fallback(request: &Request<'_>, try_files: &Directive, route: &mut Route) -> 
     }
 
     let path = Target::rewritten(target.rewrite.as_ref()?.to.as_str());
-    let has_same_root = target.files.as_ref()?.root_dir == route.files.as_ref()?.root_dir;
+    let files = target.files.as_ref().filter(|files| files.tries(path.path.as_bytes()))?;
+    let has_same_root = files.root_dir == route.files.as_ref()?.root_dir;
     if !has_same_root || !covers(route, &target) || (!path.is_exact() && route.rewrites_path()) {
         return None;
     }

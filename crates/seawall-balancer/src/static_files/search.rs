@@ -15,6 +15,8 @@ use crate::config::{Encoding, StaticFiles};
 pub(crate) struct Asset {
     /// Its path under the root, unless that is the path that was looked up.
     pub(crate) other_path: Option<Vec<u8>>,
+    /// Whether `index` led to it.
+    pub(crate) is_index: bool,
     pub(super) body: Body,
     pub(super) validators: Validators,
     pub(super) content_type: Cow<'static, str>,
@@ -44,7 +46,7 @@ impl Search<'_> {
             let found = if candidate.ends_with('/') {
                 self.directory(&path, around.is_some() && self.query.lacks_slash)?
             } else {
-                self.file(&path)?
+                self.file(&path, false)?
             };
             if !found.is_missing() {
                 return Ok(found);
@@ -52,7 +54,7 @@ impl Search<'_> {
         }
 
         let Some(page) = &self.config.not_found else { return Ok(Found::Missing) };
-        Ok(match self.file(page.as_bytes())? {
+        Ok(match self.file(page.as_bytes(), false)? {
             Found::File(asset) => Found::ErrorPage(asset),
             other => other,
         })
@@ -62,7 +64,7 @@ impl Search<'_> {
     fn directory(&self, path: &[u8], redirects: bool) -> io::Result<Found> {
         if !redirects {
             for name in &self.config.index {
-                let found = self.file(&[path, name.as_bytes()].concat())?;
+                let found = self.file(&[path, name.as_bytes()].concat(), true)?;
                 if !found.is_missing() {
                     return Ok(found);
                 }
@@ -76,7 +78,7 @@ impl Search<'_> {
         })
     }
 
-    fn file(&self, path: &[u8]) -> io::Result<Found> {
+    fn file(&self, path: &[u8], is_index: bool) -> io::Result<Found> {
         if path.ends_with(b"/") {
             return Ok(Found::Missing);
         }
@@ -86,10 +88,10 @@ impl Search<'_> {
             if self.query.accepted.contains(encoding)
                 && let Some(copy) = self.open_regular(&[path, encoding.file_suffix().as_bytes()].concat())?
             {
-                return self.load(path, copy, Some(encoding));
+                return self.load(path, is_index, copy, Some(encoding));
             }
         }
-        self.load(path, original, None)
+        self.load(path, is_index, original, None)
     }
 
     fn open_regular(&self, path: &[u8]) -> io::Result<Option<(File, Metadata)>> {
@@ -99,6 +101,7 @@ impl Search<'_> {
     fn load(
         &self,
         path: &[u8],
+        is_index: bool,
         (file, metadata): (File, Metadata),
         encoding: Option<Encoding>,
     ) -> io::Result<Found> {
@@ -106,6 +109,7 @@ impl Search<'_> {
         Ok(Found::File(Arc::new(Asset {
             other_path: (path != self.query.path.as_slice()).then(|| path.to_vec()),
             validators: Validators::new(metadata.mtime(), body.length(), encoding),
+            is_index,
             body,
             content_type: content_type(path, self.config.charset.as_deref()),
             encoding,

@@ -68,19 +68,51 @@ impl Table {
         request: &Request,
         listener: &str,
     ) -> Option<Alias> {
-        let key = match_key(request.path());
-        let key = separate_prefix(&self.routes[route].config, &key).unwrap_or_else(|| key.to_vec());
+        let key = requested_key(&self.routes[route].config, request);
         let alias = self.alias(route, path_of_file(&key, &match_key(searched), file)?, request, listener)?;
         let other = &self.routes[alias.route].config;
 
         // Such as a public `/login` that serves `/login.html` on a restricted site.
-        let is_exception = other.prefix().is_some_and(|prefix| {
-            key.strip_prefix(without_slash(&match_key(prefix))).is_some_and(|rest| rest.starts_with(b"/"))
-        });
+        let is_exception = encloses(other, &key);
         // Such as `/about.html`, which is to be found only as `/about`.
         let is_index = key.ends_with(b"/") && alias.path.starts_with(&key);
         let is_renamed = !is_index && other.respond.as_ref().is_some_and(|respond| respond.status == 404);
         (!is_exception && !is_renamed).then_some(alias)
+    }
+
+    /// Whether the route for the path of the `file` that `index` or `try` led to would not send it. It may then be
+    /// the source of a script.
+    pub(crate) fn withholds_file(
+        &self,
+        route: usize,
+        searched: &str,
+        file: &[u8],
+        is_index: bool,
+        request: &Request,
+        listener: &str,
+    ) -> bool {
+        let own = &self.routes[route].config;
+        let key = requested_key(own, request);
+        let path = path_of_file(&key, &match_key(searched), file);
+        let Some(owner) = path.and_then(|path| self.find_decoded(&path, request, listener)) else {
+            return false;
+        };
+
+        let other = &self.routes[owner].config;
+        if other.files.as_ref().is_some_and(|files| files.tries(file)) {
+            return false;
+        }
+        if owner == route {
+            return is_index;
+        }
+        if !is_index {
+            return !self.routes[owner].pools.is_empty() && !encloses(other, &key);
+        }
+
+        // Such as a start page in front of an application, or `/index.html` that redirects to `/`.
+        let is_exception = own.path_regex.is_none() && encloses(other, &key);
+        let is_renamed = other.path.is_some() && other.redirect.is_some();
+        !is_exception && !is_renamed
     }
 
     /// Whether a rule may name a path under the route's prefix.
@@ -147,6 +179,18 @@ fn look_alikes(paths: &Paths, key: &[u8], any_ending: bool) -> Vec<Vec<u8>> {
     found.retain(|other| other.as_slice() != key);
     found.dedup();
     found
+}
+
+/// Whether `key` is under the route's prefix.
+fn encloses(route: &Route, key: &[u8]) -> bool {
+    route.prefix().is_some_and(|prefix| {
+        key.strip_prefix(without_slash(&match_key(prefix))).is_some_and(|rest| rest.starts_with(b"/"))
+    })
+}
+
+fn requested_key(route: &Route, request: &Request) -> Vec<u8> {
+    let key = match_key(request.path());
+    separate_prefix(route, &key).unwrap_or_else(|| key.to_vec())
 }
 
 /// A route that replaces `/api` with `/` gives `/apiadmin` the meaning of `/api/admin`.

@@ -111,6 +111,28 @@ fn request_without_a_file_reaches_the_backend_with_its_body() {
 }
 
 #[test]
+fn index_or_fallback_that_a_backend_runs_is_not_sent() {
+    let (_dir, script) = serve(
+        &["index.html", "a/index.php", "a/b/index.html", "c/index.cgi"],
+        "{ pool = 'app' },
+         { path_regex = '[.]php$', pool = 'app' },
+         { path = '/', files = { ROOT } },
+         { path_prefix = '/a', files = { ROOT, index = ['index.php', 'index.html'] } },
+         { path = '/a/b/index.html', redirect.to = '/a/b/' },
+         { path_regex = '^/c/$', files = { ROOT, index = ['index.cgi'] } },
+         { path_prefix = '/alias', strip_prefix = true, files = { ROOT, index = ['index.php'] } },
+         { path_prefix = '/script', files = { ROOT, try = ['/a/index.php'] } },
+         { path_prefix = '/page', files = { ROOT, try = ['/index.html'] } }",
+    );
+
+    for (paths, status) in [("/a/ //%61/ /c/ /alias/a/ /script/x", 403), ("/ /a/b/ /page/x", 200)] {
+        for path in paths.split(' ') {
+            assert_eq!(script.fixture.get(path).status, status, "{path}");
+        }
+    }
+}
+
+#[test]
 fn no_path_or_link_leaves_the_root() {
     let (dir, script) = serve(
         &["a.txt", "sub/b.txt", "../secret"],
