@@ -431,7 +431,7 @@ pub(super) fn check(c: &Check) -> CheckJson<'_> {
         interval: GoDuration(c.probe.as_ref().map_or(0, |probe| probe.interval_ms)),
         timeout: GoDuration(c.probe.as_ref().map_or(0, |probe| probe.timeout_ms)),
         exposed_port: 0,
-        definition: if c.kind == eureka::instance::KIND { &*NO_DEFINITION } else { &c.definition },
+        definition: if c.kind == eureka::instance::KIND { &NO_DEFINITION } else { &c.definition },
         create_index: c.created,
         modify_index: c.modified,
     }
