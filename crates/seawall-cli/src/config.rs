@@ -342,7 +342,7 @@ impl Config {
 
     fn check_agent(&self, is_beside_registry: bool) -> Vec<String> {
         let (mut problems, port) = (self.agent.check(), self.agent.listen.port());
-        if let Err(error) = self.agent.check_files() {
+        if let Err(error) = self.agent.check_files(self.tls.files().is_some()) {
             // The files may name the servers.
             problems
                 .retain(|problem| !(self.agent.servers.is_empty() && problem.starts_with("agent.servers")));

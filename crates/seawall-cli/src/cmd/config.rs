@@ -24,7 +24,8 @@ pub(crate) fn check(systems: &[System], source: &ConfigSource, json: bool) -> Re
             config.warnings.extend(unusable);
         }
         if systems.contains(&System::Agent) {
-            config.warnings.extend(config.agent.check_files().unwrap_or_default());
+            let has_tls = config.tls.files().is_some();
+            config.warnings.extend(config.agent.check_files(has_tls).unwrap_or_default());
         }
         config
     });

@@ -106,9 +106,10 @@ impl Config {
     ///
     /// # Errors
     /// The first fault.
-    pub fn check_files(&self) -> Result<Vec<String>, FileError> {
+    pub fn check_files(&self, has_tls: bool) -> Result<Vec<String>, FileError> {
         let contents = self.read_files()?;
         self.check_contents(&contents)?;
+        self.check_tls(&contents, has_tls)?;
         Ok(contents.warnings)
     }
 

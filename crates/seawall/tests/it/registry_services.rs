@@ -112,6 +112,7 @@ fn configuration_directory_is_never_ignored_silently() {
 
     for (system, text, code, message) in [
         ("agent", "retry_join = [\"127.0.0.2\"]  ui = true", 0, "`ui` is not supported"),
+        ("agent", "verify_outgoing = true", 78, "the files demand TLS"),
         ("agent", "retry_join = [", 78, "has 1 problem"),
         ("registry", "", 0, "a server does not read it"),
     ] {
