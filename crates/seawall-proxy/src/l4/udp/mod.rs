@@ -122,7 +122,7 @@ impl<H: Handler> Port<H> {
         }
         let client = Client::new(peer, self.addr, self.name.borrow().clone());
         let (flow, target) = self.handler.on_flow(&client, None, now)?;
-        // Only now, so that a denied client evicts nobody.
+        // Only now, so that a denied client evicts no session.
         if is_full {
             self.evict();
         }
