@@ -59,6 +59,8 @@ pub(super) fn token(store: &Store, token: &Token, secret: Option<&str>) -> Value
     let info = store.info(token).unwrap_or_else(|| describe(token));
     let mut fields = json!({
         "AccessorID": store.accessor(token),
+        // Part of the hash, which must be the same for every caller and in every release.
+        "SecretID": HIDDEN,
         "Description": info.description,
         "Local": info.local,
         "CreateTime": Wall(info.created_ms).to_string(),
