@@ -136,6 +136,7 @@ fn config_keys_in_messages_and_docs_exist() {
     }
     config["chat"]["push"]["webhooks"] = Value::Array(Vec::new());
     config["balancer"]["kubernetes"] = Value::Array(Vec::new());
+    config["balancer"]["rate_peers"] = Value::Array(Vec::new());
     config["operator"]["scrape"] = Value::Array(Vec::new());
     for section in ["rules", "alertmanagers", "webhooks"] {
         config["operator"]["alerts"][section] = Value::Array(Vec::new());
@@ -148,6 +149,10 @@ fn config_keys_in_messages_and_docs_exist() {
     // A pool's messages name the keys of its own `tls` table, and get the pool's name in front later.
     for key in ["server_name", "insecure_skip_verify"] {
         config["tls"][key] = Value::Bool(true);
+    }
+    // Blocks in Consul's configuration files.
+    for block in ["defaults", "grpc", "https", "internal_rpc"] {
+        config["tls"][block] = Value::Bool(true);
     }
     // A variable in Consul's query templates.
     config["agent"]["segment"] = Value::Bool(true);
