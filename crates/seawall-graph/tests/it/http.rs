@@ -367,6 +367,9 @@ async fn stale_responses_are_marked_with_a_header() {
             assert_eq!((response.status, response.header("seawall-stale")), (200, stale), "{level} {path}");
             bodies.push(response.text);
         }
+
+        let absent = call(p.http, "GET", "/v1/objects/5", &content_type, "").await;
+        assert_eq!((absent.status, absent.header("seawall-stale")), (404, stale), "{level}");
     }
     assert_eq!(
         bodies[..reads.len()],

@@ -65,8 +65,12 @@ pub(super) async fn get(
     let context = read_context(&parts, &api, params.consistency.as_ref())?;
     let result = api.service.follower().object(id, &context.options()).await.map_err(problem)?;
     let object = to_wire(&api.service.schema(), id, &result.value, params.ids);
-    let object = object.ok_or_else(|| problem(GraphError::NoObject(id)))?;
-    Ok(read_response(result, |_| Json(object).into_response()))
+
+    // An absence can be stale too.
+    Ok(read_response(result, |_| match object {
+        Some(object) => Json(object).into_response(),
+        None => problem(GraphError::NoObject(id)).into_response(),
+    }))
 }
 
 pub(super) async fn multi_get(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
