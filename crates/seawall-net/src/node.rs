@@ -42,6 +42,8 @@ pub struct Node {
     pub is_isolated: bool,
     /// What `/-/facts` reports.
     pub facts: Facts,
+    /// Shared settings whose types belong to higher crates, such as those of single sign-on.
+    pub extensions: http::Extensions,
 }
 
 /// How one service is discovered. `None` means the setting of the whole process.
@@ -72,6 +74,7 @@ impl Default for Node {
             tracer: None,
             is_isolated: false,
             facts: Facts::default(),
+            extensions: http::Extensions::new(),
         }
     }
 }
