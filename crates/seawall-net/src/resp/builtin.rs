@@ -12,7 +12,7 @@ use super::number::parse_int;
 use super::server::{Commands, Port};
 use super::session::{Session, parse_name};
 use super::trace::{self, Announced};
-use super::transaction::Transaction;
+use super::transaction;
 use crate::access::Level;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -241,9 +241,9 @@ impl Builtin {
             // Not a real command, so it is not in the table.
             Builtin::HttpRequest => &HTTP_REQUEST,
             Builtin::TraceParent => &trace::SPEC,
-            Builtin::Multi => Transaction::Multi.spec(),
-            Builtin::Exec => Transaction::Exec.spec(),
-            Builtin::Discard => Transaction::Discard.spec(),
+            Builtin::Multi => &transaction::MULTI,
+            Builtin::Exec => &transaction::EXEC,
+            Builtin::Discard => &transaction::DISCARD,
             builtin => &SPECS[builtin as usize],
         }
     }
@@ -293,7 +293,7 @@ impl<C: Commands> BuiltinContext<'_, C> {
                 *self.state = C::Memory::default();
                 // The client library does not change on `RESET`.
                 self.port.commands.set_library(&self.session.client.attributes().library, self.state);
-                self.session.in_multi = false;
+                self.session.block = None;
                 self.session.identity = self.port.access.anonymous();
                 self.session.client.update(|attributes| attributes.name.clear());
                 self.set_protocol(Protocol::Two, reply);
@@ -310,9 +310,10 @@ impl<C: Commands> BuiltinContext<'_, C> {
             Builtin::Config => config(command, reply),
             Builtin::Time => self.time(reply),
             Builtin::DbSize => reply.int(i64::try_from(self.port.commands.size()).unwrap_or(i64::MAX)),
-            Builtin::Multi => Transaction::Multi.run(&mut self.session.in_multi, reply),
-            Builtin::Exec => Transaction::Exec.run(&mut self.session.in_multi, reply),
-            Builtin::Discard => Transaction::Discard.run(&mut self.session.in_multi, reply),
+            Builtin::Multi => self.multi(reply),
+            // The connection handles the `EXEC` of an open block, which is deferred.
+            Builtin::Exec => reply.error("ERR EXEC without MULTI"),
+            Builtin::Discard => self.discard(reply),
             Builtin::TraceParent => {
                 let (tracer, system) = (self.port.tracer.as_ref(), self.port.commands.system());
                 self.session.announced = Announced::start(tracer, system, command, reply);
@@ -474,7 +475,8 @@ impl<C: Commands> BuiltinContext<'_, C> {
     }
 
     fn command(&self, command: &Command<'_>, reply: &mut Reply<'_>) {
-        let tables = [self.port.commands.specs(), SPECS];
+        let transactions = if self.port.commands.has_transactions() { transaction::SPECS } else { &[] };
+        let tables = [self.port.commands.specs(), SPECS, transactions];
         if command.len() == 1 {
             return docs::all(&tables, reply);
         }

@@ -43,7 +43,7 @@ use super::join_all::JoinAll;
 use super::server::{Commands, DisconnectReason, Next, Port};
 use super::session::{ClientInfo, Session};
 use super::trace::Announced;
-use super::transaction::NOT_QUEUED;
+use super::transaction::{Block, EXEC_WRITES};
 use crate::access::Level;
 use crate::trace::{Scoped, Span};
 
@@ -142,7 +142,7 @@ impl<C: Commands> Connection<C> {
                 client,
                 protocol: Protocol::default(),
                 identity,
-                in_multi: false,
+                block: None,
                 announced: None,
             },
             port,
@@ -299,6 +299,7 @@ impl<C: Commands> Connection<C> {
                     None => {
                         drop(Announced::next(&mut session.announced, "unknown"));
                         unknown_command(&command, &mut reply);
+                        Block::abort(&mut session.block);
                         consumed += decoded.bytes;
                         commands += 1;
                         continue;
@@ -307,6 +308,9 @@ impl<C: Commands> Connection<C> {
             };
             let spec = match verb {
                 Ok(verb) => port.commands.spec(verb),
+                Err(Builtin::Exec) if session.block.as_ref().is_some_and(|block| block.has_writes) => {
+                    &EXEC_WRITES
+                }
                 Err(builtin) => builtin.spec(),
             };
             if spec.order != Order::Free && !deferred.is_empty() {
@@ -318,15 +322,20 @@ impl<C: Commands> Connection<C> {
             let span = Announced::next(&mut session.announced, spec.name);
             if !spec.accepts_arity(command.len()) {
                 wrong_arity(spec.name, &mut reply);
+                Block::abort(&mut session.block);
                 continue;
             }
             let needed = match verb {
-                Ok(_) if spec.order == Order::Write => Some(Level::Write),
+                _ if spec.order == Order::Write => Some(Level::Write),
                 Ok(_) => Some(Level::Read),
                 Err(builtin) => builtin.level(),
             };
             if let Some(needed) = needed.filter(|needed| !session.identity.allows(*needed)) {
                 port.access.deny(&session.identity, spec.name, needed, &mut reply);
+                Block::abort(&mut session.block);
+                if matches!(verb, Err(Builtin::Exec)) && session.block.take().is_some() {
+                    port.commands.discard(state);
+                }
                 // As Redis does for a deleted user. A pool then reconnects with its current token.
                 if session.identity.is_revoked() {
                     port.metrics.record_disconnect(DisconnectReason::Revoked);
@@ -335,8 +344,9 @@ impl<C: Commands> Connection<C> {
                 }
                 continue;
             }
-            if session.in_multi && !verb.is_err_and(Builtin::runs_in_multi) {
-                reply.error(NOT_QUEUED);
+            if session.block.is_some() && !verb.is_err_and(Builtin::runs_in_multi) {
+                let mut context = BuiltinContext { port: &**port, session, state, now };
+                context.enqueue(verb.err(), spec, &command, &mut reply);
                 continue;
             }
             // P0 is never shed, so skip the check.
@@ -368,6 +378,15 @@ impl<C: Commands> Connection<C> {
                         }
                     }
                 },
+                Err(Builtin::Exec) if session.block.is_some() => {
+                    let protocol = session.protocol;
+                    let mut context = BuiltinContext { port: &**port, session, state, now };
+                    if let Some(command) = context.exec(&batch_context, &mut reply) {
+                        deferred.push((reply.len(), Deferred { command, delay, protocol, span }));
+                        is_exclusive = true;
+                        break;
+                    }
+                }
                 Err(builtin) => {
                     let mut context = BuiltinContext { port: &**port, session, state, now };
                     match context.execute(builtin, &command, &mut reply) {

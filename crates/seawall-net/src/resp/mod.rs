@@ -27,8 +27,7 @@
 //!
 //! ## Not supported
 //!
-//! Subscriptions, blocking commands, multiple databases and transactions: nothing between `MULTI` and `EXEC`
-//! is run.
+//! Subscriptions, blocking commands and multiple databases.
 
 mod access;
 mod builtin;
@@ -57,6 +56,7 @@ pub use number::parse_int;
 pub use parser::{Malformed, Replies, Value};
 pub use server::{Commands, Limits, Next, Server};
 pub use session::Session;
+pub use transaction::Queued;
 
 #[allow(deprecated, reason = "re-exports the deprecated names")]
 pub use {

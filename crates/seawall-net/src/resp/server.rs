@@ -26,6 +26,7 @@ use super::encoder::{Protocol, Reply};
 use super::event_loop::EventLoops;
 use super::session::ClientList;
 use super::stream::Stream;
+use super::transaction::Queued;
 use crate::admission::Admission;
 use crate::host::{Drained, End, Fault, Host};
 use crate::listeners::Bound;
@@ -86,6 +87,16 @@ pub trait Commands: Send + Sync + 'static {
     ) -> impl Future<Output = Vec<u8>> + Send + 'a;
     /// Receives the name from `CLIENT SETINFO LIB-NAME`, and again after `RESET` (empty if none was set).
     fn set_library(&self, _name: &str, _state: &mut Self::Memory) {}
+    /// Whether it implements [`Commands::exec`]. If not, every command after `MULTI` is refused.
+    fn has_transactions(&self) -> bool {
+        false
+    }
+    /// Turns the commands between `MULTI` and `EXEC` into one for [`Commands::wait_alone`]. `None` aborts them.
+    fn exec(&self, _: Vec<Queued>, _: &Self::Moment, _: &mut Self::Memory) -> Option<Self::Later> {
+        None
+    }
+    /// A transaction has ended without being run.
+    fn discard(&self, _state: &mut Self::Memory) {}
     /// The value of `DBSIZE`.
     fn size(&self) -> u64;
     /// Extra `INFO` sections: a name, and CRLF-terminated `name:value` lines.

@@ -10,6 +10,7 @@ use seawall_policy::Mono;
 use super::access::Identity;
 use super::encoder::Protocol;
 use super::trace::Announced;
+use super::transaction::Block;
 
 /// Maximum length of a client name, library name or library version. Redis has no limit.
 const NAME_MAX: usize = 256;
@@ -22,8 +23,8 @@ pub struct Session {
     /// The protocol version in use.
     pub protocol: Protocol,
     pub(super) identity: Identity,
-    /// Between `MULTI` and `EXEC` or `DISCARD`, where commands are rejected.
-    pub(super) in_multi: bool,
+    /// Set between `MULTI` and `EXEC` or `DISCARD`.
+    pub(super) block: Option<Box<Block>>,
     pub(super) announced: Option<Box<Announced>>,
 }
 
