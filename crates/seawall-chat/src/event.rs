@@ -123,6 +123,9 @@ pub enum EventKind {
     /// The recipient's read position in a channel changed.
     #[serde(rename = "MESSAGE_ACK")]
     MessageAck,
+    /// The recipient's notification settings changed.
+    #[serde(rename = "USER_GUILD_SETTINGS_UPDATE")]
+    UserGuildSettingsUpdate,
     #[serde(rename = "MESSAGE_REACTION_ADD")]
     ReactionAdd,
     #[serde(rename = "MESSAGE_REACTION_REMOVE")]
@@ -224,6 +227,7 @@ impl EventKind {
             EventKind::MessageDelete => "MESSAGE_DELETE",
             EventKind::MessageDeleteBulk => "MESSAGE_DELETE_BULK",
             EventKind::MessageAck => "MESSAGE_ACK",
+            EventKind::UserGuildSettingsUpdate => "USER_GUILD_SETTINGS_UPDATE",
             EventKind::ReactionAdd => "MESSAGE_REACTION_ADD",
             EventKind::ReactionRemove => "MESSAGE_REACTION_REMOVE",
             EventKind::ReactionRemoveAll => "MESSAGE_REACTION_REMOVE_ALL",
@@ -287,6 +291,7 @@ impl EventKind {
             EventKind::MessageAck
             | EventKind::MembersChunk
             | EventKind::UserUpdate
+            | EventKind::UserGuildSettingsUpdate
             | EventKind::RateLimited
             | EventKind::Resumed => {
                 return None;

@@ -12,9 +12,9 @@ use super::auth::TokenCache;
 use super::dispatch::RouteTable;
 use super::rate::{ClusterLimits, Rates};
 use super::{
-    Api, IdempotencyKeys, admin, avatars, channels, commands, errors, files, guilds, interactions, invites,
-    members, messages, meta, push, reactions, read_states, retention, roles, search, threads, url_token,
-    users, webhooks,
+    Api, IdempotencyKeys, admin, avatars, channels, commands, errors, files, guilds, inbox, interactions,
+    invites, members, messages, meta, notification_settings, push, reactions, read_states, retention, roles,
+    search, threads, url_token, users, webhooks,
 };
 use crate::degradation::Degradation;
 use crate::error::ApiError;
@@ -131,6 +131,8 @@ fn route_table() -> RouteTable {
     webhooks::register(&mut table);
     url_token::register(&mut table);
     read_states::register(&mut table);
+    inbox::register(&mut table);
+    notification_settings::register(&mut table);
     search::register(&mut table);
     retention::register(&mut table);
     push::register(&mut table);

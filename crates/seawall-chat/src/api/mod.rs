@@ -18,6 +18,7 @@
 //! | `commands`, `interactions`, `webhooks` | application commands, interactions, incoming webhooks |
 //! | `url_token`, `token_messages` | the routes that the token of a webhook or an interaction authorizes |
 //! | `read_states` | acks, unread marks and mention counts |
+//! | `inbox`, `notification_settings` | recent mentions; levels and mutes |
 //! | `search` | message search |
 //! | `retention` | retention policies, deleting the current user |
 //! | `push` | Web Push subscriptions |
@@ -37,12 +38,14 @@ mod endpoints;
 mod errors;
 pub(crate) mod files;
 mod guilds;
+mod inbox;
 mod interactions;
 mod invites;
 mod members;
 mod mentions;
 mod messages;
 mod meta;
+mod notification_settings;
 mod push;
 mod rate;
 mod reactions;

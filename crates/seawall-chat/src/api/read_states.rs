@@ -3,16 +3,51 @@
 //! Discord puts all read states in READY. Here a client requests them by guild, which keeps IDENTIFY cheap when
 //! many sessions start at once.
 
-use serde_json::json;
+use std::collections::{BTreeMap, HashMap};
 
-use super::context::{HandlerResult, Reply, RequestContext};
+use serde_json::{Value, json};
+
+use super::context::{GuildAccess, HandlerResult, Reply, RequestContext};
 use super::dispatch::RouteTable;
 use super::rate::Bucket;
 use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::{Channel, parse_timestamp};
 use crate::permissions::Permissions;
+use crate::state::GuildState;
 use crate::storage::ChannelLocation;
+use crate::storage::mentions::{MENTIONS_MAX, Mentioned};
+
+/// Archived threads in one response: first those with mentions, then the newest.
+const ARCHIVED_MAX: usize = 100;
+
+/// How far the caller has read in a guild's channels, or in its DMs.
+struct Positions {
+    acked: HashMap<Id, Id>,
+    /// The position in a channel without an ack.
+    start: Id,
+}
+
+impl Positions {
+    async fn load(ctx: &RequestContext, location: ChannelLocation, start: Id) -> Result<Positions, ApiError> {
+        let (acked, floor) = ctx.api.storage.read_positions(ctx.me.id, location).await?;
+        Ok(Positions { acked, start: start.max(floor) })
+    }
+
+    fn of(&self, channel: Id) -> Id {
+        self.acked.get(&channel).copied().unwrap_or(self.start)
+    }
+
+    fn is_unread(&self, channel: &Channel) -> bool {
+        channel.last_message_id > Some(self.of(channel.id))
+    }
+
+    fn state(&self, channel: Id, mentions: &[Id]) -> Value {
+        json!({
+            "id": channel, "last_message_id": self.of(channel), "mention_count": mentions.len(), "mention_ids": mentions,
+        })
+    }
+}
 
 pub(super) fn register(table: &mut RouteTable) {
     table.post("/channels/{channel_id}/messages/{message_id}/ack", Bucket::Changes, ack);
@@ -32,50 +67,91 @@ async fn ack(mut ctx: RequestContext) -> HandlerResult {
 }
 
 async fn of_directs(ctx: RequestContext) -> HandlerResult {
-    let directs = ctx.api.storage.directs_of(ctx.me.id).await?;
-    let channels = directs.iter().map(|channel| (channel.id, channel.last_message_id)).collect();
-    respond(&ctx, ChannelLocation::Direct, channels, Id(0), &[]).await
+    let storage = &ctx.api.storage;
+    let positions = Positions::load(&ctx, ChannelLocation::Direct, Id(0)).await?;
+
+    let mut states = Vec::new();
+    for channel in storage.directs_of(ctx.me.id).await? {
+        let mut mentions = Vec::new();
+        if positions.is_unread(&channel) {
+            mentions = storage.mentions_in_direct(ctx.me.id, channel.id, positions.of(channel.id)).await?;
+        }
+        states.push(positions.state(channel.id, &mentions));
+    }
+    Ok(Reply::Json(states.into()))
 }
 
 async fn of_guild(ctx: RequestContext) -> HandlerResult {
-    let (guild, me, now) = (ctx.guild().await?, ctx.me.id, ctx.now());
-    let (member, channels) = guild.read(|g| {
-        let is_listed = |channel: &&Channel| {
-            channel.kind != Channel::CATEGORY
-                && g.permissions_in(me, channel.id, now).has(Permissions::READ_HISTORY)
-        };
-        let all = g.channels.values().chain(g.active_threads(me).map(|thread| &thread.channel));
-        let channels = all.filter(is_listed).map(|c| (c.id, c.last_message_id));
-        (g.members.get(&me).cloned(), channels.collect())
+    let guild = ctx.guild().await?;
+    let (member, joined) = membership(&guild, ctx.me.id).ok_or(ApiError::UnknownGuild)?;
+    let positions = Positions::load(&ctx, ChannelLocation::Guild(guild.id), joined).await?;
+    let channels: Vec<(Id, bool)> = guild.read(|g| {
+        let all = g.channels.values().chain(g.active_threads(member.user).map(|thread| &thread.channel));
+        let listed = all.filter(|c| c.kind != Channel::CATEGORY && can_read(&ctx, g, c.id));
+        listed.map(|c| (c.id, positions.is_unread(c))).collect()
     });
-    let member = member.ok_or(ApiError::UnknownGuild)?;
-    // What was written before the user joined counts as read.
-    let joined = parse_timestamp(&member.joined_at).map_or(Id(0), Id::at);
-    respond(&ctx, ChannelLocation::Guild(guild.id), channels, joined, &member.roles).await
+
+    let mut states = Vec::with_capacity(channels.len());
+    for (channel, is_unread) in channels {
+        let mut mentions = Vec::new();
+        if is_unread {
+            mentions = ctx.api.storage.mentions_in_channel(&member, channel, positions.of(channel)).await?;
+        }
+        states.push(positions.state(channel, &mentions));
+    }
+    states.extend(of_archived_threads(&ctx, &guild, &member, &positions).await?);
+    Ok(Reply::Json(states.into()))
 }
 
-/// `channels` has each channel's id and newest message. `start` is the position where the user has sent no ack.
-async fn respond(
+/// The unread archived threads that mention the caller or that it has joined. GUILD_CREATE lacks them, so each state
+/// comes with its thread. One read serves all, because a member leaves most threads unread forever.
+async fn of_archived_threads(
     ctx: &RequestContext,
-    location: ChannelLocation,
-    channels: Vec<(Id, Option<Id>)>,
-    start: Id,
-    roles: &[Id],
-) -> HandlerResult {
-    let (storage, me) = (&ctx.api.storage, ctx.me.id);
-    let (positions, floor) = storage.read_positions(me, location).await?;
-    let start = start.max(floor);
-    let mut states = Vec::with_capacity(channels.len());
-    for (channel, newest) in channels {
-        let read = positions.get(&channel).copied().unwrap_or(start);
-        let mentions = if newest > Some(read) {
-            storage.mentions_after(location, channel, read, me, roles).await?
-        } else {
-            Vec::new()
-        };
-        states.push(json!({
-            "id": channel, "last_message_id": read, "mention_count": mentions.len(), "mention_ids": mentions,
-        }));
+    guild: &GuildAccess,
+    member: &Mentioned,
+    positions: &Positions,
+) -> Result<Vec<Value>, ApiError> {
+    let mut unread: BTreeMap<Id, Vec<Id>> = guild.read(|g| {
+        let threads = g.threads.values().filter(|t| t.metadata.archived && positions.is_unread(&t.channel));
+        threads.map(|thread| (thread.channel.id, Vec::new())).collect()
+    });
+    let Some(after) = unread.keys().map(|thread| positions.of(*thread)).min() else { return Ok(Vec::new()) };
+
+    for mention in ctx.api.storage.mentions_in_guild(member, after, None).await? {
+        if let Some(mentions) = unread.get_mut(&mention.channel)
+            && mention.message > positions.of(mention.channel)
+            && mentions.len() < MENTIONS_MAX
+        {
+            mentions.push(mention.message);
+        }
     }
-    Ok(Reply::Json(states.into()))
+    let mut unread = Vec::from_iter(unread.into_iter().rev());
+    unread.sort_by_key(|(_, mentions)| mentions.is_empty());
+
+    let state_of = |g: &GuildState, id: Id, mentions: &[Id]| {
+        let thread = g.threads.get(&id)?;
+        let is_wanted = !mentions.is_empty() || thread.members.contains_key(&member.user);
+        if !(is_wanted && can_read(ctx, g, id)) {
+            return None;
+        }
+        let mut state = positions.state(id, mentions);
+        state["thread"] = thread.json(Some(member.user));
+        Some(state)
+    };
+    Ok(guild
+        .read(|g| unread.iter().filter_map(|(id, ids)| state_of(g, *id, ids)).take(ARCHIVED_MAX).collect()))
+}
+
+/// What mentions a member, and when it joined. Earlier messages count as read.
+pub(super) fn membership(guild: &GuildAccess, user: Id) -> Option<(Mentioned, Id)> {
+    guild.read(|g| {
+        let member = g.members.get(&user)?;
+        let joined = parse_timestamp(&member.joined_at).map_or(Id(0), Id::at);
+        Some((Mentioned { guild: guild.id, user, roles: member.roles.clone(), everyone: true }, joined))
+    })
+}
+
+pub(super) fn can_read(ctx: &RequestContext, guild: &GuildState, channel: Id) -> bool {
+    let permissions = guild.permissions_in(ctx.me.id, channel, ctx.now());
+    permissions.has(Permissions::VIEW_CHANNEL.with(Permissions::READ_HISTORY))
 }

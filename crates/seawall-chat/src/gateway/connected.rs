@@ -15,14 +15,15 @@ pub(crate) struct Connected {
 }
 
 impl Hub {
-    /// For each of `users` that has a connection here, the session that was heard from last.
+    /// For each of `users` that has a connection here, the session that was heard from last. Sessions that are
+    /// away do not count.
     pub(crate) fn connected(&self, users: &[Id]) -> Vec<Connected> {
         let (log, now) = (&self.housekeeping.log, self.housekeeping.env.clock.now());
         let of_user = |user: &Id| {
             let sessions = log.lock().index.by_user.get(user)?.clone();
             let connected = sessions.iter().filter_map(|session| {
                 let state = session.lock();
-                state.conn.is_some().then_some((state.last_seen, session.id))
+                (state.conn.is_some() && !state.presence.is_afk).then_some((state.last_seen, session.id))
             });
             let (last_seen, session) = connected.max_by_key(|(last_seen, _)| *last_seen)?;
             let silent_ms = now.since(last_seen).as_millis().try_into().unwrap_or(i64::MAX);

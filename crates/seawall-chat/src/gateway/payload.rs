@@ -122,14 +122,16 @@ pub(super) struct ClientPresence {
     /// `online`, `idle`, `dnd`, `invisible` or `offline`.
     pub(super) status: &'static str,
     /// The activities, reduced to the supported fields.
-    pub(super) activities: Vec<Box<RawValue>>,
+    pub(super) activities: Box<[Box<RawValue>]>,
+    /// The user is not looking, so the session does not hold back push notifications.
+    pub(super) is_afk: bool,
 }
 
 impl ClientPresence {
     /// In the form in which a client sends it.
     pub(super) fn encode(&self) -> String {
         let activities = Vec::from_iter(self.activities.iter().map(|activity| activity.get())).join(",");
-        format!(r#"{{"status":"{}","activities":[{activities}]}}"#, self.status)
+        format!(r#"{{"status":"{}","afk":{},"activities":[{activities}]}}"#, self.status, self.is_afk)
     }
 
     /// The default for an empty text.
@@ -140,7 +142,7 @@ impl ClientPresence {
 
 impl Default for ClientPresence {
     fn default() -> ClientPresence {
-        ClientPresence { status: "online", activities: Vec::new() }
+        ClientPresence { status: "online", activities: Box::default(), is_afk: false }
     }
 }
 
@@ -149,7 +151,7 @@ impl PartialEq for ClientPresence {
         let texts = |presence: &ClientPresence| {
             presence.activities.iter().map(|a| a.get().to_owned()).collect::<Vec<_>>()
         };
-        self.status == other.status && texts(self) == texts(other)
+        self.status == other.status && self.is_afk == other.is_afk && texts(self) == texts(other)
     }
 }
 
@@ -266,6 +268,8 @@ fn parse_presence(d: &str) -> Result<ClientPresence, CloseReason> {
         status: Option<Cow<'a, str>>,
         #[serde(borrow, default)]
         activities: Option<Vec<&'a RawValue>>,
+        #[serde(borrow, default)]
+        afk: Option<&'a RawValue>,
     }
     let wire: Wire<'_> = parse_data(d)?;
     let status = match wire.status.as_deref() {
@@ -279,7 +283,8 @@ fn parse_presence(d: &str) -> Result<ClientPresence, CloseReason> {
     let all = wire.activities.unwrap_or_default();
     let activities =
         all.into_iter().take(ACTIVITIES_MAX).map(|a| parse_activity(a.get())).collect::<Result<_, _>>()?;
-    Ok(ClientPresence { status, activities })
+    let is_afk = wire.afk.is_some_and(|afk| afk.get() == "true");
+    Ok(ClientPresence { status, activities, is_afk })
 }
 
 /// Rebuilds an activity from known fields, so that one client cannot send what other clients fail to parse.

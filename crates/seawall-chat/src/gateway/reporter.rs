@@ -122,7 +122,7 @@ impl PresenceReporter {
             if state.is_ended {
                 ("offline", Vec::new())
             } else {
-                (state.presence.status, state.presence.activities.clone())
+                (state.presence.status, state.presence.activities.to_vec())
             }
         };
         let command = Command::Presence {

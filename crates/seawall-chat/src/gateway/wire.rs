@@ -37,7 +37,7 @@ const TO_USERS: u8 = 3;
 const TO_SESSION: u8 = 4;
 
 /// An event kind is encoded as its index here. Only append; never remove or reorder.
-const KINDS: [EventKind; 42] = [
+const KINDS: [EventKind; 43] = [
     EventKind::GuildCreate,
     EventKind::GuildUpdate,
     EventKind::GuildDelete,
@@ -80,6 +80,7 @@ const KINDS: [EventKind; 42] = [
     EventKind::ThreadListSync,
     EventKind::ThreadMembersUpdate,
     EventKind::MessageAck,
+    EventKind::UserGuildSettingsUpdate,
 ];
 
 const fn code(t: EventKind) -> u8 {
@@ -126,6 +127,7 @@ const fn code(t: EventKind) -> u8 {
         EventKind::ThreadListSync => 39,
         EventKind::ThreadMembersUpdate => 40,
         EventKind::MessageAck => 41,
+        EventKind::UserGuildSettingsUpdate => 42,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Push notifications: tells users that no gateway is serving about direct messages and mentions.
+//! Push notifications: tells users that are offline or away about the messages that their settings select.
 //!
 //! ```text
 //!  change stream ── collector ──► pending rows ── notifier ──► outbox ── sender ──► webhooks, push services
@@ -21,6 +21,7 @@ mod payload;
 mod peers;
 mod recipients;
 mod sender;
+mod settings_cache;
 mod subscription;
 mod vapid;
 
@@ -100,11 +101,11 @@ impl Push {
         outbox.clean_up(&storage.shards);
         let counter = |name, help| host.metrics.counter(name, help);
         let metrics = Metrics {
-            messages: counter("push_messages", "Direct messages and mentions, counted for each recipient"),
+            messages: counter("push_messages", "Messages that notify, counted for each recipient"),
             notifications: counter("push_notifications", "Notifications created"),
             postponed: counter("push_postponed", "Checks that found the recipient connected but silent"),
             seen: counter("push_seen", "Notifications dropped because a session received their messages"),
-            too_wide: counter("push_mentions_skipped", "Role and everyone mentions with too many recipients"),
+            too_wide: counter("push_mentions_skipped", "Messages with too many recipients"),
         };
         let push = Arc::new(Push {
             config: config.clone(),

@@ -16,7 +16,7 @@ use crate::gateway::Connected;
 use crate::storage::StorageError;
 use crate::storage::push::Pending;
 
-/// Rows processed at once, each with up to two reads and a write.
+/// Rows processed at once, each with up to four reads and a write.
 const ROWS_MAX: i64 = 64;
 
 /// What the user's sessions show about a row.
@@ -95,7 +95,7 @@ async fn settle(
     Ok(())
 }
 
-/// Statements that enqueue the notification. `None` if the client has closed the session that got the messages.
+/// Statements that enqueue the notification. `None` if the user has read the messages, or closed the session that got them.
 async fn outbox_messages(push: &Push, row: &Pending) -> Result<Option<Vec<Op>>, StorageError> {
     // A session that has only lost its connection or its gateway keeps its record.
     if !row.session.is_empty() && push.storage.session(&row.session).await?.is_none() {
@@ -108,6 +108,20 @@ async fn outbox_messages(push: &Push, row: &Pending) -> Result<Option<Vec<Op>>, 
     let mut ops = enqueue(&push.destinations.webhooks(), None);
     for subscription in subscriptions {
         ops.extend(enqueue(&[&service_destination(&subscription.origin)], Some(subscription.id)));
+    }
+    if ops.is_empty() {
+        return Ok(Some(ops));
+    }
+
+    if push.storage.read_position(row.user, row.guild, row.channel).await? >= Some(row.message) {
+        return Ok(None);
+    }
+    // The collector applies a guild's settings. Those for DMs are on the user's shard, for which it must not wait.
+    if row.guild.is_none() {
+        let stored = push.storage.notification_settings(row.user, None).await?;
+        if !stored.settings.allows_direct(row.channel, row.last_at) {
+            ops.clear();
+        }
     }
     Ok(Some(ops))
 }

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use crate::gateway::Replica;
 use crate::id::Id;
+use crate::markup::cover_spoilers;
 use crate::model::{Message, User};
 use crate::storage::push::Pending;
 use crate::storage::{ChannelLocation, Storage, StorageError};
@@ -75,7 +76,7 @@ fn display_name(user: &User) -> &str {
     user.global_name.as_deref().unwrap_or(&user.username)
 }
 
-/// The start of the content, with names in place of mentions.
+/// The start of the content, with names in place of mentions, and without spoilers.
 fn preview(message: &Message, roles: &[(Id, String)]) -> String {
     let name_of = |mention: &str| match mention.strip_prefix('&') {
         Some(id) => roles.iter().find(|role| id.parse().ok() == Some(role.0)).map(|role| role.1.as_str()),
@@ -84,7 +85,8 @@ fn preview(message: &Message, roles: &[(Id, String)]) -> String {
             message.mentions.iter().find(|user| user.id == id).map(display_name)
         }
     };
-    let mut parts = message.content.split("<@");
+    let content = cover_spoilers(&message.content);
+    let mut parts = content.split("<@");
     let mut text = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         match part.split_once('>').and_then(|(mention, rest)| Some((name_of(mention)?, rest))) {

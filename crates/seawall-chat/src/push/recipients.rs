@@ -2,38 +2,72 @@
 
 use std::collections::BTreeSet;
 
+use seawall_policy::Wall;
+
+use super::settings_cache::GuildSettings;
 use crate::id::Id;
+use crate::markup::{has_word, without_code};
 use crate::model::Message;
+use crate::notification_settings::{Level, Settings};
+use crate::rich;
 use crate::state::GuildState;
 
-/// A message whose role and `@everyone` mentions reach more users notifies only those that it names. The rows of one
-/// message must fit one batch.
+/// The users that one message notifies. Their rows must fit one batch.
 pub(super) const RECIPIENTS_MAX: usize = 1000;
 
-/// Whether the message can notify a member of its guild.
+/// Whether the message mentions a member that may be offline.
 pub(super) fn has_mentions(message: &Message) -> bool {
     !message.mentions.is_empty() || !message.mention_roles.is_empty() || mentions_everyone(message)
 }
 
 /// `@here` sets the same flag, but addresses only the members that are online.
 fn mentions_everyone(message: &Message) -> bool {
-    message.mention_everyone && message.content.contains("@everyone")
+    if !message.mention_everyone {
+        return false;
+    }
+    let mut text = message.content.clone();
+    rich::collect_text(&message.components, &mut text);
+    has_word(&without_code(&text), "@everyone")
 }
 
-/// The members that a message notifies, and whether its role and `@everyone` mentions were skipped.
-pub(super) fn in_guild(guild: &GuildState, message: &Message) -> (BTreeSet<Id>, bool) {
-    let may_know = |user: &Id| *user != message.author.id && guild.can_view(*user, message.channel_id);
-    let named: BTreeSet<Id> = message.mentions.iter().map(|user| user.id).filter(may_know).collect();
+/// The members that a message notifies, and whether the limit has left some out. Users that it names come first, then
+/// those that want every message. Role and `@everyone` mentions count only if all their members fit.
+pub(super) fn in_guild(
+    guild: &GuildState,
+    settings: &GuildSettings,
+    message: &Message,
+    now: Wall,
+) -> (BTreeSet<Id>, bool) {
+    let channel = message.channel_id;
+    let defaults = Settings::default();
+    let level = |user: Id| {
+        if user == message.author.id || !guild.can_view(user, channel) {
+            return Level::Nothing;
+        }
+        settings.by_user.get(&user).unwrap_or(&defaults).level_in(guild, channel, user, now)
+    };
+
+    let named = message.mentions.iter().map(|user| user.id);
+    let mut users: BTreeSet<Id> = named.filter(|user| level(*user) != Level::Nothing).collect();
+
+    let followers = guild.threads.get(&channel).into_iter().flat_map(|thread| thread.members.keys());
+    for user in followers.chain(&settings.watchers).filter(|user| level(**user) == Level::All) {
+        if users.len() >= RECIPIENTS_MAX && !users.contains(user) {
+            return (users, true);
+        }
+        users.insert(*user);
+    }
+
     let is_everyone = mentions_everyone(message);
     if !is_everyone && message.mention_roles.is_empty() {
-        return (named, false);
+        return (users, false);
     }
-    let mut all = named.clone();
+    let mut all = users.clone();
     for (user, member) in &guild.members {
         let is_mentioned =
             is_everyone || member.roles.iter().any(|role| message.mention_roles.contains(role));
-        if is_mentioned && may_know(user) && all.insert(*user) && all.len() > RECIPIENTS_MAX {
-            return (named, true);
+        if is_mentioned && level(*user) != Level::Nothing && all.insert(*user) && all.len() > RECIPIENTS_MAX {
+            return (users, true);
         }
     }
     (all, false)
@@ -65,8 +99,8 @@ mod tests {
             "mention_everyone": true, "mentions": [user(7)],
         });
         let message = from_value(message).unwrap();
-        assert_eq!(in_guild(&guild, &message).0.len(), RECIPIENTS_MAX);
+        assert_eq!(in_guild(&guild, &GuildSettings::default(), &message, Wall(0)).0.len(), RECIPIENTS_MAX);
         guild.members.extend([member(5000)]);
-        assert_eq!(in_guild(&guild, &message), ([Id(7)].into(), true));
+        assert_eq!(in_guild(&guild, &GuildSettings::default(), &message, Wall(0)), ([Id(7)].into(), true));
     }
 }

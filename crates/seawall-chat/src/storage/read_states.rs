@@ -1,25 +1,17 @@
 //! How far each user has read in each channel. The rows share the user's shard-key hash (`hk`).
-//!
-//! Mentions are not counted as messages arrive, which would cost one write per member for `@everyone`. They are found
-//! when a client asks, among the channel's unread messages, and so stay right after edits and deletions.
 
 use std::collections::HashMap;
 
 use seawall_store::{Batch, Op, Sql};
 use serde_json::json;
 
-use super::deletions::json_pattern;
-use super::rows::{id, list};
+use super::rows::id;
 use super::{ChannelLocation, Storage, StorageError, hk_user};
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 
 /// Positions read for one guild, the most recent first. Those of deleted channels sink to the end.
 const POSITIONS_MAX: i64 = 2000;
-/// The newest unread messages of a channel that are searched for mentions.
-const SCANNED_MAX: i64 = 1000;
-/// Mentions reported for one channel. Clients show "99+".
-const MENTIONS_MAX: usize = 100;
 
 pub(super) const SCHEMA: &str = "
     -- guild_id is 0 for a DM.
@@ -47,14 +39,9 @@ const POSITIONS: Sql = Sql {
         "SELECT channel_id, message_id FROM chat_read_states WHERE hk = $1 AND user_id = $2 AND guild_id = $3
            ORDER BY message_id DESC LIMIT $4",
 };
-const MENTIONS: Sql = Sql {
-    name: "unread messages with mentions",
-    text: "SELECT u.id, CASE WHEN $7 OR u.mention_everyone OR u.mentions LIKE $6 THEN 1 ELSE 0 END, u.mention_roles
-           FROM (SELECT id, author_id, mention_everyone, mentions, mention_roles FROM chat_messages
-                 WHERE hk = $1 AND channel_id = $2 AND id > $3 ORDER BY id DESC LIMIT $4) AS u
-           WHERE u.author_id <> $5
-               AND ($7 OR u.mention_everyone OR u.mentions LIKE $6 OR u.mention_roles IS NOT NULL)
-           ORDER BY u.id DESC",
+const POSITION: Sql = Sql {
+    name: "a read position",
+    text: "SELECT message_id FROM chat_read_states WHERE hk = $1 AND user_id = $2 AND guild_id = $3 AND channel_id = $4",
 };
 
 impl Storage {
@@ -104,31 +91,15 @@ impl Storage {
         Ok((positions?, last.map_or(Ok(Id(0)), |row| id(row, 1))?))
     }
 
-    /// The messages after `after` that mention a user, one of its roles or everyone, newest first. In a DM, every
-    /// message of the other user does.
-    pub(crate) async fn mentions_after(
+    /// The newest message that a user has read in one channel.
+    pub(crate) async fn read_position(
         &self,
-        location: ChannelLocation,
-        channel: Id,
-        after: Id,
         user: Id,
-        roles: &[Id],
-    ) -> Result<Vec<Id>, StorageError> {
-        let args = vec![
-            channel.into(),
-            after.into(),
-            SCANNED_MAX.into(),
-            user.into(),
-            json_pattern(user).into(),
-            location.guild().is_none().into(),
-        ];
-        let mut ids = Vec::new();
-        for row in &self.read(&MENTIONS, location.hk(channel), args).await?.rows {
-            if row.int(1)? == 1 || list::<Id>(row, 2)?.iter().any(|role| roles.contains(role)) {
-                ids.push(id(row, 0)?);
-            }
-        }
-        ids.truncate(MENTIONS_MAX);
-        Ok(ids)
+        guild: Option<Id>,
+        channel: Id,
+    ) -> Result<Option<Id>, StorageError> {
+        let args = vec![user.into(), guild.unwrap_or_default().into(), channel.into()];
+        let found = self.read(&POSITION, hk_user(user), args).await?;
+        found.rows.first().map(|row| id(row, 0)).transpose()
     }
 }

@@ -291,6 +291,8 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 15, sql: super::interrupted::SCHEMA },
     Migration { version: 16, sql: super::credentials::SCHEMA },
     Migration { version: 17, sql: super::accounts::SCHEMA },
+    Migration { version: 18, sql: super::notification_settings::SCHEMA },
+    Migration { version: 19, sql: super::mentions::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

@@ -19,12 +19,14 @@ use crate::id::Id;
 pub enum Trait {
     /// It is about a message, its reactions or an interaction, and so changes no guild.
     Message = 1,
-    /// It is a new message that may notify a user.
+    /// It is a new message that may notify a user with the default settings.
     Notifying = 2,
     /// It may change the search index.
     Searchable = 4,
     /// It changes a user's profile.
     Profile = 8,
+    /// It changes a user's notification settings.
+    Settings = 16,
 }
 
 /// The key of an event. `subject` is the id of its guild, DM or user.
@@ -62,11 +64,19 @@ fn traits(event: &Event) -> u8 {
         matches!(event.t, InteractionCreate | InteractionSuccess | ModalCreate | AutocompleteResponse);
     let traits = [
         (Trait::Message, is_interaction || event.t.name().starts_with("MESSAGE_")),
-        (Trait::Notifying, event.t == MessageCreate && may_notify()),
+        (Trait::Notifying, event.t == MessageCreate && (may_notify() || is_in_thread(event))),
         (Trait::Searchable, changes_index && event.to.guild().is_some()),
         (Trait::Profile, event.t == UserUpdate),
+        (Trait::Settings, event.t == UserGuildSettingsUpdate),
     ];
     traits.into_iter().map(|(bit, is_set)| if is_set { bit as u8 } else { 0 }).sum()
+}
+
+/// A thread's message is addressed to the thread's channel, and so names another channel than its audience does.
+fn is_in_thread(event: &Event) -> bool {
+    let Audience::Channel { channel, .. } = &event.to else { return false };
+    let named = event.d.get().split(r#""channel_id":""#).skip(1);
+    named.filter_map(|rest| rest.split_once('"')?.0.parse::<Id>().ok()).any(|id| id != *channel)
 }
 
 /// The topic and key of an entry of a shard's change stream.

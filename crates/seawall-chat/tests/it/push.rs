@@ -35,7 +35,7 @@ fn trusting(services: &[&Receiver]) -> Config {
     config
 }
 
-async fn with_webhook() -> (Process, Receiver, TempDir) {
+pub(crate) async fn with_webhook() -> (Process, Receiver, TempDir) {
     let (receiver, data, mut config) = (Receiver::start(), tempfile::tempdir().unwrap(), trusting(&[]));
     let secret_file = data.path().join("secret");
     std::fs::write(&secret_file, format!("whsec_{}", STANDARD.encode(SECRET))).unwrap();
@@ -57,7 +57,7 @@ async fn list(chat: &Process, user: &TestUser) -> Vec<Value> {
     chat.call_ok("GET", SUBSCRIPTIONS, &user.token, Value::Null).await.as_array().unwrap().clone()
 }
 
-async fn direct(chat: &Process, from: &TestUser, to: &TestUser) -> TestGuild {
+pub(crate) async fn direct(chat: &Process, from: &TestUser, to: &TestUser) -> TestGuild {
     let opened =
         chat.call_ok("POST", "v10/users/@me/channels", &from.token, json!({"recipient_id": to.id})).await;
     TestGuild { id: String::new(), channel: text(&opened["id"]) }
@@ -76,12 +76,12 @@ fn distinct(receiver: &Receiver) -> Vec<Received> {
 }
 
 /// The messages that a webhook has been told of, for one user.
-fn count(receiver: &Receiver, user: &TestUser) -> u64 {
+pub(crate) fn count(receiver: &Receiver, user: &TestUser) -> u64 {
     let all = distinct(receiver).into_iter().map(|request| request.json()["data"].clone());
     all.filter(|data| data["user_id"] == user.id).map(|data| data["count"].as_u64().unwrap()).sum()
 }
 
-fn metric(chat: &Process, name: &str) -> u64 {
+pub(crate) fn metric(chat: &Process, name: &str) -> u64 {
     chat.metric(&format!("seawall_chat_push_{name}_total"))
 }
 

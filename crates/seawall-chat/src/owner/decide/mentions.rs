@@ -4,6 +4,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::id::Id;
+use crate::markup::{has_word, without_code};
 
 /// Maximum user mentions, and role mentions, per message; further ones are ignored.
 const MENTIONS_MAX: usize = 100;
@@ -19,8 +20,13 @@ pub struct Mentions {
 
 #[must_use]
 pub fn parse_mentions(text: &str) -> Mentions {
-    let mut found =
-        Mentions { everyone: text.contains("@everyone") || text.contains("@here"), ..Mentions::default() };
+    if !text.contains('@') {
+        return Mentions::default();
+    }
+
+    let text = without_code(text);
+    let everyone = has_word(&text, "@everyone") || has_word(&text, "@here");
+    let mut found = Mentions { everyone, ..Mentions::default() };
     for part in text.split("<@").skip(1) {
         let Some((inside, _)) = part.split_once('>') else { continue };
         let (list, digits) = match inside.strip_prefix('&') {
@@ -98,6 +104,18 @@ mod tests {
         let found = parse_mentions("<@2> <@!1> <@2> <@&9> <@x> <@ <@&> <@+3> hi");
         assert_eq!(found, Mentions { users: vec![Id(2), Id(1)], roles: vec![Id(9)], everyone: false });
         assert!(parse_mentions("so @here").everyone);
+    }
+
+    #[test]
+    fn code_and_escapes_mention_no_one() {
+        for text in
+            ["`@everyone`", "``a ` <@1>``", "```\n`<@&1>` @here\n```", r"\@here", "a@hereford.example"]
+        {
+            assert_eq!(parse_mentions(text), Mentions::default(), "{text}");
+        }
+        for text in ["`a` @here `b`", "` @everyone", r"\` @here `", "||@everyone||", "__@here__"] {
+            assert!(parse_mentions(text).everyone, "{text}");
+        }
     }
 
     #[test]

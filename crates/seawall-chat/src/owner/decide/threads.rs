@@ -1,7 +1,5 @@
 //! Threads: starting, changing, archiving and deleting them, and their members.
 
-use std::collections::BTreeMap;
-
 use seawall_policy::Wall;
 use serde_json::{Value, json};
 
@@ -35,7 +33,7 @@ pub struct NewThread {
     pub message: Option<Option<Message>>,
 }
 
-/// Starts a thread, with the caller as its first member.
+/// Starts a thread, whose first members are the caller and the person whose message it starts from.
 ///
 /// # Errors
 /// A hidden channel, a missing permission, an unknown message or one that has a thread, slow mode, or too many threads.
@@ -63,6 +61,11 @@ pub fn start(state: &GuildState, cx: &mut Context<'_>, parent: Id, new: NewThrea
         return Err(too_many("threads", IN_CHANNEL_MAX));
     }
     let (id, now) = (message.as_ref().map_or_else(|| (cx.ids)(), |message| message.id), iso(cx.now));
+    let author = message.as_ref().map(|message| &message.author).filter(|author| !author.bot);
+    let author = author
+        .map(|author| author.id)
+        .filter(|author| *author != owner_id && state.can_view(*author, parent));
+    let members = [owner_id].into_iter().chain(author);
     let thread = Thread {
         channel: Channel {
             name: Some(new.name),
@@ -80,12 +83,12 @@ pub fn start(state: &GuildState, cx: &mut Context<'_>, parent: Id, new: NewThrea
             create_timestamp: now.clone(),
         },
         message_count: 0,
-        members: BTreeMap::from([(owner_id, now)]),
+        members: members.clone().map(|user| (user, now.clone())).collect(),
     };
     let mut d = thread.json(None);
     d["newly_created"] = true.into();
     let mut plan = put(&thread, vec![dispatch(cx, EventKind::ThreadCreate, &thread, &d)]);
-    plan.events.push(members_event(state, cx, &thread, owner_id));
+    plan.events.extend(members.map(|user| members_event(state, cx, &thread, user)));
     if let Some(mut message) = message {
         (message.flags, message.thread) = (message.flags | Message::HAS_THREAD, Some(thread.json(None)));
         let edit = plan_edit(channel_ref, message);

@@ -109,6 +109,14 @@ impl Fixture {
         let tomorrow = Wall(SystemClock::new().wall().0 + DAY_SECONDS * 1000).to_string();
         let timeout = json!({"communication_disabled_until": tomorrow});
         chat("PATCH", &format!("/api/v10/guilds/{guild}/members/{member}"), &token, timeout);
+        for scope in [guild.as_str(), "@me"] {
+            chat(
+                "PATCH",
+                &format!("/api/v10/users/@me/guilds/{scope}/settings"),
+                &token,
+                json!({"muted": true}),
+            );
+        }
         chat("POST", &format!("/api/admin/users/{member}/deactivate"), "", json!({}));
         self.author = Author { token, guild, channel: field(&channel, "id") };
 

@@ -1,0 +1,157 @@
+//! Finds the messages that mention a user. `hk` is the shard-key hash.
+//!
+//! Mentions are not counted as messages arrive, which would cost one write per member for `@everyone`. They are found
+//! on request, and so stay right after edits and deletions. Partial indexes hold only the messages that mention
+//! anyone, so other messages cost a request nothing.
+
+use seawall_store::{Sql, Value};
+
+use super::deletions::json_pattern;
+use super::rows::{id, to_json};
+use super::{Storage, StorageError, hk_direct, hk_guild};
+use crate::id::Id;
+
+/// The newest messages with any mention that are searched: in one channel, and in a whole guild.
+const CHANNEL_SCAN_MAX: i64 = 1000;
+const GUILD_SCAN_MAX: i64 = 5000;
+/// Mentions reported for one channel. Clients show "99+".
+pub(crate) const MENTIONS_MAX: usize = 100;
+
+pub(super) const SCHEMA: &str = "
+    CREATE INDEX chat_messages_channel_mentions ON chat_messages (hk, channel_id, id)
+        WHERE mention_everyone OR mentions IS NOT NULL OR mention_roles IS NOT NULL;
+    CREATE INDEX chat_messages_guild_mentions ON chat_messages (hk, id)
+        WHERE mention_everyone OR mentions IS NOT NULL OR mention_roles IS NOT NULL;";
+
+/// `$2` to `$6` are a [`Mentioned`]. SQLite uses an index only if the query repeats its condition exactly.
+macro_rules! mentions_where {
+    ($scope:literal) => {
+        concat!(
+            "SELECT m.channel_id, m.id
+             FROM (SELECT channel_id, id, author_id, mention_everyone, mentions, mention_roles FROM chat_messages
+                   WHERE hk = $1 AND ",
+            $scope,
+            r#" AND id > $8 AND (mention_everyone OR mentions IS NOT NULL OR mention_roles IS NOT NULL)
+                   ORDER BY id DESC LIMIT $9) AS m
+             WHERE m.author_id <> $3 AND (($6 AND m.mention_everyone) OR m.mentions LIKE $4
+                 OR (m.mention_roles IS NOT NULL AND EXISTS (
+                     SELECT r.id FROM chat_roles AS r WHERE r.hk = $1 AND r.guild_id = $2
+                         AND m.mention_roles LIKE ('%"' || CAST(r.id AS TEXT) || '"%')
+                         AND CAST($5 AS TEXT) LIKE ('%"' || CAST(r.id AS TEXT) || '"%'))))
+             ORDER BY m.id DESC LIMIT $10"#
+        )
+    };
+}
+
+const IN_CHANNEL: Sql = Sql { name: "the mentions in a channel", text: mentions_where!("channel_id = $7") };
+const IN_GUILD: Sql = Sql { name: "the mentions in a guild", text: mentions_where!("id < $7") };
+/// The user's own messages are rarely unread, so twice the limit is enough.
+const IN_DIRECT: Sql = Sql {
+    name: "the unread messages of a DM",
+    text: "SELECT m.id FROM (SELECT id, author_id FROM chat_messages WHERE hk = $1 AND channel_id = $2 AND id > $3
+                             ORDER BY id DESC LIMIT $4) AS m
+           WHERE m.author_id <> $5 ORDER BY m.id DESC",
+};
+
+/// A member, and the mentions that count besides those by name.
+pub(crate) struct Mentioned {
+    pub(crate) guild: Id,
+    pub(crate) user: Id,
+    pub(crate) roles: Vec<Id>,
+    pub(crate) everyone: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Mention {
+    pub(crate) channel: Id,
+    pub(crate) message: Id,
+}
+
+impl Storage {
+    /// A channel's messages after `after` that mention a member, newest first.
+    pub(crate) async fn mentions_in_channel(
+        &self,
+        member: &Mentioned,
+        channel: Id,
+        after: Id,
+    ) -> Result<Vec<Id>, StorageError> {
+        let scope = [channel.into(), after.into(), CHANNEL_SCAN_MAX.into(), (MENTIONS_MAX as i64).into()];
+        let found = self.find_mentions(&IN_CHANNEL, member, scope).await?;
+        Ok(found.iter().map(|mention| mention.message).collect())
+    }
+
+    /// A member's mentions between two ids, newest first. The caller must check access to each channel.
+    pub(crate) async fn mentions_in_guild(
+        &self,
+        member: &Mentioned,
+        after: Id,
+        before: Option<Id>,
+    ) -> Result<Vec<Mention>, StorageError> {
+        let before = before.map_or(i64::MAX, Id::to_sql);
+        let scope = [before.into(), after.into(), GUILD_SCAN_MAX.into(), GUILD_SCAN_MAX.into()];
+        self.find_mentions(&IN_GUILD, member, scope).await
+    }
+
+    /// In a DM, every message of another user counts as a mention.
+    pub(crate) async fn mentions_in_direct(
+        &self,
+        user: Id,
+        channel: Id,
+        after: Id,
+    ) -> Result<Vec<Id>, StorageError> {
+        let args = vec![channel.into(), after.into(), (2 * MENTIONS_MAX as i64).into(), user.into()];
+        let found = self.read(&IN_DIRECT, hk_direct(channel), args).await?;
+        found.rows.iter().take(MENTIONS_MAX).map(|row| id(row, 0)).collect()
+    }
+
+    async fn find_mentions(
+        &self,
+        sql: &'static Sql,
+        member: &Mentioned,
+        scope: [Value; 4],
+    ) -> Result<Vec<Mention>, StorageError> {
+        let mut args = vec![
+            member.guild.into(),
+            member.user.into(),
+            json_pattern(member.user).into(),
+            to_json(&member.roles),
+            member.everyone.into(),
+        ];
+        args.extend(scope);
+
+        let found = self.read(sql, hk_guild(member.guild), args).await?;
+        found.rows.iter().map(|row| Ok(Mention { channel: id(row, 0)?, message: id(row, 1)? })).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_store::{Files, Freshness, Options};
+    use seawall_testkit::clock::TestClock;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn queries_read_only_messages_with_mentions() {
+        const CHANNEL: Sql = Sql {
+            name: "channel plan",
+            text: concat!("EXPLAIN QUERY PLAN ", mentions_where!("channel_id = $7")),
+        };
+        const GUILD: Sql =
+            Sql { name: "guild plan", text: concat!("EXPLAIN QUERY PLAN ", mentions_where!("id < $7")) };
+
+        let dir = tempfile::tempdir().unwrap();
+        let clock = TestClock::new();
+        let files =
+            Files::new(Options { data: dir.path().to_owned(), clock, seed: 1, plants: Default::default() });
+        let set = files.open(crate::storage::SET, 1, crate::storage::SCHEMA).unwrap();
+
+        for (sql, index) in
+            [(&CHANNEL, "chat_messages_channel_mentions"), (&GUILD, "chat_messages_guild_mentions")]
+        {
+            let rows = set.get(0).read(Freshness::Primary, sql, vec![Value::Int(1); 10]).await.unwrap().rows;
+            let plan = Vec::from_iter(rows.iter().map(|row| row.text(3).unwrap())).join("\n");
+            assert!(plan.contains(index), "{plan}");
+        }
+    }
+}
