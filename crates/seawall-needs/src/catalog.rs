@@ -121,6 +121,9 @@ catalog! {
     FASTAPI: PIP = Pip(&["fastapi==0.170.7", "uvicorn==0.58.0"]);
     GO = debian(&["go", "gofmt"], &["golang-go"]);
 
+    // An identity provider.
+    OIDC_PROVIDER: NODE = Npm(&["oidc-provider@8.8.1"]);
+
     // Linters and type checkers.
     JAVASCRIPT_LINTERS: NODE = Npm(&["eslint@9.39.1", "@eslint/js@9.39.1", "globals@17.15.1", "typescript@5.9.3"]);
     PYTHON_LINTERS: PIP = Pip(&["ruff==0.17.8", "mypy==2.5.0"]);
