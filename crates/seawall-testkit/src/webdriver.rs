@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::http::blocking::Connection;
+use crate::needs::{AXE, assert_declared};
 use crate::servers::program::Program;
 use crate::wait::{HANG, eventually_blocking as eventually};
 
@@ -33,6 +34,9 @@ const WATCH_NAVIGATION: &str = "window.isLeaving = false;
 /// The same for a page whose event handlers do not run. There, only a link or a submit button loads a page.
 const EXPECT_NAVIGATION: &str =
     "window.isLeaving = arguments[0].matches('a[href]') || arguments[0].type === 'submit'";
+
+const RUN_AXE: &str = "return axe.run().then(({violations}) =>
+    violations.flatMap(rule => rule.nodes.map(node => `${rule.id}: ${node.html}`)))";
 
 /// A running chromedriver. Its windows must be closed before it is.
 pub struct Driver {
@@ -209,6 +213,25 @@ impl Window<'_> {
             .flatten()
             .filter_map(|e| Some(e["message"].as_str()?.to_owned()))
             .collect()
+    }
+
+    /// Fails if axe-core finds a violation in the page as it is now. The test must declare `AXE`.
+    #[track_caller]
+    pub fn assert_accessible(&self) {
+        assert_declared(AXE);
+        if self.script("return !window.axe") == true {
+            let path = AXE.dir().join("node_modules/axe-core/axe.min.js");
+            self.script(&std::fs::read_to_string(path).expect("axe-core is installed"));
+        }
+        assert_eq!(self.script(RUN_AXE), json!([]), "axe-core found violations");
+    }
+
+    /// Types into whatever has the focus. [`Window::type_text`] would focus an element first.
+    pub fn press(&self, keys: &str) {
+        let strokes =
+            keys.chars().flat_map(|key| ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key})));
+        let keyboard = json!({"type": "key", "id": "keyboard", "actions": Vec::from_iter(strokes)});
+        self.call("POST", "/actions", &json!({"actions": [keyboard]}));
     }
 
     fn find(&self, selector: &str) -> String {
