@@ -56,6 +56,7 @@ pub(crate) struct Config {
     pub(crate) tracing: seawall_net::trace::Config,
     pub(crate) tls: Tls,
     pub(crate) exposure: ExposureSection,
+    pub(crate) sso: seawall_oidc::Config,
     pub(crate) store: Store,
     pub(crate) backup: seawall_backup::Config,
     pub(crate) discovery: seawall_cluster::discovery::Section,
@@ -323,6 +324,7 @@ impl Config {
         problems.extend(self.tracing.check());
         problems.extend(self.tls.check());
         problems.extend(self.exposure.check());
+        problems.extend(self.sso.check());
         problems.extend(self.store.check_connections_max());
         problems.extend(self.store.check_regions());
         problems.extend(self.backup.check());

@@ -32,6 +32,9 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
     problems.extend(unusable.map(|error| format!("store.url: {}", error.source)));
     problems.extend(config.backup.check_files());
     problems.extend(config.tracing.check_files());
+    if config.sso.check().is_empty() {
+        problems.extend(config.sso.load().err().map(|error| error.to_string()));
+    }
     let has_tokens = is_set(&config.exposure.token_file);
     for system in systems {
         for (key, addr, purpose) in listeners(config, *system) {

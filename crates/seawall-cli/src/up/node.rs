@@ -52,6 +52,9 @@ pub(super) fn listeners(
         // These would take the place of the address in each client's settings, which differ.
         node.registries.clear();
     }
+    if let Some(settings) = config.sso.load().map_err(|error| error.to_string())? {
+        node.extensions.insert(settings);
+    }
     load_tokens(config, &node)?;
     if !node.tokens.is_empty() {
         let (secret, token) =

@@ -48,6 +48,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("seawall-store", Layer::Product(1)),
     ("seawall-log", Layer::Product(1)),
     ("seawall-objects", Layer::Product(1)),
+    ("seawall-oidc", Layer::Product(1)),
     ("seawall-net", Layer::Product(1)),
     ("seawall-rank", Layer::Product(1)),
     ("seawall-input", Layer::Product(1)),
@@ -60,13 +61,14 @@ const LAYERS: &[(&str, Layer)] = &[
 ];
 
 /// Allowed dependencies within a layer. Storage uses net's tasks, files and metrics, the store re-exports the log
-/// and object storage, and drills run on the rig.
+/// and object storage, single sign-on uses net's pages, and drills run on the rig.
 const SAME_LAYER_EDGES: &[(&str, &str)] = &[
     ("seawall-store", "seawall-net"),
     ("seawall-store", "seawall-log"),
     ("seawall-store", "seawall-objects"),
     ("seawall-log", "seawall-net"),
     ("seawall-objects", "seawall-net"),
+    ("seawall-oidc", "seawall-net"),
     ("seawall-drill", "seawall-rig"),
 ];
 

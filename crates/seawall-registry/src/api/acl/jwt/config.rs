@@ -3,11 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jsonwebtoken::Algorithm;
+use seawall_oidc::jwt::{KEYS_MAX, Location, PublicKey, is_supported};
 use serde_json::Value;
 
-use super::jwks::Location;
-use super::keys::{KEYS_MAX, PublicKey};
-use super::provider;
 use crate::api::error::ApiError;
 use crate::api::fields::{Fields, Result};
 
@@ -104,7 +102,7 @@ fn key_source(fields: &mut Fields) -> Result<KeySource> {
 }
 
 fn algorithm(name: &str) -> Result<Algorithm> {
-    let supported = name.parse().ok().filter(|algorithm| provider::scheme(*algorithm).is_some());
+    let supported = name.parse().ok().filter(|algorithm| is_supported(*algorithm));
     supported.ok_or_else(|| invalid(format!("the algorithm {name:?} is not supported")))
 }
 

@@ -2,24 +2,19 @@
 
 mod claims;
 mod config;
-mod jwks;
-mod keys;
-mod provider;
 
 use http::StatusCode;
 use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::{Algorithm, Header, Validation};
+use jsonwebtoken::{Algorithm, Validation};
+use seawall_oidc::jwt::{DecodeError, FetchError, decode, is_supported};
 use seawall_policy::Wall;
-use serde_json::Value;
 
 use crate::api::access::denial::denied;
 use crate::api::error::ApiError;
 use crate::filter::Claims;
 pub(super) use config::JwtConfig;
 use config::KeySource;
-use jwks::FetchError;
-pub(super) use jwks::KeySets;
-use keys::PublicKey;
+pub(super) use seawall_oidc::jwt::KeySets;
 
 const JWT_BYTES_MAX: usize = 32 << 10;
 
@@ -48,6 +43,20 @@ pub(super) enum JwtError {
     Keys(#[from] FetchError),
 }
 
+impl From<DecodeError> for JwtError {
+    fn from(error: DecodeError) -> JwtError {
+        match error {
+            DecodeError::Keys(error) => JwtError::Keys(error),
+            DecodeError::Jwt(ErrorKind::InvalidSignature) => JwtError::Signature,
+            DecodeError::Jwt(ErrorKind::InvalidIssuer) => JwtError::Issuer,
+            DecodeError::Jwt(ErrorKind::InvalidAudience) => JwtError::Audience,
+            DecodeError::Jwt(ErrorKind::MissingRequiredClaim(name)) => JwtError::MissingClaim(name),
+            DecodeError::Jwt(ErrorKind::InvalidClaimFormat(name)) => JwtError::ClaimType(name),
+            DecodeError::Jwt(_) => JwtError::Malformed,
+        }
+    }
+}
+
 impl From<JwtError> for ApiError {
     fn from(error: JwtError) -> ApiError {
         match error {
@@ -67,7 +76,7 @@ impl JwtConfig {
         // `nomad setup consul` recognises this text.
         let invalid =
             |error| ApiError::bad_request(format!("Invalid Auth Method: error checking {field}: {error}"));
-        key_sets.fetch(location).await.map(drop).map_err(invalid)
+        key_sets.check(location).await.map_err(invalid)
     }
 
     pub(super) async fn verify(&self, jwt: &str, key_sets: &KeySets, now: Wall) -> Result<Claims, JwtError> {
@@ -76,47 +85,18 @@ impl JwtConfig {
         }
         let header = jsonwebtoken::decode_header(jwt).map_err(|_| JwtError::Malformed)?;
         let is_listed = self.algorithms.is_empty() || self.algorithms.contains(&header.alg);
-        if !is_listed || provider::scheme(header.alg).is_none() {
+        if !is_listed || !is_supported(header.alg) {
             return Err(JwtError::Algorithm(header.alg));
         }
 
+        let validation = self.validation(header.alg);
         let payload = match &self.keys {
-            KeySource::Static(keys) => self.decode(jwt, &header, keys)?,
-            KeySource::Remote(location) => {
-                let cached = key_sets.get(location).await?;
-                match self.decode(jwt, &header, &cached) {
-                    // The issuer may have a new key.
-                    Err(JwtError::Signature) => {
-                        let current = key_sets.refresh(location).await?;
-                        self.decode(jwt, &header, &current)?
-                    }
-                    result => result?,
-                }
-            }
+            KeySource::Static(keys) => decode(jwt, &header, keys, &validation)?,
+            KeySource::Remote(location) => key_sets.decode(location, jwt, &header, &validation).await?,
         };
 
         claims::check_times(&payload, &self.leeway, now)?;
         claims::map(&payload, self)
-    }
-
-    fn decode(&self, jwt: &str, header: &Header, keys: &[PublicKey]) -> Result<Value, JwtError> {
-        provider::install();
-        let validation = self.validation(header.alg);
-
-        for key in keys.iter().filter(|key| key.may_have_signed(header)) {
-            return match jsonwebtoken::decode::<Value>(jwt, &key.key, &validation)
-                .map_err(|error| error.into_kind())
-            {
-                Ok(decoded) => Ok(decoded.claims),
-                Err(ErrorKind::InvalidSignature) => continue,
-                Err(ErrorKind::InvalidIssuer) => Err(JwtError::Issuer),
-                Err(ErrorKind::InvalidAudience) => Err(JwtError::Audience),
-                Err(ErrorKind::MissingRequiredClaim(name)) => Err(JwtError::MissingClaim(name)),
-                Err(ErrorKind::InvalidClaimFormat(name)) => Err(JwtError::ClaimType(name)),
-                Err(_) => Err(JwtError::Malformed),
-            };
-        }
-        Err(JwtError::Signature)
     }
 
     /// Everything but the times, which [`claims::check_times`] judges.

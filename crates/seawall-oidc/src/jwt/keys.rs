@@ -10,18 +10,20 @@ use x509_parser::prelude::FromDer;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
 /// A JWT without a key id is tried with each.
-pub(super) const KEYS_MAX: usize = 128;
+pub const KEYS_MAX: usize = 128;
 /// Bytes of a point on P-256 and on P-384.
 const POINT_LENGTHS: [usize; 2] = [65, 97];
 
-pub(super) struct PublicKey {
+/// A key that verifies signatures.
+pub struct PublicKey {
     id: Option<String>,
     pub(super) key: DecodingKey,
 }
 
 impl PublicKey {
     /// Reads a public key or a certificate.
-    pub(super) fn from_pem(text: &str) -> Option<PublicKey> {
+    #[must_use]
+    pub fn from_pem(text: &str) -> Option<PublicKey> {
         let (_, pem) = parse_x509_pem(text.trim().as_bytes()).ok()?;
         let info = match pem.parse_x509() {
             Ok(certificate) => certificate.tbs_certificate.subject_pki,
