@@ -89,6 +89,9 @@ pub trait Directory: Send + Sync {
     /// Runs after a login.
     async fn logged_in(&self, _user: UserId) {}
 
+    /// Runs after the sign-up of the first account. `is_open` says that any visitor could have created it.
+    async fn set_up(&self, _user: UserId, _is_open: bool) {}
+
     /// Runs after a sign-up with the invite link of another user.
     async fn invited(&self, _user: UserId, _inviter: UserId) {}
 

@@ -12,6 +12,7 @@ use seawall_store::{Op, Sql, hk};
 use tokio::sync::oneshot;
 
 use crate::attempts::Limit;
+use crate::identities::LoginMethod;
 use crate::logins::{Caller, Purpose, credentials_changed};
 use crate::{Accounts, GroupInvite, Link, NewUser, SignUp, UserId, internal, random_code, sha256};
 
@@ -86,13 +87,19 @@ impl Accounts {
         Ok(self.has_users.load(Ordering::Relaxed))
     }
 
-    /// What a visitor without a code may do. `is_operator` says whether they are on the server's own machine.
-    pub(crate) async fn invite_without_code(&self, is_operator: bool) -> Result<Option<Invite>, Problem> {
+    /// What a visitor without a code may do. `is_operator` says whether they are on the server's own machine, and
+    /// `is_admitted` whether single sign-on gives them an account, though never the first.
+    pub(crate) async fn invite_without_code(
+        &self,
+        is_operator: bool,
+        is_admitted: bool,
+    ) -> Result<Option<Invite>, Problem> {
         let is_open = self.sign_up == SignUp::Open;
         if (is_open || is_operator) && !self.has_users().await? {
             return Ok(Some(Invite::SetUp));
         }
-        Ok(is_open.then_some(Invite::Plain))
+        let may_join = is_open || is_admitted && self.has_users().await?;
+        Ok(may_join.then_some(Invite::Plain))
     }
 
     /// The valid invite with this code.
@@ -113,12 +120,14 @@ impl Accounts {
     pub(crate) async fn sign_up(
         self: &Arc<Self>,
         new: &NewUser<'_>,
-        password: &str,
+        method: LoginMethod<'_>,
         (invite, code): (&Invite, Option<&str>),
         client: Option<u64>,
     ) -> Result<Option<(Caller, String)>, Problem> {
-        self.count_attempt(&self.address_counter(Limit::SignUps, client).await?).await?;
-        let hash = self.hash_new(password, new.name).await?;
+        // A whole office may arrive at once, and an identity gets only one account.
+        let limit = if matches!(method, LoginMethod::Identity(_)) { Limit::Logins } else { Limit::SignUps };
+        self.count_attempt(&self.address_counter(limit, client).await?).await?;
+        let hash = self.stored_form(method, new.name, None).await?;
         let (user, token) = self.directory.create(new).await?;
         let (accounts, invite, code) = (Arc::clone(self), invite.clone(), code.map(str::to_owned));
         let (sender, admitted) = oneshot::channel();
@@ -156,6 +165,7 @@ impl Accounts {
         match (&path, invite) {
             (None, _) => self.directory.discard(user).await?,
             (_, Invite::FromUser { user: inviter, .. }) => self.directory.invited(user, *inviter).await,
+            (_, Invite::SetUp) => self.directory.set_up(user, self.sign_up == SignUp::Open).await,
             _ => {}
         }
         Ok(path.map(|path| (caller, path)))

@@ -9,6 +9,7 @@
 //! | `page` | the pages and their forms |
 //! | `logins` | issuing and revoking tokens |
 //! | `passwords` | checking, changing and resetting a password |
+//! | `identities` | accounts that log in by single sign-on |
 //! | `invites` | who may sign up |
 //! | `attempts` | limits on guessing |
 //! | [`hasher`] | Argon2id in bounded memory |
@@ -19,6 +20,7 @@ mod attempts;
 mod deletion;
 mod directory;
 pub mod hasher;
+mod identities;
 mod invites;
 mod logins;
 mod page;
@@ -36,6 +38,7 @@ use seawall_net::host::Host;
 use seawall_net::page::{Login, Site};
 use seawall_net::problem::Problem;
 use seawall_net::telemetry::Counter;
+use seawall_oidc::Sso;
 use seawall_store::ShardSet;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -82,6 +85,7 @@ pub struct Accounts {
     system: &'static System,
     directory: Box<dyn Directory>,
     sign_up: SignUp,
+    sso: Option<Sso>,
     store: Store,
     hasher: Hasher,
     hashes_waiting: Semaphore,
@@ -116,6 +120,7 @@ impl Accounts {
             system,
             directory,
             sign_up,
+            sso: Sso::new(system.name, page::sso::PATH, host),
             store: Store::new(shards, host.clock.clone()),
             hasher: Hasher::new(host.tasks.clone()),
             hashes_waiting: Semaphore::new(HASHES_WAITING_MAX),

@@ -9,6 +9,7 @@ use seawall_store::{Op, Sql};
 use tokio::sync::SemaphorePermit;
 
 use crate::attempts::Limit;
+use crate::identities::is_identity;
 use crate::logins::{Caller, Purpose, credentials_changed};
 use crate::{Accounts, Link, UserId, hasher, internal, random_code, sha256};
 
@@ -34,7 +35,7 @@ const HASH: Sql = Sql {
     name: "a password's hash",
     text: "SELECT hash FROM account_passwords WHERE hk = $1 AND user_id = $2 AND hash <> ''",
 };
-const REQUIRE: Sql = Sql {
+pub(crate) const REQUIRE: Sql = Sql {
     name: "require a password",
     text: "SELECT hk FROM account_passwords WHERE hk = $1 AND user_id = $2 AND hash = $3",
 };
@@ -79,6 +80,7 @@ impl Accounts {
 
     /// Validates and hashes the new password of the user `name`.
     pub(crate) async fn hash_new(&self, password: &str, name: &str) -> Result<String, Problem> {
+        self.require_passwords()?;
         check_new(password, name)?;
         let _permit = self.wait_for_hasher()?;
         self.hasher.hash(password.to_owned()).await.map_err(internal)
@@ -112,22 +114,35 @@ impl Accounts {
         Ok(is_right)
     }
 
+    /// The user with this name and password, and the password's hash.
+    ///
     /// An unknown name, an account without a password and a wrong password take the same steps and get the same error.
+    pub(crate) async fn check_password(
+        &self,
+        name: &str,
+        password: &str,
+        client: Option<u64>,
+    ) -> Result<(UserId, String), Problem> {
+        let name = self.directory.normalize(name);
+        let is_storable = name.len() <= NAME_BYTES_MAX && !name.contains('\0');
+        let user = if is_storable { self.directory.find(&name).await? } else { None };
+        let hash = self.password_hash(user.unwrap_or(UserId::MAX)).await?.filter(|hash| !is_identity(hash));
+        let is_right = self.verify(&name, password, hash.clone(), client).await?;
+        let (true, Some(user), Some(hash)) = (is_right, user, hash) else {
+            let message = format!("wrong {} or password", self.system.name_label.to_lowercase());
+            return Err(Problem::new(StatusCode::UNAUTHORIZED, "wrong_password", message));
+        };
+        Ok((user, hash))
+    }
+
     pub(crate) async fn log_in(
         &self,
         name: &str,
         password: &str,
         client: Option<u64>,
     ) -> Result<Caller, Problem> {
-        let name = self.directory.normalize(name);
-        let is_storable = name.len() <= NAME_BYTES_MAX && !name.contains('\0');
-        let user = if is_storable { self.directory.find(&name).await? } else { None };
-        let hash = self.password_hash(user.unwrap_or(UserId::MAX)).await?;
-        let is_right = self.verify(&name, password, hash.clone(), client).await?;
-        let (true, Some(user), Some(hash)) = (is_right, user, hash) else {
-            let message = format!("wrong {} or password", self.system.name_label.to_lowercase());
-            return Err(Problem::new(StatusCode::UNAUTHORIZED, "wrong_password", message));
-        };
+        self.require_passwords()?;
+        let (user, hash) = self.check_password(name, password, client).await?;
         let proof = self.rows_of(user).one(&REQUIRE, [hash.into()]);
         Ok(Caller { user, token: self.issue_token(user, Purpose::Login, proof).await? })
     }

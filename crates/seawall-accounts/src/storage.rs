@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use seawall_net::problem::Problem;
 use seawall_policy::Clock;
-use seawall_store::{Batch, Expect, IdempotencyKey, Op, Rows, Shard, ShardSet, Sql, StorageError, Value};
+use seawall_store::{
+    Batch, Expect, IdempotencyKey, Op, Row, Rows, Shard, ShardSet, Sql, StorageError, Value,
+};
 
 use crate::{UserId, internal, random_code};
 
@@ -67,7 +69,7 @@ pub(crate) const RECORDS_DELETE: Sql = Sql {
     text: "DELETE FROM account_tokens WHERE hk = $1 AND user_id = $2",
 };
 
-/// Statements on the system's own tables. All but `any_user` begin with `hk` and the user.
+/// Statements on the system's own tables. All but the last two begin with `hk` and the user.
 #[derive(Debug)]
 pub struct Statements {
     pub token_insert: Sql,
@@ -76,13 +78,14 @@ pub struct Statements {
     pub tokens_delete: Sql,
     pub require_not_deleted: Sql,
     pub any_user: Sql,
+    pub identity_find: Sql,
 }
 
 /// The [`Statements`] for the tables `PREFIX_tokens` and `PREFIX_deletions`. `$users` is what follows `FROM` in a query
-/// for the people who have an account.
+/// for the people who have an account. The table `$deactivations` keeps a deactivated user's `password_hash`.
 #[macro_export]
 macro_rules! statements {
-    ($prefix:literal, $users:literal) => {
+    ($prefix:literal, $users:literal, $deactivations:literal) => {
         &$crate::Statements {
             token_insert: $crate::Sql {
                 name: "add a login's token",
@@ -121,6 +124,14 @@ macro_rules! statements {
                 ),
             },
             any_user: $crate::Sql { name: "any user", text: concat!("SELECT hk FROM ", $users, " LIMIT 1") },
+            identity_find: $crate::Sql {
+                name: "the account of an identity",
+                text: concat!(
+                    "SELECT user_id FROM account_passwords WHERE hash = $1 UNION ALL SELECT user_id FROM ",
+                    $deactivations,
+                    " WHERE password_hash = $1"
+                ),
+            },
         }
     };
 }
@@ -169,6 +180,15 @@ impl Store {
     /// Reads from the shard of `hk`, which is bound as the first argument.
     pub(crate) async fn read(&self, sql: &'static Sql, hk: i64, rest: Vec<Value>) -> Result<Rows, Problem> {
         read_shard(self.shards.of(hk), sql, [vec![hk.into()], rest].concat()).await
+    }
+
+    /// A query's rows from all shards.
+    pub(crate) async fn read_all(&self, sql: &'static Sql, args: Vec<Value>) -> Result<Vec<Row>, Problem> {
+        let mut rows = Vec::new();
+        for shard in 0..self.shards.len() {
+            rows.extend(read_shard(self.shards.get(shard), sql, args.clone()).await?);
+        }
+        Ok(rows)
     }
 
     /// Whether a query returns a row on any shard.

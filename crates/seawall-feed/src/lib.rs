@@ -236,10 +236,11 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     load::watch(&admission, &host);
     warming::start(config.warming, service.clone(), admission.clone(), &host);
     let accounts = accounts::open(&service, config.sign_up, bound.addr, &host);
+    let is_sign_up_open = config.sign_up == seawall_accounts::SignUp::Open && accounts.has_passwords();
     let start_path = accounts.start_path().await;
     let api = Arc::new(Api {
         accounts,
-        is_sign_up_open: config.sign_up == seawall_accounts::SignUp::Open,
+        is_sign_up_open,
         service,
         has_found_graph: graph.has_been_usable(),
         body_max: usize::try_from(config.body_max).unwrap_or(usize::MAX),

@@ -9,7 +9,9 @@ use seawall_net::page::{Form, Session, redirect};
 use seawall_net::problem::Problem;
 
 use super::cookie::{clear_storage, login_token, set_login_cookie};
+use super::sso::{self, Choices};
 use super::visit::{BODY_MAX, Visit, caller, is_code, message, require_same_origin};
+use crate::identities::LoginMethod;
 use crate::{Accounts, SignUp, System};
 
 #[derive(Template)]
@@ -17,10 +19,12 @@ use crate::{Accounts, SignUp, System};
 struct LoginPage<'a> {
     system: &'a System,
     csrf: &'a str,
+    choices: Choices<'a>,
     name: &'a str,
     /// The code of the invite at which to continue.
     invite: Option<&'a str>,
     is_open: bool,
+    admits_by_sso: bool,
     has_users: bool,
     is_token_form: bool,
     error: Option<String>,
@@ -32,10 +36,12 @@ pub(super) async fn serve(visit: &Visit<'_>, body: Option<Body>) -> Result<Respo
     let invite = query.filled("invite").filter(|code| is_code(code));
     let next = invite.map_or_else(|| visit.system.home.to_owned(), |code| format!("/invite/{code}"));
     let Some(body) = body else {
-        if caller(accounts, head).await?.is_some() {
+        if visit.person.is_none() && caller(accounts, head).await?.is_some() {
             return Ok(redirect(&next));
         }
-        if !accounts.has_users().await? && accounts.invite_without_code(visit.is_operator).await?.is_some() {
+        if !accounts.has_users().await?
+            && accounts.invite_without_code(visit.is_operator, false).await?.is_some()
+        {
             return Ok(redirect("/join"));
         }
         return render(visit, &Form::default(), invite, None).await;
@@ -45,7 +51,11 @@ pub(super) async fn serve(visit: &Visit<'_>, body: Option<Body>) -> Result<Respo
     let result = match form.get("password") {
         Some(password) => {
             visit.session.verify(&head.headers, form.text(Session::CSRF_FIELD))?;
-            accounts.log_in(form.text("name"), password, visit.client).await
+            let name = form.text("name");
+            match sso::method(visit, &form)? {
+                LoginMethod::Password(_) => accounts.log_in(name, password, visit.client).await,
+                LoginMethod::Identity(person) => accounts.connect(person, name, password, visit.client).await,
+            }
         }
         // Without a CSRF token, because scripts post this form too.
         None => accounts.log_in_with_token(form.text("token"), visit.client).await,
@@ -69,9 +79,11 @@ async fn render(
     let page = LoginPage {
         system: visit.system,
         csrf: visit.session.csrf_token(),
+        choices: Choices::new(visit, &invite.map(|code| format!("/invite/{code}")).unwrap_or_default()),
         name: form.text("name"),
         invite,
-        is_open: visit.accounts.sign_up == SignUp::Open,
+        is_open: visit.accounts.sign_up == SignUp::Open || has_users && visit.is_admitted(),
+        admits_by_sso: visit.accounts.sso.as_ref().is_some_and(|sso| sso.config().sign_up),
         has_users,
         is_token_form: form.get("token").is_some(),
         error: message(error),

@@ -3,6 +3,7 @@
 //! | path | page |
 //! |---|---|
 //! | `/login`, `/logout` | `login` |
+//! | `/login/sso` | `sso` |
 //! | `/join`, `/invite/CODE` | `sign_up` |
 //! | `/reset/CODE` | `reset` |
 //! | `/account`, `/account/session` | `settings` |
@@ -14,6 +15,7 @@ mod login;
 mod reset;
 mod settings;
 mod sign_up;
+pub(crate) mod sso;
 mod visit;
 
 use std::pin::Pin;
@@ -74,6 +76,7 @@ impl Accounts {
             None if path == "/login" => login::serve(&visit, body).await,
             None if path == "/account" => settings::serve(&visit, body).await,
             None if path == "/join" => sign_up::serve(&visit, None, body).await,
+            Some(("login", "sso")) => sso::serve(&visit).await,
             Some(("invite", code)) => sign_up::serve(&visit, Some(code), body).await,
             Some(("reset", code)) => reset::serve(&visit, code, body).await,
             _ => Err(Problem::not_found("there is no such page")),

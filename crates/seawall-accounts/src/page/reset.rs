@@ -4,8 +4,10 @@
 use askama::Template;
 use axum::body::Body;
 use axum::response::Response;
+use seawall_net::page::Form;
 use seawall_net::problem::Problem;
 
+use super::sso::{self, Choices};
 use super::visit::{Visit, message};
 use crate::UserId;
 
@@ -13,6 +15,8 @@ use crate::UserId;
 #[template(path = "reset.html")]
 struct ResetPage<'a> {
     csrf: &'a str,
+    choices: Choices<'a>,
+    heading: &'a str,
     name: &'a str,
     error: Option<String>,
 }
@@ -29,13 +33,20 @@ pub(super) async fn serve(visit: &Visit<'_>, code: &str, body: Option<Body>) -> 
     let name = accounts.directory.name(user).await?.ok_or_else(invalid)?;
     let error = match &form {
         None => None,
-        Some(form) => match reset(visit, user, &name, code, form.get("password").unwrap_or_default()).await {
+        Some(form) => match reset(visit, user, &name, code, form).await {
             Ok(response) => return Ok(response),
             Err(error) => Some(error),
         },
     };
-    let page = ResetPage { csrf: visit.session.csrf_token(), name: &name, error: message(error.as_ref()) };
-    Ok(visit.render("Choose a password", &page, error.as_ref()))
+    let heading = if accounts.sso.is_some() { "Choose how to log in" } else { "Choose a password" };
+    let page = ResetPage {
+        heading,
+        csrf: visit.session.csrf_token(),
+        choices: Choices::new(visit, visit.head.uri.path()),
+        name: &name,
+        error: message(error.as_ref()),
+    };
+    Ok(visit.render(heading, &page, error.as_ref()))
 }
 
 async fn reset(
@@ -43,8 +54,9 @@ async fn reset(
     user: UserId,
     name: &str,
     code: &str,
-    password: &str,
+    form: &Form,
 ) -> Result<Response, Problem> {
-    let hash = visit.accounts.hash_new(password, name).await?;
+    let method = sso::method(visit, form)?;
+    let hash = visit.accounts.stored_form(method, name, Some(user)).await?;
     visit.switch_user(&visit.accounts.reset_password(user, code, hash).await?, visit.system.home)
 }

@@ -12,8 +12,10 @@ use seawall_net::problem::Problem;
 use serde_json::json;
 
 use super::cookie::{is_https, set_login_cookie};
+use super::sso::Choices;
 use super::visit::{Visit, caller, message, require_same_origin};
 use crate::attempts::Limit;
+use crate::identities::is_identity;
 use crate::logins::{Caller, Purpose};
 use crate::{Accounts, SignUp, System};
 
@@ -22,8 +24,10 @@ use crate::{Accounts, SignUp, System};
 struct SettingsPage<'a> {
     system: &'a System,
     csrf: &'a str,
+    choices: Choices<'a>,
     name: &'a str,
     has_password: bool,
+    has_identity: bool,
     can_invite: bool,
     new_invite: Option<String>,
     new_token: Option<String>,
@@ -54,12 +58,15 @@ pub(super) async fn serve(visit: &Visit<'_>, body: Option<Body>) -> Result<Respo
     let Some((caller, name)) = named_caller(accounts, visit.head).await? else {
         return Ok(redirect("/login"));
     };
-    let has_password = accounts.password_hash(caller.user).await?.is_some();
+    let hash = accounts.password_hash(caller.user).await?;
+    let has_identity = hash.as_deref().is_some_and(is_identity);
     let mut page = SettingsPage {
         system: visit.system,
         csrf: visit.session.csrf_token(),
+        choices: Choices::new(visit, "/login"),
         name: &name,
-        has_password,
+        has_password: hash.is_some() && !has_identity,
+        has_identity,
         can_invite: !visit.system.has_groups && accounts.sign_up != SignUp::Closed,
         new_invite: None,
         new_token: None,
@@ -86,9 +93,11 @@ async fn apply(
     let accounts = visit.accounts;
     let secrets = [accounts.counter(Limit::Secrets, &caller.user.to_string()).await?];
     match form.text("do") {
-        "password" => return change_password(visit, caller, page.name, form).await.map(Some),
-        // Without a password, the user could never log in again.
-        "logout-everywhere" if page.has_password => {
+        "password" if !page.has_identity => {
+            return change_password(visit, caller, page.name, form).await.map(Some);
+        }
+        // Otherwise the user could never log in again.
+        "logout-everywhere" if page.has_password || page.has_identity => {
             accounts.log_out_everywhere(caller).await?;
             return visit.switch_user("", "/login").map(Some);
         }

@@ -6,7 +6,9 @@ use axum::response::Response;
 use seawall_net::page::{Form, redirect};
 use seawall_net::problem::Problem;
 
+use super::sso::{self, Choices};
 use super::visit::{Visit, caller, message};
+use crate::identities::LoginMethod;
 use crate::invites::Invite;
 use crate::{NewUser, SignUp, System, UserId, sha256_of};
 
@@ -15,12 +17,15 @@ use crate::{NewUser, SignUp, System, UserId, sha256_of};
 struct SignUpPage<'a> {
     system: &'a System,
     csrf: &'a str,
+    choices: Choices<'a>,
     heading: &'a str,
     inviter: Option<&'a str>,
     code: Option<&'a str>,
     is_set_up: bool,
     is_group: bool,
     step: Step,
+    name: &'a str,
+    display_name: &'a str,
     form: &'a Form,
     error: Option<String>,
 }
@@ -53,7 +58,7 @@ pub(super) async fn serve(
     let invite = match code {
         Some(code) => visit.look_up(code, accounts.find_invite(code)).await?,
         None if user.is_some() => return Ok(redirect(visit.system.home)),
-        None => accounts.invite_without_code(visit.is_operator).await?,
+        None => accounts.invite_without_code(visit.is_operator, visit.is_admitted()).await?,
     };
     let Some(invite) = invite else { return Ok(no_invite(visit, code)) };
     let step = match (&invite, user) {
@@ -62,7 +67,7 @@ pub(super) async fn serve(
             let message = "You are logged in already. That link is for someone who has no account yet.";
             return Ok(visit.session.redirect_with("/account", message));
         }
-        (Invite::Group(_), None) if accounts.sign_up == SignUp::Closed => Step::LogIn,
+        (Invite::Group(_), None) if accounts.sign_up == SignUp::Closed && !visit.is_admitted() => Step::LogIn,
         (_, None) => Step::SignUp,
     };
     let result = match (&form, step, user.zip(code)) {
@@ -82,22 +87,30 @@ async fn sign_up(
     invite: &Invite,
     code: Option<&str>,
 ) -> Result<Option<Response>, Problem> {
-    let (name, password) = (form.text("name"), form.get("password").unwrap_or_default());
+    let method = sso::method(visit, form)?;
+    // The form may have been sent twice, or from two windows.
+    if let LoginMethod::Identity(person) = method
+        && let Some(caller) = visit.accounts.log_in_as(person).await?
+    {
+        return visit.switch_user(&caller.token, visit.head.uri.path()).map(Some);
+    }
+
+    let name = form.text("name");
     let new = NewUser {
         name,
         display_name: form.filled("display_name"),
         group: form.filled("group").filter(|_| matches!(invite, Invite::SetUp)),
         // Sending the same form again continues a sign-up that failed halfway. Since a repeat yields a token, it needs
-        // both this browser's CSRF token and the password.
+        // both this browser's CSRF token and the password or identity.
         key: sha256_of(&[
             visit.session.csrf_token(),
             code.unwrap_or_default(),
             name,
             form.text("display_name"),
-            password,
+            method.as_str(),
         ]),
     };
-    let created = visit.accounts.sign_up(&new, password, (invite, code), visit.client).await?;
+    let created = visit.accounts.sign_up(&new, method, (invite, code), visit.client).await?;
     created.map(|(caller, path)| visit.switch_user(&caller.token, &path)).transpose()
 }
 
@@ -118,15 +131,22 @@ fn render(
         Invite::FromUser { name, .. } => ("Create an account".to_owned(), Some(name.as_str())),
         Invite::Group(invite) => (format!("Join {}", invite.group), Some(invite.inviter.as_str())),
     };
+    let person = visit.person.as_ref();
     let page = SignUpPage {
         system: visit.system,
         csrf: visit.session.csrf_token(),
+        choices: Choices::new(visit, visit.head.uri.path()),
         heading: &heading,
         inviter,
         code,
         is_set_up: matches!(invite, Invite::SetUp),
         is_group: matches!(invite, Invite::Group(_)),
         step,
+        name: form.get("name").or(person.map(|person| person.username.as_str())).unwrap_or_default(),
+        display_name: form
+            .get("display_name")
+            .or(person.map(|person| person.display_name.as_str()))
+            .unwrap_or_default(),
         form,
         error: message(error),
     };

@@ -11,6 +11,7 @@ use http::{HeaderValue, StatusCode};
 use seawall_net::access::ClientAddr;
 use seawall_net::page::{Form, Layout, Session, origin, sentence};
 use seawall_net::problem::Problem;
+use seawall_oidc::Person;
 
 use super::cookie::{clear_storage, login_token, set_login_cookie};
 use crate::attempts::Limit;
@@ -27,6 +28,8 @@ pub(super) struct Visit<'a> {
     pub(super) system: &'static System,
     pub(super) head: &'a Parts,
     pub(super) session: Session,
+    /// See [`super::sso::pending`].
+    pub(super) person: Option<Person>,
     /// The key of the client's address; `None` on this machine.
     pub(super) client: Option<u64>,
     /// Whether the client is on this machine, and the server has no operator tokens.
@@ -36,14 +39,21 @@ pub(super) struct Visit<'a> {
 impl<'a> Visit<'a> {
     pub(super) async fn new(accounts: &'a Arc<Accounts>, head: &'a Parts) -> Result<Visit<'a>, Problem> {
         let login = &accounts.keys().await?.login;
+        let session = login.session(head)?;
         Ok(Visit {
             accounts,
             system: accounts.system,
             head,
-            session: login.session(head)?,
+            person: super::sso::pending(accounts, &session),
+            session,
             client: head.extensions.get::<ClientAddr>().and_then(ClientAddr::rate_key),
             is_operator: login.is_open_to(head),
         })
+    }
+
+    /// Whether single sign-on lets the visitor sign up without an invite.
+    pub(super) fn is_admitted(&self) -> bool {
+        self.person.is_some() && self.accounts.sso.as_ref().is_some_and(|sso| sso.config().sign_up)
     }
 
     /// Reads a form and checks its CSRF token.

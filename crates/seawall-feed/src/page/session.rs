@@ -25,6 +25,7 @@ pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
 pub(super) fn router(sign_ups: RateLimitLayer) -> Router<Arc<Api>> {
     Router::new()
         .route("/login", get(page).post(page))
+        .route("/login/sso", get(page))
         .route("/logout", post(page))
         .route("/join", get(page).post(page.layer(sign_ups.clone())))
         .route("/invite/{code}", get(page).post(page))

@@ -150,6 +150,7 @@ pub const SCHEMA: &[Migration] = &[Migration {
             attempts BIGINT NOT NULL,
             PRIMARY KEY (hk, user_id, post_id)
         );" },
+    Migration { version: 12, sql: seawall_accounts::identity_schema!("feed_revocations") },
 ];
 
 /// Where the processes record who owns each range.

@@ -56,6 +56,7 @@ const RULES: &[(Who, Act, &[&str])] = &[
     ),
     (Who::Anyone, Act::Incomplete, &["POST /api/v1/users", "POST /signup", "POST /join"]),
     (Who::Anyone, Act::Incomplete, &["GET /assets/{*path}", "GET /media/{key}/{*name}"]),
+    (Who::Anyone, Act::Incomplete, &["GET /login/sso"]),
     // The real links are tried after each step.
     (Who::Anyone, Act::Incomplete, &["GET /invite/{code}", "POST /invite/{code}"]),
     (Who::Anyone, Act::Incomplete, &["GET /reset/{code}", "POST /reset/{code}"]),
