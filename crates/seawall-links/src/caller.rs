@@ -20,6 +20,7 @@ use seawall_net::listeners::Listeners;
 use seawall_net::local_user;
 use seawall_net::page::{Credential, Login, origin};
 use seawall_net::problem::Problem;
+use seawall_oidc::Sso;
 use seawall_policy::Wall;
 
 use crate::api::Api;
@@ -122,6 +123,7 @@ impl FromRequestParts<Arc<Api>> for Caller {
 pub(crate) struct Authenticator {
     pub(crate) service: Arc<Service>,
     pub(crate) login: Arc<Login>,
+    pub(crate) sso: Option<Sso>,
     tokens: Arc<Tokens>,
     listeners: Listeners,
 }
@@ -132,6 +134,7 @@ impl Authenticator {
         Arc::new(Authenticator {
             service: service.clone(),
             login,
+            sso: Sso::new(crate::NAME, pages::SSO_PATH, host),
             tokens: host.node().tokens.clone(),
             listeners: host.listeners.clone(),
         })

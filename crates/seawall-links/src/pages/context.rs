@@ -53,14 +53,14 @@ pub(super) struct User {
 }
 
 impl User {
-    /// Fails with 401 unless `credential` is a key or token that may read links.
+    /// Fails with 401 unless `credential` is a key, token or person that may read links.
     pub(super) async fn find(
         credential: &Credential,
         request: &Parts,
         authenticator: &Authenticator,
     ) -> Result<User, Problem> {
-        let Authenticator { service, login, .. } = authenticator;
-        let Some(token) = login.token(credential) else {
+        let Authenticator { service, login, sso, .. } = authenticator;
+        let Some(token) = login.token(credential).or_else(|| sso.as_ref()?.token(credential)) else {
             let key = keys::authenticate(service, credential).await?;
             let caller = Caller::with_key(&key, request, service);
             return Ok(User { caller, level: key.level.into(), name: Some(key.name) });

@@ -15,6 +15,7 @@ use seawall_net::host::Host;
 use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::page::{self, Credential, Form, Session};
 use seawall_net::problem::Problem;
+use seawall_oidc::Sso;
 use seawall_policy::rate::{Per, Policy, Rate};
 
 use super::HOME;
@@ -22,6 +23,7 @@ use super::context::{Browser, User};
 use crate::api::Api;
 use crate::caller::Authenticator;
 
+pub(crate) const SSO_PATH: &str = "/admin/login/sso";
 /// For each client. A key cannot be guessed, but a token that someone chose by hand can.
 const ATTEMPTS_PER_MINUTE: u32 = 10;
 const CLIENTS_MAX: u32 = 4096;
@@ -34,6 +36,7 @@ struct LoginPage<'a> {
     /// For its CSRF token.
     page: &'a Session,
     next: &'a str,
+    sso: Option<&'a Sso>,
     error: Option<String>,
     /// Whether this browser needs no key.
     is_open: bool,
@@ -48,6 +51,7 @@ pub(super) fn routes(host: &Host) -> Router<Arc<Api>> {
     );
     Router::new()
         .route("/admin/login", get(show).post(sign_in.layer(attempts)))
+        .route(SSO_PATH, get(single_sign_on))
         .route("/admin/logout", post(sign_out))
 }
 
@@ -63,6 +67,11 @@ async fn sign_in(Extension(browser): Extension<Browser>, request: Request) -> Re
         Ok(_) => browser.session.replace(Some(credential), browser.authenticator.login.safe_next(next)),
         Err(problem) => Ok(render(&browser, &request, next, Some(problem))),
     }
+}
+
+async fn single_sign_on(Extension(browser): Extension<Browser>, request: Parts) -> Result<Response, Problem> {
+    let sso = browser.authenticator.sso.as_ref().ok_or_else(Sso::not_configured)?;
+    sso.sign_in(&request, &browser.authenticator.login, &browser.session).await
 }
 
 async fn sign_out(Extension(browser): Extension<Browser>, request: Request) -> Result<Response, Problem> {
@@ -83,6 +92,7 @@ fn render(browser: &Browser, request: &Parts, next: &str, problem: Option<Proble
         page: &browser.session,
         next: login.safe_next(next),
         error: problem.as_ref().map(|problem| page::sentence(&problem.message)),
+        sso: browser.authenticator.sso.as_ref(),
         is_open: login.is_open_to(request),
     };
     browser.render(problem.map_or(StatusCode::OK, |problem| problem.status), "Sign in", &content)

@@ -35,7 +35,7 @@ use crate::api::Api;
 use crate::caller::Authenticator;
 
 pub(crate) use context::{Page, PageError, Submitted, Unverified};
-pub(crate) use login::offer_home;
+pub(crate) use login::{SSO_PATH, offer_home};
 
 const HOME: &str = "/admin";
 pub(crate) const SITE: Site = Site::new("Seawall links", HOME);

@@ -1,4 +1,4 @@
-//! Signing in with a token.
+//! Signing in with a token, or by single sign-on.
 
 use askama::Template;
 use axum::response::Response;
@@ -8,6 +8,7 @@ use seawall_net::host::Host;
 use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::page::{Credential, Form, redirect, sentence};
 use seawall_net::problem::Problem;
+use seawall_oidc::Sso;
 use seawall_policy::rate::{Per, Policy, Rate};
 
 use super::HOME;
@@ -22,6 +23,7 @@ const CLIENTS_MAX: u32 = 4096;
 struct LoginPage<'a> {
     page: &'a Page,
     next: &'a str,
+    sso: Option<&'a Sso>,
     error: Option<String>,
     has_tokens: bool,
 }
@@ -64,8 +66,18 @@ pub(super) fn sign_in(page: &Page, form: &Form) -> Result<Response, Problem> {
     Ok(render(page, next, Some(sentence(&error))))
 }
 
+pub(super) async fn single_sign_on(page: &Page) -> Result<Response, Problem> {
+    let sso = page.console.sso.as_ref().ok_or_else(Sso::not_configured)?;
+    sso.sign_in(&page.head, &page.login, &page.session).await
+}
+
 fn render(page: &Page, next: &str, error: Option<String>) -> Response {
     let status = if error.is_some() { StatusCode::UNAUTHORIZED } else { StatusCode::OK };
     let has_tokens = !page.console.context.host.node().tokens.is_empty();
-    page.render(status, "Sign in", &LoginPage { page, next: page.login.safe_next(next), error, has_tokens })
+    let sso = page.console.sso.as_ref();
+    page.render(
+        status,
+        "Sign in",
+        &LoginPage { page, next: page.login.safe_next(next), sso, error, has_tokens },
+    )
 }

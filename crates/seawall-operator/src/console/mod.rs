@@ -48,6 +48,7 @@ use seawall_net::access::Level;
 use seawall_net::host::Fault;
 use seawall_net::page::{Assets, Login, Site, assets, redirect};
 use seawall_net::problem::Problem;
+use seawall_oidc::Sso;
 use tokio::sync::watch;
 
 use self::page::Page;
@@ -85,6 +86,7 @@ struct Console {
     drills: Arc<Drills>,
     series: series::Series,
     login: watch::Receiver<Arc<Login>>,
+    sso: Option<Sso>,
 }
 
 /// Whether the path belongs to [`routes`], which checks the session itself.
@@ -107,6 +109,7 @@ pub(crate) fn routes(
         drills: Drills::open(data_dir, host),
         series: series::Series::new(context, config.scrape_interval),
         login: session_key::follow(config, context)?,
+        sso: Sso::new("operator", "/console/login/sso", host),
     };
     let router = Router::new()
         .route("/", get(async || redirect(HOME)))
@@ -134,6 +137,7 @@ async fn dispatch(page: &Arc<Page>, body: Body) -> Result<Response, Problem> {
     match (path, is_post) {
         ("/login", false) => return Ok(login::show(page)),
         ("/login", true) => return login::sign_in(page, &page.read_form(body).await?),
+        ("/login/sso", false) => return login::single_sign_on(page).await,
         ("/logout", true) => {
             return page.read_form(body).await.and_then(|_| page.session.replace(None, HOME));
         }

@@ -40,7 +40,9 @@ impl Page {
         let login = console.login.borrow().clone();
         let session = login.session(&head)?;
         let user = match session.credential() {
-            Some(secret) => login.token(&Credential::of(secret.as_str())),
+            Some(secret) => {
+                login.token(&Credential::of(secret.as_str())).or_else(|| console.sso.as_ref()?.token(secret))
+            }
             None => login.is_open_to(&head).then(|| local_user(&console)),
         };
         let query = Form::parse(head.uri.query().unwrap_or_default().as_bytes())?;

@@ -65,6 +65,7 @@ pub(super) const RULES: &[Rule] = &[
     rule("GET /admin/{*unknown}", Public, "", &[404]),
     rule("GET /admin/login", Public, "", &[200]),
     rule("POST /admin/login", SignIn, "key={secret}", &[303]),
+    rule("GET /admin/login/sso", Public, "", &[404]),
     rule("POST /admin/logout", Public, "", &[303]),
     rule("GET /admin/links", Public, "", &[303]),
     rule("POST /admin/links", Create, "url=none", &[400]),
