@@ -26,6 +26,7 @@ mod gateway_resume;
 mod gateway_rules;
 mod gateway_support;
 mod gateway_tls;
+mod notifications;
 mod owner_cluster;
 mod owner_failover;
 mod owner_guilds;
