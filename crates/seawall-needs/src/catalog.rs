@@ -117,6 +117,7 @@ catalog! {
     REDIS_JS: NODE = Npm(&["ioredis@6.2.0", "redis@6.4.0", "iovalkey@0.4.0"]);
 
     // Frameworks of users' applications.
+    AXE: NODE = Npm(&["axe-core@4.14.1"]);
     EXPRESS: NODE = Npm(&["express@5.3.0"]);
     FASTAPI: PIP = Pip(&["fastapi==0.170.7", "uvicorn==0.58.0"]);
     GO = debian(&["go", "gofmt"], &["golang-go"]);
