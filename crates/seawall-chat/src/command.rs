@@ -29,6 +29,9 @@ pub struct CommandRequest {
     /// Remaining timeout in milliseconds.
     #[serde(rename = "patience_ms")]
     pub timeout_ms: u64,
+    /// The reason for the audit log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
 }
 
 /// The result of a successful command.
@@ -48,7 +51,8 @@ pub struct CommandResponse {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
-    /// Creates a user or bot (operator only). Returns `{"user", "token"}`; the token is never shown again.
+    /// Creates a user (operator only), or a bot that the requester owns.
+    /// Returns `{"user", "token"}`; the token is never shown again.
     CreateUser {
         /// 2 to 32 characters, unique.
         username: String,
@@ -155,7 +159,7 @@ pub enum Command {
         role: Id,
     },
 
-    /// Adds a user to a guild (operator only; users join by invite). Returns the member.
+    /// Adds a bot to a guild, or a person (operator only; people join by invite). Returns the member.
     AddMember {
         guild: Id,
         user: Id,

@@ -61,8 +61,8 @@ pub enum ApiError {
     /// The route does not support this method.
     #[error("405: Method Not Allowed")]
     WrongMethod,
-    /// 50 pins are in the channel.
-    #[error("Maximum number of pins reached for the channel (50)")]
+    /// 250 pins are in the channel.
+    #[error("Maximum number of pins reached for the channel (250)")]
     TooManyPins,
     /// 20 different emoji are on the message.
     #[error("Maximum number of reactions reached (20)")]
@@ -233,6 +233,7 @@ impl ApiError {
                 "thread participants" => 30033,
                 "webhooks per guild" => 30058,
                 "active threads" => 160_006,
+                "bots" => 0,
                 "invites" => 30016,
                 "guild members" => 30019,
                 "permission overwrites" => 30060,

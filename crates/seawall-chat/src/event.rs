@@ -101,6 +101,8 @@ pub enum EventKind {
     /// The response to Request Guild Members.
     #[serde(rename = "GUILD_MEMBERS_CHUNK")]
     MembersChunk,
+    #[serde(rename = "GUILD_AUDIT_LOG_ENTRY_CREATE")]
+    AuditLogEntryCreate,
     #[serde(rename = "GUILD_BAN_ADD")]
     BanAdd,
     #[serde(rename = "GUILD_BAN_REMOVE")]
@@ -175,7 +177,7 @@ pub mod intents {
     pub const GUILDS: u64 = 1;
     /// Members joining, leaving and changing.
     pub const GUILD_MEMBERS: u64 = 1 << 1;
-    /// Bans.
+    /// Bans and the audit log.
     pub const GUILD_MODERATION: u64 = 1 << 2;
     pub const GUILD_WEBHOOKS: u64 = 1 << 5;
     pub const GUILD_INVITES: u64 = 1 << 6;
@@ -199,6 +201,11 @@ impl EventKind {
         matches!(self, ReactionAdd | ReactionRemove | ReactionRemoveAll | ReactionRemoveEmoji)
     }
 
+    /// Whether a process of 0.2.0 or earlier must not be given it during a rolling upgrade.
+    pub(crate) fn is_newer_than_0_2(self) -> bool {
+        matches!(self, EventKind::AuditLogEntryCreate | EventKind::UserGuildSettingsUpdate)
+    }
+
     /// The name sent in a dispatch's `t` field.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -217,6 +224,7 @@ impl EventKind {
             EventKind::MemberUpdate => "GUILD_MEMBER_UPDATE",
             EventKind::MemberRemove => "GUILD_MEMBER_REMOVE",
             EventKind::MembersChunk => "GUILD_MEMBERS_CHUNK",
+            EventKind::AuditLogEntryCreate => "GUILD_AUDIT_LOG_ENTRY_CREATE",
             EventKind::BanAdd => "GUILD_BAN_ADD",
             EventKind::BanRemove => "GUILD_BAN_REMOVE",
             EventKind::InviteCreate => "INVITE_CREATE",
@@ -266,7 +274,9 @@ impl EventKind {
             | EventKind::ChannelDelete => (GUILDS, 0),
             EventKind::ChannelPinsUpdate => (GUILDS, DIRECT_MESSAGES),
             EventKind::MemberAdd | EventKind::MemberUpdate | EventKind::MemberRemove => (GUILD_MEMBERS, 0),
-            EventKind::BanAdd | EventKind::BanRemove => (GUILD_MODERATION, 0),
+            EventKind::BanAdd | EventKind::BanRemove | EventKind::AuditLogEntryCreate => {
+                (GUILD_MODERATION, 0)
+            }
             EventKind::InviteCreate | EventKind::InviteDelete => (GUILD_INVITES, 0),
             EventKind::WebhooksUpdate => (GUILD_WEBHOOKS, 0),
             EventKind::ThreadCreate

@@ -20,6 +20,7 @@
 
 pub mod api;
 pub mod attachments;
+pub mod audit;
 pub mod bots;
 pub mod command;
 mod config;
@@ -93,8 +94,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let owner = service.owner.clone();
     let accounts = api::accounts::open(&service, &config, bound.addr, &host);
     let start_path = accounts.start_path().await;
-    let account_routes = api::accounts::routes(accounts, service.storage.clone());
-    let router = stack::router(&service, &config, addr, &host).merge(account_routes);
+    let account_routes = api::accounts::routes(accounts.clone(), service.storage.clone());
+    let router = stack::router(&service, accounts, &config, addr, &host).merge(account_routes);
     let router = router.layer(from_fn_with_state(owner.clone(), owner::mark_stale));
     let router = router.layer(from_fn(stack::mark_refused_message));
     let (router, deadline) =

@@ -23,7 +23,7 @@ impl Permissions {
     pub const MANAGE_GUILD: Permissions = Permissions(1 << 5);
     /// Add a reaction with an emoji that the message does not have yet.
     pub const ADD_REACTIONS: Permissions = Permissions(1 << 6);
-    /// Receive ban events and list invites.
+    /// Read the audit log, receive ban events and list invites.
     pub const VIEW_AUDIT_LOG: Permissions = Permissions(1 << 7);
     /// View a channel and receive its new messages.
     pub const VIEW_CHANNEL: Permissions = Permissions(1 << 10);

@@ -145,7 +145,13 @@ impl Exchange for UpgradeHandler {
     }
 }
 
-pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr, host: &Host) -> Router {
+pub(crate) fn router(
+    service: &Service,
+    accounts: Arc<seawall_accounts::Accounts>,
+    config: &Config,
+    listen_addr: SocketAddr,
+    host: &Host,
+) -> Router {
     let (sessions, requests) = session_admin::SessionsHandle::new();
     host.tasks.critical("chat-operator", serve_admin_requests(service.hub.clone(), requests));
     let parts = api::ApiParts {
@@ -155,6 +161,7 @@ pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr
         search: service.search.clone(),
         degradation: service.degradation.clone(),
         sessions: Some(sessions),
+        accounts: Some(accounts),
         hub: Some(service.hub.clone()),
         media: Some(service.media.clone()),
         push: Some(service.push.clone()),

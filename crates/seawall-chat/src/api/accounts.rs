@@ -16,11 +16,12 @@ use seawall_net::problem::Problem;
 use serde_json::json;
 
 use self::directory::Users;
+use super::context::{HandlerResult, Reply};
 use super::errors;
 use crate::config::Config;
 use crate::error::ApiError;
 use crate::id::Id;
-use crate::owner::decide::users;
+use crate::owner::decide::{raw, users};
 use crate::service::Service;
 use crate::storage::Storage;
 
@@ -76,7 +77,7 @@ async fn reset(
 }
 
 /// The user with this id, or why it can have no password.
-async fn person(storage: &Storage, id: &str) -> Result<Id, ApiError> {
+pub(super) async fn person(storage: &Storage, id: &str) -> Result<Id, ApiError> {
     let id = id.parse().map_err(|_| ApiError::UnknownUser)?;
     let account = storage.account(id).await?.ok_or(ApiError::UnknownUser)?;
     if account.user.bot {
@@ -86,12 +87,16 @@ async fn person(storage: &Storage, id: &str) -> Result<Id, ApiError> {
 }
 
 fn respond(link: Result<Link, Problem>) -> Response {
+    link_reply(link).map_or_else(|error| errors::response(&error), Response::from)
+}
+
+pub(super) fn link_reply(link: Result<Link, Problem>) -> HandlerResult {
     match link {
         Ok(Link { path, lifetime }) => {
             let body = json!({ "path": path, "expires_in": lifetime.as_secs() });
-            errors::json_bytes(StatusCode::CREATED, body.to_string())
+            Ok(Reply::Created(raw(&body)))
         }
-        Err(problem) => errors::response(&match problem.status {
+        Err(problem) => Err(match problem.status {
             StatusCode::NOT_FOUND => ApiError::UnknownUser,
             StatusCode::INTERNAL_SERVER_ERROR => ApiError::Internal,
             _ => ApiError::Overloaded,

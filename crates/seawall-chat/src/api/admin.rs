@@ -2,9 +2,10 @@
 //!
 //! | request | response |
 //! |---|---|
-//! | `POST /users` `{"username","global_name","bot"}` | 201 `{"user","token"}`; the token is returned only here |
+//! | `POST /users` `{"username","global_name","bot","owner_id"}` | 201 `{"user","token"}`; the token is returned only here |
 //! | `GET /users?after=` | up to 1,000 accounts, by id |
 //! | `POST /users/{user_id}/deactivate`, `/reactivate` | the account |
+//! | `PATCH /users/{user_id}` `{"administrator"}`, or `{"owner_id"}` for a bot | the account |
 //! | `GET /users?username=` | a list with the user of that name, if any |
 //! | `POST /users/{user_id}/token` | `{"token"}`; earlier tokens and the password stop working |
 //! | `POST /guilds` `{"name","owner_id"}` | 201 the guild, as in GUILD_CREATE |
@@ -40,7 +41,7 @@ use seawall_policy::deadline::Deadline;
 use serde_json::{Value, json};
 
 use super::context::{BoxFuture, HandlerResult, Reply, UnreadBody};
-use super::{Api, body, errors, guilds, revoked_invites, users};
+use super::{Api, account_changes, body, errors, guilds, revoked_invites, users};
 use crate::command::{Command, CommandResponse};
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
@@ -68,7 +69,10 @@ pub(super) fn router() -> Router<Arc<Api>> {
         .route("/sessions/{session_id}/kick", post(AdminEndpoint(kick)))
         .route("/guilds/{guild_id}/retention", policy())
         .route("/users/{user_id}/retention", policy())
-        .route("/users/{user_id}", delete(AdminEndpoint(retention::delete_user)))
+        .route(
+            "/users/{user_id}",
+            delete(AdminEndpoint(retention::delete_user)).patch(AdminEndpoint(accounts::update)),
+        )
         .route("/push", get(AdminEndpoint(push::status)))
         .route("/push/failed", get(AdminEndpoint(push::failed)))
         .route("/push/retry", post(AdminEndpoint(push::retry)))
@@ -177,9 +181,15 @@ async fn create_user(mut ctx: AdminRequest) -> HandlerResult {
     form.require("username", username.as_ref());
     let global_name = form.text("global_name", users::GLOBAL_NAME, TextKind::Name);
     let bot = form.bool("bot").unwrap_or(false);
+    let owner = form.id("owner_id");
+    account_changes::check_owned_is_bot(&mut form, bot, owner);
     form.finish()?;
+
+    if let Some(owner) = owner {
+        account_changes::check_can_own_another(&ctx.api, owner).await?;
+    }
     let command = Command::CreateUser { username: username.unwrap_or_default(), global_name, bot };
-    Ok(Reply::Created(ctx.submit(command).await?.body))
+    Ok(Reply::Created(ctx.api.submit(owner, command, ctx.api.keys.next(), ctx.deadline).await?.body))
 }
 
 async fn reset_token(ctx: AdminRequest) -> HandlerResult {

@@ -21,6 +21,7 @@ use serde_json::value::RawValue;
 
 use super::auth::Caller;
 use super::{Api, body, errors};
+use crate::audit::is_audited;
 use crate::command::{Command, CommandRequest, CommandResponse};
 use crate::error::ApiError;
 use crate::form::{self, Form};
@@ -371,7 +372,19 @@ impl RequestContext {
         command: Command,
         key: [u8; 16],
     ) -> Result<CommandResponse, ApiError> {
-        self.api.submit(Some(self.me.id), command, key, self.deadline).await
+        self.submit_for(Some(self.me.id), command, key).await
+    }
+
+    /// Submits a command with this request's deadline, and its reason for the audit log.
+    pub(super) async fn submit_for(
+        &self,
+        requester: Option<Id>,
+        command: Command,
+        key: [u8; 16],
+    ) -> Result<CommandResponse, ApiError> {
+        let reason = if is_audited(&command) { self.audit_log_reason()? } else { None };
+        let timeout_ms = self.api.timeout_ms(self.deadline);
+        self.api.send_to_owner(CommandRequest { requester, command, key, timeout_ms, reason }).await
     }
 }
 
@@ -383,10 +396,18 @@ impl Api {
         key: [u8; 16],
         deadline: Option<Deadline>,
     ) -> Result<CommandResponse, ApiError> {
+        let timeout_ms = self.timeout_ms(deadline);
+        self.send_to_owner(CommandRequest { requester, command, key, timeout_ms, reason: None }).await
+    }
+
+    fn timeout_ms(&self, deadline: Option<Deadline>) -> u64 {
         let remaining = deadline.map_or(WRITE_TIMEOUT, |d| d.remaining(self.clock.now()));
-        let timeout_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
-        let affects_replica = affects_replica(&command);
-        let response = self.owner.submit(CommandRequest { requester, command, key, timeout_ms }).await?;
+        u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    async fn send_to_owner(&self, request: CommandRequest) -> Result<CommandResponse, ApiError> {
+        let affects_replica = affects_replica(&request.command);
+        let response = self.owner.submit(request).await?;
         // Read-your-writes: later reads in this process wait for the replica to reach this position.
         if affects_replica {
             self.replica.observe_write(response.at);

@@ -12,9 +12,9 @@ use super::auth::TokenCache;
 use super::dispatch::RouteTable;
 use super::rate::{ClusterLimits, Rates};
 use super::{
-    Api, IdempotencyKeys, admin, avatars, channels, commands, errors, files, guilds, inbox, interactions,
-    invites, members, messages, meta, notification_settings, push, reactions, read_states, retention, roles,
-    search, threads, url_token, users, webhooks,
+    Api, IdempotencyKeys, admin, applications, audit, avatars, channels, commands, errors, files, guilds,
+    inbox, interactions, invites, members, messages, meta, notification_settings, push, reactions,
+    read_states, retention, roles, search, server, threads, url_token, users, webhooks,
 };
 use crate::degradation::Degradation;
 use crate::error::ApiError;
@@ -41,6 +41,8 @@ pub struct ApiParts {
     pub push: Option<Arc<crate::push::Push>>,
     /// `None` if this process serves no files.
     pub media: Option<Arc<Media>>,
+    /// `None` if this process serves no account pages.
+    pub accounts: Option<Arc<seawall_accounts::Accounts>>,
     /// The gateway URL given to clients: `ws://host:port`, without a trailing slash.
     pub gateway_url: String,
     /// Sessions a client may start per 5 s, reported as `max_concurrency`.
@@ -70,6 +72,7 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         hub: parts.hub,
         push: parts.push,
         media: parts.media,
+        accounts: parts.accounts,
         gateway_url: parts.gateway_url,
         identify_max: parts.identify_max,
         body_max: parts.body_max,
@@ -120,6 +123,9 @@ fn route_table() -> RouteTable {
     guilds::register(&mut table);
     members::register(&mut table);
     roles::register(&mut table);
+    audit::register(&mut table);
+    applications::register(&mut table);
+    server::register(&mut table);
     channels::register(&mut table);
     invites::register(&mut table);
     messages::register(&mut table);

@@ -3,10 +3,12 @@
 use super::context::{HandlerResult, Reply, RequestContext};
 use super::dispatch::RouteTable;
 use super::rate::Bucket;
+use super::server;
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
 use crate::permissions::Permissions;
+use crate::storage::administration::Setting;
 
 /// Length of a guild name, in characters.
 pub(super) const NAME: std::ops::RangeInclusive<usize> = 2..=100;
@@ -47,6 +49,8 @@ pub(super) fn register(table: &mut RouteTable) {
 
 /// Discord removed this endpoint for bots. Here it is the way to create a guild.
 async fn create(mut ctx: RequestContext) -> HandlerResult {
+    server::require_allowed(&ctx, Setting::GuildCreation).await?;
+
     let mut form = ctx.form().await?;
     let name = form.text("name", NAME, TextKind::TrimmedLine);
     form.require("name", name.as_ref());

@@ -92,6 +92,11 @@ async fn get(ctx: RequestContext) -> HandlerResult {
 
 /// Joins the invite's guild.
 async fn accept(ctx: RequestContext) -> HandlerResult {
+    // Any member could otherwise bring in a bot, and keep reading through it after a ban.
+    if ctx.me.bot && ctx.api.storage.account(ctx.me.id).await?.is_some_and(|bot| bot.owner.is_some()) {
+        return Err(ApiError::MissingPermissions);
+    }
+
     let code = code(&ctx)?.to_owned();
     let response = ctx.submit(Command::UseInvite { code }).await?;
     invite_reply(&ctx, &channels::parse_response(&response)?, partial).await

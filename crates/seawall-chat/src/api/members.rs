@@ -73,12 +73,17 @@ async fn get(ctx: RequestContext) -> HandlerResult {
     Reply::json(&member.ok_or(ApiError::UnknownMember)?)
 }
 
-/// On Discord, bots add users through OAuth2. Here users join by invite, so the owner process rejects every
-/// caller but the operator.
-async fn add_member(ctx: RequestContext) -> HandlerResult {
+/// On Discord, bots add users through OAuth2. Here people join by invite, and this adds a bot.
+async fn add_member(mut ctx: RequestContext) -> HandlerResult {
     let user = ctx.id("user_id")?;
     let guild = ctx.id("guild_id")?;
-    Ok(Reply::Created(ctx.submit(Command::AddMember { guild, user }).await?.body))
+    let mut form = ctx.form().await?;
+    form.unsupported(&["access_token", "nick", "roles", "mute", "deaf", "flags"]);
+    form.finish()?;
+
+    let response = ctx.submit(Command::AddMember { guild, user }).await?;
+    // Nothing was written, so the bot was already a member.
+    Ok(if response.at.is_none() { Reply::Empty } else { Reply::Created(response.body) })
 }
 
 async fn modify(mut ctx: RequestContext) -> HandlerResult {

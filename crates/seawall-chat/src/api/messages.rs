@@ -274,24 +274,28 @@ fn parse_ids(form: &mut Form, key: &str) -> Option<Vec<Id>> {
     list.iter().map(parse_id).collect()
 }
 
-async fn load_pins(ctx: &RequestContext) -> Result<Vec<(Wall, Message)>, ApiError> {
+async fn load_pins(
+    ctx: &RequestContext,
+    before: Option<Wall>,
+    max: usize,
+) -> Result<Vec<(Wall, Message)>, ApiError> {
     let channel = ctx.id("channel_id")?;
     let access = ctx.channel().await?;
     if !access.can_read_history() {
         return Ok(Vec::new());
     }
-    Ok(ctx.api.storage.pins(access.location(), channel, ctx.me.id).await?)
+    Ok(ctx.api.storage.pins(access.location(), channel, ctx.me.id, before, max).await?)
 }
 
 async fn list_pins_legacy(ctx: RequestContext) -> HandlerResult {
-    Reply::json(&load_pins(&ctx).await?.iter().map(|(_, message)| MessageView(message)).collect::<Vec<_>>())
+    let pins = load_pins(&ctx, None, PINS_MAX).await?;
+    Reply::json(&pins.iter().map(|(_, message)| MessageView(message)).collect::<Vec<_>>())
 }
 
 async fn list_pins(ctx: RequestContext) -> HandlerResult {
     let limit = ctx.limit(1..=PINS_MAX as i64, PINS_MAX)?;
     let before = ctx.query_time("before")?;
-    let mut pins = load_pins(&ctx).await?;
-    pins.retain(|(at, _)| before.is_none_or(|before| *at < before));
+    let pins = load_pins(&ctx, before, limit + 1).await?;
     let items = pins
         .iter()
         .take(limit)

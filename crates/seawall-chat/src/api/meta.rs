@@ -1,4 +1,4 @@
-//! Gateway and application endpoints, and empty lists for features that this server lacks.
+//! Gateway endpoints, and empty lists for features that this server lacks.
 
 use std::sync::Arc;
 
@@ -13,14 +13,9 @@ use super::dispatch::RouteTable;
 use super::rate::Bucket;
 use super::{Api, errors};
 
-/// Application flags that allow the privileged intents: presences, members and message content.
-const PRIVILEGED: u64 = 1 << 12 | 1 << 14 | 1 << 18;
-
 pub(super) fn register(table: &mut RouteTable) {
     table.route("GET", "/gateway", axum::routing::get(gateway));
     table.get("/gateway/bot", Bucket::Reads, gateway_bot);
-    table.get("/oauth2/applications/@me", Bucket::Reads, application);
-    table.get("/applications/@me", Bucket::Reads, application);
     table.get("/voice/regions", Bucket::Reads, list_empty);
     // py-cord reads this before it reports that it is ready.
     table.get("/soundboard-default-sounds", Bucket::Reads, list_empty);
@@ -62,28 +57,6 @@ async fn gateway_bot(ctx: RequestContext) -> HandlerResult {
             "reset_after": 0,
             "max_concurrency": ctx.api.identify_max,
         },
-    })))
-}
-
-/// An application shares its id with its bot user.
-async fn application(ctx: RequestContext) -> HandlerResult {
-    let guilds = ctx.api.storage.guilds_of(ctx.me.id).await?;
-    Ok(Reply::Json(json!({
-        "id": ctx.me.id,
-        "name": ctx.me.username,
-        "icon": null,
-        "description": "",
-        "summary": "",
-        "bot_public": false,
-        "bot_require_code_grant": false,
-        "verify_key": "",
-        "owner": ctx.me,
-        "team": null,
-        "flags": PRIVILEGED,
-        "bot": ctx.me,
-        "rpc_origins": [],
-        "approximate_guild_count": guilds.len(),
-        "approximate_user_install_count": 0,
     })))
 }
 

@@ -8,7 +8,7 @@
 //!
 //! | module | endpoints |
 //! |---|---|
-//! | `meta` | gateway URL, current application, lists that are always empty |
+//! | `meta` | gateway URL, lists that are always empty |
 //! | `users` | users, the current user's guilds and DM channels |
 //! | `guilds`, `members`, `roles` | guilds, bans, members, roles |
 //! | `channels`, `invites` | channels, permission overwrites, typing, invites |
@@ -22,11 +22,17 @@
 //! | `search` | message search |
 //! | `retention` | retention policies, deleting the current user |
 //! | `push` | Web Push subscriptions |
+//! | `audit` | a guild's audit log |
+//! | `applications` | bots and their owners |
+//! | `server`, `account_changes` | endpoints for server administrators, and what they share with the operator's |
 //! | `accounts` | the account pages, outside `/api` |
 //! | [`admin`] | operator endpoints |
 
+mod account_changes;
 pub(crate) mod accounts;
 pub mod admin;
+mod applications;
+mod audit;
 mod auth;
 mod avatars;
 mod body;
@@ -54,6 +60,7 @@ mod retention;
 mod revoked_invites;
 mod roles;
 mod search;
+mod server;
 mod threads;
 mod token_messages;
 mod url_token;
@@ -91,6 +98,7 @@ pub(crate) struct Api {
     hub: Option<Arc<Hub>>,
     push: Option<Arc<crate::push::Push>>,
     media: Option<Arc<Media>>,
+    accounts: Option<Arc<seawall_accounts::Accounts>>,
     gateway_url: String,
     identify_max: u32,
     body_max: usize,

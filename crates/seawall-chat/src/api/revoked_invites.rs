@@ -19,7 +19,15 @@ pub(super) async fn delete(storage: &Storage, owner: &Client, user: Id) -> Resul
         for invite in invites {
             let command = Command::DeleteInvite { code: invite.code };
             let key = seawall_net::random::bytes().map_err(|_| ApiError::Internal)?;
-            match owner.submit(CommandRequest { requester: None, command, key, timeout_ms: TIMEOUT_MS }).await
+            match owner
+                .submit(CommandRequest {
+                    requester: None,
+                    command,
+                    key,
+                    timeout_ms: TIMEOUT_MS,
+                    reason: None,
+                })
+                .await
             {
                 Ok(_) | Err(ApiError::UnknownInvite) => {}
                 Err(error) => return Err(error),

@@ -171,6 +171,6 @@ impl RequestContext {
         request: BotRequest,
     ) -> Result<CommandResponse, ApiError> {
         let command = Command::Bot { channel, request: Box::new(request) };
-        self.api.submit(user, command, self.api.keys.next(), self.deadline()).await
+        self.submit_for(user, command, self.api.keys.next()).await
     }
 }

@@ -49,7 +49,12 @@ async fn modify_current(mut ctx: RequestContext) -> HandlerResult {
 /// The field `username`, under Discord's rules. `current` is the caller's name, which stays valid whatever it is. The
 /// operator has none, and may use the word "discord".
 pub(super) fn parse_username(form: &mut Form, current: Option<&str>) -> Option<String> {
-    let name = form.text("username", USERNAME, TextKind::Name)?;
+    parse_username_in(form, "username", current)
+}
+
+/// Like [`parse_username`], for the field `key`.
+pub(super) fn parse_username_in(form: &mut Form, key: &str, current: Option<&str>) -> Option<String> {
+    let name = form.text(key, USERNAME, TextKind::Name)?;
     if current == Some(name.as_str()) {
         return Some(name);
     }
@@ -59,19 +64,11 @@ pub(super) fn parse_username(form: &mut Form, current: Option<&str>) -> Option<S
     let is_invisible =
         |c| matches!(c, '\u{200B}' | '\u{202A}'..='\u{202E}' | '\u{2060}'..='\u{2069}' | '\u{FEFF}');
     if let Some(part) = forbidden.find(|part| lower.contains(part)) {
-        form.add_error(
-            "username",
-            "USERNAME_INVALID_CONTAINS",
-            format!("Username cannot contain \"{part}\"."),
-        );
+        form.add_error(key, "USERNAME_INVALID_CONTAINS", format!("Username cannot contain \"{part}\"."));
     } else if name.contains(is_invisible) {
-        form.add_error(
-            "username",
-            "USERNAME_INVALID_CONTAINS",
-            "Username cannot contain invisible characters.",
-        );
+        form.add_error(key, "USERNAME_INVALID_CONTAINS", "Username cannot contain invisible characters.");
     } else if lower == "everyone" || lower == "here" {
-        form.add_error("username", "USERNAME_INVALID", format!("Username cannot be \"{lower}\"."));
+        form.add_error(key, "USERNAME_INVALID", format!("Username cannot be \"{lower}\"."));
     }
     Some(name)
 }

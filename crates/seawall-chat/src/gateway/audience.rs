@@ -9,12 +9,13 @@ use serde_json::json;
 
 use super::entry::{EntryBody, to_users};
 use super::visibility::HiddenChannels;
+use crate::audit;
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 
-/// Narrows a ban or invite event to the members in `members` that may receive it.
+/// Narrows a ban, invite or audit log event to the members in `members` that may receive it.
 pub(super) fn restrict(event: &mut Event, state: &GuildState, members: &HiddenChannels, now: Wall) {
     let is_allowed: &dyn Fn(Id) -> bool = match (event.t, &event.to) {
         (EventKind::BanAdd | EventKind::BanRemove, _) => &move |user| {
@@ -23,6 +24,10 @@ pub(super) fn restrict(event: &mut Event, state: &GuildState, members: &HiddenCh
         (EventKind::InviteCreate | EventKind::InviteDelete, &Audience::Channel { channel, .. }) => {
             &move |user| state.permissions_in(user, channel, now).has(Permissions::MANAGE_CHANNELS)
         }
+        (EventKind::AuditLogEntryCreate, &Audience::Channel { channel, .. }) => {
+            &move |user| audit::may_read(state, user, Some(channel), now)
+        }
+        (EventKind::AuditLogEntryCreate, _) => &move |user| audit::may_read(state, user, None, now),
         _ => return,
     };
     event.to = Audience::Users(members.keys().copied().filter(|user| is_allowed(*user)).collect());

@@ -132,7 +132,8 @@ impl PresenceReporter {
             activities,
         };
         let timeout_ms = REPORT_TIMEOUT.as_millis() as u64;
-        let request = CommandRequest { requester: Some(session.user), command, key, timeout_ms };
+        let request =
+            CommandRequest { requester: Some(session.user), command, key, timeout_ms, reason: None };
         self.owner.submit(request).await.map(|_| ())
     }
 }

@@ -37,7 +37,7 @@ const TO_USERS: u8 = 3;
 const TO_SESSION: u8 = 4;
 
 /// An event kind is encoded as its index here. Only append; never remove or reorder.
-const KINDS: [EventKind; 43] = [
+const KINDS: [EventKind; 44] = [
     EventKind::GuildCreate,
     EventKind::GuildUpdate,
     EventKind::GuildDelete,
@@ -81,6 +81,7 @@ const KINDS: [EventKind; 43] = [
     EventKind::ThreadMembersUpdate,
     EventKind::MessageAck,
     EventKind::UserGuildSettingsUpdate,
+    EventKind::AuditLogEntryCreate,
 ];
 
 const fn code(t: EventKind) -> u8 {
@@ -128,6 +129,7 @@ const fn code(t: EventKind) -> u8 {
         EventKind::ThreadMembersUpdate => 40,
         EventKind::MessageAck => 41,
         EventKind::UserGuildSettingsUpdate => 42,
+        EventKind::AuditLogEntryCreate => 43,
     }
 }
 

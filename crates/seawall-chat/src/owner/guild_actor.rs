@@ -224,7 +224,7 @@ impl GuildActor {
             // A DM is now closed for one of its users.
             self.is_direct_open = false;
         }
-        let plan = match self.plan(&envelope.request).await {
+        let plan = match self.plan_with_audit(&envelope.request).await {
             Ok(plan) => plan,
             Err(error) => {
                 let earlier = if envelope.is_retry {

@@ -26,7 +26,7 @@ impl Default for Limits {
             members_max: 100_000,
             invites_max: 1000,
             guilds_max: 200,
-            pins_max: 50,
+            pins_max: 250,
             emoji_max: 20,
             overwrites_max: 500,
         }

@@ -17,6 +17,7 @@
 //! resolved by retrying with the same idempotency key until the caller's deadline.
 
 mod actors;
+mod audit;
 mod cleanup;
 mod create_message;
 pub mod decide;

@@ -121,8 +121,11 @@ impl GuildActor {
         let requester = request.requester;
         match request.command.clone() {
             Command::AddMember { user, .. } => {
+                if let Some(requester) = requester {
+                    self.check_can_add_bot(state, requester, user).await?;
+                }
                 let joiner = self.joiner(user).await?;
-                self.decide(requester, |cx| members::add(state, cx, joiner))
+                self.decide(requester, |cx| members::join(state, cx, joiner))
             }
             Command::UpdateMember { user, nick, roles, timeout, .. } => {
                 self.decide(requester, |cx| members::update(state, cx, user, nick, roles, timeout))
@@ -148,6 +151,23 @@ impl GuildActor {
             }
             _ => Err(ApiError::Internal),
         }
+    }
+
+    /// A guild's administrators can run all of a bot's commands, so adding one needs its owner's consent.
+    async fn check_can_add_bot(&self, state: &GuildState, requester: Id, id: Id) -> Result<(), ApiError> {
+        super::decide::require_in_guild(state, self.caller(Some(requester)), Permissions::MANAGE_GUILD)?;
+
+        let storage = &self.term.storage;
+        let bot = storage.account(id).await?.ok_or(ApiError::UnknownUser)?;
+        let caller = storage.account(requester).await?.ok_or(ApiError::Unauthorized)?;
+        if !(bot.is_public || caller.manages(&bot)) {
+            return Err(ApiError::MissingPermissions);
+        }
+
+        if bot.deactivated_at.is_some() {
+            return Err(users::deactivated());
+        }
+        if storage.is_banned(state.guild.id, id).await? { Err(ApiError::Banned) } else { Ok(()) }
     }
 
     /// Reads what is needed to decide whether a user may join.
@@ -288,8 +308,7 @@ impl GuildActor {
             }
             Command::Pin { channel, message, pinned } => {
                 let found = self.message(channel, message, requester).await?;
-                let reader = requester.unwrap_or_default();
-                let pins = self.term.storage.pins(self.target.location, channel, reader).await?;
+                let pins = self.term.storage.pin_times(self.target.location, channel).await?;
                 let channel_ref = self.channel_ref(channel)?;
                 self.decide(requester, |cx| messages::pin(channel_ref, cx, found, pinned, &pins))
             }

@@ -254,8 +254,17 @@ async fn write_lines(feed: &mut Subscription, is_whole: bool, lines: &mpsc::Send
         line.push(b'\n');
         lines.send(line.into()).await.ok()?;
         let next = timeout(FEED_HEARTBEAT_INTERVAL, feed.next()).await.ok();
-        item = next
-            .filter(|item| !is_whole || !matches!(item, FeedItem::Ranges(_) | FeedItem::Subscribed { .. }));
+        item = if is_whole { next.and_then(for_release_without_ranges) } else { next };
+    }
+}
+
+fn for_release_without_ranges(item: FeedItem) -> Option<FeedItem> {
+    match item {
+        FeedItem::Ranges(_) | FeedItem::Subscribed { .. } => None,
+        FeedItem::Durable { shard, at, event } if event.t.is_newer_than_0_2() => {
+            Some(FeedItem::Progress { shard, at })
+        }
+        item => Some(item),
     }
 }
 

@@ -44,8 +44,10 @@ impl Handler<'_> {
         let (requester, key) = (request.requester, request.key);
         match request.command.clone() {
             Command::CreateUser { username, global_name, bot } => {
-                users::require_operator(requester)?;
-                self.create_user(key, username, global_name, bot).await
+                if !bot {
+                    users::require_operator(requester)?;
+                }
+                self.create_user(key, username, global_name, bot, requester).await
             }
             Command::ClaimName { username } => {
                 self.claim_name(key, &username, requester.ok_or(ApiError::Unauthorized)?).await?;
@@ -99,6 +101,7 @@ impl Handler<'_> {
         username: String,
         global_name: Option<String>,
         bot: bool,
+        owner: Option<Id>,
     ) -> AttemptResult {
         let id = self.claim_name(key, &username, self.term.next_id()).await?;
         self.check_name_held(&username, id).await?;
@@ -108,6 +111,9 @@ impl Handler<'_> {
         let now = self.term.clock.wall();
         let token_put = ops::token_put(id, storage::token_hash(&token), now);
         let mut batch = writes::plain(hk, vec![ops::user_insert(&user, now), token_put]);
+        if owner.is_some() {
+            batch.ops.push(storage::administration::bot_owner_put(id, owner));
+        }
         batch.key = Some(idempotency_key(hk, key, b"create user"));
         batch.owned = Some(self.term.fence(hk));
         let (committed, _) = self.term.write_resolved(batch, self.deadline).await?;
@@ -216,6 +222,7 @@ impl Handler<'_> {
         if is_renamed {
             let claim = CommandRequest {
                 command: Command::ClaimName { username: user.username.clone() },
+                reason: None,
                 ..*request
             };
             let actor_key = ActorKey::Name(hk_name(&user.username));
@@ -255,7 +262,7 @@ impl Handler<'_> {
         let directs = store.directs_of(user.id).await.map_err(ApiError::from)?;
         let actor_keys = guilds.into_iter().map(ActorKey::Guild);
         for actor_key in actor_keys.chain(directs.iter().map(|c| ActorKey::Direct(c.id))) {
-            let request = CommandRequest { command: Command::SyncProfile, ..*request };
+            let request = CommandRequest { command: Command::SyncProfile, reason: None, ..*request };
             match self.term.client.attempt(actor_key, &request, self.deadline, self.is_retry).await {
                 // A stale lookup row: the user has left, or the guild was deleted.
                 Ok(_) | Err(AttemptError::Rejected(ApiError::UnknownMember)) => {}

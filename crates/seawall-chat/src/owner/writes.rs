@@ -139,6 +139,7 @@ fn statements(target: &WriteTarget, row: &RowChange, now: Wall) -> Vec<Op> {
         RowChange::Timeout(guild, user, until) => ops::timeout_set(*guild, *user, until.as_deref()),
         RowChange::Ban(guild, ban) => ops::ban_put(*guild, ban),
         RowChange::BanRemoved(guild, user) => ops::ban_delete(*guild, *user),
+        RowChange::Audit(guild, entry) => storage::audit::insert(*guild, entry),
         RowChange::Invite(invite) => ops::invite_put(invite, now),
         RowChange::InviteUsed(guild, code) => ops::invite_use(*guild, code, now),
         RowChange::InviteDeleted(guild, code) => ops::invite_delete(*guild, code),

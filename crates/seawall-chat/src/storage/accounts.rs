@@ -8,6 +8,7 @@ use seawall_accounts::Revoked;
 use seawall_policy::Wall;
 use seawall_store::{Batch, Op, Row, Sql};
 
+use super::rows::opt_id;
 use super::users::parse_user;
 use super::{Storage, StorageError, credentials, hk_user};
 use crate::id::Id;
@@ -24,17 +25,27 @@ pub(super) const SCHEMA: &str = "
     );
     CREATE INDEX chat_users_id ON chat_users (id);";
 
-const FIND: Sql = Sql {
-    name: "an account",
-    text: "SELECT u.id, u.username, u.global_name, u.avatar, u.bot, u.flags, u.created_at, d.deactivated_at
-           FROM chat_users AS u LEFT JOIN chat_deactivations AS d ON d.hk = u.hk AND d.user_id = u.id
-           WHERE u.hk = $1 AND u.id = $2",
-};
+macro_rules! accounts_where {
+    ($condition:literal) => {
+        concat!(
+            "SELECT u.id, u.username, u.global_name, u.avatar, u.bot, u.flags, u.created_at, d.deactivated_at,
+                 a.user_id, b.owner_id, b.is_public
+             FROM chat_users AS u
+             LEFT JOIN chat_deactivations AS d ON d.hk = u.hk AND d.user_id = u.id
+             LEFT JOIN chat_administrators AS a ON a.hk = u.hk AND a.user_id = u.id
+             LEFT JOIN chat_applications AS b ON b.hk = u.hk AND b.user_id = u.id WHERE ",
+            $condition
+        )
+    };
+}
+
+const FIND: Sql = Sql { name: "an account", text: accounts_where!("u.hk = $1 AND u.id = $2") };
 const LIST: Sql = Sql {
     name: "a page of accounts",
-    text: "SELECT u.id, u.username, u.global_name, u.avatar, u.bot, u.flags, u.created_at, d.deactivated_at
-           FROM chat_users AS u LEFT JOIN chat_deactivations AS d ON d.hk = u.hk AND d.user_id = u.id
-           WHERE u.id > $1 ORDER BY u.id LIMIT $2",
+    text: accounts_where!(
+        "u.id > $1 AND lower(u.username || ' ' || COALESCE(u.global_name, '')) LIKE lower(CAST($2 AS TEXT)) ESCAPE '!'
+         ORDER BY u.id LIMIT $3"
+    ),
 };
 const DEACTIVATE: Sql = Sql {
     name: "deactivate an account",
@@ -63,6 +74,20 @@ pub(crate) struct Account {
     pub(crate) user: User,
     pub(crate) created_at: Wall,
     pub(crate) deactivated_at: Option<Wall>,
+    /// Whether this person is a server administrator.
+    pub(crate) is_administrator: bool,
+    /// The person who owns this bot.
+    pub(crate) owner: Option<Id>,
+    /// Whether anyone who manages a guild may add this bot to it.
+    pub(crate) is_public: bool,
+}
+
+impl Account {
+    /// Whether `other` is a bot that this account may change, delete and add to guilds.
+    pub(crate) fn manages(&self, other: &Account) -> bool {
+        let has_right = self.is_administrator || other.owner == Some(self.user.id);
+        has_right && other.user.bot && self.deactivated_at.is_none()
+    }
 }
 
 /// Conflicts if the account is deactivated. Shard key: the user.
@@ -86,9 +111,15 @@ impl Storage {
         Ok(account.filter(|account| account.deactivated_at.is_none()).map(|account| account.user))
     }
 
-    /// At most `max` accounts, by id.
-    pub(crate) async fn accounts(&self, after: Id, max: usize) -> Result<Vec<Account>, StorageError> {
-        self.merged(&LIST, vec![after.into()], max).await?.iter().map(parse).collect()
+    /// At most `max` accounts whose username or display name contains `part`, by id.
+    pub(crate) async fn accounts(
+        &self,
+        after: Id,
+        part: &str,
+        max: usize,
+    ) -> Result<Vec<Account>, StorageError> {
+        let pattern = format!("%{}%", part.replace('!', "!!").replace('%', "!%").replace('_', "!_"));
+        self.merged(&LIST, vec![after.into(), pattern.into()], max).await?.iter().map(parse).collect()
     }
 
     /// Ends all of an account's credentials and sessions, in one commit. Idempotent.
@@ -114,5 +145,8 @@ fn parse(row: &Row) -> Result<Account, StorageError> {
         user: parse_user(row)?,
         created_at: Wall(row.int(6)?),
         deactivated_at: row.opt_int(7)?.map(Wall),
+        is_administrator: !row.is_null(8),
+        owner: opt_id(row, 9)?,
+        is_public: !row.is_null(10) && row.bool(10)?,
     })
 }

@@ -8,6 +8,8 @@ use crate::event::Event;
 use crate::id::Id;
 
 pub const TOPIC: &str = "chat";
+/// For the kinds of event that 0.2.0 does not know. It skips an unknown topic, but fails on an unknown kind.
+pub(super) const LATER_TOPIC: &str = "chat2";
 pub(super) const SESSION_TOPIC: &str = "session";
 pub(super) const TOKEN_TOPIC: &str = "token";
 
@@ -54,7 +56,8 @@ pub enum Change {
 #[must_use]
 pub fn event(event: &Event, key: Id) -> seawall_store::Event {
     let body = serde_json::to_vec(event).expect("an event serialises");
-    seawall_store::Event::new(TOPIC, &super::summary::key(event, key), body)
+    let topic = if event.t.is_newer_than_0_2() { LATER_TOPIC } else { TOPIC };
+    seawall_store::Event::new(topic, &super::summary::key(event, key), body)
 }
 
 pub(super) fn session_move_event(session_move: &SessionMove) -> seawall_store::Event {
@@ -74,7 +77,9 @@ pub(crate) fn token_reset_event(reset: &TokenReset) -> seawall_store::Event {
 pub fn parse_event(event: &seawall_store::Event) -> Result<Option<Change>, StorageError> {
     let malformed = |e| StorageError::Failed(format!("a malformed event of topic {}: {e}", event.topic));
     match event.topic.as_str() {
-        TOPIC => serde_json::from_slice(&event.body).map(|e| Some(Change::Event(e))).map_err(malformed),
+        TOPIC | LATER_TOPIC => {
+            serde_json::from_slice(&event.body).map(|e| Some(Change::Event(e))).map_err(malformed)
+        }
         SESSION_TOPIC => {
             serde_json::from_slice(&event.body).map(|m| Some(Change::SessionMoved(m))).map_err(malformed)
         }

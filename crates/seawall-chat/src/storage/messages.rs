@@ -14,8 +14,6 @@ use crate::rich;
 
 /// Maximum messages per page, regardless of the requested limit.
 pub const PAGE_MAX: u32 = 100;
-/// Maximum pins listed; the owner process allows no more in a channel.
-const PINS_MAX: i64 = 50;
 
 /// Columns per message in the view `chat_history`. After `hk` and `channel_id` it has them twice: for the
 /// message and for the one it replies to.
@@ -47,7 +45,7 @@ const MESSAGE: Sql = Sql {
 const PINS: Sql = Sql {
     name: "pinned messages",
     text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND pinned_at IS NOT NULL
-           ORDER BY pinned_at DESC LIMIT $3",
+           AND pinned_at < $3 ORDER BY pinned_at DESC LIMIT $4",
 };
 const AUTHOR: Sql = Sql {
     name: "the author of a message",
@@ -192,14 +190,17 @@ impl Storage {
         }
     }
 
-    /// The pinned messages of a channel with the time of pinning, the latest first.
+    /// At most `max` pinned messages of a channel with the time of pinning, the latest first.
     pub async fn pins(
         &self,
         location: ChannelLocation,
         channel: Id,
         reader: Id,
+        before: Option<Wall>,
+        max: usize,
     ) -> Result<Vec<(Wall, Message)>, StorageError> {
-        let found = self.read(&PINS, location.hk(channel), vec![channel.into(), PINS_MAX.into()]).await?;
+        let args = vec![channel.into(), before.map_or(i64::MAX, |time| time.0).into(), (max as i64).into()];
+        let found = self.read(&PINS, location.hk(channel), args).await?;
         let mut pins = Vec::with_capacity(found.rows.len());
         for row in &found.rows {
             let mut message = parse_with_reference(row, location, self.files_origin())?;

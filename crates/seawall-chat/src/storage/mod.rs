@@ -6,6 +6,8 @@
 //! read positions, revocations and the deletion of unreachable rows. `hk` is the shard-key hash.
 
 pub(crate) mod accounts;
+pub(crate) mod administration;
+pub(crate) mod audit;
 mod bots;
 mod cache;
 mod changes;

@@ -14,6 +14,11 @@ pub const CREDENTIALS: &[Credential] = &[
     Credential::new("chat_push_subscriptions", &["hk", "user_id", "id"], Some(USER)),
     Credential::new("chat_webhooks", &["hk", "guild_id", "id"], Some(CHANNEL)),
     Credential::new("chat_invites", &["hk", "guild_id", "code"], Some(CHANNEL)),
+    Credential::new("chat_administrators", &["hk", "user_id"], Some(USER)),
+    Credential {
+        replaced: &["owner_id", "is_public"],
+        ..Credential::new("chat_applications", &["hk", "user_id"], Some(USER))
+    },
     revocable::passwords(USER),
     revocable::tokens(USER),
     revocable::INVITES,

@@ -293,6 +293,8 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 17, sql: super::accounts::SCHEMA },
     Migration { version: 18, sql: super::notification_settings::SCHEMA },
     Migration { version: 19, sql: super::mentions::SCHEMA },
+    Migration { version: 20, sql: super::audit::SCHEMA },
+    Migration { version: 21, sql: super::administration::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

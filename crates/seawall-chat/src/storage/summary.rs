@@ -10,7 +10,7 @@
 //! | any, from an earlier release | the guild, DM or user | none |
 
 use super::TOPIC;
-use super::changes::SESSION_TOPIC;
+use super::changes::{LATER_TOPIC, SESSION_TOPIC};
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 
@@ -137,7 +137,7 @@ impl<'a> Summary<'a> {
     }
 
     fn event_key(self) -> &'a [u8] {
-        if self.topic == TOPIC { self.key } else { &[] }
+        if matches!(self.topic, TOPIC | LATER_TOPIC) { self.key } else { &[] }
     }
 
     fn ids(self) -> impl Iterator<Item = Id> {

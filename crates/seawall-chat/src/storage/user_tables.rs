@@ -6,6 +6,8 @@ pub(super) const USER_TABLES: UserTables = UserTables {
     deleted: &[
         user_rows!("chat_users", "id"),
         user_rows!("chat_deactivations", "user_id"),
+        user_rows!("chat_administrators", "user_id"),
+        user_rows!("chat_applications", "user_id"),
         user_rows!("chat_commands", "application_id"),
         user_rows!("chat_retention", "id"),
         user_rows!("chat_read_states", "user_id"),
@@ -30,6 +32,8 @@ pub(super) const USER_TABLES: UserTables = UserTables {
         "chat_invites",
         "chat_messages",
         "chat_reactions",
+        // The erasure removes text about the user; the rows expire.
+        "chat_audit_log",
         // These rows expire.
         "chat_sessions",
         "chat_interrupted",

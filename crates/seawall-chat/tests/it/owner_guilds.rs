@@ -169,7 +169,7 @@ async fn messages_support_edits_reactions_pins_and_deletion() {
     let (_, d) = event(&mut feed, "CHANNEL_PINS_UPDATE").await;
     assert!(d["last_pin_timestamp"].is_string());
     assert_eq!(event(&mut feed, "MESSAGE_UPDATE").await.1["pinned"], true);
-    assert_eq!(p.storage.pins(ChannelLocation::Guild(guild), channel, ada).await.unwrap().len(), 1);
+    assert_eq!(p.storage.pins(ChannelLocation::Guild(guild), channel, ada, None, 50).await.unwrap().len(), 1);
     for n in 0..49 {
         let message = p.send(bob, channel, &n.to_string()).await.unwrap();
         p.ok(ada, Command::Pin { channel, message, pinned: true }).await;

@@ -199,7 +199,7 @@ pub(crate) fn unique_key() -> [u8; 16] {
 }
 
 pub(crate) fn command_request(requester: Option<Id>, command: Command) -> CommandRequest {
-    CommandRequest { requester, command, key: unique_key(), timeout_ms: 15_000 }
+    CommandRequest { requester, command, key: unique_key(), timeout_ms: 15_000, reason: None }
 }
 
 pub(crate) fn message(channel: Id, text: &str) -> Command {

@@ -60,6 +60,7 @@ async fn without_gateway() -> (Chat, mpsc::Receiver<SessionRequest>) {
         degradation: Degradation::new(Default::default(), host.clock.now(), &host.metrics),
         sessions: Some(sessions),
         hub: None,
+        accounts: None,
         push: None,
         media: None,
         gateway_url: String::new(),
@@ -95,7 +96,7 @@ async fn admin_creates_and_finds_users_and_guilds() {
     golden(&created, &json!({ "user": user, "token": "<any>" }));
     let id = text(&created["user"]["id"]);
     for name in ["Alice", "alice"] {
-        let state = json!({ "created_at": "<time>", "deactivated_at": null });
+        let state = json!({ "created_at": "<time>", "deactivated_at": null, "administrator": false, "owner_id": null });
         let account = seawall_chat::model::extended(&created["user"], state);
         golden(&chat.admin_get(&format!("/users?username={name}")).await.ok(), &json!([account]));
     }

@@ -155,14 +155,22 @@ async fn reaction_and_pin_limits_are_enforced() {
     let response = chat.put(&path, token, Value::Null).await;
     assert_error(&response, 400, 30010, "Maximum number of reactions reached (20)");
 
-    for n in 0..51 {
+    for n in 0..251 {
         let id = chat.send(c, token, &n.to_string()).await;
         let response = chat.put(&format!("/channels/{c}/pins/{id}"), token, Value::Null).await;
-        if n < 50 {
+        if n < 250 {
             assert_eq!(response.status, 204, "{n}: {response:?}");
         } else {
-            assert_error(&response, 400, 30003, "Maximum number of pins reached for the channel (50)");
+            assert_error(&response, 400, 30003, "Maximum number of pins reached for the channel (250)");
         }
+    }
+
+    let mut before = String::new();
+    for oldest in [200, 150, 100, 50, 0] {
+        let page = chat.get(&format!("/channels/{c}/messages/pins?before={before}"), token).await.ok();
+        assert_eq!(page["items"][49]["message"]["content"], oldest.to_string());
+        assert_eq!(page["has_more"], oldest > 0);
+        before = crate::rest_support::text(&page["items"][49]["pinned_at"]);
     }
 }
 

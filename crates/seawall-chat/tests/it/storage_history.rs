@@ -242,7 +242,7 @@ async fn pins_are_listed_latest_first() {
     store.write(hk(), vec![ops::reaction_add(LOCATION, C, Id(9), "👍", ANN, Wall(1))]).await;
     store.write(hk(), pin(5, None)).await;
     let (times, pins): (Vec<_>, Vec<_>) =
-        store.storage.pins(LOCATION, C, ANN).await.unwrap().into_iter().unzip();
+        store.storage.pins(LOCATION, C, ANN, None, 50).await.unwrap().into_iter().unzip();
     assert!(times[0] > times[1], "{times:?}");
     assert_eq!(ids(&pins), [50, 9]);
     assert!(pins.iter().all(|m| m.pinned));

@@ -49,7 +49,8 @@ impl Users {
         key: [u8; 16],
     ) -> Result<Value, ApiError> {
         let changes_guild = matches!(command, Command::CreateGuild { .. } | Command::UseInvite { .. });
-        let request = CommandRequest { requester, command, key, timeout_ms: COMMAND_TIMEOUT_MS };
+        let request =
+            CommandRequest { requester, command, key, timeout_ms: COMMAND_TIMEOUT_MS, reason: None };
         let response = self.owner.submit(request).await?;
         if changes_guild {
             self.replica.observe_write(response.at);

@@ -55,9 +55,11 @@ impl Effect {
         }
         let (guild, t, d) = (event.to.guild()?, event.t, event.d.get());
         let effect = match t {
-            EventKind::BanAdd | EventKind::BanRemove | EventKind::InviteCreate | EventKind::InviteDelete => {
-                Some(Effect::Restricted(Box::new(event.clone())))
-            }
+            EventKind::BanAdd
+            | EventKind::BanRemove
+            | EventKind::InviteCreate
+            | EventKind::InviteDelete
+            | EventKind::AuditLogEntryCreate => Some(Effect::Restricted(Box::new(event.clone()))),
             // A new role has no members yet.
             _ if t == EventKind::RoleCreate || !visibility::may_change(t) => return None,
             EventKind::RoleUpdate => {
@@ -107,6 +109,10 @@ impl Present {
     fn may_hold(&self, guild: Id, role: Id) -> bool {
         role == guild || self.guilds.get(&guild).is_none_or(|(_, roles)| roles.contains(&role))
     }
+}
+
+fn is_audit(event: &Event) -> bool {
+    event.t == EventKind::AuditLogEntryCreate
 }
 
 fn hidden_in(view: &View, guild: Id) -> Option<&[Id]> {
@@ -200,7 +206,11 @@ fn apply(
             let removed = to_users(vec![user], EventKind::GuildDelete, json!({ "id": guild }).to_string());
             return if *t == EventKind::MemberRemove { step_new(replay, removed) } else { Ok(()) };
         }
-        Effect::Restricted(restricted) if is_last(None) => {
+        // The present permissions decide on audit log entries, as in the REST API.
+        Effect::Restricted(restricted) if is_audit(restricted) && !present.guilds.contains_key(&guild) => {
+            return Ok(());
+        }
+        Effect::Restricted(restricted) if is_audit(restricted) || is_last(None) => {
             let mut restricted = Event::clone(restricted);
             let members = HiddenChannels::from([(user, Arc::default())]);
             audience::restrict(&mut restricted, &*state()?, &members, present.now);

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::sweep::{Sweep, Target};
-use super::{Job, JobResult};
+use super::{Job, JobResult, PURGE_MAX};
 use crate::command::Purge;
 use crate::id::Id;
 use crate::model::iso;
@@ -38,10 +38,12 @@ pub(super) async fn run(job: &mut Job) -> JobResult<bool> {
     sweep.checkpoint(job, SWEEP).await?;
     let users = sweep.users.keys().copied().collect::<Vec<_>>();
     for user in &users {
+        release_bots(job, *user).await?;
         leave_everything(job, *user).await?;
     }
     for user in &users {
         scan_guilds(job, &mut sweep, *user).await?;
+        erase_from_audit_logs(job, *user).await?;
     }
     sweep.run(job, SWEEP).await?;
     for (user, target) in &sweep.users {
@@ -77,6 +79,32 @@ async fn leave_everything(job: &mut Job, user: Id) -> JobResult<bool> {
         job.write(hk_user(user), direct_lookup_delete(user, other)).await?;
     }
     Ok(had_any)
+}
+
+/// Deactivates a user's bots, whose tokens the user knows. An administrator can give them to someone else.
+async fn release_bots(job: &Job, user: Id) -> JobResult {
+    let storage = &job.term.storage;
+    for bot in storage.bots_of(user).await? {
+        storage.deactivate(bot).await?;
+        storage.set_bot_owner(bot, None).await?;
+        tracing::info!(%bot, owner = %user, "bot of a deleted account deactivated");
+    }
+    Ok(())
+}
+
+/// Removes nicknames and reasons. The actions stay, so deleting an account hides none.
+async fn erase_from_audit_logs(job: &mut Job, user: Id) -> JobResult {
+    loop {
+        let erasures = job.term.storage.audit_erasures(user, PURGE_MAX).await?;
+        if erasures.is_empty() {
+            return Ok(());
+        }
+
+        for (hk, erase) in erasures {
+            job.write(hk, erase).await?;
+            job.throttle(0).await;
+        }
+    }
 }
 
 async fn leave_guild(job: &mut Job, guild: Id, user: Id) -> JobResult {

@@ -1,4 +1,4 @@
-//! Deletes expired interactions and ephemeral messages, and archives idle threads.
+//! Deletes expired interactions, ephemeral messages and audit log entries, and archives idle threads.
 
 use super::{Job, JobResult, PURGE_MAX};
 use crate::command::Purge;
@@ -7,7 +7,8 @@ use crate::owner::actors::ActorKey;
 /// Does one page of each. Returns whether either may have more.
 pub(super) async fn run(job: &mut Job) -> JobResult<bool> {
     let storage = job.term.storage.clone();
-    let deletions = storage.expired_interactions(PURGE_MAX).await?;
+    let mut deletions = storage.expired_interactions(PURGE_MAX).await?;
+    deletions.extend(storage.expired_audit_entries(PURGE_MAX).await?);
     let mut had_work = !deletions.is_empty();
     for (hk, delete) in deletions {
         job.write(hk, delete).await?;

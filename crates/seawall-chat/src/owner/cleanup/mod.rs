@@ -89,8 +89,13 @@ pub(super) fn adds_work(command: &Command) -> bool {
 
 /// Tells the jobs that there is work. If that fails, they find it within [`IDLE_INTERVAL`].
 pub(super) fn wake(client: &Client) {
-    let request =
-        CommandRequest { requester: None, command: Command::WakeCleanup, key: [0; 16], timeout_ms: 0 };
+    let request = CommandRequest {
+        requester: None,
+        command: Command::WakeCleanup,
+        key: [0; 16],
+        timeout_ms: 0,
+        reason: None,
+    };
     let (caller, deadline) = (client.clone(), client.0.clock.now() + WRITE_TIMEOUT);
     client.0.tasks.critical("chat-cleanup-wake", async move {
         drop(caller.submit_to(ActorKey::Cleanup, &request, deadline).await);
@@ -146,7 +151,7 @@ impl Job {
             Purge::Mentions { .. } | Purge::IdleThread(_) | Purge::User(_) => 1,
         };
         let (command, key) = (Command::Purge(purge), self.term.random()?);
-        let request = CommandRequest { requester: None, command, key, timeout_ms: 0 };
+        let request = CommandRequest { requester: None, command, key, timeout_ms: 0, reason: None };
         let deadline = self.term.clock.now() + REQUEST_TIMEOUT_MAX;
         // The actor's write is fenced with its own term, not with this one.
         if !self.term.is_held() {

@@ -42,23 +42,11 @@ pub struct Joiner {
     pub timeout: Option<String>,
 }
 
-/// Adds a user without an invite (operator only). An existing member is unchanged.
-///
-/// # Errors
-/// The caller is not the operator, or too many members or guilds.
-pub fn add(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> PlanResult {
-    guild_permissions(state, cx.caller())?;
-    if cx.requester.is_some() {
-        return Err(ApiError::MissingPermissions);
-    }
-    join(state, cx, joiner)
-}
-
-/// Makes a user a member.
+/// Makes a user a member; the caller has authorized that. An existing member is unchanged.
 ///
 /// # Errors
 /// Too many members, or too many guilds.
-pub(super) fn join(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> PlanResult {
+pub fn join(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> PlanResult {
     let Joiner { user, guilds, timeout } = joiner;
     let guild = state.guild.id;
     if let Some(member) = state.members.get(&user.id) {

@@ -474,7 +474,7 @@ pub fn pin(
     cx: &mut Context<'_>,
     found: Option<Message>,
     is_pinned: bool,
-    pins: &[(Wall, Message)],
+    pins: &[(Id, Wall)],
 ) -> PlanResult {
     let (channel, permissions) = channel_ref.permissions(cx.caller())?;
     // MANAGE_MESSAGES counts too: stored roles were set up when it was the permission for pins.
@@ -491,11 +491,14 @@ pub fn pin(
         return Err(ApiError::TooManyPins);
     }
     message.pinned = is_pinned;
-    let remaining = pins.iter().find(|(_, pin)| pin.id != message.id).map(|(at, _)| *at);
-    let last = if is_pinned { Some(cx.now) } else { remaining }.map(iso);
+
+    // The time is the cursor of the list of pins, so no two may share one.
+    let pinned_at = pins.first().map_or(cx.now, |(_, latest)| Wall(cx.now.0.max(latest.0 + 1)));
+    let remaining = pins.iter().find(|(id, _)| *id != message.id).map(|(_, at)| *at);
+    let last = if is_pinned { Some(pinned_at) } else { remaining }.map(iso);
     let d =
         channel_ref.with_guild_fields(json!({ "channel_id": channel.id, "last_pin_timestamp": last }), None);
-    let rows = vec![RowChange::Pin(channel.id, message.id, is_pinned.then_some(cx.now))];
+    let rows = vec![RowChange::Pin(channel.id, message.id, is_pinned.then_some(pinned_at))];
     let events = vec![
         event(EventKind::ChannelPinsUpdate, channel_ref.audience(), cx.requester, &d),
         message_event(channel_ref, EventKind::MessageUpdate, &without_own_reactions(message)),

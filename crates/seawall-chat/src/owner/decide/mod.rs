@@ -8,6 +8,7 @@
 //!
 //! No I/O and no clock. The caller supplies ids and random codes.
 
+pub(crate) mod audit;
 pub mod categories;
 pub mod channels;
 pub mod commands;
@@ -32,6 +33,7 @@ use serde_json::value::RawValue;
 
 use seawall_policy::Wall;
 
+use crate::audit::AuditEntry;
 use crate::error::ApiError;
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
@@ -62,6 +64,8 @@ pub enum RowChange {
     Timeout(Id, Id, Option<String>),
     Ban(Id, Ban),
     BanRemoved(Id, Id),
+    /// Adds to a guild's audit log.
+    Audit(Id, Box<AuditEntry>),
     Invite(Invite),
     /// Counts one use of an invite.
     InviteUsed(Id, String),

@@ -5,6 +5,7 @@ use seawall_store::{Op, Sql, Value};
 
 use crate::id::Id;
 use crate::model::{Ban, Channel, Guild, Member, Role};
+use crate::storage::audit::DELETE_AUDIT_LOG;
 use crate::storage::bots::{DELETE_CHANNEL_WEBHOOKS, DELETE_WEBHOOKS};
 use crate::storage::rows::to_json;
 use crate::storage::threads::{DELETE_CHANNEL_THREADS, DELETE_THREADS};
@@ -125,6 +126,7 @@ pub fn guild_delete(guild: Id) -> Vec<Op> {
         &DELETE_TIMEOUTS,
         &DELETE_THREADS,
         &DELETE_WEBHOOKS,
+        &DELETE_AUDIT_LOG,
     ];
     let rest = all.map(|sql| Op::any(sql, args()));
     [Op::one(&DELETE, args()), Subject::Guild(guild).clear()].into_iter().chain(rest).collect()

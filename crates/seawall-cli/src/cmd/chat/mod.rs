@@ -49,12 +49,12 @@ pub(crate) struct ChatArgs {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Create, invite, list, deactivate and delete users, reset their tokens and passwords, and set their retention (operator)
+    /// Create, invite, list, promote, deactivate and delete users, reset their tokens and passwords, and set their retention (operator)
     #[command(subcommand)]
     User(UserVerb),
-    /// Create, list, deactivate and delete bots, reset their tokens and set their retention (operator)
+    /// Create, list, deactivate and delete bots, reset their tokens, and set their owners and retention (operator)
     #[command(subcommand)]
-    Bot(AccountVerb),
+    Bot(BotVerb),
     /// Create guilds and add members (operator), list your guilds, or set a guild's retention
     #[command(subcommand)]
     Guild(GuildVerb),
@@ -102,12 +102,36 @@ enum Verb {
 enum UserVerb {
     #[command(flatten)]
     Account(AccountVerb),
+    /// Make a user a server administrator, who manages accounts in the web client
+    Promote {
+        /// Username or id
+        name: String,
+    },
+    /// Make a server administrator an ordinary user
+    Demote {
+        /// Username or id
+        name: String,
+    },
     /// Print a link with which one person creates an account; it works for 7 days
     Invite,
     /// Print a link with which a user chooses a new password; it works for 24 hours
     ResetPassword {
         /// Username or id
         name: String,
+    },
+}
+
+#[derive(Subcommand)]
+enum BotVerb {
+    #[command(flatten)]
+    Account(AccountVerb),
+    /// Give a bot to a person; its token stays valid
+    #[command(after_help = "  seawall chat bot transfer beacon alice")]
+    Transfer {
+        /// Username or id of the bot
+        name: String,
+        /// Username or id of its new owner
+        owner: String,
     },
 }
 
@@ -123,6 +147,9 @@ enum AccountVerb {
         /// Display name, if different from the username
         #[arg(long, value_name = "NAME")]
         shown: Option<String>,
+        /// For a bot: username or id of the person who owns it
+        #[arg(long, value_name = "USER")]
+        owner: Option<String>,
     },
     /// List accounts, the oldest first
     List,
@@ -285,7 +312,7 @@ pub(crate) fn run(args: ChatArgs) -> Result<ExitCode, Failure> {
         let chat = ChatClient::new(ApiClient::new(http, server, None, json), remote);
         match verb {
             Verb::User(verb) => operator::user(&chat, verb).await?,
-            Verb::Bot(verb) => operator::account(&chat, verb, true).await?,
+            Verb::Bot(verb) => operator::bot(&chat, verb).await?,
             Verb::Guild(GuildVerb::Create { name, owner }) => {
                 operator::create_guild(&chat, &name, &owner).await?
             }

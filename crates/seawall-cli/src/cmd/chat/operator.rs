@@ -4,7 +4,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::client::{ChatClient, as_list, text};
-use super::{AccountVerb, KickArgs, UserVerb, accounts, retention};
+use super::{AccountVerb, BotVerb, KickArgs, UserVerb, accounts, retention};
 use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{escape, print_line};
 use crate::exit::Failure;
@@ -15,6 +15,8 @@ const ID_DIGITS_MIN: usize = 15;
 pub(super) async fn user(chat: &ChatClient, verb: UserVerb) -> Result<(), Failure> {
     let path = match verb {
         UserVerb::Account(verb) => return account(chat, verb, false).await,
+        UserVerb::Promote { name } => return accounts::set_administrator(chat, &name, true).await,
+        UserVerb::Demote { name } => return accounts::set_administrator(chat, &name, false).await,
         UserVerb::Invite => "/invites".to_owned(),
         UserVerb::ResetPassword { name } => {
             format!("/users/{}/password-reset", resolve_user(chat, &name).await?)
@@ -24,12 +26,22 @@ pub(super) async fn user(chat: &ChatClient, verb: UserVerb) -> Result<(), Failur
     chat.print(&link, || chat.api.server.url(&text(&link["path"])))
 }
 
-pub(super) async fn account(chat: &ChatClient, verb: AccountVerb, bot: bool) -> Result<(), Failure> {
+pub(super) async fn bot(chat: &ChatClient, verb: BotVerb) -> Result<(), Failure> {
     match verb {
-        AccountVerb::Create { name, shown } => {
+        BotVerb::Account(verb) => account(chat, verb, true).await,
+        BotVerb::Transfer { name, owner } => accounts::transfer(chat, &name, &owner).await,
+    }
+}
+
+async fn account(chat: &ChatClient, verb: AccountVerb, bot: bool) -> Result<(), Failure> {
+    match verb {
+        AccountVerb::Create { name, shown, owner } => {
             let mut body = json!({"username": name, "bot": bot});
             if let Some(shown) = shown {
                 body["global_name"] = json!(shown);
+            }
+            if let Some(owner) = owner {
+                body["owner_id"] = resolve_user(chat, &owner).await?.into();
             }
             let created = chat.operator(Method::POST, "/users", Some(&body)).await?;
             print_credentials(chat, &created["user"]["id"], &created)
