@@ -41,6 +41,16 @@ fn operator_creates_users_and_guilds_and_users_chat() {
     let unknown = assert_exit(&chat.run(Some(&bob), &["invite", "use", "nosuchcode"]), 1, &[]);
     assert_eq!(unknown, "seawall: Unknown Invite (code 10006)");
 
+    assert_eq!(chat.run_ok(None, &["user", "promote", "bob"]), "bob is a server administrator");
+    assert!(chat.run_ok(None, &["user", "list"]).contains("administrator"));
+    assert_eq!(chat.json(None, &["user", "demote", "bob"])[0]["administrator"], false);
+
+    chat.user("carol");
+    chat.run_ok(None, &["bot", "create", "dice", "--owner", "carol"]);
+    chat.run_ok(None, &["bot", "transfer", "beacon", "carol"]);
+    let report = chat.run_ok(None, &["user", "deactivate", "carol"]);
+    assert!(report.contains("its bot dice") && report.contains("its bot beacon"), "{report}");
+
     // A repeated nonce is deduplicated, arguments are joined, and `-` reads standard input.
     let send = || chat.run_ok(Some(&bob), &["send", &channel, "hello", "all", "--nonce", "n1"]);
     assert_eq!(send(), send());

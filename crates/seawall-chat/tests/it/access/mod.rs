@@ -1,5 +1,7 @@
 //! Who may do what, and what text does: tests that cover every route, and examples of removing a person.
 
+mod administration;
+mod audit;
 pub(crate) mod browser;
 mod model;
 mod removal;

@@ -12,6 +12,8 @@ use super::sweep::{Caller, Sweep};
 use super::world::World;
 use crate::rest_support::text;
 
+/// The account that is a server administrator.
+const ADMINISTRATOR: &str = "ann";
 const STEPS: usize = 5;
 const CHANGES_PER_STEP: usize = 40;
 /// One more for a name, and the server refuses the right password too.
@@ -91,6 +93,8 @@ impl Account {
         let rights = [
             ("user", true),
             ("person", !self.is_bot),
+            ("administrator", self.name == ADMINISTRATOR),
+            ("owner-or-administrator", self.name == ADMINISTRATOR),
             ("unbanned", !self.is_banned),
             ("member", self.membership.is_some()),
             ("viewer", is_viewer),
@@ -235,9 +239,22 @@ async fn every_route_follows_the_model_through_random_changes() {
 
     let mut accounts = Vec::new();
     for (name, is_bot) in [("ann", false), ("ben", false), ("bot", true)] {
-        accounts.push(Account::new(&world, name, is_bot).await);
+        let account = Account::new(&world, name, is_bot).await;
+        if name == ADMINISTRATOR {
+            world.as_operator("PATCH", &format!("/users/{}", account.id), r#"{"administrator":true}"#).await;
+        }
+        accounts.push(account);
     }
-    let rights = vec!["user", "unbanned", "member", "viewer", "moderator", "viewing-moderator", "owner"];
+    let rights = vec![
+        "user",
+        "unbanned",
+        "member",
+        "viewer",
+        "moderator",
+        "viewing-moderator",
+        "owner",
+        "owner-or-administrator",
+    ];
     let owner = Caller { token: world.owner.token.clone(), rights };
 
     for _ in 0..STEPS {

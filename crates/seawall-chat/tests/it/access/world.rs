@@ -17,8 +17,8 @@ pub(super) const SECRET: &str = "classified";
 
 /// Each object's name, the path at which the owner creates it, and the body. In the order of creation.
 const OBJECTS: [[&str; 3]; 12] = [
-    // To kick and ban, and to manage channels, the guild, messages, nicknames, roles, webhooks and threads.
-    ["moderator_id", "/guilds/{guild_id}/roles", r#"{"permissions":"18119401526","position":5}"#],
+    // To kick, ban, read the audit log, and manage channels, the guild, messages, nicknames, roles, webhooks and threads.
+    ["moderator_id", "/guilds/{guild_id}/roles", r#"{"permissions":"18119401654","position":5}"#],
     ["insider_id", "/guilds/{guild_id}/roles", "{}"],
     ["role_id", "/guilds/{guild_id}/roles", "{}"],
     ["general_id", "/guilds/{guild_id}/channels", r#"{"name":"public"}"#],

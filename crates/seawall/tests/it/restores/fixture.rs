@@ -117,6 +117,8 @@ impl Fixture {
                 json!({"muted": true}),
             );
         }
+        chat("POST", "/api/v10/applications", &token, json!({"name": "assistant"}));
+        chat("PATCH", &format!("/api/admin/users/{member}"), "", json!({"administrator": true}));
         chat("POST", &format!("/api/admin/users/{member}/deactivate"), "", json!({}));
         self.author = Author { token, guild, channel: field(&channel, "id") };
 
