@@ -176,6 +176,22 @@ async def talk(bot, peer, guild, channel):
         assert refused.status == 400 and refused.code == 50035, refused
 
 
+async def administer(bot, guild):
+    """The library parses the audit log, its event and the bot's owner."""
+    home = bot.get_guild(int(guild))
+    event = bot.wait_for("audit_log_entry_create", check=lambda e: e.reason == "café", timeout=PATIENCE)
+    role = await home.create_role(name="crew", reason="café")
+    assert (await event).after.name == "crew"
+
+    log = {entry.action.name: entry async for entry in home.audit_logs(user=bot.user)}
+    assert log["role_create"].target.id == role.id
+    assert log["message_pin"].extra.channel.name == "general"
+
+    person = call("POST", "/api/admin/users", {"username": "keeper"})["user"]
+    call("PATCH", f"/api/admin/users/{bot.user.id}", {"owner_id": person["id"]})
+    assert (await bot.application_info()).owner.name == "keeper"
+
+
 async def be_cut_off(bot, peer, channel):
     """Four ways to lose a connection; nothing said meanwhile may be missing or come twice."""
     expected = []
@@ -221,6 +237,7 @@ async def main():
         running.result()
     await waiting
     await talk(bot, peer, guild["id"], channel)
+    await administer(bot, guild["id"])
     await be_cut_off(bot, peer, channel)
     await bot.close()
 
