@@ -7,7 +7,7 @@ use super::{PASSWORD, PATIENT, between};
 use crate::harness::{Site, eventually, request};
 
 /// Saves the page in the directory that `SEAWALL_SCREENSHOTS` names, if any.
-fn screenshot(window: &Window<'_>, name: &str) {
+pub(super) fn screenshot(window: &Window<'_>, name: &str) {
     let Some(dir) = std::env::var_os("SEAWALL_SCREENSHOTS") else { return };
     for scheme in ["dark", "light"] {
         window.set_color_scheme(scheme);

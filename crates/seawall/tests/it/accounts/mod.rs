@@ -3,6 +3,7 @@
 mod browser;
 mod cluster;
 mod sign_up;
+mod sso;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -48,7 +49,8 @@ impl Visitor {
         all.extend(forwarded.as_deref().into_iter().chain(headers.iter().copied()));
         let body = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
         let response = request(self.addr, method, path, "localhost", &all, body.as_bytes());
-        for (_, value) in response.head.lines().filter_map(|line| line.split_once("set-cookie: ")) {
+        let fields = response.head.lines().filter_map(|line| line.split_once(": "));
+        for (_, value) in fields.filter(|(name, _)| name.eq_ignore_ascii_case("set-cookie")) {
             let (name, value) = value.split(';').next().unwrap().split_once('=').unwrap();
             self.cookies.insert(name.to_owned(), value.to_owned());
         }
