@@ -33,7 +33,7 @@ static SYSTEM: System = System {
     name_label: "Username",
     name_hint: "2 to 32 characters. You log in with it, and others mention you by it.",
     has_groups: true,
-    statements: seawall_accounts::statements!("chat", "chat_users WHERE NOT bot"),
+    statements: seawall_accounts::statements!("chat", "chat_users WHERE NOT bot", "chat_deactivations"),
 };
 
 pub(crate) fn open(service: &Service, config: &Config, listen: SocketAddr, host: &Host) -> Arc<Accounts> {
@@ -44,6 +44,7 @@ pub(crate) fn open(service: &Service, config: &Config, listen: SocketAddr, host:
 pub(crate) fn routes(accounts: Arc<Accounts>, storage: Arc<Storage>) -> Router {
     Router::new()
         .route("/login", get(page).post(page))
+        .route("/login/sso", get(page))
         .route("/logout", post(page))
         .route("/join", get(page).post(page))
         .route("/invite/{code}", get(page).post(page))

@@ -132,6 +132,10 @@ impl Directory for Users {
         Ok(true)
     }
 
+    async fn set_up(&self, user: UserId, is_open: bool) {
+        crate::api::server::appoint_first(&self.storage, id(user), is_open).await;
+    }
+
     async fn group_invite(&self, code: &str) -> Result<Option<GroupInvite>, Problem> {
         let Some(invite) = self.storage.usable_invite(code).await.map_err(problem)? else { return Ok(None) };
         let Some(state) = self.replica.guild(invite.guild_id).await.map_err(problem)? else {
