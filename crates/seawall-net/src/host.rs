@@ -313,6 +313,7 @@ impl Failpoints {
         ),
         ("no-stale-reads", "a registry server without a leader refuses stale reads"),
         ("no-takeover", "no process revokes an expired lease: a lost host's ranges are not served"),
+        ("no-validation", "graph transactions do not check what they read: concurrent ones lose updates"),
         ("no-withdrawal", "an anycast node stops without withdrawing its route"),
         ("one-backup", "the registry's backup schedule ends after its first backup"),
         ("panic", "the links system panics in a critical task on a request for the code `panic-now`"),
