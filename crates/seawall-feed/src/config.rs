@@ -64,6 +64,8 @@ pub struct Config {
     pub warming: crate::warming::Config,
     /// Who may create an account.
     pub sign_up: SignUp,
+    /// Whether posts, profiles and pictures are shown only to users.
+    pub private: bool,
     /// Sign-up rate limit per client address.
     pub sign_up_rate: rate::Policy,
     /// Rate limit on follows and blocks per user.
@@ -107,6 +109,7 @@ impl Default for Config {
             degradation: degradation::Policy::feed_dependencies(),
             warming: crate::warming::Config::default(),
             sign_up: SignUp::Open,
+            private: false,
             // The burst lets a class or an office behind one address sign up at once.
             sign_up_rate: limit(10, 50),
             follow_rate: limit(60, 400),
@@ -136,6 +139,11 @@ impl Config {
             "use a different address from feed.listen; the ranker needs its own port",
         );
         require((1..=SHARDS_MAX).contains(&self.shards), "shards", "use 1 to 1024; each is a file");
+        require(
+            !self.private || self.sign_up != SignUp::Open,
+            "private",
+            "also set feed.sign_up to \"invite\" or \"closed\", or anyone can sign up and read",
+        );
         require(self.cache >= CACHE_MIN, "cache", "use 1MiB or more");
         require(!self.fresh_for.is_zero(), "fresh_for", "use more than 0, such as \"5m\"");
         require(

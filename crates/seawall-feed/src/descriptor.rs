@@ -36,6 +36,8 @@ impl ShardedSystem for Config {
 
     fn for_copy(&self) -> Config {
         let mut copy = Config { shards: self.shards, ..Config::default() };
+        copy.private = self.private;
+        copy.sign_up = self.sign_up;
         copy.listener.shed = self.listener.shed.clone();
         copy
     }

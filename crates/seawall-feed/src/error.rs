@@ -22,6 +22,18 @@ pub enum FeedError {
     PostNotFound(Id),
     #[error("one of you blocks the other")]
     Blocked,
+    #[error("the posts of a locked account cannot be shared")]
+    Locked,
+    #[error("this account is suspended; the moderators can lift that")]
+    Suspended,
+    #[error("only moderators may do this")]
+    NotModerator,
+    #[error("only the operator may suspend a moderator, or lift that")]
+    TargetIsModerator,
+    #[error("there is no such {0}")]
+    NotFound(&'static str),
+    #[error("this needs all of the feed's processes to be upgraded and to respond; nothing was changed")]
+    Upgrading,
     #[error("the handle `{0}` is taken")]
     HandleTaken(String),
     /// The idempotency key was used for a different request within the last day.

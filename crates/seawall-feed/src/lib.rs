@@ -42,12 +42,15 @@ mod page;
 mod people_index;
 mod pictures;
 pub mod rank;
+pub mod report;
 mod roles;
 pub mod service;
 mod stack;
 pub mod storage;
 mod text;
 pub mod time;
+pub mod user_flags;
+mod visibility;
 pub mod warming;
 
 use std::sync::Arc;
@@ -153,8 +156,11 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let ranker = Arc::new(ranker.with_heavy(models, degradation.clone()));
     let ownership = Ownership::new(&host)?;
     let media = pictures::open(&config, &deps.files, &storage, &ownership, &host)?;
+    let outbox = pictures::start_outbox(&media, &storage, &host)?;
+    let flags = Arc::new(user_flags::UserFlags::default());
     let home_feeds = HomeFeeds::new(
         home::HomeDeps {
+            flags: flags.clone(),
             media: media.clone(),
             graph: graph.clone(),
             cache: cache.clone(),
@@ -180,6 +186,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     );
     let service = Service::new(
         service::ServiceDeps {
+            flags: flags.clone(),
+            outbox,
             media: media.clone(),
             storage: storage.clone(),
             graph: graph.clone(),
@@ -203,6 +211,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let settings =
         Settings::new(NAME, &storage.shards, OWNERSHIP, addr.to_string()).follower_only(config.follower_only);
     ownership.start(settings, Arc::new(RangeHooks(service.clone())), &host).await?;
+    // After joining, so that every later change is broadcast to this process.
+    flags.start(storage.clone(), &host).await?;
     host.tasks.critical("feed-pins", broadcast::adopt_pins(service.clone(), host.tasks.clone()));
     let state = publish_state(ownership.clone(), graph.clone(), degradation.clone(), &host);
     let state = discovery.gate(state);
@@ -222,7 +232,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         host.tasks.critical("feed-worker", worker.clone().run(shard));
     }
     notification_batch::start(worker, &host);
-    pictures::start_cleanup(&service, &host)?;
+    pictures::start_cleanup(&service);
     people_index::start(service.clone(), &host);
     if !host.node().is_isolated {
         erasure::start(service.clone(), config.listener.deadline, &discovery, &host);
@@ -242,6 +252,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         accounts,
         is_sign_up_open,
         service,
+        is_private: config.private,
         has_found_graph: graph.has_been_usable(),
         body_max: usize::try_from(config.body_max).unwrap_or(usize::MAX),
         tasks: host.tasks.clone(),

@@ -30,6 +30,9 @@ pub struct Account {
     /// When it was deactivated, in Unix seconds; null while it is active.
     #[schema(required)]
     pub deactivated_at: Option<u32>,
+    /// Whether it is suspended.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub suspended: bool,
 }
 
 /// A user profile.
@@ -42,6 +45,9 @@ pub struct User {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub about: Option<String>,
+    /// Only approved followers may read the user's posts.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub locked: bool,
     /// Number of followers.
     pub followers: u32,
     /// Number of followed users.
@@ -67,6 +73,9 @@ pub struct Relation {
     /// The caller mutes them.
     #[serde(default)]
     pub mute: bool,
+    /// The caller has asked to follow them, and waits for approval.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub requested: bool,
 }
 
 /// A post as one viewer sees it.
@@ -96,6 +105,9 @@ pub struct Item {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub shared_by: Option<Author>,
+    /// The author's account is locked.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub locked: bool,
     /// Number of reactions.
     pub reactions: u32,
     /// Number of comments.
@@ -409,6 +421,7 @@ mod tests {
             reactions: 3,
             comments: 0,
             shares: 0,
+            locked: false,
             your_reaction: Some(Reaction::Wow),
         };
         let home = |items: [CachedItem; 1]| FeedPage { items: items.into(), ..FeedPage::default() };

@@ -54,14 +54,20 @@ pub(crate) fn open(
     Media::new(&config.files, setup, host)
 }
 
-pub(crate) fn start_cleanup(service: &Arc<Service>, host: &Host) -> Result<(), Fault> {
-    let (media, shards) = (&service.deps().media, &service.deps().storage.shards);
+/// Starts the delivery of purges to the CDNs.
+pub(crate) fn start_outbox(media: &Media, storage: &Storage, host: &Host) -> Result<Outbox, Fault> {
+    let shards = &storage.shards;
     let outbox = Outbox::start(Options::default(), media.purges(), host)?;
     if media.purges().is_empty() {
         outbox.clean_up(shards)
     } else {
         outbox.deliver_from(shards)
     }
+    Ok(outbox)
+}
+
+pub(crate) fn start_cleanup(service: &Arc<Service>) {
+    let deps = service.deps();
     let service = service.clone();
     let exists: seawall_media::SubjectExists = Box::new(move |author, post| {
         let service = service.clone();
@@ -71,8 +77,7 @@ pub(crate) fn start_cleanup(service: &Arc<Service>, host: &Host) -> Result<(), F
             service.is_published(id(author)?, id(post)?, deadline).await.ok()
         })
     });
-    media.start_cleanup(outbox, Some(exists));
-    Ok(())
+    deps.media.start_cleanup(deps.outbox.clone(), Some(exists));
 }
 
 /// Whether a request may carry a picture, and so gets the time for one.

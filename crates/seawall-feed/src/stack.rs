@@ -17,7 +17,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
-use axum::routing::any;
+use axum::routing::{any, get};
 use http::{HeaderMap, Method};
 use seawall_net::access::{Denial, Level, Requirement};
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next as Then, Step, Upstream};
@@ -39,7 +39,7 @@ use crate::page;
 fn requirement(path: &str) -> Requirement {
     let first_segment = path.split('/').nth(1).unwrap_or_default();
     match first_segment {
-        _ if path.starts_with("/api/v1/operator/") => Requirement::Operator(Level::Admin),
+        _ if path.starts_with(api::OPERATOR_PATHS) => Requirement::Operator(Level::Admin),
         _ if path == cluster::REPORT_PATH => Requirement::Operator(Level::Admin),
         _ if path.starts_with(cluster::PEER_PATHS) => Requirement::Internal,
         _ if path == "/v1/rank" => Requirement::Level(Level::Read),
@@ -49,6 +49,7 @@ fn requirement(path: &str) -> Requirement {
         "" | "api" | "post" | "find" | "me" | "notifications" | "notices" | "events" => {
             Requirement::UserToken
         }
+        "report" | "moderation" => Requirement::UserToken,
         _ if first_segment.starts_with('@') => Requirement::UserToken,
         _ => Requirement::Unlisted,
     }
@@ -109,7 +110,7 @@ pub(crate) fn router(api: &Arc<Api>, config: &Config, host: &Host) -> Router {
     let levels = seawall_net::degradation::router(Box::new(deps.degradation.clone()), host)
         .route_layer(from_fn_with_state(api.service.clone(), broadcast::spread_pin));
     let routes = api::router(sign_ups.clone())
-        .merge(deps.media.routes(crate::pictures::PREFIX))
+        .route("/media/{key}/{*name}", get(api::media::serve))
         .merge(page::router(sign_ups))
         .fallback(api::not_found)
         .method_not_allowed_fallback(api::method_not_allowed)
@@ -178,7 +179,6 @@ fn render_error(is_page: bool, response: Response) -> Response {
 #[cfg(test)]
 mod tests {
     use axum::body::Body;
-    use axum::routing::get;
     use http::header::{ACCEPT, CONTENT_TYPE};
     use seawall_net::clock::SystemClock;
     use seawall_policy::Clock;

@@ -24,6 +24,7 @@ mod file;
 mod location;
 mod outage;
 mod picture;
+mod purge;
 mod receive;
 mod serve;
 mod store;

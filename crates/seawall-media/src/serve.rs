@@ -2,14 +2,10 @@
 //! pictures, video and audio keep their type, and everything else is a download of plain bytes.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
-use axum::extract::{Path, Request};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use futures_util::{TryStreamExt, future};
 use http::header::{
     ACCEPT_RANGES, ACCESS_CONTROL_ALLOW_ORIGIN, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH,
@@ -28,17 +24,6 @@ use crate::{Error, Key, Media, Object};
 const POLICY: &str = "default-src 'none'; media-src 'self'; style-src 'unsafe-inline'; sandbox";
 
 impl Media {
-    /// The route of the files under `prefix` that need no signature.
-    pub fn routes<S: Clone + Send + Sync + 'static>(self: &Arc<Media>, prefix: &str) -> Router<S> {
-        let media = self.clone();
-        let serve = move |Path((key, rest)): Path<(String, String)>, request: Request| async move {
-            let head = request.into_parts().0;
-            let Some(key) = Key::parse(&key) else { return Media::not_found() };
-            media.serve(&key, &rest, None, &head).await.unwrap_or_else(Media::not_found)
-        };
-        Router::new().route(&format!("{prefix}/{{key}}/{{*name}}"), get(serve))
-    }
-
     /// Responds to a GET or HEAD; `None` if there is no such file, or it lacks a signature. `name` is the path after the
     /// key. `signed_for` is the remaining lifetime of the URL's signature, if that is valid.
     pub async fn serve(

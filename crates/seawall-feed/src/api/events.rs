@@ -126,7 +126,9 @@ impl EventStream {
         loop {
             self.updates.borrow_and_update();
             // A revocation closes `updates`, unless it came just before the subscription or did not reach this process.
-            if self.api.service.authenticate(&self.token).await == Err(FeedError::Unauthenticated) {
+            if let Err(FeedError::Unauthenticated | FeedError::Suspended) =
+                self.api.service.authenticate(&self.token).await
+            {
                 return None;
             }
             let text = self.pending_events().await;

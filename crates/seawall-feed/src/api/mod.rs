@@ -11,7 +11,10 @@
 mod accounts;
 mod deletions;
 pub(crate) mod events;
+mod followers;
 pub(crate) mod home;
+pub(crate) mod media;
+mod moderation;
 mod operator;
 mod people;
 mod pictures;
@@ -61,6 +64,8 @@ pub use operator::{ModelInfo, NewModel, UseModel};
 pub use posts::{NewComment, NewPost, ReactRequest};
 pub use users::{NewUser, ProfileUpdate, SignUpResponse, Token, TokenOptions};
 
+/// The start of the paths that the server admits only operators to.
+pub(crate) const OPERATOR_PATHS: &str = "/api/v1/operator/";
 /// Deadline for a request that has none, as in tests of the bare router.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3600);
 /// `Retry-After` for requests that arrive before the graph is discovered.
@@ -72,6 +77,8 @@ pub(crate) struct Api {
     pub(crate) accounts: Arc<Accounts>,
     /// Whether anyone may sign up without an invite.
     pub(crate) is_sign_up_open: bool,
+    /// Whether only users may read.
+    pub(crate) is_private: bool,
     /// Whether the graph has been usable since this process started.
     pub(crate) has_found_graph: watch::Receiver<bool>,
     /// Maximum request body size.
@@ -93,7 +100,7 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
         degradation::PATH => Priority::P0,
         _ if path.starts_with(crate::cluster::PEER_PATHS) => Priority::P0,
         _ if path.ends_with("/why") => Priority::P2,
-        _ if path.starts_with("/api/v1/operator/") => Priority::P0,
+        _ if path.starts_with(OPERATOR_PATHS) => Priority::P0,
         _ if is_read => Priority::P0,
         _ => Priority::P1,
     }
@@ -160,9 +167,9 @@ impl ApiCall {
     }
 
     /// Returns the caller, or `None` without a token. An invalid token is an error, because the client meant
-    /// to authenticate.
+    /// to authenticate. In a private installation, so is a missing one.
     pub(crate) async fn caller(&self) -> Result<Option<Id>, Problem> {
-        if !self.parts.headers.contains_key(AUTHORIZATION) {
+        if !self.parts.headers.contains_key(AUTHORIZATION) && !self.api.is_private {
             return Ok(None);
         }
         Ok(Some(self.service().authenticate(self.token()).await?))

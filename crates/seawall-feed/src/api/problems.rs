@@ -12,11 +12,14 @@
 //! | 401 | `token_required` | no valid token in `Authorization: Bearer` |
 //! | 403 | `not_yours` | only the author may change this |
 //! | 403 | `blocked` | one of the two users blocks the other |
+//! | 403 | `locked` | a locked account's post cannot be shared |
+//! | 403 | `suspended` | the caller's account is suspended |
+//! | 403 | `moderators_only` | the endpoint is for moderators |
 //! | 403 | `operators_only` | the endpoint is for operators |
 //! | 403 | `invite_required` | `feed.sign_up` is not `open` |
 //! | 404 | `no_user` | no user has this id or handle |
 //! | 404 | `no_post` | the post does not exist or was deleted |
-//! | 404 | `not_found` | unknown path |
+//! | 404 | `not_found` | unknown path, report or follow request |
 //! | 405 | `method_not_allowed` | the path does not support the method |
 //! | 409 | `handle_taken` | another user has this handle |
 //! | 409 | `deactivated` | a deactivated account cannot be given a reset link |
@@ -30,6 +33,7 @@
 //! | 503 | `writes_held` | a region is beyond the lag bound; nothing was written |
 //! | 503 | `read_only` | writes are temporarily disabled; reads still work |
 //! | 503 | `unavailable` | the graph or the store is temporarily unavailable |
+//! | 503 | `upgrading` | a process runs an earlier release or does not respond; nothing was written |
 //! | 503 | `overloaded` | the server is overloaded |
 //! | 503 | `standby` | the user's owner could not be reached before the deadline; nothing was written |
 //! | 503 | `unknown_outcome` | the write may have been applied; retry with the same `Idempotency-Key` |
@@ -47,6 +51,14 @@ pub(crate) fn problem(error: FeedError) -> Problem {
         FeedError::Unauthenticated => Problem::new(StatusCode::UNAUTHORIZED, "token_required", message),
         FeedError::NotAuthor => Problem::new(StatusCode::FORBIDDEN, "not_yours", message),
         FeedError::Blocked => Problem::new(StatusCode::FORBIDDEN, "blocked", message),
+        FeedError::Locked => Problem::new(StatusCode::FORBIDDEN, "locked", message),
+        FeedError::Suspended => Problem::new(StatusCode::FORBIDDEN, "suspended", message),
+        FeedError::NotModerator => Problem::new(StatusCode::FORBIDDEN, "moderators_only", message),
+        FeedError::TargetIsModerator => Problem::new(StatusCode::FORBIDDEN, "operators_only", message),
+        FeedError::NotFound(_) => Problem::not_found(message),
+        FeedError::Upgrading => {
+            Problem::unavailable(message).with_code("upgrading").retry_in(crate::graph::RETRY_AFTER)
+        }
         FeedError::UserNotFound => Problem::not_found(message).with_code("no_user"),
         FeedError::PostNotFound(_) => Problem::not_found(message).with_code("no_post"),
         FeedError::HandleTaken(_) => Problem::new(StatusCode::CONFLICT, "handle_taken", message),
@@ -93,6 +105,12 @@ mod tests {
             FeedError::Unauthenticated,
             FeedError::NotAuthor,
             FeedError::Blocked,
+            FeedError::Locked,
+            FeedError::Suspended,
+            FeedError::NotModerator,
+            FeedError::TargetIsModerator,
+            FeedError::NotFound("report"),
+            FeedError::Upgrading,
             FeedError::UserNotFound,
             FeedError::PostNotFound(post),
             FeedError::HandleTaken("ada".to_owned()),

@@ -25,7 +25,7 @@ use crate::model::{
 /// Security of a public read: a token is optional.
 const PUBLIC: &[&str] = &["", "token"];
 /// Security of an operator endpoint.
-const OPERATOR: &[&str] = &["", "exposure"];
+pub(super) const OPERATOR: &[&str] = &["", "exposure"];
 
 /// All routes, including `/openapi.json`. `sign_up` is passed in so that the caller can rate-limit it.
 pub(super) fn routes<T: 'static>(sign_up: impl Handler<T, Arc<Api>>) -> Routes<Arc<Api>> {
@@ -37,12 +37,15 @@ pub(super) fn routes<T: 'static>(sign_up: impl Handler<T, Arc<Api>>) -> Routes<A
         )
         .path_parameter("who", "A handle, a user id, or `me` for the caller.", String::schema())
         .path_parameter("id", "The post's id.", Id::schema())
+        .path_parameter("report", "The report's id.", Id::schema())
         .path_parameter("comment", "The comment's id.", Id::schema());
     let mut routes = Routes::default();
     let op = Operation::new("post", "/api/v1/users", "signUp", "Sign up").security(&[]).body::<NewUser>();
     routes.add(op.idempotent().returns::<SignUpResponse>(201, "The new user.").replayable(), sign_up);
     add_users(&mut routes);
     super::people::add_routes(&mut routes);
+    super::followers::add_routes(&mut routes);
+    super::moderation::add_routes(&mut routes);
     add_posts(&mut routes);
     add_post_actions(&mut routes);
     add_notifications(&mut routes);
@@ -79,7 +82,10 @@ fn add_users(routes: &mut Routes<Arc<Api>>) {
     routes.add(page::<Author>(op.security(PUBLIC)), users::follows);
 
     let path = "/api/v1/users/{who}/follow";
-    routes.add(action("put", path, "follow", "Follow a user").idempotent(), users::follow);
+    routes.add(
+        action("put", path, "follow", "Follow a user, or ask a locked account").idempotent(),
+        users::follow,
+    );
     routes.add(action("delete", path, "unfollow", "Unfollow a user"), users::unfollow);
 
     let path = "/api/v1/users/{who}/block";
@@ -257,12 +263,12 @@ fn add_accounts(routes: &mut Routes<Arc<Api>>) {
 }
 
 /// An operation that responds with 204.
-fn action(method: &'static str, path: &'static str, id: &str, summary: &str) -> Operation {
+pub(super) fn action(method: &'static str, path: &'static str, id: &str, summary: &str) -> Operation {
     Operation::new(method, path, id, summary).returns_empty(204, "Done.")
 }
 
 /// Adds the parameters and the response of a paged list.
-fn page<T: ToSchema>(op: Operation) -> Operation {
+pub(super) fn page<T: ToSchema>(op: Operation) -> Operation {
     op.query::<PageParams>().returns::<Timeline<T>>(200, "A page, newest first.")
 }
 

@@ -47,6 +47,9 @@ pub struct ProfileUpdate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 2000)]
     pub about: Option<String>,
+    /// Whether only approved followers may read the user's posts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locked: Option<bool>,
 }
 
 /// Options for issuing a token.
@@ -101,8 +104,8 @@ pub(super) async fn update_profile(
     if call.service().resolve_user(&user_ref, Some(user)).await? != user {
         return Err(FeedError::NotAuthor.into());
     }
-    let ProfileUpdate { name, about } = call.json().await?;
-    call.service().update_profile(user, name.as_deref(), about.as_deref(), call.deadline).await?;
+    let ProfileUpdate { name, about, locked } = call.json().await?;
+    call.service().update_profile(user, name.as_deref(), about.as_deref(), locked, call.deadline).await?;
     Ok(ok(call.service().profile(user, Some(user), call.deadline).await?))
 }
 

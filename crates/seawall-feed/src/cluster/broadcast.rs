@@ -1,4 +1,4 @@
-//! Changes that every process must apply: an operator's commands, a logout, and the deletion of an account.
+//! Changes that every process must apply: an operator's commands, a logout, moderation, and the deletion of an account.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,13 @@ use seawall_cluster::ownership::{CallError, Member, View};
 use seawall_net::body;
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
+use seawall_policy::deadline::Deadline;
 use serde::{Deserialize, Serialize};
 
 use super::BROADCAST_PATH;
 use crate::id::Id;
 use crate::service::Service;
+use crate::storage::UserFlag;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 const BODY_MAX: usize = 1_024;
@@ -36,6 +38,15 @@ pub(crate) enum Message {
     ForgetUser(Id),
     /// Some of a user's tokens were revoked. Event streams end, and reconnect if theirs is still valid.
     EndSessions(Id),
+    /// Changes nothing. Releases without moderation and locked accounts refuse it.
+    CheckRelease,
+    SetFlag {
+        flag: UserFlag,
+        user: Id,
+        is_set: bool,
+    },
+    /// Some readers have lost an author's posts. A process confirms once its graph follower knows that.
+    WithdrawPosts(Id),
 }
 
 /// Some process has not confirmed the change.
@@ -70,7 +81,11 @@ pub(super) async fn receive(
     request: Request,
 ) -> Result<Json<Option<u8>>, Problem> {
     let (head, body) = request.into_parts();
-    apply(&service, body::parse(&body::read(&head.headers, body, BODY_MAX).await?)?);
+    let message: Message = body::parse(&body::read(&head.headers, body, BODY_MAX).await?)?;
+    apply(&service, message);
+    if matches!(message, Message::WithdrawPosts(_)) {
+        service.deps().graph.sync(Deadline::after(service.deps().clock.now(), CALL_TIMEOUT)).await?;
+    }
     Ok(Json(service.deps().degradation.report().pinned))
 }
 
@@ -87,7 +102,15 @@ fn apply(service: &Service, message: Message) {
                 tracing::warn!(%error, "cannot pin the level of the other processes; the policies differ");
             }
         }
-        Message::GetPin => {}
+        Message::GetPin | Message::CheckRelease => {}
+        Message::SetFlag { flag, user, is_set } => {
+            deps.flags.set(flag, user, is_set);
+            if flag == UserFlag::Suspended && is_set {
+                service.end_sessions(user);
+                deps.home_feeds.remove_from_fallbacks(user);
+            }
+        }
+        Message::WithdrawPosts(author) => deps.home_feeds.remove_from_fallbacks(author),
         Message::EndSessions(user) => service.end_sessions(user),
         Message::ForgetUser(user) => {
             service.end_sessions(user);

@@ -33,12 +33,16 @@ pub(crate) fn mark_routed(headers: &mut HeaderMap) {
     }
 }
 
+/// Whether a release without ranges serves all users.
+pub(crate) fn has_single_leader(ownership: &Ownership) -> bool {
+    ownership.view().owner(Range::FIRST).is_some_and(|owner| owner.is_single_leader())
+}
+
 /// Wraps the routes for clients.
 pub(crate) fn wrap(router: Router, ownership: &Ownership, host: &Host) -> Router {
     let known = ownership.clone();
     let find = Box::new(move |request: &Request| {
-        let has_single_leader = || known.view().owner(Range::FIRST).is_some_and(|o| o.is_single_leader());
-        request_range(request).or_else(|| has_single_leader().then_some(Range::FIRST))
+        request_range(request).or_else(|| has_single_leader(&known).then_some(Range::FIRST))
     });
     Forwarder::new(ownership.clone(), find, host).with_generated_keys(accepts_key).wrap(router)
 }

@@ -13,12 +13,14 @@ use seawall_policy::deadline::Deadline;
 use crate::error::FeedError;
 use crate::graph::edges;
 use crate::id::Id;
-use crate::service::ServiceDeps;
+use crate::service::{REQUESTED, REQUESTED_BY, ServiceDeps};
 
 /// The lists of a user that the feed writes. Blocks by others have no inverse, and are found through `apart`.
-pub(super) const USER_LISTS: [&str; 11] = [
+pub(super) const USER_LISTS: [&str; 13] = [
     "follows",
     "followed_by",
+    REQUESTED,
+    REQUESTED_BY,
     "apart",
     "blocks",
     "mutes",

@@ -298,7 +298,8 @@ impl Worker {
             NotificationKind::Reacted { .. } | NotificationKind::Mentioned { .. } => 1.0,
             // Comments and shares signal more interest than a reaction.
             NotificationKind::Commented { .. } | NotificationKind::Shared { .. } => 2.0,
-            NotificationKind::Followed => 0.5,
+            NotificationKind::Followed | NotificationKind::FollowRequested => 0.5,
+            NotificationKind::FollowApproved | NotificationKind::Reported { .. } => return,
         };
         let StoredNotification { id, from, at, .. } = *notification;
         if let Err(error) = self.record_interaction(id, from, to, at, weight, deadline).await {

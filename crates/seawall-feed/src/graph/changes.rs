@@ -24,6 +24,8 @@ pub const COUNTED_LISTS: [&str; 3] = ["liked_by", "has_comment", "shared_by"];
 pub const READER_LISTS: [&str; 3] = [APART, "hides", "likes"];
 /// The users that block a user, or that the user blocks.
 pub const APART: &str = "apart";
+/// The list that says whether a reader may see the posts of a locked account.
+pub const FOLLOWS: &str = "follows";
 /// The list that says whether a share in a feed still exists.
 pub const SHARES: &str = "shares";
 
@@ -35,7 +37,7 @@ pub enum ChangeTarget {
     Object,
     /// The list [`APART`].
     Blocks,
-    /// Another of [`READER_LISTS`].
+    /// Another of [`READER_LISTS`], or [`FOLLOWS`].
     ReaderLists,
     /// The list [`SHARES`].
     Shares,
@@ -160,7 +162,7 @@ fn parse_reply(replies: &mut Replies<'_>) -> Result<ChangesReply, FeedError> {
             list => match list.text().unwrap_or_default() {
                 name if COUNTED_LISTS.contains(&name) => Some(ChangeTarget::Object),
                 APART => Some(ChangeTarget::Blocks),
-                name if READER_LISTS.contains(&name) => Some(ChangeTarget::ReaderLists),
+                name if name == FOLLOWS || READER_LISTS.contains(&name) => Some(ChangeTarget::ReaderLists),
                 SHARES => Some(ChangeTarget::Shares),
                 _ => None,
             },

@@ -15,6 +15,8 @@ pub struct Profile {
     pub name: String,
     /// The user's bio.
     pub about: Option<String>,
+    /// Only approved followers may read the user's posts.
+    pub is_locked: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,6 +73,7 @@ pub fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
     let (mut kind, mut has_pictures) = ("", false);
     let (mut text, mut handle, mut name) = (None, None, None);
     let (mut about, mut url, mut author, mut edited) = (None, None, None, None);
+    let mut is_locked = false;
     for _ in 0..pairs {
         let (field, value) = (next_reply(replies)?, next_reply(replies)?);
         let Value::Text(field) = field else { return Err(unexpected_reply()) };
@@ -80,6 +83,7 @@ pub fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
             b"handle" => handle = value.text(),
             b"name" => name = value.text(),
             b"about" => about = value.text(),
+            b"private" => is_locked = value.text() != Some("false"),
             b"kind" => has_pictures = value.text() == Some(crate::pictures::KIND),
             b"url" => url = value.text(),
             b"author" => author = value.number().and_then(|id| Id::try_from(id).ok()),
@@ -94,6 +98,7 @@ pub fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
             handle: to_owned(handle).unwrap_or_default(),
             name: to_owned(name).unwrap_or_default(),
             about: to_owned(about),
+            is_locked,
         }),
         ("post", Some(author)) => {
             Object::Post(Post { author, text: content, url: to_owned(url), has_pictures, edited })

@@ -41,6 +41,8 @@ pub(super) struct KeptPage {
     effects: Effects,
     /// The page reflects all changes up to this.
     version: ReadVersion,
+    /// Suspensions are not among the graph's changes.
+    flags_generation: u64,
 }
 
 #[derive(Clone)]
@@ -65,6 +67,7 @@ impl HomeFeeds {
         let is_same = basis.query.shown as usize == query.limit
             && basis.query.by_time == (query.latest || effects.chronological)
             && kept.effects == effects
+            && kept.flags_generation == self.deps.flags.generation()
             && self.deps.clock.coarse() < basis.expires_at
             && self.deps.cache.peek_page(&basis.query).as_ref() == Some(&basis.entries);
         if !is_same
@@ -87,6 +90,7 @@ impl HomeFeeds {
         deadline: Deadline,
     ) -> EncodedPage {
         let (version, effects) = (self.hydrator.version(), self.deps.degradation.effects());
+        let flags_generation = self.deps.flags.generation();
         let (page, basis) = self.page_with_basis(reader, query, deadline).await;
         let mut json = Vec::with_capacity(POST_BYTES * (page.items.len() + 1));
         // Serialising our own types cannot fail.
@@ -94,7 +98,10 @@ impl HomeFeeds {
         json.shrink_to_fit();
         let page = EncodedPage { etag: etag(&json), json: json.into() };
         if let Some(basis) = basis {
-            self.encoded.insert(reader, Arc::new(KeptPage { page: page.clone(), basis, effects, version }));
+            self.encoded.insert(
+                reader,
+                Arc::new(KeptPage { page: page.clone(), basis, effects, version, flags_generation }),
+            );
         }
         page
     }

@@ -43,6 +43,7 @@ use crate::model::{CachedItem, Explanation, FeedPage};
 use crate::rank::wire::RankRequest;
 use crate::rank::{CandidateSignals, Reason};
 use crate::time::unix_seconds;
+use crate::user_flags::UserFlags;
 use crate::warming::{Kind, Ledger};
 
 /// Extra entries fetched per page, because some posts may be deleted.
@@ -79,6 +80,7 @@ pub struct Options {
 }
 
 pub struct HomeDeps {
+    pub flags: Arc<UserFlags>,
     /// The source of truth.
     pub graph: Graph,
     pub media: Arc<seawall_media::Media>,
@@ -120,7 +122,12 @@ impl HomeFeeds {
     #[must_use]
     pub fn new(deps: HomeDeps, options: Options) -> Arc<HomeFeeds> {
         Arc::new(HomeFeeds {
-            hydrator: Hydrator::new(deps.graph.clone(), deps.media.clone(), deps.clock.clone()),
+            hydrator: Hydrator::new(
+                deps.graph.clone(),
+                deps.media.clone(),
+                deps.flags.clone(),
+                deps.clock.clone(),
+            ),
             deps,
             options,
             builds: Mutex::default(),
@@ -333,7 +340,9 @@ impl HomeFeeds {
         if invalid.is_empty() {
             return Ok(false);
         }
-        let fallbacks = Box::pin(shares::fallbacks(&self.deps.graph, reader, invalid, deadline)).await?;
+        let fallbacks =
+            Box::pin(shares::fallbacks(&self.deps.graph, &self.deps.flags, reader, invalid, deadline))
+                .await?;
         let cache = &self.deps.cache;
         for (share, fallback) in invalid.iter().zip(&fallbacks) {
             cache.replace_share(reader, share, *fallback);
@@ -448,9 +457,15 @@ impl HomeFeeds {
 
     /// Drops the cached copies of a deleted user's posts and shares, which would be served while the graph is down.
     pub fn forget_user(&self, user: Id) {
-        self.last_pages.retain(|reader, page| *reader != user && !page.iter().any(|item| item.names(user)));
+        self.last_pages.remove(&user);
+        self.remove_from_fallbacks(user);
         self.encoded.clear();
         self.hydrator().forget_user(user);
+    }
+
+    /// Drops the fallback pages that have a user's posts or shares.
+    pub(crate) fn remove_from_fallbacks(&self, user: Id) {
+        self.last_pages.retain(|_, page| !page.iter().any(|item| item.names(user)));
     }
 
     /// Removes a post from the reader's fallback page.

@@ -1,7 +1,7 @@
 //! Finds another source for a post whose share is no longer valid.
 //!
 //! A feed holds each post once, under one source: its author or one sharer. When that share is withdrawn, or
-//! the sharer has a block with the reader or the author, the post still belongs in the feed if the reader
+//! the sharer is suspended or has a block with the reader or the author, the post still belongs in the feed if the reader
 //! follows another source.
 
 use std::collections::HashSet;
@@ -17,6 +17,7 @@ use crate::graph::query::{edge, get, range};
 use crate::graph::{Edge, Graph, edge_time, edges, interaction_counts};
 use crate::id::Id;
 use crate::service::MUTES_MAX;
+use crate::user_flags::UserFlags;
 
 /// The newest sharers of a post that are considered. An older one is found when the feed is next built.
 const SHARERS_MAX: u64 = 1_000;
@@ -26,6 +27,7 @@ const SHARERS_MAX: u64 = 1_000;
 /// knew of it.
 pub(super) async fn fallbacks(
     graph: &Graph,
+    flags: &UserFlags,
     reader: Id,
     shares: &[Entry],
     deadline: Deadline,
@@ -42,6 +44,7 @@ pub(super) async fn fallbacks(
     let response = graph.read_bulk(&pipeline, deadline).await?;
     let replies = &mut response.values();
     let mut sources: HashSet<Id> = edges(replies)?.iter().map(|edge| edge.to).chain([reader]).collect();
+    sources.retain(|source| !flags.is_suspended(*source));
     for muted in edges(replies)? {
         sources.remove(&muted.to);
     }

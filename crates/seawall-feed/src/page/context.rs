@@ -32,6 +32,7 @@ use crate::id::Id;
 use crate::model::NewPicture;
 use crate::pictures;
 use crate::service::ListCursor;
+use crate::storage::UserFlag;
 
 const HTML: &str = "text/html; charset=utf-8";
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self'; \
@@ -85,6 +86,7 @@ struct ErrorPage<'a> {
     title: &'a str,
     message: String,
     retry: Option<RetryForm<'a>>,
+    is_suspended: bool,
 }
 
 fn error_page(problem: Problem, retry: Option<RetryForm<'_>>) -> Response {
@@ -96,7 +98,8 @@ fn error_page(problem: Problem, retry: Option<RetryForm<'_>>) -> Response {
         _ => "That did not work",
     };
     let message = to_sentence(&problem.message);
-    let mut response = html(problem.status, &ErrorPage { title, message, retry });
+    let is_suspended = problem.code == "suspended";
+    let mut response = html(problem.status, &ErrorPage { title, message, retry, is_suspended });
     if let Some(seconds) = problem.retry_after {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
@@ -161,6 +164,9 @@ impl FromRequest<Arc<Api>> for PageContext {
                 Err(error) => return Err(error.into()),
             },
         };
+        if api.is_private && viewer.is_none() {
+            return Err(PageError::LoginRequired);
+        }
         Ok(PageContext { call, viewer, uri })
     }
 }
@@ -169,6 +175,11 @@ impl PageContext {
     /// Returns the logged-in user, or an error that redirects to the login page.
     pub(super) fn require_user(&self) -> Result<Id, PageError> {
         self.viewer.ok_or(PageError::LoginRequired)
+    }
+
+    /// Whether to offer the moderators' links. Their actions are authorised separately.
+    pub(super) fn is_moderator(&self) -> bool {
+        self.viewer.is_some_and(|viewer| self.call.service().deps().flags.has(UserFlag::Moderator, viewer))
     }
 
     pub(super) fn query_param(&self, name: &str) -> Option<String> {

@@ -2,7 +2,8 @@
 //
 //   data-refresh   the parts to replace after the form is sent
 //   data-source    the page to take them from, unless the server chooses it
-//   data-remove    the post that the form deletes
+//   data-remove    the post or comment that the form deletes
+//   data-done      the toast after the form is sent
 //   data-hide      on a button: the posts that it hides, with data-undo and data-done for the toast
 //   data-dialog    on a link: show the page's sheet in a dialog
 
@@ -45,7 +46,7 @@ async function submit(form, button) {
   const pictures = chosenPictures(form);
   const body = pictures.length ? new FormData() : new URLSearchParams();
   new FormData(form, button).forEach((value, name) => typeof value === "string" && body.append(name, value));
-  const { source, remove, refresh: parts = "", once } = form.dataset;
+  const { source, remove, refresh: parts = "", once, done } = form.dataset;
   if (source) body.set("back", source);
   if (once) body.set("once", once);
   if (body instanceof FormData) pictures.forEach((picture) => body.append("files", picture));
@@ -55,8 +56,8 @@ async function submit(form, button) {
   if (remove) {
     if (document.querySelector(`.alone ${remove}`)) return location.replace("/");
     all(remove).forEach((post) => post.remove());
-    toast("Post deleted.");
   }
+  if (done) toast(done);
   const hadFocus = form.contains(document.activeElement);
   refresh(page, parts.split(" "));
   if (hadFocus && button?.dataset.focus) {
@@ -67,7 +68,7 @@ async function submit(form, button) {
 /** @param {SubmitEvent} event */
 async function onSubmit(event) {
   const form = event.target;
-  if (!(form instanceof HTMLFormElement) || !(form.dataset.refresh || form.dataset.remove)) return;
+  if (!(form instanceof HTMLFormElement) || !(form.dataset.refresh || form.dataset.remove || form.dataset.done)) return;
   event.preventDefault();
   // A double click sends once.
   if (form.ariaBusy) return;

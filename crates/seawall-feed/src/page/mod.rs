@@ -12,12 +12,13 @@
 //! |---|---|
 //! | [`context`] | request handling: authentication, CSRF check, response helpers |
 //! | [`session`] | sign-up, login and logout |
-//! | [`home`], [`post`], [`profile`], [`find`], [`notifications`] | the pages and their forms |
+//! | [`home`], [`post`], [`profile`], [`find`], [`notifications`], [`moderation`] | the pages and their forms |
 
 mod assets;
 mod context;
 mod find;
 mod home;
+mod moderation;
 mod notifications;
 mod post;
 mod profile;
@@ -51,6 +52,9 @@ pub(crate) fn router(sign_ups: RateLimitLayer) -> Router<Arc<Api>> {
         .route("/@{user}/{action}", get(profile::list_users).post(profile::apply_action))
         .route("/find", get(find::find))
         .route("/me", post(profile::update_profile))
+        .route("/report", get(moderation::show_report_form).post(moderation::report))
+        .route("/moderation", get(moderation::show))
+        .route("/moderation/{action}", get(moderation::confirm).post(moderation::apply_action))
         .route("/notifications", get(notifications::show))
         .route("/notices", get(notifications::show))
         .merge(session::router(sign_ups))

@@ -29,8 +29,16 @@ struct NotificationsPage {
 impl NotificationsPage {
     /// Returns the phrase for a notification, and the URL and an excerpt of what it refers to.
     fn describe(&self, notification: &Notification) -> (&'static str, Option<(String, String)>) {
+        let link = |url: &str, text: &str| Some((url.to_owned(), text.to_owned()));
         let (phrase, post, comment) = match notification.kind {
             NotificationKind::Followed => return ("follows you", None),
+            NotificationKind::FollowApproved => return ("approved your request to follow them", None),
+            NotificationKind::FollowRequested => {
+                return ("asked to follow you", link("/@me/requests", "Open your follow requests"));
+            }
+            NotificationKind::Reported { .. } => {
+                return ("filed a report", link("/moderation", "Open the reports"));
+            }
             NotificationKind::Reacted { post } => ("reacted to your post", post, None),
             NotificationKind::Commented { post, comment } => ("commented on your post", post, Some(comment)),
             NotificationKind::Shared { post } => ("shared your post", post, None),

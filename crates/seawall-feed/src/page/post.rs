@@ -21,6 +21,10 @@ struct PostPage<'a> {
 }
 
 impl PostPage<'_> {
+    fn may_report(&self, comment: &Comment) -> bool {
+        self.card.viewer.is_some_and(|viewer| viewer != comment.author.id)
+    }
+
     /// A comment can be deleted by its author or by the post's author.
     fn may_delete(&self, comment: &Comment) -> bool {
         self.card.is_mine() || self.card.viewer == Some(comment.author.id)
@@ -52,7 +56,7 @@ struct DeletePage {
     comment: Option<Id>,
 }
 
-fn parse_id(text: &str) -> Result<Id, FeedError> {
+pub(super) fn parse_id(text: &str) -> Result<Id, FeedError> {
     text.parse().map_err(|error| FeedError::Invalid(format!("{text:?}: {error}")))
 }
 

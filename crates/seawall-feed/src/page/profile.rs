@@ -10,7 +10,7 @@ use super::context::{Form, PageContext, PageError};
 use super::view::{Card, cards};
 use crate::api::{Api, not_found};
 use crate::model::{Author, Timeline, User};
-use crate::service::PAGE_SIZE;
+use crate::service::{PAGE_SIZE, REQUESTED_BY};
 
 #[derive(Template)]
 #[template(path = "profile.html")]
@@ -18,8 +18,15 @@ struct ProfilePage<'a> {
     is_logged_in: bool,
     user: &'a User,
     is_me: bool,
+    may_moderate: bool,
     cards: Vec<Card<'a>>,
     next: Option<String>,
+}
+
+impl ProfilePage<'_> {
+    fn needs_approval(&self) -> bool {
+        self.user.locked && !self.is_me && !self.user.you.is_some_and(|you| you.follow)
+    }
 }
 
 #[derive(Template)]
@@ -28,7 +35,8 @@ struct UserListPage {
     is_logged_in: bool,
     user: Author,
     heading: &'static str,
-    are_mutes: bool,
+    /// The action and the label of each button beside a user.
+    buttons: Vec<(&'static str, &'static str)>,
     users: Timeline<Author>,
 }
 
@@ -42,6 +50,7 @@ pub(super) async fn show(Path(user_ref): Path<String>, ctx: PageContext) -> Resu
         is_logged_in: viewer.is_some(),
         user: &user,
         is_me: viewer == Some(user_id),
+        may_moderate: ctx.is_moderator(),
         cards: cards(&ctx, &items).await,
         next,
     })
@@ -57,6 +66,7 @@ pub(super) async fn list_users(
         "follows" => ("follows", "Followed by"),
         // Only users themselves see whom they mute.
         "mutes" if user_ref == "me" => ("mutes", "Muted by"),
+        "requests" if user_ref == "me" => (REQUESTED_BY, "Requests to follow"),
         _ => return Err(not_found().await.into()),
     };
     let ctx = PageContext::from_request(request, &api).await?;
@@ -65,13 +75,13 @@ pub(super) async fn list_users(
     let user = call.service().profile(user_id, ctx.viewer, call.deadline).await?.author;
     let after = ctx.list_cursor()?;
     let users = call.service().list_users(user_id, list, after, PAGE_SIZE, call.deadline).await?;
-    ctx.render(&UserListPage {
-        is_logged_in: ctx.viewer.is_some(),
-        user,
-        heading,
-        are_mutes: list == "mutes",
-        users,
-    })
+    let buttons = match list {
+        "mutes" => vec![("unmute", "Unmute")],
+        REQUESTED_BY => vec![("approve", "Approve"), ("remove", "Reject")],
+        "followed_by" if ctx.viewer == Some(user_id) => vec![("remove", "Remove")],
+        _ => Vec::new(),
+    };
+    ctx.render(&UserListPage { is_logged_in: ctx.viewer.is_some(), user, heading, buttons, users })
 }
 
 /// Handles the buttons on a profile page.
@@ -85,6 +95,8 @@ pub(super) async fn apply_action(
     let result = match action.as_str() {
         "follow" => service.follow(user, other, form.idempotency_key(), deadline).await,
         "unfollow" => service.unfollow(user, other, deadline).await,
+        "approve" => service.approve_follow(user, other, deadline).await,
+        "remove" => service.remove_follower(user, other, deadline).await,
         "block" => service.block(user, other, deadline).await,
         "mute" => service.mute(user, other, deadline).await,
         "unmute" => service.unmute(user, other, deadline).await,
@@ -97,7 +109,14 @@ pub(super) async fn apply_action(
 pub(super) async fn update_profile(form: Form) -> Result<Response, PageError> {
     let (user, call) = (form.ctx.require_user()?, &form.ctx.call);
     let (name, about) = (form.field("name"), form.field("about"));
-    let result =
-        call.service().update_profile(user, Some(name.trim()), Some(about.trim()), call.deadline).await;
+    // A browser omits an unchecked box. A form that did not show the lock as set must not remove it.
+    let is_checked = !form.field("locked").is_empty();
+    let was_checked = !form.field("was_locked").is_empty();
+    let locked = (is_checked != was_checked).then_some(is_checked);
+
+    let result = call
+        .service()
+        .update_profile(user, Some(name.trim()), Some(about.trim()), locked, call.deadline)
+        .await;
     Ok(form.respond(result.map(|()| "/@me".to_owned())))
 }

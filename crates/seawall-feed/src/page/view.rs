@@ -52,6 +52,7 @@ pub(super) struct Card<'a> {
     /// Shows the untruncated text, as on the post's own page.
     pub(super) is_full_text: bool,
     pub(super) is_shared_by_me: bool,
+    pub(super) may_moderate: bool,
     /// When the post was written. For a share, that is unknown while the graph is unavailable.
     pub(super) posted_at: Option<u32>,
 }
@@ -61,7 +62,7 @@ impl<'a> Card<'a> {
         let sharer = item.shared_by.as_ref().map(|sharer| sharer.id);
         let is_shared_by_me = shares.by_viewer.contains(&item.id) || (sharer.is_some() && sharer == viewer);
         let posted_at = sharer.map_or(Some(item.at), |_| shares.posted_at.get(&item.id).copied());
-        Card { item, viewer, now, is_full_text: false, is_shared_by_me, posted_at }
+        Card { item, viewer, now, is_full_text: false, is_shared_by_me, may_moderate: false, posted_at }
     }
 
     pub(super) fn is_mine(&self) -> bool {
@@ -117,7 +118,11 @@ impl<'a> Card<'a> {
 pub(super) async fn cards<'a>(ctx: &PageContext, items: &'a [CachedItem]) -> Vec<Card<'a>> {
     let shares = ctx.call.service().share_details(ctx.viewer, items, ctx.optional_deadline());
     let shares = shares.await.unwrap_or_default();
-    items.iter().map(|item| Card::new(item, ctx.viewer, ctx.now(), &shares)).collect()
+    let may_moderate = ctx.is_moderator();
+    items
+        .iter()
+        .map(|item| Card { may_moderate, ..Card::new(item, ctx.viewer, ctx.now(), &shares) })
+        .collect()
 }
 
 /// A picture's URL on the page's own origin, which is the only one that its policy allows.
@@ -143,6 +148,7 @@ mod tests {
             reactions: 0,
             comments: 0,
             shares: 0,
+            locked: false,
             your_reaction: None,
         }
     }

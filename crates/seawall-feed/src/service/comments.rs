@@ -12,6 +12,7 @@ use crate::graph::Object;
 use crate::id::Id;
 use crate::model::{Author, Comment, Notification, Timeline};
 use crate::storage::{self, NOTIFICATIONS_MAX, NotificationKind};
+use crate::visibility::Standing;
 
 /// Maximum comment length, in characters.
 const COMMENT_MAX: usize = 2_000;
@@ -56,7 +57,8 @@ impl Service {
         match self.objects(&[comment], deadline).await?.pop().flatten() {
             Some(Object::Comment(found)) => {
                 if found.author != user && self.visible_author(Some(user), post, deadline).await? != user {
-                    let is_visible = self.can_see(Some(user), found.author, deadline).await?;
+                    let is_visible =
+                        self.standing(Some(user), found.author, deadline).await?.shows_comments();
                     return Err(if is_visible {
                         FeedError::NotAuthor
                     } else {
@@ -66,7 +68,7 @@ impl Service {
                 if !self.is_linked(comment, "commented_on", post, deadline).await? {
                     return Err(FeedError::PostNotFound(comment));
                 }
-                self.deps.graph.delete(comment, deadline).await?;
+                return self.erase_comment(post, comment, deadline).await;
             }
             // An earlier attempt may have deleted the object already.
             None => {}
@@ -75,8 +77,29 @@ impl Service {
         after_write(self.deps.graph.unlink(comment, "commented_on", post, deadline).await).map(|_| ())
     }
 
-    /// Lists a post's comments, newest first. The post's author sees all of them despite any block, because everyone
-    /// else reads them and only the author can remove them.
+    pub(super) async fn erase_comment(
+        &self,
+        post: Id,
+        comment: Id,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
+        self.deps.graph.delete(comment, deadline).await?;
+        after_write(self.deps.graph.unlink(comment, "commented_on", post, deadline).await).map(drop)
+    }
+
+    /// Checks that the caller may read a post, and returns whose blocks apply to its comments. The post's author sees
+    /// them despite any block, because everyone else reads them and the author must be able to remove them.
+    pub(super) async fn comment_reader(
+        &self,
+        caller: Option<Id>,
+        post: Id,
+        deadline: Deadline,
+    ) -> Result<Option<Id>, FeedError> {
+        let author = self.visible_author(caller, post, deadline).await?;
+        Ok(caller.filter(|caller| *caller != author))
+    }
+
+    /// Lists a post's comments, newest first.
     pub async fn comments(
         &self,
         post: Id,
@@ -85,8 +108,7 @@ impl Service {
         limit: usize,
         deadline: Deadline,
     ) -> Result<Timeline<Comment>, FeedError> {
-        let author = self.visible_author(caller, post, deadline).await?;
-        let reader = caller.filter(|caller| *caller != author);
+        let reader = self.comment_reader(caller, post, deadline).await?;
 
         let mut pager = Pager::new(post, &["has_comment"], after, limit);
         while let Some(entries) = pager.read(self, deadline).await? {
@@ -97,7 +119,7 @@ impl Service {
         Ok(pager.finish())
     }
 
-    /// Reads comments. Leaves out deleted ones, and those of users that have a block with `reader`.
+    /// Reads comments. Leaves out deleted ones, and those that `reader` may not see.
     async fn hydrate_comments(
         &self,
         reader: Option<Id>,
@@ -117,18 +139,17 @@ impl Service {
 
         let user_ids: Vec<Id> = comments.iter().map(|(_, comment)| comment.author).collect();
         let authors = self.authors(&user_ids, deadline).await?;
-        let blocked = match reader {
-            Some(reader) => self.blocked_among(reader, &user_ids, deadline).await?,
-            None => Vec::new(),
-        };
+        let standings = self.standings(reader, &user_ids, deadline).await?;
 
-        let visible = comments.into_iter().zip(authors).filter_map(|((entry, comment), author)| {
-            let author = author.filter(|author| !blocked.contains(&author.id))?;
-            Some((
-                entry,
-                Comment { id: entry.edge.to, author, text: comment.text, at: entry.edge.at.seconds() },
-            ))
-        });
+        let writers = authors.into_iter().zip(standings);
+        let visible =
+            comments.into_iter().zip(writers).filter_map(|((entry, comment), (author, standing))| {
+                let author = author.filter(|_| standing.shows_comments())?;
+                Some((
+                    entry,
+                    Comment { id: entry.edge.to, author, text: comment.text, at: entry.edge.at.seconds() },
+                ))
+            });
         Ok(visible.collect())
     }
 
@@ -177,8 +198,8 @@ impl Service {
         Ok((self.hydrate_notifications(user, found, deadline).await?, next))
     }
 
-    /// Adds user names, and drops notifications from blocked or muted users, or about posts and comments that the user
-    /// cannot read.
+    /// Adds user names, and drops notifications from blocked, muted or suspended users, or about posts and comments that
+    /// the user cannot read.
     async fn hydrate_notifications(
         &self,
         user: Id,
@@ -198,18 +219,24 @@ impl Service {
             .collect();
         let involved: Vec<Id> =
             found.iter().map(|notification| notification.from).chain(writers.values().copied()).collect();
-        let mut blocked = self.blocked_among(user, &involved, deadline).await?;
+        let standings = self.standings(Some(user), &involved, deadline).await?;
+        let standings: HashMap<Id, Standing> = involved.iter().copied().zip(standings).collect();
         let profiles = self.authors(&involved, deadline).await?.into_iter().flatten();
         let authors: HashMap<Id, Author> = profiles.map(|author| (author.id, author)).collect();
-        let is_visible = |writer: &Id| authors.contains_key(writer) && !blocked.contains(writer);
-        let is_readable = |target: Id| writers.get(&target).is_some_and(is_visible);
-        found.retain(|notification| notification.kind.targets().all(is_readable));
 
-        if !found.is_empty() {
-            blocked.extend(self.muted(user, deadline).await?);
-        }
+        let standing = |user: Id| standings.get(&user).copied().unwrap_or_default();
+        let of_writer = |target: Id| writers.get(&target).copied().map(standing).unwrap_or_default();
+        found.retain(|notification| {
+            let mut targets = notification.kind.targets().map(of_writer);
+            !standing(notification.from).is_blocked
+                && !self.is_suspended(notification.from)
+                && targets.next().is_none_or(Standing::shows_posts)
+                && targets.all(Standing::shows_comments)
+        });
+
+        let muted = if found.is_empty() { Vec::new() } else { self.muted(user, deadline).await? };
         let unknown_user = |id| Author { id, handle: String::new(), name: "Somebody".to_owned() };
-        let visible = found.into_iter().filter(|notification| !blocked.contains(&notification.from));
+        let visible = found.into_iter().filter(|notification| !muted.contains(&notification.from));
         let notifications = visible.map(|notification| Notification {
             id: notification.id.to_string(),
             from: authors.get(&notification.from).cloned().unwrap_or_else(|| unknown_user(notification.from)),

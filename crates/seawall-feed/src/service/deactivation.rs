@@ -30,7 +30,11 @@ impl Service {
         for ((id, handle), profile) in page.into_iter().zip(profiles) {
             let name = profile.map(|profile| profile.name).unwrap_or_default();
             let deactivated_at = self.deps.storage.deactivated_at(id).await?.map(unix_seconds);
-            items.push(Account { user: Author { id, handle, name }, deactivated_at });
+            items.push(Account {
+                user: Author { id, handle, name },
+                deactivated_at,
+                suspended: self.is_suspended(id),
+            });
         }
         Ok(Timeline { items, next: ids.last().filter(|_| has_more).map(Id::to_string) })
     }
@@ -72,7 +76,7 @@ impl Service {
     }
 
     /// Does not ask the graph, so that access can be ended while that is down.
-    async fn require_account(&self, user: Id) -> Result<(), FeedError> {
+    pub(super) async fn require_account(&self, user: Id) -> Result<(), FeedError> {
         if self.deps.storage.has_account(user).await? { Ok(()) } else { Err(FeedError::UserNotFound) }
     }
 }

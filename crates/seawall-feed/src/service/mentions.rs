@@ -53,8 +53,8 @@ impl Service {
         };
 
         // A mention that its user cannot read is not stored, or it would push out their other notifications.
-        let writers: Vec<Id> = post_author.into_iter().chain([from]).collect();
-        if !self.blocked_among(to, &writers, deadline).await?.is_empty() {
+        let standings = self.standings(Some(to), &[post_author.unwrap_or(from), from], deadline).await?;
+        if !matches!(standings[..], [poster, writer] if poster.shows_posts() && writer.shows_comments()) {
             return Ok(());
         }
 

@@ -10,15 +10,19 @@ mod credentials;
 mod deactivation;
 mod deletion;
 mod details;
+mod locks;
 mod mentions;
+mod moderation;
 mod mutes;
 mod paging;
 mod people;
 mod posts;
+mod reports;
 mod users;
+mod visibility;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -28,25 +32,30 @@ use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::rate::{self, Keyed};
 use seawall_policy::{Clock, Mono, Rng};
+use seawall_store::outbox::Outbox;
 use tokio::sync::Notify;
 
 use crate::cache::FeedCache;
 use crate::cluster::readers::Readers;
 use crate::degradation::Degradation;
 use crate::error::FeedError;
-use crate::graph::{Graph, Object, RequestKey, objects, query};
+use crate::graph::{Graph, Object, RequestKey, objects};
 use crate::home::{FeedQuery, HomeFeeds};
 use crate::id::Id;
 use crate::model::{Author, Explanation, FeedPage};
 use crate::storage::{Job, Priority, Storage, token_user};
 use crate::time::unix_seconds;
+use crate::user_flags::UserFlags;
 
 pub(crate) use credentials::new_token;
 pub(crate) use details::ShareDetails;
+pub(crate) use locks::{REQUESTED, REQUESTED_BY};
+pub(crate) use moderation::Moderator;
 pub(crate) use mutes::MUTES_MAX;
 pub use paging::ListCursor;
 pub(crate) use people::index_words;
 pub use posts::{NewPost, TEXT_MAX, URL_MAX};
+pub(crate) use reports::Reported;
 pub use users::{HANDLE_LEN, NAME_MAX, NewAccount, check_handle};
 
 /// How long a token lookup is cached. A process that misses a revocation accepts the token for this long.
@@ -65,6 +74,9 @@ pub struct ServiceDeps {
     pub storage: Storage,
     pub graph: Graph,
     pub media: Arc<seawall_media::Media>,
+    /// Delivers purges to the CDNs.
+    pub outbox: Outbox,
+    pub flags: Arc<UserFlags>,
     pub ownership: Ownership,
     /// The feeds of this process's users. `readers` reaches those of all users.
     pub cache: Arc<FeedCache>,
@@ -86,6 +98,8 @@ pub struct Service {
     tokens: Cache<String, (Option<Id>, Mono, u64)>,
     /// Incremented on revocation, which invalidates all cached token lookups.
     token_generation: AtomicU64,
+    /// See [`Service::require_upgraded`].
+    is_upgraded: AtomicBool,
     follow_limiter: Keyed,
     write_limiter: Keyed,
     rng: Mutex<Rng>,
@@ -99,6 +113,7 @@ impl Service {
         Arc::new(Service {
             tokens: Cache::new(TOKENS_MAX),
             token_generation: AtomicU64::new(0),
+            is_upgraded: AtomicBool::new(false),
             follow_limiter: Keyed::new(&deps.follow_rate, seed),
             write_limiter: Keyed::new(&deps.write_rate, seed ^ 1),
             rng: Mutex::new(Rng::new(seed)),
@@ -113,7 +128,7 @@ impl Service {
         &self.deps
     }
 
-    /// Returns the user that owns a token.
+    /// Returns the user that owns a token, unless that user is suspended.
     pub async fn authenticate(&self, token: &str) -> Result<Id, FeedError> {
         // Reject malformed tokens before caching: they can be as long as a request body.
         if token_user(token).is_none() {
@@ -125,11 +140,16 @@ impl Service {
             && now < until
             && cached_generation == generation
         {
-            return user.ok_or(FeedError::Unauthenticated);
+            return self.admit(user);
         }
         let user = self.deps.storage.verify_token(token).await?;
         self.tokens.insert(token.to_owned(), (user, now + TOKEN_TTL, generation));
-        user.ok_or(FeedError::Unauthenticated)
+        self.admit(user)
+    }
+
+    fn admit(&self, token_owner: Option<Id>) -> Result<Id, FeedError> {
+        let user = token_owner.ok_or(FeedError::Unauthenticated)?;
+        if self.is_suspended(user) { Err(FeedError::Suspended) } else { Ok(user) }
     }
 
     /// Invalidates all cached token lookups.
@@ -193,20 +213,8 @@ impl Service {
         unix_seconds(self.deps.clock.wall())
     }
 
-    /// Returns those of `users` that block `caller` or are blocked by `caller`.
-    async fn blocked_among(
-        &self,
-        caller: Id,
-        users: &[Id],
-        deadline: Deadline,
-    ) -> Result<Vec<Id>, FeedError> {
-        if users.is_empty() {
-            return Ok(Vec::new());
-        }
-        let mut pipeline = Pipeline::new();
-        query::get(&mut pipeline, caller, "apart", users);
-        let response = self.deps.graph.read(&pipeline, deadline).await?;
-        Ok(crate::graph::interaction_counts(&mut response.values())?.into_iter().map(|(id, _)| id).collect())
+    async fn object(&self, id: Id, deadline: Deadline) -> Result<Option<Object>, FeedError> {
+        Ok(self.objects(&[id], deadline).await?.pop().flatten())
     }
 
     async fn objects(&self, ids: &[Id], deadline: Deadline) -> Result<Vec<Option<Object>>, FeedError> {

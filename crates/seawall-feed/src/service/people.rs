@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 
-use super::{NAME_MAX, Service};
+use super::{NAME_MAX, REQUESTED, Service};
 use crate::cache::message::Entry;
 use crate::error::FeedError;
 use crate::graph::{Object, counts, edges, interaction_counts, objects, query};
@@ -100,7 +100,7 @@ impl Service {
         ids.sort_unstable_by_key(|id| Reverse((links[id], *id)));
         ids.truncate(CANDIDATES_MAX);
         let mut users = self.profiles(caller, &ids, deadline).await?;
-        users.retain(|user| user.you.is_some_and(|you| !you.follow && !you.mute));
+        users.retain(|user| user.you.is_some_and(|you| !you.follow && !you.requested && !you.mute));
         users.sort_by_key(|user| Reverse((links[&user.author.id].0, user.followers, user.posts)));
         users.truncate(limit);
         Ok(users)
@@ -146,7 +146,7 @@ impl Service {
         lists.iter().map(|_| Ok(edges(replies)?.iter().map(|edge| edge.to).collect())).collect()
     }
 
-    /// Reads profiles in one round trip, in input order. Leaves out missing users, and blocks in either direction.
+    /// Reads profiles in one round trip, in input order. Leaves out missing and suspended users, and blocks in either direction.
     async fn profiles(&self, caller: Id, ids: &[Id], deadline: Deadline) -> Result<Vec<User>, FeedError> {
         if ids.is_empty() {
             return Ok(Vec::new());
@@ -160,7 +160,7 @@ impl Service {
                 .arg(list)
                 .numbers(ids.iter().map(|id| id.get()));
         }
-        for list in ["follows", "followed_by", "mutes", "apart"] {
+        for list in ["follows", "followed_by", "mutes", "apart", REQUESTED] {
             query::get(&mut pipeline, caller, list, ids);
         }
         let response = self.deps.graph.read_bulk(&pipeline, deadline).await?;
@@ -168,16 +168,25 @@ impl Service {
         let found = objects(replies)?;
         let totals = [counts(replies)?, counts(replies)?, counts(replies)?];
         let mut list = || interaction_counts(replies);
-        let lists = [list()?, list()?, list()?, list()?];
+        let lists = [list()?, list()?, list()?, list()?, list()?];
         let user = |(index, (id, object)): (usize, (&Id, Option<Object>))| {
             let Some(Object::User(profile)) = object else { return None };
-            let [follow, followed, mute, is_apart] =
+            let [follow, followed, mute, is_apart, requested] =
                 lists.each_ref().map(|list| list.iter().any(|(to, _)| to == id));
             let [followers, follows, posts] =
                 totals.each_ref().map(|all| all.get(index).copied().unwrap_or(0));
-            let you = (*id != caller).then_some(Relation { follow, followed, block: false, mute });
+            let you = (*id != caller).then_some(Relation { follow, followed, block: false, mute, requested });
             let author = Author { id: *id, handle: profile.handle, name: profile.name };
-            (!is_apart).then_some(User { author, about: profile.about, followers, follows, posts, you })
+            let is_listed = !is_apart && !self.is_suspended(*id);
+            is_listed.then_some(User {
+                author,
+                about: profile.about,
+                locked: profile.is_locked,
+                followers,
+                follows,
+                posts,
+                you,
+            })
         };
         Ok(ids.iter().zip(found).enumerate().filter_map(user).collect())
     }

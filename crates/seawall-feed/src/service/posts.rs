@@ -8,7 +8,7 @@ use super::users::check_text;
 use super::{ListCursor, Service, after_write};
 use crate::cache::message::{Audience, Entry, Push};
 use crate::error::FeedError;
-use crate::graph::{Object, Post, RETRY_AFTER, edge_time, edges, objects, query};
+use crate::graph::{Object, Post, RETRY_AFTER, edge_time, edges, query};
 use crate::home::hydrate::Celebrities;
 use crate::id::Id;
 use crate::model::{CachedItem, NewPicture, Reaction, Timeline};
@@ -125,7 +125,7 @@ impl Service {
     /// Returns a post as `caller` sees it.
     ///
     /// # Errors
-    /// [`FeedError::PostNotFound`], also if the caller or the author blocks the other.
+    /// [`FeedError::PostNotFound`], also if the caller may not read it.
     pub async fn get_post(
         &self,
         post: Id,
@@ -185,6 +185,11 @@ impl Service {
     /// Deletes one of the user's own posts. It leaves every feed at once, because feeds store only ids.
     pub async fn delete(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
+        self.delete_post(user, post, deadline).await
+    }
+
+    /// Deletes a post by `user`, for that user or for a moderator.
+    pub(super) async fn delete_post(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
         let subject = pictures::subject(user, post);
         let found = self.own_post(user, post, deadline).await;
         if found.is_ok() {
@@ -231,43 +236,6 @@ impl Service {
         }
     }
 
-    /// Returns the post's author. The post looks deleted if that account is, or after a block in either direction.
-    pub(super) async fn visible_author(
-        &self,
-        caller: Option<Id>,
-        post: Id,
-        deadline: Deadline,
-    ) -> Result<Id, FeedError> {
-        match self.objects(&[post], deadline).await?.pop().flatten() {
-            Some(Object::Post(Post { author, .. })) if self.can_see(caller, author, deadline).await? => {
-                Ok(author)
-            }
-            _ => Err(FeedError::PostNotFound(post)),
-        }
-    }
-
-    /// Whether `writer` exists and has no block with `caller`.
-    pub(super) async fn can_see(
-        &self,
-        caller: Option<Id>,
-        writer: Id,
-        deadline: Deadline,
-    ) -> Result<bool, FeedError> {
-        if caller == Some(writer) {
-            return Ok(true);
-        }
-
-        let mut pipeline = Pipeline::new();
-        pipeline.command(2).arg("OBJ.MGET").number(writer.get());
-        if let Some(caller) = caller {
-            query::edge(&mut pipeline, caller, "apart", writer);
-        }
-        let response = self.deps.graph.read_requiring(pipeline.len(), &pipeline, deadline).await?;
-        let replies = &mut response.values();
-        let exists = matches!(objects(replies)?.pop(), Some(Some(Object::User(_))));
-        Ok(exists && (caller.is_none() || edge_time(replies)?.is_none()))
-    }
-
     /// Adds or changes a reaction.
     pub async fn react(
         &self,
@@ -301,7 +269,11 @@ impl Service {
         deadline: Deadline,
     ) -> Result<(), FeedError> {
         self.check_write(user)?;
-        let author = self.visible_author(Some(user), post, deadline).await?;
+        let (Post { author, .. }, standing) = self.visible_post(Some(user), post, deadline).await?;
+        if standing.is_locked {
+            return Err(FeedError::Locked);
+        }
+
         let key = self.idempotency_key(Some(user), "share", key);
         if self.deps.graph.link(user, "shares", post, &[], key, deadline).await? {
             // A retry with the same key can arrive after the share was withdrawn.
@@ -354,7 +326,7 @@ impl Service {
         limit: usize,
         deadline: Deadline,
     ) -> Result<Timeline<CachedItem>, FeedError> {
-        if !self.can_see(caller, user, deadline).await? {
+        if !self.standing(caller, user, deadline).await?.shows_posts() {
             return Ok(Timeline { items: Vec::new(), next: None });
         }
 

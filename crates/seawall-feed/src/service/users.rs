@@ -4,7 +4,7 @@ use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 
 use super::paging::Pager;
-use super::{ListCursor, Service, after_write};
+use super::{ListCursor, REQUESTED, Service, after_write};
 use crate::cluster::readers::Update;
 use crate::error::FeedError;
 use crate::graph::{Object, RequestKey, interaction_counts, number, objects, query};
@@ -140,6 +140,10 @@ impl Service {
     }
 
     pub async fn profile(&self, id: Id, caller: Option<Id>, deadline: Deadline) -> Result<User, FeedError> {
+        if self.is_suspended(id) {
+            return Err(FeedError::UserNotFound);
+        }
+
         let other = caller.filter(|caller| *caller != id);
         let mut pipeline = Pipeline::new();
         pipeline.command(2).arg("OBJ.MGET").number(id.get());
@@ -152,6 +156,7 @@ impl Service {
                 (id, "follows", caller),
                 (caller, "blocks", id),
                 (caller, "mutes", id),
+                (caller, REQUESTED, id),
             ] {
                 query::get(&mut pipeline, from, list, &[to]);
             }
@@ -170,19 +175,29 @@ impl Service {
                 followed: has_edge()?,
                 block: has_edge()?,
                 mute: has_edge()?,
+                requested: has_edge()?,
             }),
             None => None,
         };
         let author = Author { id, handle: stored.handle, name: stored.name };
-        Ok(User { author, about: stored.about, followers, follows, posts, you: relation })
+        Ok(User {
+            author,
+            about: stored.about,
+            locked: stored.is_locked,
+            followers,
+            follows,
+            posts,
+            you: relation,
+        })
     }
 
-    /// Updates a user's name or bio.
+    /// Updates a user's name, bio or lock.
     pub async fn update_profile(
         &self,
         user: Id,
         name: Option<&str>,
         about: Option<&str>,
+        locked: Option<bool>,
         deadline: Deadline,
     ) -> Result<(), FeedError> {
         self.check_write(user)?;
@@ -197,12 +212,28 @@ impl Service {
             }
             fields.push(("about", Some(about).filter(|about| !about.is_empty())));
         }
+        if let Some(locked) = locked {
+            fields.push(("private", locked.then_some("true")));
+        }
         if fields.is_empty() {
-            return Err(FeedError::Invalid("name or about: send one of them".to_owned()));
+            return Err(FeedError::Invalid("name, about or locked: send one of them".to_owned()));
+        }
+
+        if locked == Some(true) {
+            self.check_rate(&self.follow_limiter, user)?;
+            self.require_upgraded().await?;
         }
         if !self.deps.graph.update(user, &fields, deadline).await? {
             return Err(FeedError::UserNotFound);
         }
+        if locked == Some(true) {
+            // After a restore, this line may be the only record of it.
+            tracing::info!(%user, "account locked");
+            let withdrawn = self.withdraw_posts(user).await;
+            self.purge_pictures(user).await?;
+            withdrawn?;
+        }
+
         if name.is_none() {
             return Ok(());
         }
@@ -211,7 +242,7 @@ impl Service {
         after_write(self.deps.storage.index_user(user, &words, true, deadline).await.map_err(FeedError::from))
     }
 
-    /// Follows a user. Idempotent.
+    /// Follows a user, or asks to if their account is locked. Idempotent.
     ///
     /// # Errors
     /// [`FeedError::Blocked`], [`FeedError::UserNotFound`], [`FeedError::RateLimited`], or the write fails.
@@ -231,28 +262,42 @@ impl Service {
         self.check_rate(&self.follow_limiter, user)?;
         // The other user's block may have gone through another graph follower.
         self.deps.graph.sync(deadline).await?;
-        if self.is_linked(user, "apart", other, deadline).await? {
+        let standing = self.standing(Some(user), other, deadline).await?;
+        if !standing.is_present {
+            return Err(FeedError::UserNotFound);
+        }
+        if standing.is_blocked {
             return Err(FeedError::Blocked);
         }
-        self.author(other, deadline).await?;
+
         let key = self.idempotency_key(Some(user), "follow", key);
+        if standing.is_locked {
+            // Writing an approved follow again could undo its concurrent removal.
+            return if standing.is_approved {
+                Ok(())
+            } else {
+                self.request_follow(user, other, key, deadline).await
+            };
+        }
+
         let is_new = self.deps.graph.link(user, "follows", other, &[], key, deadline).await?;
         // The next read must include the followed user's posts.
         self.deps.home_feeds.invalidate(user);
         if is_new {
             after_write(self.notify(user, other, NotificationKind::Followed, key, deadline).await)?;
         }
-        Ok(())
+        // The account may have been locked earlier.
+        after_write(self.drop_request(user, other, deadline).await)
     }
 
     pub async fn unfollow(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
         self.deps.graph.unlink(user, "follows", other, deadline).await?;
         self.deps.home_feeds.invalidate(user);
-        Ok(())
+        after_write(self.drop_request(user, other, deadline).await)
     }
 
-    /// Blocks a user: hides the two from each other and removes follows in both directions.
+    /// Blocks a user: hides the two from each other and removes follows and requests in both directions.
     pub async fn block(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
         if user == other {
             return Err(FeedError::Invalid("you cannot block yourself".to_owned()));
@@ -267,12 +312,19 @@ impl Service {
         after_write(graph.link(user, "apart", other, &[], self.random_key(), deadline).await)?;
         after_write(graph.unlink(user, "follows", other, deadline).await)?;
         after_write(graph.unlink(other, "follows", user, deadline).await)?;
+        after_write(self.drop_request(user, other, deadline).await)?;
+        after_write(graph.unlink(other, REQUESTED, user, deadline).await)?;
         self.deps.home_feeds.remove_author(user, other);
         self.update_feed(other, Update::RemoveAuthor(user), deadline).await
     }
 
     /// Changes another user's cached feed. If its owner is not reached, a job discards that feed later.
-    async fn update_feed(&self, reader: Id, update: Update, deadline: Deadline) -> Result<(), FeedError> {
+    pub(super) async fn update_feed(
+        &self,
+        reader: Id,
+        update: Update,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
         if !self.deps.readers.update(update, vec![reader]).await.is_incomplete {
             return Ok(());
         }
@@ -322,7 +374,7 @@ impl Service {
     }
 
     /// Looks up the names of a user that must exist.
-    pub(super) async fn author(&self, user: Id, deadline: Deadline) -> Result<Author, FeedError> {
+    pub(crate) async fn author(&self, user: Id, deadline: Deadline) -> Result<Author, FeedError> {
         self.authors(&[user], deadline).await?.pop().flatten().ok_or(FeedError::UserNotFound)
     }
 
@@ -356,7 +408,7 @@ impl Service {
         deadline: Deadline,
     ) -> Result<Timeline<Author>, FeedError> {
         // A deleted account's lists exist until they are erased.
-        if !self.can_see(None, user, deadline).await? {
+        if !self.standing(None, user, deadline).await?.is_present {
             return Ok(Timeline { items: Vec::new(), next: None });
         }
 
@@ -366,7 +418,7 @@ impl Service {
             let ids: Vec<Id> = entries.iter().map(|entry| entry.edge.to).collect();
             let authors = self.authors(&ids, deadline).await?;
             for (entry, author) in entries.iter().zip(authors) {
-                if let Some(author) = author {
+                if let Some(author) = author.filter(|author| !self.is_suspended(author.id)) {
                     pager.add(entry, author);
                 }
             }

@@ -64,7 +64,7 @@ impl Storage {
         self.write(Batch::new(hk_user(user), ops), deadline).await.map(drop)
     }
 
-    /// Deletes a deleted user's handle, tokens, activity and own notifications.
+    /// Deletes a deleted user's handle, tokens, activity, reports and own notifications.
     pub(crate) async fn delete_account_rows(&self, deletion: &StoredDeletion) -> Result<(), StorageError> {
         let user = deletion.user;
         if let Some(handle) = deletion.name.as_deref() {
@@ -73,6 +73,7 @@ impl Storage {
             self.write_background(hk, vec![release]).await?;
         }
 
+        self.erase_reports(user).await?;
         self.write_background(hk_user(user), USER_TABLES.delete(hk_user(user), user.to_sql())).await
     }
 
@@ -148,6 +149,5 @@ impl Storage {
 }
 
 pub(super) fn id_at(row: &Row, column: usize) -> Result<Id, StorageError> {
-    Id::try_from(row.int(column)?)
-        .map_err(|e| StorageError::Failed(format!("a deletion's row is corrupt: {e}")))
+    Id::try_from(row.int(column)?).map_err(|e| StorageError::Failed(format!("a stored id is corrupt: {e}")))
 }

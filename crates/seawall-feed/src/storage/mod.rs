@@ -11,10 +11,12 @@ mod notifications;
 mod people;
 mod queue;
 mod read_marks;
+mod reports;
 mod revocable;
 mod revocations;
 mod scan;
 mod schema;
+mod user_flags;
 mod user_tables;
 
 use std::sync::Arc;
@@ -36,11 +38,13 @@ pub use deletions::StoredDeletion;
 pub use models::{MODELS_MAX, StoredModel};
 pub use notifications::{NOTIFICATIONS_MAX, NotificationKind, StoredNotification};
 pub use queue::{Job, JobOutcome, Priority, Queue, QueueCursor, QueuedJob, RangeFilter};
+pub(crate) use reports::{Filing, OPEN_REPORTS_PER_USER_MAX, StoredReport};
 pub use revocable::CREDENTIALS;
 pub use scan::RangeSet;
 pub(crate) use scan::Scan;
 pub use schema::{OWNERSHIP, SCHEMA, SET};
 pub use seawall_store::StorageError;
+pub(crate) use user_flags::UserFlag;
 
 /// Timeout of one read. A point read takes microseconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);

@@ -38,6 +38,15 @@ pub const NOTIFICATIONS_MAX: u32 = 1_000;
 pub enum NotificationKind {
     /// Followed the recipient.
     Followed,
+    /// Asked to follow the recipient's locked account.
+    FollowRequested,
+    /// Approved the recipient's request to follow them.
+    FollowApproved,
+    /// Filed a report. The recipient is a moderator.
+    Reported {
+        /// Report id.
+        report: Id,
+    },
     /// Reacted to the recipient's post.
     Reacted {
         /// Post id.
@@ -83,7 +92,10 @@ impl NotificationKind {
     /// The post and comment that the notification links to.
     pub fn targets(self) -> impl Iterator<Item = Id> {
         let targets = match self {
-            NotificationKind::Followed => [None, None],
+            NotificationKind::Followed
+            | NotificationKind::FollowRequested
+            | NotificationKind::FollowApproved
+            | NotificationKind::Reported { .. } => [None, None],
             NotificationKind::Reacted { post } | NotificationKind::Shared { post } => [Some(post), None],
             NotificationKind::Commented { post, comment } => [Some(post), Some(comment)],
             NotificationKind::Mentioned { post, comment } => [Some(post), comment],
@@ -98,6 +110,9 @@ impl StoredNotification {
         let from = self.from;
         match self.kind {
             NotificationKind::Followed => format!("f:{from}"),
+            NotificationKind::FollowRequested => format!("fr:{from}"),
+            NotificationKind::FollowApproved => format!("fa:{from}"),
+            NotificationKind::Reported { report } => format!("report:{report}"),
             NotificationKind::Reacted { post } => format!("r:{from}:{post}"),
             NotificationKind::Shared { post } => format!("s:{from}:{post}"),
             NotificationKind::Commented { comment, .. } => format!("c:{comment}"),

@@ -17,6 +17,7 @@ pub const CREDENTIALS: &[Credential] = &[
         tombstones: Some("feed_revocations"),
         ..Credential::new("feed_tokens", &["hk", "user_id", "hash"], Some(USER))
     },
+    Credential::new("feed_moderators", &["hk", "user_id"], Some(USER)),
     revocable::passwords(USER),
     revocable::tokens(USER),
     revocable::INVITES,

@@ -151,6 +151,8 @@ pub const SCHEMA: &[Migration] = &[Migration {
             PRIMARY KEY (hk, user_id, post_id)
         );" },
     Migration { version: 12, sql: seawall_accounts::identity_schema!("feed_revocations") },
+    Migration { version: 13, sql: super::user_flags::SCHEMA },
+    Migration { version: 14, sql: super::reports::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

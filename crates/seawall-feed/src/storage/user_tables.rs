@@ -11,6 +11,8 @@ pub(super) const USER_TABLES: UserTables = UserTables {
         user_rows!("feed_people", "user_id"),
         user_rows!("feed_read_marks", "user_id"),
         user_rows!("feed_revocations", "user_id"),
+        user_rows!("feed_moderators", "user_id"),
+        user_rows!("feed_suspensions", "user_id"),
     ],
     elsewhere: &[
         // Deleted in the batch that records the deletion.
@@ -18,6 +20,8 @@ pub(super) const USER_TABLES: UserTables = UserTables {
         "account_tokens",
         // Placed by the handle, so deleted in a batch of its own.
         "feed_handles",
+        // All at one hash, so deleted in a batch of their own.
+        "feed_reports",
         // Released by the erasure, then deleted by the clean-up of files.
         "media_files",
         // These rows go when their work is done, or expire.

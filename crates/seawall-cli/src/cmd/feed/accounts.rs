@@ -1,7 +1,7 @@
 //! Feed commands for listing, deactivating and reactivating accounts.
 
 use http::Method;
-use seawall_feed::model::{Account, Timeline};
+use seawall_feed::model::Account;
 use serde_json::json;
 
 use super::client::{Auth, FeedClient};
@@ -10,22 +10,19 @@ use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 
 pub(super) async fn list(feed: &FeedClient) -> Result<(), Failure> {
-    let mut accounts = Vec::new();
-    let mut after = String::new();
-    loop {
-        let page: Timeline<Account> =
-            feed.get(Auth::Operator, &format!("/operator/users?limit=100{after}")).await?;
-        accounts.extend(page.items);
-        let Some(next) = page.next else { break };
-        after = format!("&after={}", encode_segment(&next));
-    }
+    let mut accounts: Vec<Account> = feed.list("/operator/users").await?;
     accounts.sort_by(|a, b| a.user.handle.cmp(&b.user.handle));
 
     if feed.api.json {
         return accounts.iter().try_for_each(|account| feed.api.print(account, String::new));
     }
-    let rows = accounts.into_iter().map(|Account { user, deactivated_at }| {
-        let state = if deactivated_at.is_some() { "deactivated" } else { "active" };
+    let rows = accounts.into_iter().map(|Account { user, deactivated_at, suspended }| {
+        let state = match (deactivated_at, suspended) {
+            (None, false) => "active",
+            (None, true) => "suspended",
+            (Some(_), false) => "deactivated",
+            (Some(_), true) => "deactivated,suspended",
+        };
         [user.id.to_string(), user.handle, state.to_owned(), user.name]
     });
     terminal::print_line(&terminal::table(["ID", "HANDLE", "STATE", "NAME"], rows)).map(drop)

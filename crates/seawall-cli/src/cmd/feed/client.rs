@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response};
+use seawall_feed::model::Timeline;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::cmd::http::{ApiClient, ServerArgs, bearer, bearer_from_file, decode};
+use crate::cmd::http::{ApiClient, ServerArgs, bearer, bearer_from_file, decode, encode_segment};
 use crate::exit::Failure;
 
 /// Environment variable with a user's token, used when no flag gives one.
@@ -56,6 +57,20 @@ impl FeedClient {
 
     pub(super) async fn get<T: DeserializeOwned>(&self, auth: Auth, path: &str) -> Result<T, Failure> {
         self.call(auth, Method::GET, path, None::<&()>).await
+    }
+
+    /// Reads all pages of one of the operator's lists.
+    pub(super) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, Failure> {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let mut items = Vec::new();
+        let mut after = String::new();
+        loop {
+            let page: Timeline<T> =
+                self.get(Auth::Operator, &format!("{path}{separator}limit=100{after}")).await?;
+            items.extend(page.items);
+            let Some(next) = page.next else { return Ok(items) };
+            after = format!("&after={}", encode_segment(&next));
+        }
     }
 
     /// Sends a request and discards the response body.

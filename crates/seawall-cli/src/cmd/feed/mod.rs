@@ -1,4 +1,4 @@
-//! `seawall feed user|post|follow|unfollow|home|level|model|warming|deletions|train|load`.
+//! `seawall feed user|post|follow|unfollow|home|report|remove|moderator|level|model|warming|deletions|train|load`.
 //!
 //! An ordinary client of the HTTP API. User commands send the user's token. Operator commands need no token
 //! on the server's own machine unless the server sets `exposure.token_file`.
@@ -8,6 +8,7 @@ mod client;
 mod deletion;
 mod interactions;
 mod load;
+mod moderation;
 mod operator;
 mod train;
 mod user;
@@ -26,7 +27,7 @@ use client::FeedClient;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const AUTH_HELP: &str = "Authentication: commands act as the user whose token is in --token, --token-file or \
-     SEAWALL_FEED_TOKEN.\nOperator commands (level, model, warming, deletions) need no token from root or the server's user.\nFrom \
+     SEAWALL_FEED_TOKEN.\nOperator commands need no token from root or the server's user.\nFrom \
      another machine, or if the server sets exposure.token_file, pass one of its tokens with --token-file \
      or SEAWALL_TOKEN_FILE.";
 
@@ -50,7 +51,7 @@ pub(crate) struct FeedArgs {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Create, invite, list, deactivate and delete users, reset their passwords, and show profiles
+    /// Create, invite, list, suspend, deactivate and delete users, reset their passwords, and show profiles
     #[command(subcommand)]
     User(user::UserVerb),
     /// Create a post and print its id
@@ -81,6 +82,14 @@ enum Verb {
         #[arg(long)]
         latest: bool,
     },
+    /// List and dismiss users' reports (operator)
+    #[command(subcommand)]
+    Report(moderation::ReportVerb),
+    /// Remove any post or comment, and close its reports (operator)
+    Remove(moderation::RemoveArgs),
+    /// List, add and remove moderators (operator)
+    #[command(subcommand)]
+    Moderator(moderation::ModeratorVerb),
     /// Show the current degradation level and its cause, or pin or release a level (operator)
     #[command(
         after_help = "  seawall feed level\n  seawall feed level --pin 2\n  seawall feed level --release"
@@ -130,6 +139,9 @@ pub(crate) fn run(args: FeedArgs) -> Result<ExitCode, Failure> {
             Verb::Follow { user: target } => user::follow(&feed, &target, true).await,
             Verb::Unfollow { user: target } => user::follow(&feed, &target, false).await,
             Verb::Home { limit, latest } => user::home(&feed, limit, latest).await,
+            Verb::Report(verb) => moderation::report(&feed, verb).await,
+            Verb::Remove(args) => moderation::remove(&feed, &args).await,
+            Verb::Moderator(verb) => moderation::moderator(&feed, verb).await,
             Verb::Level { pin, release } => operator::level(&feed, pin, release).await,
             Verb::Model(verb) => operator::model(&feed, verb).await,
             Verb::Warming => warming::show(&feed).await,

@@ -7,7 +7,7 @@ use seawall_feed::model::{FeedPage, Item, Relation, User};
 use serde_json::json;
 
 use super::client::{Auth, FeedClient};
-use super::{accounts, deletion};
+use super::{accounts, deletion, moderation};
 use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
@@ -44,6 +44,16 @@ pub(super) enum UserVerb {
         /// Handle or id
         user: String,
     },
+    /// Lock an account out, and hide its profile, posts and comments (operator)
+    Suspend {
+        /// Handle or id
+        user: String,
+    },
+    /// Lift a suspension (operator)
+    Unsuspend {
+        /// Handle or id
+        user: String,
+    },
     /// Show a profile
     Show {
         /// Handle or id; `me` is the authenticated user
@@ -75,6 +85,8 @@ pub(super) async fn run(feed: &FeedClient, verb: UserVerb) -> Result<(), Failure
         UserVerb::List => accounts::list(feed).await,
         UserVerb::Deactivate { user } => accounts::deactivate(feed, &user).await,
         UserVerb::Reactivate { user } => accounts::reactivate(feed, &user).await,
+        UserVerb::Suspend { user } => moderation::set_suspended(feed, &user, true).await,
+        UserVerb::Unsuspend { user } => moderation::set_suspended(feed, &user, false).await,
         UserVerb::Delete(args) => deletion::delete(feed, &args).await,
         UserVerb::Show { user: target } => {
             let user: User =
@@ -85,18 +97,22 @@ pub(super) async fn run(feed: &FeedClient, verb: UserVerb) -> Result<(), Failure
 }
 
 fn format_profile(user: &User) -> String {
-    let User { author, about, followers, follows, posts, you } = user;
+    let User { author, about, locked, followers, follows, posts, you } = user;
     let mut text = format!("@{}  {}  {}\n", escape(&author.handle), author.id, escape(&author.name));
     if let Some(about) = about {
         text.push_str(&format!("{}\n", escape(about)));
     }
     text.push_str(&format!("posts {posts}  followers {followers}  follows {follows}"));
-    if let Some(Relation { follow, followed, block, mute }) = you {
+    if *locked {
+        text.push_str("  locked");
+    }
+    if let Some(Relation { follow, followed, block, mute, requested }) = you {
         let relations = [
             (follow, "you follow them"),
             (followed, "they follow you"),
             (block, "you block them"),
             (mute, "you mute them"),
+            (requested, "you have asked to follow them"),
         ];
         let relations = relations.into_iter().filter(|(applies, _)| **applies).map(|(_, label)| label);
         relations.for_each(|label| text.push_str(&format!("\n{label}")));
@@ -113,6 +129,14 @@ pub(super) async fn post(feed: &FeedClient, text: String, url: Option<String>) -
 pub(super) async fn follow(feed: &FeedClient, target: &str, should_follow: bool) -> Result<(), Failure> {
     let method = if should_follow { Method::PUT } else { Method::DELETE };
     feed.execute(Auth::User, method, &format!("/users/{}/follow", encode_segment(target))).await?;
+    if should_follow {
+        let user: User = feed.get(Auth::User, &format!("/users/{}", encode_segment(target))).await?;
+        if user.you.is_some_and(|you| you.requested) {
+            let result = json!({"who": target, "follow": false, "requested": true});
+            return feed.api.print(&result, || format!("{} must approve your request first", escape(target)));
+        }
+    }
+
     if feed.api.json {
         feed.api.print(&json!({"who": target, "follow": should_follow}), String::new)
     } else {

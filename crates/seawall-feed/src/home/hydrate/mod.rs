@@ -39,6 +39,8 @@ use crate::id::Id;
 use crate::model::{Author, CachedItem, Item, Picture};
 use crate::pictures;
 use crate::time::Timestamp;
+use crate::user_flags::UserFlags;
+use crate::visibility::{Standing, approving};
 
 /// Maximum newer posts read per celebrity, and as many shares. Equals the number of pushed posts a feed
 /// retains.
@@ -92,6 +94,7 @@ impl HydratedPage {
 
 /// Hydrates pages and caches what it reads.
 pub struct Hydrator {
+    flags: Arc<UserFlags>,
     media: Arc<Media>,
     graph: Graph,
     clock: Arc<dyn Clock>,
@@ -151,8 +154,9 @@ impl Weighter<Id, CachedRead<Arc<ReaderState>>> for SizeWeighter {
 
 impl Hydrator {
     #[must_use]
-    pub fn new(graph: Graph, media: Arc<Media>, clock: Arc<dyn Clock>) -> Hydrator {
+    pub fn new(graph: Graph, media: Arc<Media>, flags: Arc<UserFlags>, clock: Arc<dyn Clock>) -> Hydrator {
         Hydrator {
+            flags,
             media,
             graph,
             clock,
@@ -170,7 +174,7 @@ impl Hydrator {
         self.readers.remove(&user);
     }
 
-    /// Hydrates a page for a reader. Without a reader, nothing is blocked or hidden.
+    /// Hydrates a page for a reader. Without a reader, it has the public posts.
     pub async fn hydrate(
         &self,
         reader: Option<Id>,
@@ -193,10 +197,17 @@ impl Hydrator {
             self.load(&mut page, Celebrities::default(), deadline).await?;
         }
         self.resolve_authors(&mut newer, deadline).await;
+        let approved = approving(&self.graph, reader, &page.locked_authors(), deadline).await?;
         let unavailable = std::mem::take(&mut page.unavailable);
-        let invalid_shares = page.invalid_shares();
+        let invalid_shares = page.invalid_shares(&self.flags);
         let expires_at = page.expires_at;
-        Ok(HydratedPage { items: page.items(), newer, unavailable, invalid_shares, expires_at })
+        Ok(HydratedPage {
+            items: page.items(&self.flags, &approved),
+            newer,
+            unavailable,
+            invalid_shares,
+            expires_at,
+        })
     }
 
     /// A version that every later hydration reflects.
@@ -528,26 +539,39 @@ impl PendingPage<'_> {
         }
     }
 
-    fn invalid_shares(&mut self) -> Vec<Entry> {
+    fn invalid_shares(&mut self, flags: &UserFlags) -> Vec<Entry> {
         let mut invalid = std::mem::take(&mut self.withdrawn);
         if let LoadState::Loaded(reader_state) = &self.reader_state {
-            let is_blocked =
-                |entry: &&Entry| entry.shared_by.is_some_and(|sharer| reader_state.is_blocked(sharer));
+            let is_blocked = |entry: &&Entry| {
+                entry.shared_by.is_some_and(|sharer| !standing(reader_state, flags, sharer).shows_posts())
+            };
             invalid.retain(|entry| !is_blocked(&entry));
             invalid.extend(self.entries.iter().filter(is_blocked));
         }
         invalid
     }
 
-    /// Returns the items that the reader may see.
-    fn items(self) -> Vec<(usize, CachedItem)> {
+    fn locked_authors(&self) -> Vec<Id> {
+        let locked = self.posts.iter().filter_map(|state| match state {
+            LoadState::Loaded(Some(item)) if item.locked => Some(item.author.id),
+            _ => None,
+        });
+        locked.collect()
+    }
+
+    /// Returns the items that the reader may see. `approved` has the locked accounts that have approved the reader.
+    fn items(self, flags: &UserFlags, approved: &[Id]) -> Vec<(usize, CachedItem)> {
         let LoadState::Loaded(reader_state) = self.reader_state else { return Vec::new() };
-        let is_blocked = |user: &Id| reader_state.is_blocked(*user);
         let mut items = Vec::with_capacity(self.posts.len());
         for (index, (entry, state)) in self.entries.iter().zip(self.posts).enumerate() {
             let LoadState::Loaded(Some(hydrated)) = state else { continue };
-            if is_blocked(&hydrated.author.id)
-                || entry.shared_by.as_ref().is_some_and(is_blocked)
+            let author = Standing {
+                is_locked: hydrated.locked,
+                is_approved: approved.contains(&hydrated.author.id),
+                ..standing(&reader_state, flags, hydrated.author.id)
+            };
+            if !author.shows_posts()
+                || entry.shared_by.is_some_and(|sharer| !standing(&reader_state, flags, sharer).shows_posts())
                 || reader_state.is_hidden(entry.post)
             {
                 continue;
@@ -558,6 +582,16 @@ impl PendingPage<'_> {
             });
         }
         items
+    }
+}
+
+/// A user's standing without their lock. That is enough for a sharer: a share comes from the feed of a follower, or from
+/// a timeline that the reader may see.
+fn standing(reader_state: &ReaderState, flags: &UserFlags, user: Id) -> Standing {
+    Standing {
+        is_present: !flags.is_suspended(user),
+        is_blocked: reader_state.is_blocked(user),
+        ..Standing::default()
     }
 }
 
@@ -613,6 +647,7 @@ fn build_items(posts: &[Entry], user_ids: &[Id], found: Vec<Option<Object>>) -> 
             at: entry.at.seconds(),
             edited,
             shared_by,
+            locked: profiles.get(&author_id)?.is_locked,
             reactions: 0,
             comments: 0,
             shares: 0,

@@ -1,0 +1,85 @@
+//! Locked accounts and their follow requests.
+//!
+//! A graph keeps the schema that it was created with, so these use types that every release's built-in schema has: the
+//! user's field `private`, and `friend_requested`.
+
+use seawall_policy::deadline::Deadline;
+
+use super::{Service, after_write};
+use crate::cluster::readers::Update;
+use crate::error::FeedError;
+use crate::graph::RequestKey;
+use crate::graph::changes::FOLLOWS;
+use crate::id::Id;
+use crate::storage::NotificationKind;
+
+/// The locked accounts that a user has asked to follow.
+pub(crate) const REQUESTED: &str = "friend_requested";
+/// The users that wait for a locked account's approval.
+pub(crate) const REQUESTED_BY: &str = "friend_requested_by";
+
+impl Service {
+    pub(super) async fn request_follow(
+        &self,
+        user: Id,
+        other: Id,
+        key: RequestKey,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
+        self.deps.graph.link(user, REQUESTED, other, &[], key, deadline).await?;
+        // A repeat is deduplicated when it is stored.
+        after_write(
+            self.notify(user, other, NotificationKind::FollowRequested, self.random_key(), deadline).await,
+        )
+    }
+
+    /// Lets `other` follow `user`. Repeating it succeeds.
+    ///
+    /// # Errors
+    /// [`FeedError::NotFound`] unless `other` has asked to, or the write fails.
+    pub async fn approve_follow(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        let graph = &self.deps.graph;
+        // The request, or its withdrawal, may have gone through another graph follower.
+        graph.sync(deadline).await?;
+        let not_found = FeedError::NotFound("follow request");
+        if !self.standing(Some(user), other, deadline).await?.shows_comments() {
+            return Err(not_found);
+        }
+        if !self.is_linked(other, REQUESTED, user, deadline).await? {
+            return if self.is_linked(other, FOLLOWS, user, deadline).await? {
+                Ok(())
+            } else {
+                Err(not_found)
+            };
+        }
+
+        // The request goes last, so that a retry completes the other steps.
+        graph.link(other, FOLLOWS, user, &[], self.random_key(), deadline).await?;
+        self.update_feed(other, Update::Invalidate, deadline).await?;
+        after_write(
+            self.notify(user, other, NotificationKind::FollowApproved, self.random_key(), deadline).await,
+        )?;
+        after_write(graph.unlink(other, REQUESTED, user, deadline).await).map(drop)
+    }
+
+    /// Rejects `other`'s request to follow `user`, or ends their following. They are not told.
+    pub async fn remove_follower(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        self.deps.graph.unlink(other, REQUESTED, user, deadline).await?;
+        if after_write(self.deps.graph.unlink(other, FOLLOWS, user, deadline).await)? {
+            // The first also drops their fallback page.
+            self.update_feed(other, Update::RemoveAuthor(user), deadline).await?;
+            self.update_feed(other, Update::Invalidate, deadline).await?;
+        }
+        Ok(())
+    }
+
+    /// Costs no write in the usual case that there is no request.
+    pub(super) async fn drop_request(&self, from: Id, to: Id, deadline: Deadline) -> Result<(), FeedError> {
+        if self.is_linked(from, REQUESTED, to, deadline).await? {
+            self.deps.graph.unlink(from, REQUESTED, to, deadline).await?;
+        }
+        Ok(())
+    }
+}
