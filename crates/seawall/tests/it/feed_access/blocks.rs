@@ -6,15 +6,15 @@ use super::{Server, string};
 use crate::feed::texts;
 use crate::harness::{assert_contains, eventually};
 
-fn post(server: &Server, token: &str, text: &str) -> String {
+pub(super) fn post(server: &Server, token: &str, text: &str) -> String {
     string(&server.ok(token, "POST /api/v1/posts", &json!({"text": text}))["id"])
 }
 
-fn comment(server: &Server, token: &str, post: &str, text: &str) -> String {
+pub(super) fn comment(server: &Server, token: &str, post: &str, text: &str) -> String {
     string(&server.ok(token, &format!("POST /api/v1/posts/{post}/comments"), &json!({"text": text}))["id"])
 }
 
-fn put(server: &Server, token: &str, path: &str) {
+pub(super) fn put(server: &Server, token: &str, path: &str) {
     server.ok(token, &format!("PUT /api/v1{path}"), &Value::Null);
 }
 

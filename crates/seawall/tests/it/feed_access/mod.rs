@@ -3,6 +3,8 @@
 mod blocks;
 mod credentials;
 mod model;
+mod moderation;
+mod privacy;
 mod rules;
 mod text;
 mod walk;

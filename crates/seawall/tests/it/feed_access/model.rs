@@ -1,6 +1,6 @@
 //! A model of who may do and see what. Users, posts and comments are known by their index.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::OPERATOR;
 use super::rules::{Act, Rule, Who};
@@ -25,6 +25,8 @@ pub(super) struct User {
     /// The one that the user sends, valid or not.
     pub(super) token: String,
     pub(super) was_revoked: bool,
+    pub(super) is_locked: bool,
+    pub(super) is_moderator: bool,
 }
 
 /// A token, or the path of an invite or reset link.
@@ -71,6 +73,11 @@ pub(super) struct Model {
     pub(super) blocks: BTreeSet<(usize, usize)>,
     /// The sharer and the post.
     pub(super) shares: BTreeSet<(usize, usize)>,
+    /// By the follower and the followed: whether that is approved, and not only requested.
+    pub(super) follows: BTreeMap<(usize, usize), bool>,
+    pub(super) suspended: Option<usize>,
+    /// The posts and comments that were ever reported.
+    pub(super) reported: BTreeSet<usize>,
 }
 
 impl Model {
@@ -95,12 +102,18 @@ impl Model {
         })
     }
 
+    fn is_in_audience(&self, viewer: Option<usize>, user: usize) -> bool {
+        let is_approved = |viewer| viewer == user || self.follows.get(&(viewer, user)) == Some(&true);
+        !self.users[user].is_locked || viewer.is_some_and(is_approved)
+    }
+
     pub(super) fn can_read(&self, viewer: Option<usize>, text: usize) -> bool {
         let Text { author, parent, is_deleted, .. } = self.texts[text];
         let owns_parent = parent.is_some_and(|post| viewer == Some(self.texts[post].author));
         !is_deleted
             && self.users[author].state != State::Deleted
-            && parent.is_none_or(|post| self.can_read(viewer, post))
+            && self.suspended != Some(author)
+            && parent.map_or(self.is_in_audience(viewer, author), |post| self.can_read(viewer, post))
             && (owns_parent || !self.are_apart(viewer, author))
     }
 
@@ -113,9 +126,14 @@ impl Model {
 
     /// The posts that a user has written or spreads.
     pub(super) fn timeline(&self, viewer: Option<usize>, user: usize) -> Vec<usize> {
+        if self.are_apart(viewer, user) || !self.is_in_audience(viewer, user) || self.suspended == Some(user)
+        {
+            return Vec::new();
+        }
+
         let mut posts = self.readable(viewer, None);
         posts.retain(|&post| self.texts[post].author == user || self.shares.contains(&(user, post)));
-        posts.retain(|&post| self.can_read(Some(user), post) && !self.are_apart(viewer, user));
+        posts.retain(|&post| !self.are_apart(Some(user), self.texts[post].author));
         posts
     }
 
@@ -126,7 +144,9 @@ impl Model {
         let caller = self.user_of(token);
         match rule.who {
             Who::Reader if caller.is_none() && !token.is_empty() => return &[Unauthenticated],
-            Who::User if caller.is_none() => return &[Unauthenticated],
+            Who::User | Who::Moderator if caller.is_none() => return &[Unauthenticated],
+            Who::Moderator if !self.users[caller.unwrap()].is_moderator => return &[Forbidden],
+            _ if caller.is_some() && caller == self.suspended => return &[Forbidden],
             Who::Operator if token != OPERATOR => return &[Unauthenticated, Forbidden],
             Who::Peer => return &[Unauthenticated],
             _ => {}
@@ -144,6 +164,7 @@ impl Model {
             | Act::Explain
             | Act::React
             | Act::Hide
+            | Act::ReportPost
             | Act::EditPost
             | Act::Share
             | Act::Comments
@@ -152,6 +173,22 @@ impl Model {
             {
                 &[NotFound]
             }
+            Act::Share if self.users[self.texts[target.post].author].is_locked => &[Forbidden],
+            Act::ApproveFollower if !self.follows.contains_key(&(target.user.unwrap(), caller.unwrap())) => {
+                &[NotFound]
+            }
+            Act::ReportPost if is_author => &[Invalid],
+            Act::ReportComment => match target.comment.filter(|comment| self.can_read(caller, *comment)) {
+                Some(comment) if caller == Some(self.texts[comment].author) => &[Invalid],
+                Some(_) => &[Done],
+                None => &[NotFound],
+            },
+            // A deleted post may still have reports to close.
+            Act::RemovePost if !self.can_read(Some(self.texts[target.post].author), target.post) => {
+                &[Done, NotFound]
+            }
+            Act::RemoveComment if target.comment.is_none() => &[NotFound],
+            Act::Suspend if caller.is_some() && self.users[target.user.unwrap()].is_moderator => &[Forbidden],
             Act::Explain => &[Done, NotFound],
             // Deleting what is not there succeeds.
             Act::EditPost | Act::DeletePost if is_readable && !is_author => &[Forbidden],

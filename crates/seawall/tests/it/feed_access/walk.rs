@@ -1,5 +1,6 @@
 //! A seeded random walk against the model. Each step changes an account or restarts the server. Every principal then
-//! calls every route, in random order and on random targets, so posts, shares and blocks come and go between the reads.
+//! calls every route, in random order and on random targets, so posts, shares, locks and blocks come and go between
+//! the reads.
 
 use std::collections::BTreeSet;
 
@@ -109,12 +110,25 @@ impl Walk {
         let user = self.model.users.len();
         let token = self.server.sign_up(&handle(user));
         self.server.call(&token, "POST /account", &json!({"do": "password", "password": PASSWORD}));
+        let is_locked = user == 1;
+        self.server.ok(&token, "PATCH /api/v1/users/me", &json!({"locked": is_locked}));
+        let is_moderator = user >= 2;
+        if is_moderator {
+            self.server.ok(
+                OPERATOR,
+                &format!("PUT /api/v1/operator/moderators/{}", handle(user)),
+                &Value::Null,
+            );
+        }
+
         let password = Password::SetWithToken;
         self.model.users.push(User {
             state: State::Active,
             password,
             token: token.clone(),
             was_revoked: false,
+            is_locked,
+            is_moderator,
         });
         self.model.grant(user, token.clone());
         self.model.grant(user, string(&self.server.manage(&handle(user), "password-reset")["path"]));
@@ -226,8 +240,9 @@ impl Walk {
         if rule.who == Who::User && rule.act != Act::EditUser {
             users.retain(|user| Some(*user) != caller);
         }
-        // With as many blocks as unblocks, most pairs would be apart.
-        if rule.act == Act::Incomplete || (rule.act == Act::Block && self.rng.below(2) == 0) {
+        // With as many blocks as unblocks, most pairs would be apart, and few would follow each other.
+        let separates = matches!(rule.act, Act::Block | Act::Unfollow | Act::RemoveFollower);
+        if rule.act == Act::Incomplete || (separates && self.rng.below(2) == 0) {
             users.clear();
         }
 
@@ -236,7 +251,8 @@ impl Walk {
         let posts: Vec<usize> =
             (0..texts.len()).rev().filter(|text| texts[*text].parent.is_none()).take(5).collect();
         let post = self.pick(&posts).unwrap();
-        Target { user: self.pick(&users), post, comment: self.pick(&self.model.readable(None, Some(post))) }
+        let comments = self.model.readable(Some(self.model.texts[post].author), Some(post));
+        Target { user: self.pick(&users), post, comment: self.pick(&comments) }
     }
 
     /// The fields of a post or comment, which mentions a user.
@@ -256,7 +272,10 @@ impl Walk {
             _ if route.starts_with("GET") || route.starts_with("DELETE") => Value::Null,
             Act::Post | Act::Comment => self.content(self.model.texts.len()),
             Act::EditPost => self.content(target.post),
-            Act::EditUser => json!({"about": "changed"}),
+            Act::EditUser => json!({"locked": !self.model.users[target.user.unwrap()].is_locked}),
+            Act::ReportPost if is_page(&route) => {
+                json!({"post": self.model.texts[target.post].id, "category": "spam"})
+            }
             Act::React => json!({"reaction": "like"}),
             Act::DeleteComment => json!({"comment": comment}),
             Act::LogIn => json!({"token": token}),
@@ -274,10 +293,15 @@ impl Walk {
         // A refused form shows the caller's own input again.
         let sent = marks(&fields.to_string());
         for text in marks(response.text()) {
-            assert!(sent.contains(&text) || self.model.can_read(caller, text), "{context} shows {text}");
+            let is_evidence = rule.act == Act::Reports && self.model.reported.contains(&text);
+            assert!(
+                is_evidence || sent.contains(&text) || self.model.can_read(caller, text),
+                "{context} shows {text}"
+            );
         }
         if outcome == Outcome::Done {
             self.check_list(caller, rule, target, &response, &context);
+            self.apply_moderation(rule.act, target);
             self.apply(token, rule.act, target, &response);
         }
     }
@@ -326,6 +350,37 @@ impl Walk {
             && find(&item["post"]).is_none_or(|post| self.model.can_read(caller, post))
     }
 
+    fn apply_moderation(&mut self, act: Act, target: Target) {
+        match act {
+            Act::ReportPost => _ = self.model.reported.insert(target.post),
+            Act::ReportComment => self.model.reported.extend(target.comment),
+            Act::RemovePost => self.model.texts[target.post].is_deleted = true,
+            Act::RemoveComment => self.model.texts[target.comment.unwrap()].is_deleted = true,
+            // It is lifted at once, or the user could take no further part.
+            Act::Suspend => {
+                self.model.suspended = target.user;
+                self.read_as_everyone(target);
+                let user = handle(self.model.suspended.take().unwrap());
+                self.server.ok(
+                    OPERATOR,
+                    &format!("DELETE /api/v1/operator/suspensions/{user}"),
+                    &Value::Null,
+                );
+            }
+            _ => {}
+        }
+    }
+
+    /// Reads what a lock or a suspension affects.
+    fn read_as_everyone(&mut self, target: Target) {
+        for user in self.existing_users() {
+            let token = self.model.users[user].token.clone();
+            for path in ["home", "notifications", "users/{who}/posts", "posts/{id}/comments"] {
+                self.call(&token, rule(&format!("GET /api/v1/{path}")), target);
+            }
+        }
+    }
+
     /// Applies a successful call to the model.
     fn apply(&mut self, token: &str, act: Act, target: Target, response: &Response) {
         let Some(caller) = self.model.user_of(token) else { return };
@@ -344,7 +399,20 @@ impl Walk {
             Act::DeleteComment => {
                 target.comment.into_iter().for_each(|comment| self.model.texts[comment].is_deleted = true)
             }
+            Act::EditUser => {
+                self.model.users[caller].is_locked ^= true;
+                self.read_as_everyone(target);
+            }
+            Act::Follow => {
+                let other = target.user.unwrap();
+                *self.model.follows.entry((caller, other)).or_default() |= !self.model.users[other].is_locked;
+            }
+            Act::Unfollow => _ = self.model.follows.remove(&(caller, target.user.unwrap())),
+            Act::ApproveFollower => _ = self.model.follows.insert((target.user.unwrap(), caller), true),
+            Act::RemoveFollower => _ = self.model.follows.remove(&(target.user.unwrap(), caller)),
             Act::Block => {
+                self.model.follows.remove(&(caller, target.user.unwrap()));
+                self.model.follows.remove(&(target.user.unwrap(), caller));
                 self.model.blocks.insert((caller, target.user.unwrap()));
                 self.read_across_block([caller, target.user.unwrap()], target);
             }

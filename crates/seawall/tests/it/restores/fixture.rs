@@ -128,6 +128,17 @@ impl Fixture {
         }
         feed("POST", "/api/v1/operator/users/locked/deactivate", "", json!({}));
         feed("DELETE", "/api/v1/operator/users/erased", "", Value::Null);
+        let guarded = feed("POST", "/api/v1/users", "", json!({"handle": "guarded", "name": "guarded"}));
+        feed(
+            "PATCH",
+            "/api/v1/users/me",
+            &format!("Bearer {}", field(&guarded, "token")),
+            json!({"locked": true}),
+        );
+        feed("PUT", "/api/v1/users/guarded/follow", FEED_USER, Value::Null);
+        feed("POST", "/api/v1/users/guarded/report", FEED_USER, json!({}));
+        feed("PUT", "/api/v1/operator/moderators/guarded", "", Value::Null);
+        feed("PUT", "/api/v1/operator/suspensions/locked", "", Value::Null);
         feed("GET", "/api/v1/home", FEED_USER, Value::Null);
         assert_eq!(log_in(self.site.feed, "zephyrine", "not the password"), None);
 

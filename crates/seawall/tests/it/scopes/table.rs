@@ -61,9 +61,6 @@ pub(crate) fn paths_in_source(port: &str) -> BTreeSet<String> {
                 constant.unwrap_or(argument).strip_prefix("\"/").and_then(|rest| rest.split('"').next());
             paths.extend(literal.map(|path| format!("{prefix}/{path}")));
         }
-        if code.contains("media.routes(") {
-            paths.insert("/media/{key}/{*name}".to_owned());
-        }
         if code.contains("degradation::router(") {
             paths.insert(seawall_net::degradation::PATH.to_owned());
         }
