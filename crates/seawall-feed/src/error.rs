@@ -52,6 +52,8 @@ pub enum FeedError {
     Held { retry_after: Duration },
     #[error("the graph or the store is temporarily unavailable")]
     Unavailable { retry_after: Duration },
+    #[error("the graph's schema lacks something that the feed needs ({0}); add the built-in types to it")]
+    GraphSchema(String),
     #[error("the server is overloaded")]
     Overloaded,
     /// The write may or may not have been applied.

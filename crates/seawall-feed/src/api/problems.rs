@@ -30,6 +30,7 @@
 //! | 429 | `too_many` | per-user rate limit exceeded; see `Retry-After` |
 //! | 429 | `rate_limited` | too many sign-ups from this address; see `Retry-After` |
 //! | 500 | `failed` | internal error; details are in the log |
+//! | 503 | `graph_schema` | the graph's schema lacks a built-in type or field; the message names it |
 //! | 503 | `writes_held` | a region is beyond the lag bound; nothing was written |
 //! | 503 | `read_only` | writes are temporarily disabled; reads still work |
 //! | 503 | `unavailable` | the graph or the store is temporarily unavailable |
@@ -73,6 +74,7 @@ pub(crate) fn problem(error: FeedError) -> Problem {
             Problem::read_only(message).with_code("writes_held").retry_in(retry_after)
         }
         FeedError::Unavailable { retry_after } => Problem::unavailable(message).retry_in(retry_after),
+        FeedError::GraphSchema(_) => Problem::unavailable(message).with_code("graph_schema"),
         FeedError::Overloaded => Problem::overloaded(message),
         FeedError::OutcomeUnknown => Problem::outcome_unknown(message).with_code("unknown_outcome"),
         FeedError::DeadlineExceeded => Problem::deadline_exceeded(message),
@@ -118,6 +120,7 @@ mod tests {
             FeedError::RateLimited { retry_after },
             FeedError::ReadOnly { retry_after },
             FeedError::Unavailable { retry_after },
+            FeedError::GraphSchema(String::new()),
             FeedError::Overloaded,
             FeedError::OutcomeUnknown,
             FeedError::DeadlineExceeded,

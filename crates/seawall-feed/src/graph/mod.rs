@@ -359,6 +359,11 @@ fn is_too_long(message: &[u8]) -> bool {
         || (message.starts_with("ERR the field `") && message.contains("` takes at most "))
 }
 
+fn is_missing_from_schema(message: &[u8]) -> bool {
+    let starts = ["ERR unknown object type ", "ERR unknown association type ", "ERR there is no field "];
+    starts.iter().any(|start| message.starts_with(start.as_bytes()))
+}
+
 fn parse_error(message: &[u8]) -> FeedError {
     match message.split(|byte| *byte == b' ').next().unwrap_or_default() {
         b"KEYREUSED" => FeedError::KeyReused,
@@ -368,6 +373,11 @@ fn parse_error(message: &[u8]) -> FeedError {
         b"LOADING" | b"NOAUTH" | b"NOPERM" => FeedError::Unavailable { retry_after: RETRY_AFTER },
         b"LATE" => FeedError::DeadlineExceeded,
         b"UNKNOWN" => FeedError::OutcomeUnknown,
+        b"ERR" if is_missing_from_schema(message) => {
+            // The rest lists the fields of the operator's own type.
+            let message = String::from_utf8_lossy(&message[b"ERR ".len()..]);
+            FeedError::GraphSchema(message.split(';').next().unwrap_or_default().to_owned())
+        }
         // The graph's schema may allow less than the feed does.
         b"ERR" if is_too_long(message) => {
             FeedError::Invalid(String::from_utf8_lossy(&message[b"ERR ".len()..]).into_owned())
@@ -397,6 +407,16 @@ mod tests {
     fn end_of_term_in_any_reply_fails_the_attempt() {
         let replies = Replies::new(b":1\r\n*1\r\n:2\r\n-LOADING this process is a standby\r\n");
         assert_eq!(find_transient_error(replies, 1).map(|error| error.outcome), Some(Outcome::Unreachable));
+    }
+
+    #[test]
+    fn missing_type_or_field_is_named() {
+        for (reply, cause) in [
+            ("ERR unknown object type 'user'", "unknown object type 'user'"),
+            ("ERR there is no field `handle`; known fields: salary", "there is no field `handle`"),
+        ] {
+            assert_eq!(parse_error(reply.as_bytes()), FeedError::GraphSchema(cause.to_owned()));
+        }
     }
 
     #[test]
