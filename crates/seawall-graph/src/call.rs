@@ -189,6 +189,12 @@ pub enum GraphError {
     /// A region is beyond the lag bound.
     #[error("writes to shard {shard} are held until another region has caught up")]
     Held { shard: u32, retry_ms: u64 },
+    #[error("the field `{field}` of object {id} is {current}, so the sum would be out of range")]
+    OutOfRange { id: Id, field: String, current: i64 },
+    #[error("object {0} has changed since WATCH")]
+    WatchFailed(Id),
+    #[error("this request needs every graph process to be upgraded, but one is older or does not respond")]
+    Upgrading,
 }
 
 impl Key {

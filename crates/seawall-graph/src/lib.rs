@@ -18,7 +18,8 @@
 //!
 //! ## What is absent
 //!
-//! No lock between processes: each hash range has one [`leader`], and the store fences writes from a deposed one.
+//! No lock service: each hash range has one [`leader`], and the store fences writes from a deposed one. Only a
+//! transaction that takes several commits locks its rows, in the store.
 //! No invalidation that can be lost: followers read the store's change stream and track their position in it.
 //! No query language: a query that spans two association lists takes two calls.
 
@@ -42,6 +43,7 @@ mod stack;
 pub mod storage;
 pub mod ticket;
 mod time;
+mod transaction;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -181,6 +183,7 @@ async fn open_leader(
     let degradation = Degradation::new(config, set.len(), &host.clock, metrics);
     let mut storage = Storage::new(set, host.clock.clone());
     storage.skips_fencing = host.plants.has("no-fencing");
+    storage.skips_validation = host.plants.has("no-validation");
     let file = file?;
     let is_from_file = file.is_some();
     let schema = leader::choose_schema(&storage, file).await;

@@ -83,6 +83,8 @@ impl WriteOutcome {
                 | GraphError::WrongType(_)
                 | GraphError::VersionConflict { .. }
                 | GraphError::IdUsed(_)
+                | GraphError::OutOfRange { .. }
+                | GraphError::WatchFailed(_)
                 | GraphError::KeyReused,
             ) => WriteOutcome::Rejected,
             Err(_) => WriteOutcome::Unavailable,

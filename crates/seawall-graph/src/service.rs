@@ -18,6 +18,7 @@ use crate::metrics::Metrics;
 use crate::schema::{self, AssocKind, ObjectKind, Schema};
 use crate::ticket::Ticket;
 use crate::time::TimeSource;
+use crate::transaction::{Operation, Transaction, TransactionResult};
 
 /// The tier whose version of a key is queried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,17 +131,44 @@ impl Service {
         Ok(changeset)
     }
 
+    /// [`Service::write_encoded`] for a transaction.
+    pub(crate) async fn transact(
+        &self,
+        encoded_with: &Arc<Schema>,
+        transaction: Transaction,
+        ticket: &mut Ticket,
+        deadline: Deadline,
+    ) -> Result<TransactionResult, GraphError> {
+        for operation in &transaction.ops {
+            let checked = match operation {
+                Operation::Write(write) => validate(encoded_with, write),
+                Operation::AssocAddIfAbsent(edge, _, data) => validate_assoc(encoded_with, edge.atype, data),
+                _ => Ok(()),
+            };
+            checked.map_err(GraphError::Invalid)?;
+        }
+
+        let done = self.deps.upstream.transact(transaction, encoded_with, deadline).await?;
+        self.deps.follower.apply_written(&done.changes, done.replayed);
+        ticket.record_changes(&done.changes, self.deps.clock.wall());
+        Ok(done)
+    }
+
     /// Hashes a client's idempotency key (1 to [`KEY_LEN_MAX`] bytes) and its write. An association's time is
     /// not hashed, because a server-assigned time differs on each attempt.
     ///
     /// # Errors
     /// [`GraphError::Invalid`] if the key is empty or too long.
     pub fn idempotency(key: &[u8], write: &Write) -> Result<Idempotency, GraphError> {
+        Service::idempotency_of(key, fingerprint(write))
+    }
+
+    pub(crate) fn idempotency_of(key: &[u8], fingerprint: u64) -> Result<Idempotency, GraphError> {
         if key.is_empty() || key.len() > KEY_LEN_MAX {
             let message = format!("an idempotency key must have 1 to {KEY_LEN_MAX} bytes, not {}", key.len());
             return Err(GraphError::Invalid(message));
         }
-        Ok(Idempotency { key: xxh3_128(key).to_be_bytes(), fingerprint: fingerprint(write) })
+        Ok(Idempotency { key: xxh3_128(key).to_be_bytes(), fingerprint })
     }
 
     /// A key's version in one tier; `None` if that cache does not hold the key.
@@ -171,11 +199,7 @@ fn validate(schema: &Schema, write: &Write) -> Result<(), String> {
         }
         Write::ObjectUpdate { set, .. } => schema::check_size(&[], OBJECT_DATA_MAX as u32, set),
         Write::ObjectDelete { .. } => Ok(()),
-        Write::AssocAdd { atype, data, .. } => {
-            let kind = assoc_kind(schema, *atype)?;
-            schema::check_required(&kind.fields, data)?;
-            schema::check_size(&kind.fields, kind.data_max, data)
-        }
+        Write::AssocAdd { atype, data, .. } => validate_assoc(schema, *atype, data),
         Write::AssocDelete { atype, .. } => assoc_kind(schema, *atype).map(|_| ()),
         Write::AssocChangeType { from, to, .. } => {
             let (from, to) = (assoc_kind(schema, *from)?, assoc_kind(schema, *to)?);
@@ -185,6 +209,12 @@ fn validate(schema: &Schema, write: &Write) -> Result<(), String> {
             from.check_convertible(to)
         }
     }
+}
+
+fn validate_assoc(schema: &Schema, atype: AssocType, data: &Data) -> Result<(), String> {
+    let kind = assoc_kind(schema, atype)?;
+    schema::check_required(&kind.fields, data)?;
+    schema::check_size(&kind.fields, kind.data_max, data)
 }
 
 fn object_kind(schema: &Schema, otype: ObjectType) -> Result<&ObjectKind, String> {

@@ -24,7 +24,7 @@ use seawall_store::Position;
 
 use crate::call::{Key, Version};
 use crate::limits::{TICKET_KEYS_MAX, TICKET_TTL};
-use crate::message::Changeset;
+use crate::message::{ChangeRecord, Changeset};
 
 const SHARDS_MAX: usize = 16;
 /// First byte of the wire format.
@@ -73,9 +73,13 @@ pub struct InvalidTicket;
 
 impl Ticket {
     pub fn record(&mut self, changeset: &Changeset, wall: Wall) {
+        self.record_changes(&changeset.changes, wall);
+    }
+
+    pub(crate) fn record_changes(&mut self, changes: &[ChangeRecord], wall: Wall) {
         let now = seconds(wall);
         self.remove_expired(now);
-        for record in &changeset.changes {
+        for record in changes {
             let key = record.change.key();
             self.add_key(KeyEntry { hash: key.hash(), version: record.change.version().0, at: now });
             match u16::try_from(record.shard) {
@@ -290,7 +294,7 @@ mod tests {
     use super::*;
     use crate::call::{AssocType, WriteResult};
     use crate::id::Id;
-    use crate::message::{Change, ChangeRecord};
+    use crate::message::Change;
 
     const NOW: Wall = Wall(1_795_000_000_000);
 

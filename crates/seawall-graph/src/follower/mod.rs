@@ -35,7 +35,7 @@ use crate::edges::Edges;
 use crate::id::Id;
 use crate::leader::{FillResponse, Upstream};
 use crate::limits::MULTI_GET_BYTES_MAX;
-use crate::message::{Change, Changeset, FillRequest, KeyState, ListHead, ObjectState};
+use crate::message::{Change, ChangeRecord, Changeset, FillRequest, KeyState, ListHead, ObjectState};
 use crate::metrics::Metrics;
 use crate::schema::Schema;
 use crate::ticket::Ticket;
@@ -202,14 +202,19 @@ impl Follower {
         deadline: Deadline,
     ) -> Result<Changeset, GraphError> {
         let changeset = self.upstream.write_encoded(command, encoded_with, deadline).await?;
-        for record in &changeset.changes {
+        self.apply_written(&changeset.changes, changeset.replayed);
+        Ok(changeset)
+    }
+
+    /// Applies the changes of a write by one of this follower's clients.
+    pub(crate) fn apply_written(&self, changes: &[ChangeRecord], replayed: bool) {
+        for record in changes {
             self.apply(record.shard, record.position, &record.change);
         }
-        if let Some(record) = changeset.changes.first().filter(|_| !changeset.replayed) {
+        if let Some(record) = changes.first().filter(|_| !replayed) {
             self.streams.get(record.shard).probe_lag(record.position, self.clock.now());
             self.observe_lag(record.shard);
         }
-        Ok(changeset)
     }
 
     #[must_use]

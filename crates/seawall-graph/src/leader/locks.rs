@@ -3,6 +3,7 @@
 //! A cross-shard write takes several steps, which must not interleave with another write of the same pair. An
 //! update is a read-modify-write, so of two concurrent updates of one object, one would be wasted.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hash, RandomState};
 
 use seawall_policy::Clock;
@@ -32,8 +33,34 @@ impl StripedLocks {
         clock: &dyn Clock,
         deadline: Deadline,
     ) -> Result<MutexGuard<'_, ()>, GraphError> {
-        let index = self.hasher.hash_one(key) % STRIPES as u64;
-        let stripe = &self.locks[index as usize];
+        self.lock_stripe(self.stripe(key), clock, deadline).await
+    }
+
+    pub(super) fn stripe(&self, key: &impl Hash) -> usize {
+        (self.hasher.hash_one(key) % STRIPES as u64) as usize
+    }
+
+    /// Locks in ascending order, so callers cannot deadlock. The caller must hold no stripe.
+    pub(super) async fn lock_all(
+        &self,
+        stripes: BTreeSet<usize>,
+        clock: &dyn Clock,
+        deadline: Deadline,
+    ) -> Result<Vec<MutexGuard<'_, ()>>, GraphError> {
+        let mut guards = Vec::with_capacity(stripes.len());
+        for index in stripes {
+            guards.push(self.lock_stripe(index, clock, deadline).await?);
+        }
+        Ok(guards)
+    }
+
+    async fn lock_stripe(
+        &self,
+        index: usize,
+        clock: &dyn Clock,
+        deadline: Deadline,
+    ) -> Result<MutexGuard<'_, ()>, GraphError> {
+        let stripe = &self.locks[index];
         if let Ok(guard) = stripe.try_lock() {
             return Ok(guard);
         }

@@ -1,4 +1,4 @@
-//! The leader tier: the only writer of its ranges, and the cache behind the followers.
+//! The leader tier: the writer of its ranges, and the cache behind the followers.
 //!
 //! ```text
 //!  followers ── fill, range, points ──►  cache ── miss ──►  read permit, breaker ──►  store
@@ -12,7 +12,8 @@
 //! ## Why the leader's cache is consistent
 //!
 //! A leader applies its writes to its cache before the response. All other changes arrive through the change stream:
-//! those of other leaders, which write the inverses of their associations, and those that committed without being
+//! those of other leaders, which write the inverses of their associations and the rows of their transactions, and
+//! those that committed without being
 //! applied. A follower may be further along that stream, so its fill names the position of the key's last change, and a
 //! leader that has not reached it reads the store.
 
@@ -24,6 +25,8 @@ mod repair;
 mod route;
 mod schema;
 mod terms;
+mod transactions;
+mod upgrade;
 mod writes;
 
 use std::sync::Arc;
@@ -87,12 +90,14 @@ pub struct Leader {
     has_new_ranges: AtomicBool,
     /// A process of a release without ranges leads them all.
     has_single_leader: AtomicBool,
+    /// Every member has been seen to support transactions.
+    has_upgraded_members: AtomicBool,
     /// When another process last may have written, or had this one write, on the monotonic clock.
     last_shared: AtomicU64,
     degradation: Degradation,
     read_permits: ReadPermits,
     locks: StripedLocks,
-    /// Limits concurrent cross-shard writes.
+    /// Limits concurrent cross-shard writes and transactions.
     cross_shard_permits: Arc<Semaphore>,
     tasks: Tasks,
     /// Per shard, the change-stream position applied to the cache.
@@ -132,6 +137,7 @@ impl Leader {
             ranges: AtomicUsize::new(0),
             has_new_ranges: AtomicBool::new(false),
             has_single_leader: AtomicBool::new(false),
+            has_upgraded_members: AtomicBool::new(false),
             last_shared: AtomicU64::new(0),
             read_permits: ReadPermits::new(shards, config.store_reads_max),
             locks: StripedLocks::new(),

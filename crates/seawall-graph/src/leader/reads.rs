@@ -129,7 +129,7 @@ impl Leader {
         result
     }
 
-    async fn with_deadline<T>(
+    pub(super) async fn with_deadline<T>(
         &self,
         deadline: Deadline,
         work: impl Future<Output = Result<T, GraphError>>,

@@ -1,4 +1,4 @@
-//! The repair scan: completes cross-shard writes that a crash or a shard failure interrupted.
+//! The repair scan: settles the cross-shard writes and transactions that a crash or a shard failure interrupted.
 //!
 //! Each leader repairs the intents in its ranges. After it has gained some, it takes every intent. Later scans take
 //! only those older than [`INTENT_AGE`]; younger ones are probably still in progress under their pair lock.
@@ -11,12 +11,13 @@ use seawall_cluster::ownership::{Range, Route, Term};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
+use seawall_store::limits::ROWS_MAX;
 
 use super::Leader;
 use super::writes::report_outcome;
 use crate::call::GraphError;
 use crate::limits::{INTENT_AGE, REPAIR_MAX};
-use crate::storage::Intent;
+use crate::storage::{Intent, Settled};
 
 /// Scans after a failed write. Its intent is old enough by the second, or by the third if it was committed late.
 const SCANS_PER_FAILURE: u8 = 3;
@@ -70,11 +71,36 @@ impl Leader {
 
     async fn scan_all(&self, before: Wall) {
         for shard in 0..self.storage.shards() {
+            if !self.scan_transactions(shard, before).await {
+                self.schedule_scans();
+            }
+
             let mut from = Some(i64::MIN);
             while let Some(hk) = from {
                 from = self.scan(shard, hk, before).await;
             }
         }
+    }
+
+    /// Returns whether it has settled all of this leader's transactions.
+    async fn scan_transactions(&self, shard: u32, before: Wall) -> bool {
+        let Ok(ids) = self.read_store(shard, self.storage.transactions(shard, before)).await else {
+            return false;
+        };
+        let mut is_done = ids.len() < ROWS_MAX;
+        for id in ids {
+            let settled = match self.ownership.route(Range::of(id.hk)) {
+                Some(Route::Local(permit)) => {
+                    let term: &Term = &permit;
+                    self.storage.settle(term, id, true).await.ok()
+                }
+                Some(Route::Remote(_)) => continue,
+                None => None,
+            };
+            is_done &= settled.is_some();
+            self.metrics.writes_repaired.inc_by((settled == Some(Settled::Completed)).into());
+        }
+        is_done
     }
 
     /// Repairs one page of intents and returns where the next begins, if there may be one.
@@ -119,7 +145,7 @@ impl Leader {
         let permits = self.admit(first, second, now)?;
         let repaired = self.storage.repair(term, intent, deadline).await;
         report_outcome(permits, repaired.as_ref().err());
-        let changeset = repaired.map_err(|error| self.handle_failure(term, &intent.planned, error))?;
+        let changeset = repaired.map_err(|error| self.handle_failure(term, intent.planned.id(), error))?;
         self.apply_to_cache(&changeset);
         if !changeset.changes.is_empty() && !changeset.replayed {
             self.metrics.writes_repaired.inc();

@@ -195,6 +195,8 @@ impl Leader {
             GraphError::NoObject(_)
                 | GraphError::VersionConflict { .. }
                 | GraphError::IdUsed(_)
+                | GraphError::OutOfRange { .. }
+                | GraphError::WatchFailed(_)
                 | GraphError::KeyReused
         );
         Err(if is_outcome_unknown && !is_final { GraphError::OutcomeUnknown } else { error })
@@ -214,6 +216,15 @@ impl Leader {
                 self.degradation.check_writable(self.storage.shard_of(id), now)?;
             }
             key.get_or_insert_with(|| self.generate_key());
+        }
+        if let Request::Transaction(transaction) = request {
+            if !self.are_members_upgraded() {
+                return Err(GraphError::Upgrading);
+            }
+            for operation in transaction.ops.iter().filter(|operation| operation.is_write()) {
+                self.degradation.check_writable(self.storage.shard_of(operation.id()), self.clock.now())?;
+            }
+            transaction.key.get_or_insert_with(|| self.generate_key());
         }
         let (link, remaining) = (self.peers.link(owner), deadline.remaining(self.clock.now()));
         let replaced = async {
@@ -252,6 +263,7 @@ impl Leader {
                 ids_of(write)
             }
             Request::MatchDirections([a, b], _) => [a.id1, b.id1],
+            Request::Transaction(transaction) => return self.coordinating_range(transaction),
             _ => return Range::FIRST,
         };
         Range::of(IdPair::new(a, b).hk())
@@ -267,6 +279,10 @@ impl Leader {
             Request::Write(write) => {
                 self.metrics.writes_led.inc();
                 self.execute(term, write, deadline).await.map(Response::Write)
+            }
+            Request::Transaction(transaction) => {
+                self.metrics.writes_led.inc();
+                self.coordinate(term, transaction, deadline).await.map(Response::Transaction)
             }
             Request::MatchDirections(edges, intact) => {
                 Box::pin(self.match_directions(term, edges, intact, deadline)).await.map(Response::Repaired)
@@ -291,7 +307,7 @@ impl Leader {
             Request::CachedVersion(key) => Ok(Response::CachedVersion(self.cache.version(key))),
             Request::Pin(shard, level) => self.pin(shard, level).map(|()| Response::Done),
             Request::Ping => Ok(Response::Done),
-            Request::Write(_) | Request::MatchDirections(..) => {
+            Request::Write(_) | Request::Transaction(_) | Request::MatchDirections(..) => {
                 let permit = self.ownership.admit_forwarded(self.place(&mut request)).await;
                 let permit = permit
                     .filter(|_| self.schema_revision() == schema_revision)
@@ -326,6 +342,6 @@ fn ids_of(write: &Write) -> [Id; 2] {
     }
 }
 
-fn unexpected_response() -> GraphError {
+pub(super) fn unexpected_response() -> GraphError {
     GraphError::Internal("the leader returned the wrong kind of response".to_owned())
 }

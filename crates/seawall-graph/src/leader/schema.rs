@@ -207,8 +207,10 @@ impl Leader {
     }
 
     async fn fence_and_scan(&self, new: &Schema, old: &Schema) -> Result<(), GraphError> {
-        self.storage.claim().await.map_err(|_| GraphError::Busy)?;
+        let epochs = self.storage.claim().await.map_err(|_| GraphError::Busy)?;
         self.end_terms();
+        // The scan must see the rows of a transaction that has committed.
+        self.storage.settle_transactions(&epochs).await.map_err(|_| GraphError::Busy)?;
         let losses = losses(&self.storage, new, old).await;
         if losses.is_empty() { Ok(()) } else { Err(GraphError::Invalid(losses.join("; "))) }
     }

@@ -228,7 +228,7 @@ impl Leader {
         let end = self.clock.now();
         self.metrics.store_write_seconds.observe(end.since(now).as_secs_f64());
         report_outcome(permits, written.as_ref().err());
-        let changeset = written.map_err(|failed| self.handle_failure(term, planned, failed))?;
+        let changeset = written.map_err(|failed| self.handle_failure(term, planned.id(), failed))?;
         self.apply_to_cache(&changeset);
         Ok(changeset)
     }
@@ -274,14 +274,8 @@ impl Leader {
     }
 
     /// Maps a failed write to the caller's error. Being fenced ends the terms.
-    pub(super) fn handle_failure(
-        &self,
-        term: &Term,
-        planned: &PlannedWrite,
-        failed: ShardError,
-    ) -> GraphError {
+    pub(super) fn handle_failure(&self, term: &Term, id: Id, failed: ShardError) -> GraphError {
         let ShardError { shard, error } = failed;
-        let id = planned.id();
         match error {
             StorageError::NoObject => GraphError::NoObject(id),
             StorageError::WrongType => GraphError::WrongType(id),
@@ -306,11 +300,11 @@ impl Leader {
     }
 }
 
-/// A replacement that always conflicts, because the object does not have this version. It probes the
+/// A replacement that always conflicts, because no object has version 0. It probes the
 /// idempotency key: if the store knows the key, it returns the original result.
 fn idempotency_probe(update: &Update, state: &ObjectState) -> PlannedWrite {
     let otype = state.object.as_ref().map_or(ObjectType(0), |(otype, _)| *otype);
-    let if_version = Some(update.if_version.filter(|_| state.object.is_some()).unwrap_or_default());
+    let if_version = Some(Version(0));
     PlannedWrite::ObjectReplace { id: update.id, otype, data: Data::default(), if_version }
 }
 
@@ -325,6 +319,7 @@ pub(super) fn write_error(shard: u32, error: StorageError) -> GraphError {
         }
         StorageError::OutcomeUnknown => GraphError::OutcomeUnknown,
         StorageError::Timeout => GraphError::DeadlineExceeded,
+        StorageError::TooLarge => GraphError::Invalid(StorageError::TooLarge.to_string()),
         error => GraphError::Internal(error.to_string()),
     }
 }
@@ -347,6 +342,8 @@ fn outcome(error: &StorageError) -> Outcome {
         | StorageError::WrongType
         | StorageError::VersionConflict { .. }
         | StorageError::IdUsed
+        | StorageError::TooLarge
+        | StorageError::EdgeChanged
         | StorageError::KeyReused => Outcome::Success,
         // The shard is healthy, but another leader owns it.
         StorageError::Fenced => Outcome::Abandoned,

@@ -16,7 +16,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
-use super::{ACCEPTS_TRACE, CALLS_MAX, Call, PATH, PROTOCOL, Reply, Request, TOPOLOGY, TraceHeaders};
+use super::{
+    ACCEPTS_TRACE, ACCEPTS_TRANSACTIONS, CALLS_MAX, Call, PATH, PROTOCOL, Reply, Request, TOPOLOGY,
+    TraceHeaders,
+};
 use crate::call::GraphError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,6 +45,8 @@ pub(crate) struct Link {
     queue: mpsc::Sender<(Call, ReplySender)>,
     /// A call has timed out, and nothing has arrived since.
     is_silent: AtomicBool,
+    /// False until the connection is open.
+    accepts_transactions: AtomicBool,
 }
 
 /// `None` says that the call was never sent.
@@ -74,6 +79,10 @@ impl Link {
         reply.inspect(|_| span.clear_failure())
     }
 
+    pub(crate) fn accepts_transactions(&self) -> bool {
+        self.accepts_transactions.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn is_silent(&self) -> bool {
         self.is_silent.load(Ordering::Relaxed)
     }
@@ -95,7 +104,11 @@ impl Peers {
     pub(crate) fn link(&self, member: &Arc<Member>) -> Arc<Link> {
         let open = || {
             let (queue, calls) = mpsc::channel(CALLS_MAX);
-            let link = Arc::new(Link { queue, is_silent: AtomicBool::new(false) });
+            let link = Arc::new(Link {
+                queue,
+                is_silent: AtomicBool::new(false),
+                accepts_transactions: AtomicBool::new(false),
+            });
             self.0.host.tasks.critical("graph-link", self.clone().run(member.clone(), link.clone(), calls));
             link
         };
@@ -109,8 +122,9 @@ impl Peers {
     async fn run(self, member: Arc<Member>, link: Arc<Link>, mut calls: mpsc::Receiver<(Call, ReplySender)>) {
         let ownership = &self.0.ownership;
         let calling = async {
-            let (connection, accepts_trace) = timeout(CONNECT_TIMEOUT, self.connect(&member)).await??;
-            exchange(connection, accepts_trace, &link, &mut calls).await
+            let (connection, head) = timeout(CONNECT_TIMEOUT, self.connect(&member)).await??;
+            link.accepts_transactions.store(head.contains(ACCEPTS_TRANSACTIONS), Ordering::Relaxed);
+            exchange(connection, head.contains(ACCEPTS_TRACE), &link, &mut calls).await
         };
         let left = async {
             drop(ownership.subscribe().wait_for(|view| !view.contains(&member)).await);
@@ -131,8 +145,8 @@ impl Peers {
         self.links().remove(&member.number());
     }
 
-    /// Also returns whether the leader accepts a trace context.
-    async fn connect(&self, member: &Member) -> io::Result<(Connection, bool)> {
+    /// Also returns the head of the leader's response, which says what it accepts.
+    async fn connect(&self, member: &Member) -> io::Result<(Connection, String)> {
         let addr = member.addr(0).ok_or_else(|| io::Error::other("it has no listener"))?;
         let mut stream = self.0.host.node().connector().connect(addr).await?;
         let request = format!(
@@ -153,8 +167,7 @@ impl Peers {
         if !head.starts_with(b"HTTP/1.1 101 ") {
             return Err(io::Error::other("the upgrade was refused"));
         }
-        let accepts_trace = String::from_utf8_lossy(&head).contains(ACCEPTS_TRACE);
-        Ok((Connection::new(Box::new(stream), &[]), accepts_trace))
+        Ok((Connection::new(Box::new(stream), &[]), String::from_utf8_lossy(&head).into_owned()))
     }
 }
 

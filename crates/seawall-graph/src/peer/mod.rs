@@ -26,6 +26,7 @@ use crate::call::{GraphError, Key, Version, WriteRequest};
 use crate::leader::FillResponse;
 use crate::message::{Changeset, FillRequest};
 use crate::storage::EdgeKey;
+use crate::transaction::{Transaction, TransactionResult};
 
 /// It requires the key of the callee's lease, and with TLS a node certificate.
 pub(crate) const PATH: &str = "/-/peer";
@@ -34,6 +35,8 @@ const PROTOCOL: &str = "seawall-graph/1";
 const TOPOLOGY: HeaderName = HeaderName::from_static("seawall-topology");
 /// In the leader's response to the upgrade: calls may have a `trace`.
 const ACCEPTS_TRACE: &str = "seawall-accepts-trace";
+/// Likewise: it coordinates transactions, and its writes wait for their locks.
+const ACCEPTS_TRANSACTIONS: &str = "seawall-accepts-transactions";
 /// Unanswered calls per connection: the capacity of the store's write queue.
 const CALLS_MAX: usize = 4096;
 
@@ -49,6 +52,7 @@ pub(crate) enum Request {
     Pin(u32, Option<u8>),
     /// Does nothing but carry the caller's schema revision.
     Ping,
+    Transaction(Transaction),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -58,6 +62,7 @@ pub(crate) enum Response {
     Write(Changeset),
     Repaired(u64),
     Done,
+    Transaction(TransactionResult),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -95,6 +100,7 @@ impl Request {
             Request::MatchDirections(..) => "leader match directions",
             Request::Pin(..) => "leader pin",
             Request::Ping => "leader ping",
+            Request::Transaction(_) => "leader transaction",
         }
     }
 }

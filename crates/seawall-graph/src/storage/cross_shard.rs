@@ -12,6 +12,7 @@
 //! first, so that writes from either end of a pair find the same intent.
 //!
 //! The lower id's leader runs one write per pair at a time, so any intent that a write finds is from an interrupted one.
+//! Transactions wait for the intent, and steps 1 and 2 wait for their locks.
 //! `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
@@ -22,24 +23,29 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 use super::error::CallError;
 use super::plan::{EdgeKey, EdgeOps};
 use super::rows::{atype, data, id, opt_atype, time, time_columns};
+use super::transaction::pair_guard;
 use super::{Fence, IdPair, Intent, PlannedWrite, ShardError, Storage, StorageError, batch, write};
 use crate::call::{Data, Idempotency, Time, WriteResult};
 use crate::id::Id;
 use crate::message::Changeset;
 
-/// Maximum attempts to record an intent, each after completing an interrupted one. With a single leader, one
-/// retry suffices.
-const INTENT_ATTEMPTS_MAX: u32 = 4;
+/// Maximum attempts to record an intent, each after completing an interrupted one or waiting for a transaction.
+const INTENT_ATTEMPTS_MAX: u32 = 16;
 
 /// Step numbers. They are part of the idempotency keys, so they must never change.
 const HIGH_STEP: u8 = 2;
 const LOW_STEP: u8 = 3;
 
+/// One statement with its conditions, because `resharded` recognises an intent by that. For a change of type, `$17` is
+/// the type of the edge on the low side, which must still have the time and data that are copied.
 pub(super) const INTENT_ADD: Sql = Sql {
     name: "record an intent",
     text: "INSERT INTO graph_intents (hk, low, high, number, fingerprint, at, what, id1, atype, id2, inverse,
                to_atype, to_inverse, time, micros, data)
-           VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16)",
+           SELECT $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16
+           WHERE NOT EXISTS (SELECT 1 FROM graph_locks WHERE hk = $1 AND id1 = $2 AND id2 = $3)
+           AND (CAST($17 AS BIGINT) IS NULL OR (SELECT time = $14 AND micros = $15 AND data = $16 FROM graph_assocs
+                                                WHERE hk = $1 AND id1 = $2 AND atype = $17 AND id2 = $3))",
 };
 pub(super) const INTENT_DELETE: Sql = Sql {
     name: "delete an intent",
@@ -67,7 +73,7 @@ pub(super) enum RecordOutcome {
     /// The key is known: an earlier attempt recorded the intent or found nothing to do. Holds that attempt's
     /// result.
     Replayed(Committed),
-    /// The pair already has another intent.
+    /// The pair already has another intent, or a transaction has locked or changed it.
     Occupied,
 }
 
@@ -135,7 +141,14 @@ impl Storage {
                         _ => self.replay(fence, &intent).await,
                     };
                 }
-                RecordOutcome::Occupied => self.complete_pending(fence, pair).await?,
+                RecordOutcome::Occupied => {
+                    self.complete_pending(fence, pair).await?;
+                    let guard = pair_guard(pair.low, pair.high);
+                    Box::pin(self.wait_for_lock(fence, self.shard_for(pair.low), &guard, deadline)).await;
+                    if matches!(planned, PlannedWrite::AssocChangeType { .. }) {
+                        return Err(ShardError { shard: intent.shard, error: StorageError::EdgeChanged });
+                    }
+                }
             }
         }
         Err(ShardError { shard: intent.shard, error: StorageError::Busy })
@@ -160,7 +173,7 @@ impl Storage {
     }
 
     /// Generates a key for a write that has none. The pair, a counter and both clocks make it unique.
-    fn generate_key(&self, pair: IdPair) -> Idempotency {
+    pub(super) fn generate_key(&self, pair: IdPair) -> Idempotency {
         let n = self.key_counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let parts =
             [pair.low.get(), pair.high.get(), n, self.clock.now().0, self.clock.wall().0.cast_unsigned()];
@@ -191,7 +204,7 @@ impl Storage {
         }
     }
 
-    async fn pending(&self, pair: IdPair) -> Result<Option<Intent>, StorageError> {
+    pub(super) async fn pending(&self, pair: IdPair) -> Result<Option<Intent>, StorageError> {
         let shard = self.shard_for(pair.low);
         let args = vec![pair.low.hk().into(), pair.low.into(), pair.high.into()];
         let found = self.read(shard, &INTENT, args).await?;
@@ -267,7 +280,13 @@ impl Storage {
             let draft = edge_ops.draft(guards.clone(), is_local);
             batch(fence, shard, id.hk(), Some(key), draft.ops, draft.events)
         };
-        let committed = self.commit(shard, self.internal_deadline(shard), false, build).await.0;
+        let deadline = self.internal_deadline(shard);
+        // No transaction can lock the low side while the intent is there.
+        let (committed, _) = if step == HIGH_STEP {
+            self.commit_unlocked(fence, edge_ops.lock_guard(id), shard, deadline, false, build).await
+        } else {
+            self.commit(shard, deadline, false, build).await
+        };
         let committed = committed.map_err(|error| shard_error(unknown_outcome(error)))?;
         let lists = edge_ops.draft(guards.clone(), is_local).lists;
         Ok((shard.index(), lists, committed))
@@ -315,6 +334,7 @@ fn intent_values(intent: &Intent) -> Vec<Value> {
         }
     };
     let [seconds, micros] = time_columns(time);
+    let low_type = if id1 == low { Some(atype) } else { inverse };
     vec![
         low.hk().into(),
         low.into(),
@@ -332,6 +352,7 @@ fn intent_values(intent: &Intent) -> Vec<Value> {
         seconds,
         micros,
         data.into(),
+        low_type.filter(|_| kind == CHANGE_TYPE).into(),
     ]
 }
 

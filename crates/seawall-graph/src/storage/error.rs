@@ -17,6 +17,11 @@ pub enum StorageError {
     IdUsed,
     #[error("the idempotency key was used for a different request")]
     KeyReused,
+    #[error("the transaction is too large; split it into several")]
+    TooLarge,
+    /// A change of type must read its association again.
+    #[error("the association was changed concurrently")]
+    EdgeChanged,
     /// Another process is the leader now.
     #[error("fenced by a newer leader")]
     Fenced,

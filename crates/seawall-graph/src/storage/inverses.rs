@@ -2,10 +2,11 @@
 
 use seawall_store::{Op, Sql, Value};
 
-use super::plan::{self, EdgeKey, EdgeOps};
-use super::{Fence, IdPair, ShardError, Storage, StorageError, batch};
-use crate::call::{Data, Edge, Time};
+use super::plan::EdgeKey;
+use super::{Attempt, Fence, IdPair, ShardError, Storage, StorageError, batch};
+use crate::call::Edge;
 use crate::message::ChangeRecord;
+use crate::transaction::{Access, Row};
 
 const VERIFIED_GET: Sql =
     Sql { name: "the verified histories", text: "SELECT histories FROM graph_verified WHERE hk = $1" };
@@ -58,15 +59,20 @@ impl Storage {
         }
         let is_a_later = found_a.as_ref().map(|(time, _)| time) >= found_b.as_ref().map(|(time, _)| time);
         let keeps_a = intact.map_or(is_a_later, |shard| shard == self.shard_of(a.id1));
-        let (wrong, right) = if keeps_a { (b, found_a) } else { (a, found_b) };
-        let (puts, deletes) =
-            if right.is_some() { (vec![wrong], Vec::new()) } else { (Vec::new(), vec![wrong]) };
-        let (time, data) = right.unwrap_or_else(|| (Time::from_seconds(0), Data::default()));
-        let draft = EdgeOps { puts, deletes, time, data }.draft(Vec::new(), |_| true);
-        let shard = self.shard_for(wrong.id1);
-        let build = || batch(fence, shard, wrong.id1.hk(), None, draft.ops.clone(), draft.events.clone());
-        let committed = self.commit(shard, self.internal_deadline(shard), false, build).await.0;
-        let committed = committed.map_err(ShardError::on(shard.index()))?;
-        plan::changes(&draft.lists, shard.index(), &committed).map_err(ShardError::on(shard.index()))
+        let (wrong, right) = if keeps_a { (b, found_a.clone()) } else { (a, found_b.clone()) };
+
+        // As a transaction, because the difference may be another transaction that has written one side so far.
+        let mut accesses = vec![Access::new(Row::Edge(a, found_a)), Access::new(Row::Edge(b, found_b))];
+        accesses[usize::from(keeps_a)].set(Row::Edge(wrong, right));
+        let shard = self.shard_of(wrong.id1);
+        let commit =
+            self.plan_commit(wrong.id1, None, accesses, Vec::new()).map_err(ShardError::on(shard))?;
+        let deadline = self.internal_deadline(self.set.get(shard));
+        match self.commit_transaction(fence, commit, deadline).await? {
+            Attempt::Done(done) => return Ok(done.changes),
+            Attempt::Conflict(Some(row)) => self.wait_for_row(fence, row, deadline).await,
+            Attempt::Conflict(None) => {}
+        }
+        Err(ShardError { shard, error: StorageError::Busy })
     }
 }

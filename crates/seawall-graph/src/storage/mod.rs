@@ -3,7 +3,7 @@
 //! `tables` has the migrations, `plan` turns a write into statements (pure), `write` commits on one shard,
 //! `cross_shard` on two, `read` has the queries, `events` encodes the change stream, and `metadata` holds the
 //! schema and cursors. `resharded` handles writes that began before a split or its rollback, and `inverses`
-//! associations of which one direction was lost.
+//! associations of which one direction was lost. `transaction` commits any number of rows atomically.
 //!
 //! Every write carries its range's epoch ([`Fence`]), so the store rejects it once another leader has
 //! claimed the range. `hk` is the shard-key hash.
@@ -20,6 +20,7 @@ mod rows;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod usage;
 mod write;
 
@@ -40,6 +41,7 @@ pub use error::{ShardError, StorageError};
 pub use metadata::StoredSchema;
 pub(crate) use plan::EdgeKey;
 pub use tables::{OWNER_SCOPE, OWNERSHIP, SCHEMA, SET};
+pub(crate) use transaction::{Attempt, Settled};
 
 use crate::call::{AssocType, Data, Idempotency, ObjectType, Time, Version};
 use crate::id::{Id, LogicalShard};
@@ -175,6 +177,8 @@ pub struct Storage {
     opened_at: Mono,
     /// The failpoint `no-fencing`.
     pub(crate) skips_fencing: bool,
+    /// The failpoint `no-validation`.
+    pub(crate) skips_validation: bool,
 }
 
 /// The logical shard of a new object that has an idempotency key but no placement. It depends only on the
@@ -242,6 +246,7 @@ impl Storage {
             key_counter: Arc::default(),
             schema_announced: Arc::default(),
             skips_fencing: false,
+            skips_validation: false,
         }
     }
 

@@ -8,6 +8,7 @@
 use seawall_store::{Committed, Event, Op, Row, Sql, Value};
 
 use super::rows::{int, time_columns};
+use super::transaction::pair_guard;
 use super::{PlannedWrite, StorageError, events};
 use crate::call::{AssocType, Data, Time, Version, WriteResult};
 use crate::id::Id;
@@ -51,7 +52,7 @@ pub(super) const EDGE_GUARD: Sql = Sql {
            WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4 AND time = $5 AND micros = $6 AND data = $7",
 };
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub(crate) struct EdgeKey {
     pub(crate) id1: Id,
     pub(crate) atype: AssocType,
@@ -113,6 +114,12 @@ impl EdgeOps {
         };
         deletes.retain(|edge| !puts.contains(edge));
         Some(EdgeOps { puts, deletes, time, data })
+    }
+
+    /// Conflicts while a transaction has locked an edge between the two ids, of which `id` is one.
+    pub(super) fn lock_guard(&self, id: Id) -> Op {
+        let edge = self.puts.iter().chain(&self.deletes).find(|edge| edge.id1 == id);
+        pair_guard(id, edge.map_or(id, |edge| edge.id2))
     }
 
     /// Builds one batch: `guards`, then the statements for the edges where `is_local` is true.

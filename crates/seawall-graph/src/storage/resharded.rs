@@ -15,7 +15,7 @@ use crate::call::{Data, Idempotency, Time, WriteResult};
 use crate::message::Changeset;
 
 /// Always conflicts, so its batch succeeds only as a replay of an earlier one with the same key.
-const PROBE: Sql = Sql { name: "probe for an earlier commit", text: "SELECT 1 WHERE 1 = 0" };
+pub(super) const PROBE: Sql = Sql { name: "probe for an earlier commit", text: "SELECT 1 WHERE 1 = 0" };
 
 impl Storage {
     /// Whether the store may hold an idempotency key from a time when this write had the other form.

@@ -113,6 +113,7 @@ pub const SCHEMA: &[Migration] = &[
         -- 1 while a schema change checks which types are in use. No term begins meanwhile.
         ALTER TABLE graph_schema ADD COLUMN is_locked BIGINT NOT NULL DEFAULT 0;",
     },
+    Migration { version: 6, sql: super::transaction::MIGRATION },
 ];
 
 /// Where the processes record who owns each range.

@@ -9,20 +9,20 @@ use crate::call::WriteResult::{AssocAdded, AssocChanged, AssocDeleted};
 use crate::id::LogicalShard;
 use crate::message::{Changeset, ListHead};
 
-const A: AssocType = AssocType(1);
-const B: AssocType = AssocType(2);
+pub(super) const A: AssocType = AssocType(1);
+pub(super) const B: AssocType = AssocType(2);
 const C: AssocType = AssocType(3);
 const D: AssocType = AssocType(4);
 
-struct Fixture {
-    storage: Storage,
-    epochs: Vec<Epoch>,
+pub(super) struct Fixture {
+    pub(super) storage: Storage,
+    pub(super) epochs: Vec<Epoch>,
     set: ShardSet,
     _dir: TempDir,
 }
 
 impl Fixture {
-    async fn new(shards: u32) -> Fixture {
+    pub(super) async fn new(shards: u32) -> Fixture {
         Fixture::open(tempfile::tempdir().unwrap(), shards).await
     }
 
@@ -40,21 +40,26 @@ impl Fixture {
         Fixture { storage, epochs, set, _dir: dir }
     }
 
-    fn id(&self, shard: u32, n: u64) -> Id {
+    pub(super) fn id(&self, shard: u32, n: u64) -> Id {
         let is_on_shard = |id: &Id| self.storage.shard_of(*id) == shard;
         (0..u16::MAX).map(|s| Id::new(LogicalShard(s), n)).find(is_on_shard).unwrap()
     }
 
-    fn deadline(&self) -> Deadline {
+    pub(super) fn deadline(&self) -> Deadline {
         Deadline::after(self.storage.clock.now(), Duration::from_secs(60))
     }
 
-    async fn write(&self, planned: &PlannedWrite, key: Option<Idempotency>) -> Changeset {
+    pub(super) async fn write(&self, planned: &PlannedWrite, key: Option<Idempotency>) -> Changeset {
         self.storage.write(&self.epochs, planned, key, self.deadline()).await.unwrap()
     }
 
     /// Runs only the first `steps` steps of a write, as if the process then crashed.
-    async fn write_partially(&self, planned: &PlannedWrite, key: Option<Idempotency>, steps: u8) -> Intent {
+    pub(super) async fn write_partially(
+        &self,
+        planned: &PlannedWrite,
+        key: Option<Idempotency>,
+        steps: u8,
+    ) -> Intent {
         let pair = self.storage.pair(planned).unwrap();
         let found = match *planned {
             PlannedWrite::AssocChangeType { id1, from, id2, .. } => {
@@ -80,7 +85,7 @@ impl Fixture {
     }
 
     /// Asserts that both directions of an edge match or are both absent, and returns the edge's time.
-    async fn time(&self, id1: Id, atype: AssocType, id2: Id, inverse: AssocType) -> Option<u32> {
+    pub(super) async fn time(&self, id1: Id, atype: AssocType, id2: Id, inverse: AssocType) -> Option<u32> {
         let (out, back) = (self.head(id1, atype).await, self.head(id2, inverse).await);
         let (out, back) = (out.edges.find(id2), back.edges.find(id1));
         assert_eq!(out.map(|e| (e.time, e.data)), back.map(|e| (e.time, e.data)), "both sides are the same");
@@ -96,11 +101,11 @@ impl Fixture {
     }
 }
 
-fn key(n: u8) -> Option<Idempotency> {
+pub(super) fn key(n: u8) -> Option<Idempotency> {
     Some(Idempotency { key: [n; 16], fingerprint: n.into() })
 }
 
-fn add(id1: Id, id2: Id, time: u32) -> PlannedWrite {
+pub(super) fn add(id1: Id, id2: Id, time: u32) -> PlannedWrite {
     let data = Data::from(time.to_le_bytes().to_vec());
     PlannedWrite::AssocAdd { id1, atype: A, id2, time: Time::from_seconds(time), data, inverse: Some(B) }
 }
@@ -120,7 +125,7 @@ fn retype(id1: Id, id2: Id) -> PlannedWrite {
 }
 
 /// A cross-shard pair in both orders, so that the write starts from either end.
-fn both_orders(fixture: &Fixture) -> [(Id, Id); 2] {
+pub(super) fn both_orders(fixture: &Fixture) -> [(Id, Id); 2] {
     let (x, y) = (fixture.id(0, 1), fixture.id(1, 1));
     [(x, y), (y, x)]
 }
@@ -357,7 +362,7 @@ async fn every_statement_uses_an_index() {
         (&read::PAGE_OBJECTS, 3, vec![(&objects, "(hk,id)>(?,?)")]),
         (&read::PAGE_ASSOCS, 5, vec![(&assocs, "(hk,id1,atype,id2)>(?,?,?,?)")]),
         (&read::POSITION, 1, vec![("SEARCH graph_leader USING INTEGER PRIMARY KEY", "")]),
-        (&plan::LIST_PUT, 4, vec![("SCALAR SUBQUERY", ""), (&counted, "id2=?")]),
+        (&plan::LIST_PUT, 4, vec![(&counted, "id2=?")]),
         (&plan::EDGE_PUT, 7, vec![]),
         (
             &plan::LIST_DELETE,
@@ -369,7 +374,7 @@ async fn every_statement_uses_an_index() {
         (&write::OBJECT_ADD, 4, vec![]),
         (&write::OBJECT_REPLACE, 5, vec![(&objects, "(hk=? AND id=?)")]),
         (&write::OBJECT_DELETE, 2, vec![(&objects, "(hk=? AND id=?)")]),
-        (&cross_shard::INTENT_ADD, 16, vec![]),
+        (&cross_shard::INTENT_ADD, 17, vec![("SEARCH graph_locks", "id2=?"), (&assocs, "id2=?")]),
         (&cross_shard::INTENT_DELETE, 4, vec![(&intents, "high=?")]),
         (&cross_shard::INTENT, 3, vec![(&intents, "high=?")]),
         (&cross_shard::INTENTS, 3, vec![(&intents, "hk>?")]),
@@ -392,7 +397,8 @@ async fn every_statement_uses_an_index() {
         let explained =
             fixture.storage.commit(shard, fixture.deadline(), false, || explain.clone()).await.0.unwrap();
         let found = &explained.rows[0];
-        let found: Vec<&str> = found.iter().map(|row| row.text(3).unwrap()).collect();
+        let mut found: Vec<&str> = found.iter().map(|row| row.text(3).unwrap()).collect();
+        found.retain(|step| !step.starts_with("SCALAR SUBQUERY") && *step != "SCAN CONSTANT ROW");
         assert_eq!(found.len(), expected.len(), "{}: {found:#?}", sql.name);
         for (step, (start, part)) in found.iter().zip(expected) {
             assert!(step.starts_with(start) && step.contains(part), "{}: {found:#?}", sql.name);

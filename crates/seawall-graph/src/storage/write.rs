@@ -6,11 +6,13 @@ use seawall_store::{Committed, Op, Position, Shard, Sql, Value};
 use super::error::{CallError, ShardError};
 use super::plan::{self, EdgeKey, EdgeOps};
 use super::rows::{id, version};
+use super::transaction::row_guard;
 use super::{Fence, PlannedWrite, Storage, StorageError, batch, events};
 use crate::call::{Data, Idempotency, Time, Version, WriteResult};
 use crate::id::Id;
 use crate::limits::UPDATE_ATTEMPTS_MAX;
 use crate::message::{Change, ChangeRecord, Changeset, ObjectState};
+use crate::transaction::RowKey;
 
 pub(super) const OBJECT_ADD: Sql = Sql {
     name: "add an object",
@@ -91,7 +93,10 @@ impl Storage {
                 return self.change_type_of_missing(fence, planned, key, deadline).await;
             };
             if let Some(pair) = pair {
-                return self.write_cross_shard(fence, pair, planned, existing, key, deadline).await;
+                match self.write_cross_shard(fence, pair, planned, existing, key, deadline).await {
+                    Err(ShardError { error: StorageError::EdgeChanged, .. }) => continue,
+                    other => return other,
+                }
             }
             let Some(edge_ops) = EdgeOps::from_write(planned, &existing) else { break };
             let guards = vec![old.guard(&existing)];
@@ -171,7 +176,8 @@ impl Storage {
             lists = draft.lists;
             batch(fence, shard, id.hk(), key, draft.ops, draft.events)
         };
-        let committed = self.commit(shard, deadline, false, build).await.0?;
+        let guard = edge_ops.lock_guard(id);
+        let committed = self.commit_unlocked(fence, guard, shard, deadline, false, build).await.0?;
         if committed.replayed && committed.rows.is_empty() {
             // A replay of a type change that found no edge.
             return Ok(no_changes(WriteResult::AssocChanged(false), true));
@@ -200,7 +206,8 @@ impl Storage {
             let (ops, events) = (vec![object_op(planned)], vec![events::object(id, 0)]);
             batch(fence, shard, id.hk(), key, ops, events)
         };
-        match self.commit(shard, deadline, conflicts_on_repeat, build).await {
+        let guard = row_guard(RowKey::Object(id));
+        match self.commit_unlocked(fence, guard, shard, deadline, conflicts_on_repeat, build).await {
             (Ok(committed), _) => object_committed(planned, shard, &committed),
             (Err(CallError::Conflict { .. }), repeated) => {
                 let found = self.object(id).await.map_err(ShardError::on(shard.index()))?;

@@ -38,7 +38,7 @@ fn settings(follower_only: bool) -> Config {
     config
 }
 
-async fn start(follower_only: bool, engine: Engine<'_>, dir: &Path, host: Host) -> Process {
+pub(crate) async fn start(follower_only: bool, engine: Engine<'_>, dir: &Path, host: Host) -> Process {
     Process::try_start_on(settings(follower_only), engine, dir, host).await.unwrap()
 }
 
@@ -47,7 +47,7 @@ async fn start_timeless(follower_only: bool, dir: &Path) -> Process {
     start(follower_only, Engine::Sqlite, dir, Host { clock: ManualClock::new(), ..host() }).await
 }
 
-async fn settle(processes: &[&Process], members: usize) {
+pub(crate) async fn settle(processes: &[&Process], members: usize) {
     for process in processes {
         eventually("the ranges have settled", async || {
             let report = process.request("GET", "/-/ownership", "").await.1;

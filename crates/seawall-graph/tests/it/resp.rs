@@ -405,15 +405,14 @@ async fn javascript_and_opted_in_clients_get_string_ids() {
 }
 
 #[tokio::test]
-async fn commands_inside_multi_are_not_run() {
+async fn aborted_transaction_is_not_run() {
     let dir = tempfile::tempdir().unwrap();
     let (process, mut c) = start(dir.path()).await;
     for (end, reply) in [("EXEC", "EXECABORT "), ("DISCARD", "OK"), ("RESET", "RESET")] {
         // The first read waits for the store, so the block is parsed while a reply is outstanding.
         let block = "ASSOC.COUNT 1 likes CRITICAL\r\nMULTI\r\nASSOC.ADD 1 likes 2\r\nMULTI\r\nNOSUCH\r\nOBJ.ADD post ID 3";
         c.send(&format!("{block}\r\n{end}")).await;
-        let rejected = "ERR transactions are not supported";
-        for start in [":0", "OK", rejected, "ERR MULTI calls can not", "ERR unknown command", rejected, reply]
+        for start in [":0", "OK", "QUEUED", "ERR MULTI calls can not", "ERR unknown command", "QUEUED", reply]
         {
             let actual = c.reply().await;
             assert!(actual.starts_with(start), "{end}: {actual}");

@@ -48,8 +48,8 @@ async function main() {
   const [[id2, time, data]] = await call("ASSOC.GET", bob, "hides", post);
   assert.deepEqual([id2, time, fields(data).author], [post, 7, ann]);
 
-  await assert.rejects(transaction("ASSOC.ADD", ann, "follows", bob), /transactions are not supported/);
-  assert.equal(await call("ASSOC.COUNT", ann, "follows"), 0);
+  await transaction("ASSOC.ADD", ann, "follows", bob);
+  assert.equal(await call("ASSOC.COUNT", ann, "follows"), 1);
   close();
   console.log("ids are exact");
 }

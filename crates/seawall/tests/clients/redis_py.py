@@ -83,13 +83,11 @@ for protocol in (2, 3):
         told = pipe.execute(raise_on_error=False)
     assert told[0] == told[2] == 3 and isinstance(told[1], redis.ResponseError)
 
-    # A pipeline is a transaction by default, which is refused as a whole.
-    try:
-        client.pipeline().execute_command("ASSOC.ADD", ann, "likes", 80).execute()
-        raise AssertionError("a transaction is no error")
-    except redis.ResponseError as error:
-        assert "transactions are not supported" in str(error), error
-    assert call("ASSOC.COUNT", ann, "likes") == 3
+    # A pipeline is a transaction by default.
+    with client.pipeline() as pipe:
+        pipe.execute_command("ASSOC.ADD", ann, "likes", 80)
+        pipe.execute_command("ASSOC.COUNT", ann, "likes")
+        assert pipe.execute() == [1, 4]
 
     # A ticket makes another connection read what this one wrote.
     with client.client() as writer, redis.Redis(port=port, protocol=protocol).client() as reader:

@@ -16,6 +16,7 @@ mod import;
 mod objects;
 pub mod problems;
 mod routes;
+mod transactions;
 pub mod wire;
 
 use std::fmt::Display;
@@ -82,7 +83,7 @@ pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
         _ if !path.starts_with("/v1/") => return Requirement::Unlisted,
         _ if method.is_safe() => Level::Read,
         "/v1/objects/get" | "/v1/assocs/counts" if method == Method::POST => Level::Read,
-        "/v1/objects" | "/v1/import" => Level::Write,
+        "/v1/objects" | "/v1/import" | "/v1/transactions" => Level::Write,
         _ if path.starts_with("/v1/objects/") || path.starts_with("/v1/assocs/") => Level::Write,
         // The schema and the shards' degradation levels.
         _ => Level::Admin,

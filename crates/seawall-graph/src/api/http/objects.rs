@@ -141,7 +141,7 @@ pub(super) async fn delete(
 }
 
 /// The wire form of an object; `None` if it does not exist or its type was retired.
-fn to_wire(schema: &Schema, id: Id, state: &ObjectState, ids: IdFormat) -> Option<Object> {
+pub(super) fn to_wire(schema: &Schema, id: Id, state: &ObjectState, ids: IdFormat) -> Option<Object> {
     let (otype, data) = state.object.as_ref()?;
     let kind = schema.object_kind(*otype)?;
     Some(Object {

@@ -18,6 +18,7 @@
 //! | 409 | `changed` | the object's version differs from `if_version` |
 //! | 409 | `id_used` | an object with this id was already created, though it may be deleted |
 //! | 409 | `other_type` | the fields belong to a different object type |
+//! | 409 | `out_of_range` | an increment would overflow, or pass its `min` or `max` |
 //! | 410 | `changes_gone` | these changes are no longer retained; start again without `after` |
 //! | 413 | `body_too_large` | the body exceeds `body_max` bytes |
 //! | 422 | `idempotency_key_reused` | the key was used for a different request in the last day |
@@ -27,6 +28,7 @@
 //! | 503 | `unavailable` | neither the cache nor the store can serve the read; retry after `Retry-After` |
 //! | 503 | `overloaded` | retry after `Retry-After` |
 //! | 503 | `standby` | no leader could be reached before the deadline; nothing was written |
+//! | 503 | `upgrading` | the request needs every process to be upgraded; nothing was written |
 //! | 503 | `unknown_outcome` | the write may have been committed; retry with the same Idempotency-Key |
 //! | 504 | `deadline_exceeded` | the deadline passed before the request completed |
 //!
@@ -49,7 +51,10 @@ pub(super) fn problem(error: GraphError) -> Problem {
         GraphError::Invalid(_) => bad_request("invalid", message),
         GraphError::NoObject(_) => Problem::not_found(message).with_code("no_object"),
         GraphError::WrongType(_) => Problem::new(StatusCode::CONFLICT, "other_type", message),
-        GraphError::VersionConflict { .. } => Problem::new(StatusCode::CONFLICT, "changed", message),
+        GraphError::OutOfRange { .. } => Problem::new(StatusCode::CONFLICT, "out_of_range", message),
+        GraphError::VersionConflict { .. } | GraphError::WatchFailed(_) => {
+            Problem::new(StatusCode::CONFLICT, "changed", message)
+        }
         GraphError::IdUsed(_) => Problem::new(StatusCode::CONFLICT, "id_used", message),
         GraphError::KeyReused => {
             Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused", message)
@@ -65,6 +70,7 @@ pub(super) fn problem(error: GraphError) -> Problem {
         }
         GraphError::Busy => Problem::overloaded(message),
         GraphError::OutcomeUnknown => Problem::outcome_unknown(message).with_code("unknown_outcome"),
+        GraphError::Upgrading => Problem::unavailable(message).with_code("upgrading").retry_in(STANDBY_RETRY),
         GraphError::Standby => Problem::unavailable(message).with_code("standby").retry_in(STANDBY_RETRY),
         GraphError::DeadlineExceeded => Problem::deadline_exceeded(message),
         GraphError::Internal(reason) => Problem::internal(&reason).with_code("store_failed"),
@@ -81,6 +87,7 @@ pub(super) fn is_retryable(error: &GraphError) -> bool {
             | GraphError::Busy
             | GraphError::OutcomeUnknown
             | GraphError::Standby
+            | GraphError::Upgrading
             | GraphError::DeadlineExceeded
     )
 }
@@ -111,6 +118,8 @@ mod tests {
             GraphError::WrongType(id),
             GraphError::VersionConflict { id, current: Version(3) },
             GraphError::IdUsed(id),
+            GraphError::OutOfRange { id, field: "n".to_owned(), current: 1 },
+            GraphError::Upgrading,
             GraphError::KeyReused,
             GraphError::ReadOnly { shard: 0, retry_ms: 59_001 },
             GraphError::Unavailable { shard: 0, retry_ms: 1 },

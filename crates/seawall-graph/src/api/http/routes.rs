@@ -10,6 +10,7 @@ use super::admin::{ChangesParams, PinRequest, Shards, TOML, VersionParams};
 use super::assocs::{CountParams, PointParams, RangeParams};
 use super::export::ExportParams;
 use super::objects::ReadParams;
+use super::transactions::{self, TransactionParams, TransactionRequest, TransactionResponse};
 use super::wire::{
     Assocs, Changes, Count, Counts, Created, Deleted, GetCounts, GetObjects, ImportSummary, Line, NewObject,
     Object, Objects, PutAssoc, PutAssocResult, Retype, Retyped, TierVersion, UpdateObject, Updated, WireId,
@@ -30,6 +31,7 @@ pub(super) fn routes() -> Routes<Arc<Api>> {
     let mut routes = Routes::default();
     add_objects(&mut routes);
     add_assocs(&mut routes);
+    add_transactions(&mut routes);
     add_admin(&mut routes);
     routes.with_document(document, "getOpenapi")
 }
@@ -86,6 +88,15 @@ fn add_assocs(routes: &mut Routes<Arc<Api>>) {
     let op = Operation::new("post", path, "retypeAssoc", "Change an association's type")
         .description("Its inverse becomes the new type's inverse. Its time and fields are kept.");
     routes.add(write(op.body::<Retype>().returns::<Retyped>(200, "Changed, if it existed.")), assocs::retype);
+}
+
+fn add_transactions(routes: &mut Routes<Arc<Api>>) {
+    let op =
+        Operation::new("post", "/v1/transactions", "runTransaction", "Run several operations atomically")
+            .description("If one fails, nothing is written, and the response is its error.")
+            .query::<TransactionParams>()
+            .body::<TransactionRequest>();
+    routes.add(write(op.returns::<TransactionResponse>(200, "Committed.")), transactions::run);
 }
 
 fn add_admin(routes: &mut Routes<Arc<Api>>) {

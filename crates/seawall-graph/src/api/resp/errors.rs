@@ -17,13 +17,15 @@ pub(super) fn reply_error(error: &GraphError, reply: &mut Reply<'_>) {
         GraphError::Invalid(_) | GraphError::Internal(_) => "ERR",
         GraphError::NoObject(_) => "NOTFOUND",
         GraphError::WrongType(_) => "WRONGTYPE",
-        GraphError::VersionConflict { .. } => "CHANGED",
+        GraphError::VersionConflict { .. } | GraphError::WatchFailed(_) => "CHANGED",
+        GraphError::OutOfRange { .. } => "RANGE",
         GraphError::IdUsed(_) => "USED",
         GraphError::KeyReused => "KEYREUSED",
         GraphError::ReadOnly { .. }
         | GraphError::Held { .. }
         | GraphError::Unavailable { .. }
-        | GraphError::Busy => "TRYAGAIN",
+        | GraphError::Busy
+        | GraphError::Upgrading => "TRYAGAIN",
         GraphError::DeadlineExceeded => "LATE",
         GraphError::OutcomeUnknown => "UNKNOWN",
         GraphError::Standby => "LOADING",
@@ -34,7 +36,9 @@ pub(super) fn reply_error(error: &GraphError, reply: &mut Reply<'_>) {
         | GraphError::Unavailable { retry_ms, .. } => {
             reply.error(format!("{prefix} {error}; retry in {retry_ms} ms"));
         }
-        GraphError::Busy => reply.error(format!("{prefix} {error}; retry in {RETRY_MS} ms")),
+        GraphError::Busy | GraphError::Upgrading => {
+            reply.error(format!("{prefix} {error}; retry in {RETRY_MS} ms"))
+        }
         _ => reply.error(format!("{prefix} {error}")),
     }
 }

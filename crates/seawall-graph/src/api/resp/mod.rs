@@ -15,18 +15,21 @@ mod errors;
 mod parse;
 mod read;
 mod table;
+mod transaction;
+mod watch;
 mod write;
 
 use std::sync::Arc;
 
 use seawall_net::admission::Admission;
 use seawall_net::resp::decoder;
-use seawall_net::resp::{Command, Commands, Limits, Next, Protocol, Reply, Server, Spec};
+use seawall_net::resp::{Command, Commands, Limits, Next, Protocol, Queued, Reply, Server, Spec};
 use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
 
 use super::ids::IdFormat;
 use crate::config::Config;
+use crate::id::Id;
 use crate::schema::Schema;
 use crate::service::Service;
 use crate::ticket::Ticket;
@@ -36,6 +39,8 @@ use self::errors::{SYNTAX, reply_error};
 use self::parse::Args;
 use self::read::ReadCommand;
 pub use self::table::{SPECS, Verb};
+use self::transaction::Block;
+use self::watch::Watched;
 use self::write::WriteCommand;
 
 pub struct GraphCommands {
@@ -64,6 +69,7 @@ pub struct Session {
     /// Set by `GRAPH.IDS`. It takes precedence, because some libraries announce themselves after their first
     /// commands.
     chosen_ids: Option<IdFormat>,
+    watched: Watched,
 }
 
 impl Session {
@@ -97,6 +103,8 @@ pub enum Deferred {
     Read(ReadCommand, Deadline),
     Write(WriteCommand, Arc<Schema>, Deadline),
     Sync(Deadline),
+    Watch(Vec<Id>, Deadline),
+    Exec(Block),
 }
 
 impl Commands for GraphCommands {
@@ -150,9 +158,13 @@ impl Commands for GraphCommands {
                 session.choose_ids(command, reply);
                 return Next::Answered;
             }
-            _ if self.service.upstream().has_single_leader()
-                || self.service.follower().problem().is_some() =>
-            {
+            Verb::Watch => return session.watched.parse(command, *deadline, reply),
+            Verb::Unwatch => {
+                self.discard(session);
+                reply.ok();
+                return Next::Answered;
+            }
+            _ if self.is_standby() => {
                 self.reply_standby(reply);
                 return Next::Answered;
             }
@@ -169,7 +181,7 @@ impl Commands for GraphCommands {
             Verb::ObjGet if command.len() == 2 => ReadCommand::object(command),
             _ if verb.is_read() => ReadCommand::parse(verb, command, schema),
             _ => {
-                return match WriteCommand::parse(verb, command, schema, &self.service) {
+                return match WriteCommand::parse(verb, Args::new(command), schema, &self.service) {
                     Ok(write) => Next::Later(Deferred::Write(write, schema.clone(), *deadline)),
                     Err(message) => {
                         reply.error(message);
@@ -197,7 +209,7 @@ impl Commands for GraphCommands {
         let mut reply = Reply::new(&mut output, protocol);
         match deferred {
             Deferred::Read(read, deadline) => self.read(&read, session, deadline, &mut reply).await,
-            Deferred::Write(..) | Deferred::Sync(_) => {
+            Deferred::Write(..) | Deferred::Sync(_) | Deferred::Watch(..) | Deferred::Exec(_) => {
                 reply.error("ERR this command must wait for the commands before it")
             }
         }
@@ -218,11 +230,32 @@ impl Commands for GraphCommands {
                 Ok(()) => reply.ok(),
                 Err(error) => reply_error(&error, &mut reply),
             },
+            // Boxed, so that the futures of plain writes stay small.
+            Deferred::Watch(ids, deadline) => Box::pin(self.watch(ids, session, deadline, &mut reply)).await,
+            Deferred::Exec(block) => Box::pin(self.run_block(block, session, &mut reply)).await,
             Deferred::Write(write, schema, deadline) => {
                 self.write(write, &schema, session, deadline, &mut reply).await
             }
         }
         output
+    }
+
+    fn has_transactions(&self) -> bool {
+        true
+    }
+
+    fn exec(&self, commands: Vec<Queued>, batch: &BatchContext, session: &mut Session) -> Option<Deferred> {
+        let watched = std::mem::take(&mut session.watched);
+        Some(Deferred::Exec(Block {
+            commands,
+            watched,
+            schema: batch.schema.clone(),
+            deadline: batch.deadline,
+        }))
+    }
+
+    fn discard(&self, session: &mut Session) {
+        session.watched = Watched::default();
     }
 
     fn set_library(&self, name: &str, session: &mut Session) {
@@ -249,6 +282,11 @@ impl Commands for GraphCommands {
 }
 
 impl GraphCommands {
+    #[inline]
+    fn is_standby(&self) -> bool {
+        self.service.upstream().has_single_leader() || self.service.follower().problem().is_some()
+    }
+
     #[cold]
     fn reply_standby(&self, reply: &mut Reply<'_>) {
         match self.service.single_leader(1) {

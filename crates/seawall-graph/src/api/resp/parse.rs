@@ -1,12 +1,14 @@
 //! Parses a command's arguments from left to right.
 
 use seawall_net::resp::{Command, is_word, parse_int};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::errors::{NOT_A_NUMBER, SYNTAX};
-use crate::call::Time;
+use crate::call::{Data, GraphError, Time};
 use crate::follower::ChangeCursor;
 use crate::id::Id;
-use crate::schema::{AssocKind, Schema};
+use crate::schema::{AssocKind, Field, Schema, encode_text};
+use crate::transaction::{References, Values};
 
 /// A complete RESP error message, including its prefix.
 pub(super) type ParseError = String;
@@ -45,12 +47,30 @@ impl TimeUnit {
 pub(super) struct Args<'c> {
     command: Command<'c>,
     index: usize,
+    /// Set in a transaction.
+    references: Option<&'c References>,
 }
 
 impl<'c> Args<'c> {
     /// Starts after the command name.
     pub(super) fn new(command: &Command<'c>) -> Args<'c> {
-        Args { command: *command, index: 1 }
+        Args { command: *command, index: 1, references: None }
+    }
+
+    pub(super) fn in_transaction(command: &Command<'c>, references: &'c References) -> Args<'c> {
+        Args { references: Some(references), ..Args::new(command) }
+    }
+
+    /// A hash of all arguments. It is stored with an idempotency key, so it must not change between releases.
+    pub(super) fn fingerprint(&self) -> u64 {
+        self.command.from(1).fold(0, |hash, word| xxh3_64_with_seed(word, hash))
+    }
+
+    pub(super) fn encode(&self, fields: &[Field], pairs: &[(&[u8], &[u8])]) -> Result<Data, ParseError> {
+        match self.references {
+            Some(references) => references.encode(fields, Values::from_pairs(pairs)).map_err(invalid),
+            None => encode_text(fields, pairs).map_err(|e| format!("ERR {e}")),
+        }
     }
 
     pub(super) fn remaining(&self) -> usize {
@@ -100,8 +120,11 @@ impl<'c> Args<'c> {
     }
 
     pub(super) fn id(&mut self) -> Result<Id, ParseError> {
-        let number = parse_int(self.required()?).ok_or_else(|| NOT_A_NUMBER.to_owned())?;
-        Id::try_from(number).map_err(|e| format!("ERR {e}"))
+        let word = self.required()?;
+        match parse_int(word) {
+            Some(number) => Id::try_from(number).map_err(|e| format!("ERR {e}")),
+            None => self.references.ok_or(NOT_A_NUMBER)?.resolve(word).map_err(invalid),
+        }
     }
 
     /// One or more ids, up to the first non-numeric argument.
@@ -144,6 +167,10 @@ impl<'c> Args<'c> {
     pub(super) fn finish(&self) -> Result<(), ParseError> {
         if self.remaining() == 0 { Ok(()) } else { Err(SYNTAX.to_owned()) }
     }
+}
+
+pub(super) fn invalid(error: GraphError) -> ParseError {
+    format!("ERR {error}")
 }
 
 /// Maximum bytes of client input echoed in an error, as in Redis.

@@ -24,6 +24,9 @@ pub enum Verb {
     GraphSchema,
     GraphIds,
     GraphSync,
+    ObjIncrBy,
+    Watch,
+    Unwatch,
 }
 
 impl Verb {
@@ -52,6 +55,9 @@ impl Verb {
             b"graph.schema" => Verb::GraphSchema,
             b"graph.ids" => Verb::GraphIds,
             b"graph.sync" => Verb::GraphSync,
+            b"obj.incrby" => Verb::ObjIncrBy,
+            b"watch" => Verb::Watch,
+            b"unwatch" => Verb::Unwatch,
             _ => return None,
         })
     }
@@ -84,6 +90,9 @@ impl Verb {
             | Verb::GraphChanges
             | Verb::GraphSchema
             | Verb::GraphIds
+            | Verb::ObjIncrBy
+            | Verb::Watch
+            | Verb::Unwatch
             | Verb::GraphSync => false,
         }
     }
@@ -253,7 +262,15 @@ pub const SPECS: &[Spec] = &[
         name: "assoc.add",
         summary: "Adds or overwrites an association and its inverse",
         arity: -4,
-        arguments: &[ID1, TYPE, ID2, Argument::option("time", "TIME", Kind::Integer), KEY, FIELDS],
+        arguments: &[
+            ID1,
+            TYPE,
+            ID2,
+            Argument::option("time", "TIME", Kind::Integer),
+            Argument::flag("nx", "NX"),
+            KEY,
+            FIELDS,
+        ],
         ..WRITE
     },
     Spec {
@@ -328,6 +345,37 @@ pub const SPECS: &[Spec] = &[
         keys: None,
         flags: &["readonly"],
         order: Order::Alone,
+        ..READ
+    },
+    Spec {
+        name: "obj.incrby",
+        summary: "Adds to an int field of an object and returns its new value",
+        arity: -4,
+        arguments: &[
+            ID,
+            Argument::new("field", Kind::Text),
+            Argument::new("increment", Kind::Integer),
+            Argument::option("min", "MIN", Kind::Integer),
+            Argument::option("max", "MAX", Kind::Integer),
+            KEY,
+        ],
+        ..WRITE
+    },
+    Spec {
+        name: "watch",
+        summary: "Makes the next transaction run only if these objects have not changed",
+        group: "transactions",
+        arity: -2,
+        keys: Some((1, -1, 1)),
+        arguments: &[IDS],
+        order: Order::Alone,
+        ..READ
+    },
+    Spec {
+        name: "unwatch",
+        summary: "Forgets the watched objects",
+        group: "transactions",
+        keys: None,
         ..READ
     },
 ];

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use seawall_net::resp::{Command, Reply};
+use seawall_net::resp::Reply;
 use seawall_policy::deadline::Deadline;
 
+use super::encode::Format;
 use super::errors::{SYNTAX, reply_error};
 use super::parse::{Args, ParseError, echo};
 use super::table::Verb;
@@ -14,17 +15,24 @@ use crate::follower::ReadOptions;
 use crate::id::Id;
 use crate::schema::{Schema, encode_text, unset};
 use crate::service::Service;
+use crate::storage::EdgeKey;
 use crate::ticket::Ticket;
+use crate::transaction::{Increment, Operation, OperationResult, Transaction};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct WriteCommand {
-    op: WriteOp,
-    key: Option<Vec<u8>>,
+    pub(super) op: WriteOp,
+    pub(super) key: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum WriteOp {
+pub(super) enum WriteOp {
     Encoded(Write),
+    /// A write that depends on what is stored, and so runs as a transaction.
+    Conditional {
+        operation: Operation,
+        fingerprint: u64,
+    },
     /// An update, whose fields cannot be encoded until the object's type is known.
     Update {
         id: Id,
@@ -37,14 +45,14 @@ enum WriteOp {
 impl WriteCommand {
     pub(super) fn parse(
         verb: Verb,
-        command: &Command<'_>,
+        mut args: Args<'_>,
         schema: &Schema,
         service: &Service,
     ) -> Result<WriteCommand, ParseError> {
-        let mut args = Args::new(command);
         match verb {
             Verb::ObjAdd => object_add(&mut args, schema),
             Verb::ObjUpdate => object_update(&mut args),
+            Verb::ObjIncrBy => object_increment(&mut args),
             Verb::ObjDelete => {
                 let id = args.id()?;
                 with_key_option(Write::ObjectDelete { id }, &mut args)
@@ -89,7 +97,7 @@ fn object_add(args: &mut Args<'_>, schema: &Schema) -> Result<WriteCommand, Pars
             () => return Err(SYNTAX.to_owned()),
         }
     }
-    let data = encode_text(&kind.fields, &pairs).map_err(|e| format!("ERR {e}"))?;
+    let data = args.encode(&kind.fields, &pairs)?;
     Ok(WriteCommand { op: WriteOp::Encoded(Write::ObjectAdd { otype: kind.otype, data, placement }), key })
 }
 
@@ -124,22 +132,66 @@ fn object_update(args: &mut Args<'_>) -> Result<WriteCommand, ParseError> {
     Ok(WriteCommand { op: WriteOp::Update { id, set, unset: unset_names, if_version }, key })
 }
 
+fn object_increment(args: &mut Args<'_>) -> Result<WriteCommand, ParseError> {
+    let id = args.id()?;
+    let field = echo(args.required()?);
+    let by = args.number(i64::MIN, i64::MAX)?;
+    let mut increment = Increment { id, field, by, min: i64::MIN, max: i64::MAX };
+    let mut key = None;
+    while args.remaining() > 0 {
+        match () {
+            () if args.accept("min") => increment.min = args.number(i64::MIN, i64::MAX)?,
+            () if args.accept("max") => increment.max = args.number(i64::MIN, i64::MAX)?,
+            () if args.accept("key") => key = Some(args.required()?.to_vec()),
+            () => return Err(SYNTAX.to_owned()),
+        }
+    }
+
+    let operation = Operation::Increment(increment);
+    Ok(WriteCommand { op: WriteOp::Conditional { operation, fingerprint: args.fingerprint() }, key })
+}
+
 fn assoc_add(args: &mut Args<'_>, schema: &Schema, service: &Service) -> Result<WriteCommand, ParseError> {
     let (id1, kind, id2) = (args.id()?, args.assoc(schema)?, args.id()?);
     let (mut time, mut key, mut pairs) = (None, None, Vec::new());
+    let mut if_absent = false;
     while args.remaining() > 0 {
         match () {
+            () if args.accept("nx") => if_absent = true,
             () if args.accept("time") => time = Some(Time::from_seconds(args.next_u32()?)),
             () if args.accept("key") => key = Some(args.required()?.to_vec()),
             () if args.accept("fields") => pairs = args.pairs()?,
             () => return Err(SYNTAX.to_owned()),
         }
     }
-    let data = encode_text(&kind.fields, &pairs).map_err(|e| format!("ERR {e}"))?;
+    let data = args.encode(&kind.fields, &pairs)?;
     // A retry is assigned a later time, which is why the idempotency fingerprint excludes it.
     let time = time.unwrap_or_else(|| service.next_time());
+    if if_absent {
+        let operation = Operation::AssocAddIfAbsent(EdgeKey { id1, atype: kind.atype, id2 }, time, data);
+        return Ok(WriteCommand {
+            op: WriteOp::Conditional { operation, fingerprint: args.fingerprint() },
+            key,
+        });
+    }
     let write = Write::AssocAdd { id1, atype: kind.atype, id2, time, data };
     Ok(WriteCommand { op: WriteOp::Encoded(write), key })
+}
+
+pub(super) fn encode_result(result: &OperationResult, format: Format<'_>, reply: &mut Reply<'_>) {
+    match result {
+        OperationResult::Write(WriteResult::ObjectAdded(id)) => encode::id(id.to_sql(), format.ids, reply),
+        OperationResult::Write(WriteResult::ObjectUpdated(version)) => encode::count(version.0, reply),
+        OperationResult::Write(
+            WriteResult::ObjectDeleted(flag)
+            | WriteResult::AssocAdded(flag)
+            | WriteResult::AssocDeleted(flag)
+            | WriteResult::AssocChanged(flag),
+        ) => reply.int(i64::from(*flag)),
+        OperationResult::Value(value) => reply.int(*value),
+        OperationResult::Object(_, state) => encode::object(state, format, reply),
+        OperationResult::Done => reply.ok(),
+    }
 }
 
 impl GraphCommands {
@@ -153,14 +205,7 @@ impl GraphCommands {
         reply: &mut Reply<'_>,
     ) {
         match self.try_write(command, schema, &mut session.ticket, deadline).await {
-            Ok(WriteResult::ObjectAdded(id)) => encode::id(id.to_sql(), session.ids(), reply),
-            Ok(WriteResult::ObjectUpdated(version)) => encode::count(version.0, reply),
-            Ok(
-                WriteResult::ObjectDeleted(flag)
-                | WriteResult::AssocAdded(flag)
-                | WriteResult::AssocDeleted(flag)
-                | WriteResult::AssocChanged(flag),
-            ) => reply.int(i64::from(flag)),
+            Ok(result) => encode_result(&result, Format { schema, ids: session.ids() }, reply),
             Err(error) => reply_error(&error, reply),
         }
     }
@@ -171,16 +216,23 @@ impl GraphCommands {
         schema: &Arc<Schema>,
         ticket: &mut Ticket,
         deadline: Deadline,
-    ) -> Result<WriteResult, GraphError> {
+    ) -> Result<OperationResult, GraphError> {
         let WriteCommand { op, key } = command;
         let write = match op {
             WriteOp::Encoded(write) => write,
+            WriteOp::Conditional { operation, fingerprint } => {
+                let key = key.map(|key| Service::idempotency_of(&key, fingerprint)).transpose()?;
+                let transaction = Transaction { ops: vec![operation], key };
+                let mut done = Box::pin(self.service.transact(schema, transaction, ticket, deadline)).await?;
+                return done.results.pop().ok_or(GraphError::KeyReused);
+            }
             WriteOp::Update { id, set, unset, if_version } => {
                 self.encode_update(id, &set, &unset, if_version, ticket, deadline).await?
             }
         };
         let key = key.map(|key| Service::idempotency(&key, &write)).transpose()?;
-        Ok(self.service.write_encoded(schema, write, key, ticket, deadline).await?.result)
+        let changeset = self.service.write_encoded(schema, write, key, ticket, deadline).await?;
+        Ok(OperationResult::Write(changeset.result))
     }
 
     /// Encodes an update's fields for the object's type.

@@ -1,0 +1,122 @@
+//! Transactions that stop between their steps, as after a crash.
+
+use seawall_policy::Wall;
+
+use super::*;
+use crate::call::{Data, ObjectType, Time, Version, WriteResult};
+use crate::message::ObjectState;
+use crate::storage::tests::{A, B, Fixture, add, both_orders, key};
+use crate::storage::{EdgeKey, PlannedWrite};
+
+const RESULT: OperationResult = OperationResult::Value(7);
+
+/// Creates an object and an association to it, with time 7.
+fn create(fixture: &Fixture, home: Id, new: Id) -> Commit {
+    let mut accesses = vec![Access::new(Row::Object(new, ObjectState::default()))];
+    let object = Some((ObjectType(1), Data::default()));
+    accesses[0].set(Row::Object(new, ObjectState { version: Version(1), object }));
+
+    for edge in [EdgeKey { id1: home, atype: A, id2: new }, EdgeKey { id1: new, atype: B, id2: home }] {
+        let mut access = Access::new(Row::Edge(edge, None));
+        access.set(Row::Edge(edge, Some((Time::from_seconds(7), Data::default()))));
+        accesses.push(access);
+    }
+    fixture.storage.plan_commit(home, key(1), accesses, vec![RESULT]).unwrap()
+}
+
+async fn run(fixture: &Fixture, draft: &Draft, key: Option<Idempotency>) -> Result<(), CallError> {
+    let shard = fixture.storage.set.of(draft.hk);
+    fixture
+        .storage
+        .try_commit(shard, fixture.deadline(), draft.batch(&fixture.epochs, shard, key))
+        .await
+        .map(drop)
+}
+
+/// Stops after step 2, 3, or one row of step 4.
+async fn interrupt(fixture: &Fixture, commit: &Commit, step: u8) {
+    assert_eq!(fixture.storage.prepare(&fixture.epochs, commit, fixture.deadline()).await, Ok(None));
+    if step >= 3 {
+        run(fixture, &commit.decision, commit.key).await.unwrap();
+    }
+    if step >= 4 {
+        run(fixture, &commit.id.apply(commit.effects().iter().skip(1)), None).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn interrupted_transaction_is_settled_entirely_or_not_at_all() {
+    for step in 2..=4 {
+        let fixture = Fixture::new(2).await;
+        let storage = &fixture.storage;
+        let (home, new) = both_orders(&fixture)[0];
+        let commit = create(&fixture, home, new);
+        interrupt(&fixture, &commit, step).await;
+        assert_eq!(storage.is_current(&Row::Object(new, ObjectState::default())).await, Ok(false));
+
+        storage.settle_transactions(&fixture.epochs).await.unwrap();
+        let is_committed = step >= 3;
+        let version = Version(is_committed.into());
+        assert_eq!(fixture.time(home, A, new, B).await, is_committed.then_some(7));
+        assert_eq!(storage.head(new, B, 1).await.unwrap().0.version, version, "written once");
+        let object = storage.object(new).await.unwrap().0;
+        assert_eq!(object.version, version);
+        assert_eq!(storage.is_current(&Row::Object(new, object)).await, Ok(true));
+        assert!(storage.transactions(0, Wall(i64::MAX)).await.unwrap().is_empty());
+
+        let late_decision = run(&fixture, &commit.decision, commit.key).await;
+        assert_eq!(late_decision.is_ok(), is_committed);
+    }
+}
+
+#[tokio::test]
+async fn plain_write_settles_the_transaction_that_blocks_it() {
+    for (step, order, writes_edge) in [(2, 0, false), (3, 0, false), (3, 0, true), (3, 1, true)] {
+        let fixture = Fixture::new(2).await;
+        let (home, new) = both_orders(&fixture)[order];
+        interrupt(&fixture, &create(&fixture, home, new), step).await;
+
+        if writes_edge {
+            assert_eq!(fixture.write(&add(home, new, 9), None).await.result, WriteResult::AssocAdded(false));
+            fixture.storage.settle_transactions(&fixture.epochs).await.unwrap();
+            assert_eq!(fixture.time(home, A, new, B).await, Some(9));
+        } else {
+            let deleted = fixture.write(&PlannedWrite::ObjectDelete { id: new }, None).await;
+            assert_eq!(deleted.result, WriteResult::ObjectDeleted(step == 3));
+        }
+    }
+}
+
+#[tokio::test]
+async fn retry_completes_its_first_attempt() {
+    let fixture = Fixture::new(2).await;
+    let (home, new) = both_orders(&fixture)[0];
+    interrupt(&fixture, &create(&fixture, home, new), 3).await;
+
+    let other = fixture.id(1, 2);
+    let retry = create(&fixture, home, other);
+    let attempt = fixture.storage.commit_transaction(&fixture.epochs, retry, fixture.deadline()).await;
+    let Ok(Attempt::Done(done)) = attempt else { panic!("{attempt:?}") };
+    assert_eq!((done.results, done.replayed, done.changes.len()), (vec![RESULT], true, 3));
+    assert_eq!(fixture.time(home, A, new, B).await, Some(7));
+    assert_eq!(fixture.storage.is_current(&Row::Object(other, ObjectState::default())).await, Ok(true));
+}
+
+#[tokio::test]
+async fn transaction_completes_the_plain_write_that_blocks_it() {
+    let fixture = Fixture::new(2).await;
+    let (home, new) = both_orders(&fixture)[0];
+    fixture.write_partially(&add(home, new, 9), None, 1).await;
+
+    let commit = create(&fixture, home, new);
+    let attempt = fixture.storage.commit_transaction(&fixture.epochs, commit, fixture.deadline()).await;
+    let Ok(Attempt::Conflict(Some(row))) = attempt else { panic!("{attempt:?}") };
+    fixture.storage.wait_for_row(&fixture.epochs, row, fixture.deadline()).await;
+    assert_eq!(fixture.time(home, A, new, B).await, Some(9));
+}
+
+#[tokio::test]
+async fn rows_on_one_shard_need_no_locks() {
+    let fixture = Fixture::new(2).await;
+    assert!(create(&fixture, fixture.id(1, 1), fixture.id(1, 2)).locked.is_empty());
+}
