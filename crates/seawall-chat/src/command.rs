@@ -305,6 +305,8 @@ pub enum Command {
     WakeCleanup,
     /// Only the clean-up jobs send it.
     Purge(Purge),
+    /// A step of an import (operator only).
+    Import(Box<crate::import::Step>),
 }
 
 /// What a clean-up job has found to delete in a guild or DM.

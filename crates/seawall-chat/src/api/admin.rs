@@ -17,12 +17,16 @@
 //! | `GET /sessions?limit=` | this process's sessions, 1,000 by default |
 //! | `POST /sessions/{session_id}/kick` `{"how"}` | 204; see [`KickMode`] |
 //! | `GET /push`, `/push/failed`; `POST /push/retry`, `/push/discard` | undelivered notifications |
+//! | `POST /import`, `GET /export/…` | see [`crate::import`] |
 //! | `GET /ladder` | this process's [`LadderReport`] |
 //! | `PUT /ladder` `{"level"}` | the same, after pinning the level; null unpins it |
 //!
 //! Errors have the usual format. The server lets only operators reach these paths (see `stack.rs`).
 
 mod accounts;
+mod export;
+mod import;
+mod import_messages;
 mod push;
 mod retention;
 
@@ -77,6 +81,11 @@ pub(super) fn router() -> Router<Arc<Api>> {
         .route("/push/failed", get(AdminEndpoint(push::failed)))
         .route("/push/retry", post(AdminEndpoint(push::retry)))
         .route("/push/discard", post(AdminEndpoint(push::discard)))
+        .route("/import", post(AdminEndpoint(import::handle)))
+        .route("/import/channels/{channel_id}/files", post(AdminEndpoint(import::upload)))
+        .route("/export/guilds/{guild_id}", get(AdminEndpoint(export::guild)))
+        .route("/export/users/{user_id}/directs", get(AdminEndpoint(export::directs)))
+        .route("/export/channels/{channel_id}/messages", get(AdminEndpoint(export::messages)))
         .route("/deletions", get(AdminEndpoint(retention::list_deletions)))
         .route("/deletions/{user_id}", get(AdminEndpoint(retention::get_deletion)))
 }

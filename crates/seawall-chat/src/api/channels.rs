@@ -16,7 +16,7 @@ use crate::patch::Patch;
 /// Length of a channel name, in characters.
 pub(super) const NAME: std::ops::RangeInclusive<usize> = 1..=100;
 /// Maximum characters in a topic.
-const TOPIC_MAX: usize = 1024;
+pub(super) const TOPIC_MAX: usize = 1024;
 /// Maximum slow mode interval in seconds (six hours).
 pub(super) const SLOW_MODE_MAX: u32 = 21_600;
 const OVERWRITES_MAX: usize = 500;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
-use http::Method;
+use http::{HeaderMap, Method};
 use seawall_media::{Error, Expected, Key, Media, Purpose, clean_name, is_multipart};
 use serde_json::{Value, json};
 
@@ -94,7 +95,7 @@ impl RequestContext {
             };
             Ok((access.location(), self.id("channel_id")?, files_max))
         });
-        Box::pin(self.read_files(target)).await
+        Box::pin(self.api.read_files(&self.headers, self.body.take(), target)).await
     }
 
     /// The same for the token of a webhook or an interaction in `channel`.
@@ -103,39 +104,39 @@ impl RequestContext {
             return self.form().await;
         }
         let location = self.api.storage.channel_location(channel).await?.ok_or(ApiError::UnknownChannel);
-        Box::pin(self.read_files(location.map(|location| (location, channel, ATTACHMENTS_MAX)))).await
+        let target = location.map(|location| (location, channel, ATTACHMENTS_MAX));
+        Box::pin(self.api.read_files(&self.headers, self.body.take(), target)).await
     }
+}
 
+impl Api {
     /// `target` is the channel, and how many files the caller may send there.
-    async fn read_files(
-        &mut self,
+    pub(super) async fn read_files(
+        &self,
+        headers: &HeaderMap,
+        unread: Body,
         target: Result<(ChannelLocation, Id, usize), ApiError>,
     ) -> Result<Form, ApiError> {
-        let unread = self.body.take();
         let (location, channel, files_max) = match target {
             Ok(target) => target,
             Err(error) => {
-                self.api.media()?.discard(&self.headers, unread);
+                self.media()?.discard(headers, unread);
                 return Err(error);
             }
         };
-        let (owner, text_bytes_max) = (storage::files::owner(location, channel), self.api.body_max);
+        let (owner, text_bytes_max) = (storage::files::owner(location, channel), self.body_max);
         let expected = Expected { owner, purpose: Purpose::Attachment, files_max, text_bytes_max };
-        let received = self.api.media()?.read_form(&self.headers, unread, expected).await;
+        let received = self.media()?.read_form(headers, unread, expected).await;
         let received = received.map_err(|error| api_error("attachments", error))?;
         let mut form = Form::new(body::from_fields(received.fields)?)?;
         // Ids ascend within a message. Below the time, they have 16 bits of a key and a position.
-        let [.., high, low] = self.api.keys.next();
-        let first = Id::at(self.now()).0 | u64::from(u16::from_be_bytes([high, low])) << 4;
+        let [.., high, low] = self.keys.next();
+        let first = Id::at(self.clock.wall()).0 | u64::from(u16::from_be_bytes([high, low])) << 4;
         for (position, (field, key, file)) in (0..).zip(received.files) {
             let number = field.strip_prefix("files[").and_then(|rest| rest.strip_suffix(']')?.parse().ok());
-            let signature = self.api.storage.signer().await?.sign(&key, self.now());
-            let attachment = attachments::to_json(
-                Id(first + position),
-                &file,
-                self.api.storage.files_origin(),
-                &signature,
-            );
+            let signature = self.storage.signer().await?.sign(&key, self.clock.wall());
+            let attachment =
+                attachments::to_json(Id(first + position), &file, self.storage.files_origin(), &signature);
             form.files.push((Id(number.unwrap_or(position)), attachment));
         }
         Ok(form)

@@ -31,7 +31,7 @@ impl Needs {
                 self.replica.contains(guild) || change.may_add_member(|user| index.has_user(user))
             }
             Some(Audience::Users(users)) => users.into_iter().any(|user| index.has_user(user)),
-            None => true,
+            None => !change.is_import(),
         }
     }
 

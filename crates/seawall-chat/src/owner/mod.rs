@@ -28,6 +28,7 @@ mod feed_item;
 mod former_members;
 mod freshness;
 mod guild_actor;
+mod import;
 mod interest;
 pub mod limits;
 mod links;

@@ -40,6 +40,9 @@ impl GuildActor {
                 self.plan_thread_request(request.requester, *channel, thread.clone()).await
             }
             (Command::SyncProfile, _) => self.plan_profile_update(request.requester).await,
+            (Command::Import(step), _) => {
+                Box::pin(self.plan_import(request.requester, (**step).clone())).await
+            }
             (Command::Purge(purge), _) => self.plan_purge(purge).await,
             (Command::SetRetention { days, .. }, _) => self.plan_retention(request.requester, *days),
             (_, ActorState::Guild(state)) => self.plan_guild_command(state, request).await,
@@ -171,7 +174,7 @@ impl GuildActor {
     }
 
     /// Reads what is needed to decide whether a user may join.
-    async fn joiner(&self, user: Id) -> Result<members::Joiner, ApiError> {
+    pub(super) async fn joiner(&self, user: Id) -> Result<members::Joiner, ApiError> {
         let found = self.term.storage.user(user).await?.ok_or(ApiError::UnknownUser)?;
         let guilds = self.term.storage.guilds_of(user).await?;
         // A lookup row for this guild itself is left over from an earlier attempt.

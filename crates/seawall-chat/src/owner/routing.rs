@@ -4,6 +4,7 @@ use super::actors::ActorKey;
 use crate::command::{Command, CommandRequest};
 use crate::error::ApiError;
 use crate::id::Id;
+use crate::import::Step;
 use crate::storage::{ChannelLocation, Storage, Subject, hk_name};
 
 pub(super) async fn actor_of(storage: &Storage, request: &CommandRequest) -> Result<ActorKey, ApiError> {
@@ -58,6 +59,13 @@ pub(super) async fn actor_of(storage: &Storage, request: &CommandRequest) -> Res
             let invite = storage.invite(code).await?.ok_or(ApiError::UnknownInvite)?;
             ActorKey::Guild(invite.guild_id)
         }
+        Command::Import(step) => match **step {
+            Step::Role { guild, .. } | Step::Member { guild, .. } | Step::Channel { guild, .. } => {
+                ActorKey::Guild(guild)
+            }
+            Step::Direct(one, other) => ActorKey::User(one.min(other)),
+            Step::Messages { channel, .. } | Step::Finish { channel } => of_channel(storage, channel).await?,
+        },
         // Sent straight to their actors, never routed.
         Command::SyncProfile | Command::Purge(_) => return Err(ApiError::Internal),
     })

@@ -18,6 +18,7 @@ use crate::bots::CommandsEdit;
 use crate::command::{Command, CommandRequest, CommandResponse};
 use crate::error::ApiError;
 use crate::id::Id;
+use crate::import::Step;
 use crate::model;
 use crate::model::User;
 use crate::patch::Patch;
@@ -79,7 +80,12 @@ impl Handler<'_> {
                 Box::pin(self.edit_commands(requester.ok_or(ApiError::Unauthorized)?, guild, edit)).await
             }
             Command::OpenDirect { recipient } => {
-                self.open_direct(requester.ok_or(ApiError::Unauthorized)?, recipient).await
+                self.open_direct(requester.ok_or(ApiError::Unauthorized)?, recipient, false).await
+            }
+            Command::Import(step) => {
+                users::require_operator(requester)?;
+                let Step::Direct(one, other) = *step else { return Err(ApiError::Internal.into()) };
+                Box::pin(self.open_direct(one, other, true)).await
             }
             Command::CreateGuild { name, owner } => {
                 // Only the operator can create a guild for another user.
@@ -296,7 +302,8 @@ impl Handler<'_> {
         Ok(CommandResponse { body: decide::raw(&reply), at: None, replayed: false })
     }
 
-    async fn open_direct(&self, requester: Id, recipient: Id) -> AttemptResult {
+    /// The users of an imported DM need not be active or share a guild.
+    async fn open_direct(&self, requester: Id, recipient: Id, is_imported: bool) -> AttemptResult {
         let store = &self.term.storage;
         let known = store.direct_between(requester, recipient).await?;
         // An existing DM is reopened for the requester alone, who may always read it.
@@ -312,7 +319,9 @@ impl Handler<'_> {
         let older = self.user(requester.min(recipient)).await?;
         let younger = self.user(requester.max(recipient)).await?;
         users::check_can_dm(&older, &younger)?;
-        Box::pin(direct_access::check_can_reach(store, requester, recipient)).await?;
+        if !is_imported {
+            Box::pin(direct_access::check_can_reach(store, requester, recipient)).await?;
+        }
 
         let mut id = known.unwrap_or_else(|| self.term.next_id());
         for (user, peer) in [(older.id, younger.id), (younger.id, older.id)] {

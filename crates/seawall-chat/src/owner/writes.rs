@@ -44,13 +44,18 @@ pub(super) fn batch(
     if saves_response {
         ops.push(save_response(plan.reply.get()));
     }
-    Batch {
-        hk: target.hk,
-        key: Some(key),
-        owned: Some(target.fence.clone()),
-        ops,
-        tell: change_events(&plan.events, target.subject_id),
-    }
+
+    let mut tell = change_events(&plan.events, target.subject_id);
+    tell.extend(import_change(target, plan));
+    Batch { hk: target.hk, key: Some(key), owned: Some(target.fence.clone()), ops, tell }
+}
+
+fn import_change(target: &WriteTarget, plan: &Plan) -> Option<seawall_store::Event> {
+    let messages = Vec::from_iter(plan.rows.iter().filter_map(|row| match row {
+        RowChange::ImportedMessage(message) => Some(&**message),
+        _ => None,
+    }));
+    (!messages.is_empty()).then(|| storage::import::change(target.location, target.subject_id, &messages))
 }
 
 pub(super) fn change_events(events: &[Event], subject_id: Id) -> Vec<seawall_store::Event> {
@@ -143,7 +148,8 @@ fn statements(target: &WriteTarget, row: &RowChange, now: Wall) -> Vec<Op> {
         RowChange::Invite(invite) => ops::invite_put(invite, now),
         RowChange::InviteUsed(guild, code) => ops::invite_use(*guild, code, now),
         RowChange::InviteDeleted(guild, code) => ops::invite_delete(*guild, code),
-        RowChange::Message(message) => {
+        RowChange::Import(row) => row.op(target.hk),
+        RowChange::Message(message) | RowChange::ImportedMessage(message) => {
             return [ops::message_insert(location, message)]
                 .into_iter()
                 .chain(files::keep(location, message, false))

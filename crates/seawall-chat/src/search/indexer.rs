@@ -290,9 +290,9 @@ impl Indexer {
             let from = state.progress.positions[shard as usize];
             let (indexed, building) = (&state.progress.ranges, &state.building);
             let is_needed = |entry: Summary<'_>| {
-                let mut range = entry.subject().into_iter().map(range_of);
-                entry.has(Trait::Searchable) != Some(false)
-                    && range.any(|range| indexed.contains(&range) || building.contains(&range))
+                let searchable = entry.subject().filter(|_| entry.has(Trait::Searchable) != Some(false));
+                let range = searchable.or(entry.imported_into()).map(range_of);
+                range.is_some_and(|range| indexed.contains(&range) || building.contains(&range))
             };
             let (entries, reached) = match state.readers[shard as usize].read(from, &is_needed).await {
                 Ok(page) => page,
@@ -309,7 +309,7 @@ impl Indexer {
                 return Ok(());
             }
             let needed = entries.iter().filter(|entry| is_needed(entry.summary()));
-            let changes = needed.filter_map(index_change).collect::<Vec<_>>();
+            let changes = needed.flat_map(index_changes).collect::<Vec<_>>();
             if !changes.is_empty() {
                 self.apply(state, changes).await?;
             }
@@ -464,6 +464,13 @@ impl OpenIndex {
         }
         POLL_INTERVAL
     }
+}
+
+fn index_changes(entry: &EncodedChange) -> Vec<IndexChange> {
+    let Some(guild) = entry.summary().imported_into() else { return Vec::from_iter(index_change(entry)) };
+    let messages = entry.imported_messages();
+    let messages = messages.inspect_err(|error| tracing::error!(%error, "cannot index imported messages"));
+    messages.into_iter().flatten().map(|message| IndexChange::Put(guild, Box::new(message))).collect()
 }
 
 /// Converts a change stream entry to an index change. A malformed event is skipped, since a retry would fail too.

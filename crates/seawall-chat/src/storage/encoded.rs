@@ -25,6 +25,11 @@ impl EncodedChange {
         self.0.has_body
     }
 
+    /// The payload of an entry that holds imported messages.
+    pub(crate) fn imported_messages(&self) -> serde_json::Result<Vec<crate::model::Message>> {
+        serde_json::from_slice(&self.0.event.body)
+    }
+
     /// See [`parse_event`]. Fails without the payload.
     pub fn decode(&self) -> Result<Option<Change>, StorageError> {
         parse_event(&self.0.event)

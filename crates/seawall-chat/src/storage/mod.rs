@@ -19,6 +19,7 @@ mod error;
 pub(crate) mod files;
 mod guard;
 mod guilds;
+pub mod import;
 mod interrupted;
 mod invites;
 mod journals;

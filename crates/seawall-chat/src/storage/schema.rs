@@ -296,6 +296,7 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 20, sql: super::audit::SCHEMA },
     Migration { version: 21, sql: super::administration::SCHEMA },
     Migration { version: 22, sql: seawall_accounts::identity_schema!("chat_deactivations") },
+    Migration { version: 23, sql: super::import::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

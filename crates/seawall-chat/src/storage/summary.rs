@@ -130,6 +130,17 @@ impl<'a> Summary<'a> {
         }
     }
 
+    /// Whether the entry holds imported messages.
+    pub(crate) fn is_import(self) -> bool {
+        self.topic == super::import::TOPIC
+    }
+
+    /// Their guild, if they are in one.
+    pub(crate) fn imported_into(self) -> Option<Id> {
+        let guild = <[u8; 8]>::try_from(self.key).ok().filter(|_| self.is_import())?;
+        Some(Id(u64::from_be_bytes(guild)))
+    }
+
     /// The id of the session, if the entry says that one has moved.
     #[must_use]
     pub fn moved_session(self) -> Option<&'a str> {

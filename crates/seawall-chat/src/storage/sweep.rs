@@ -30,7 +30,8 @@ impl Storage {
     pub async fn sweep_channel(&self, location: ChannelLocation, channel: Id) -> Result<bool, StorageError> {
         let hk = location.hk(channel);
         let args = || vec![hk.into(), channel.into(), STEP_ROWS.into()];
-        let sweep = Batch::new(hk, vec![Op::any(&REACTIONS, args()), Op::any(&MESSAGES, args())]);
+        let statements = [&REACTIONS, &MESSAGES, &super::import::SWEEP_IDS];
+        let sweep = Batch::new(hk, Vec::from(statements.map(|sql| Op::any(sql, args()))));
         let committed = self.write_resolved(sweep).await?;
         Ok(committed.rows.iter().all(|rows| (rows.len() as i64) < STEP_ROWS))
     }

@@ -43,6 +43,7 @@ pub(super) const USER_TABLES: UserTables = UserTables {
         "account_invites",
         // These rows stay, with the user's id.
         "chat_deletions",
+        "chat_import_keys",
         "chat_threads",
         "chat_webhooks",
     ],

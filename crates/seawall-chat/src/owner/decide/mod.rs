@@ -13,6 +13,7 @@ pub mod categories;
 pub mod channels;
 pub mod commands;
 pub mod guilds;
+pub(crate) mod import;
 pub mod interactions;
 pub mod invites;
 pub mod members;
@@ -42,6 +43,7 @@ use crate::model::{Ban, Channel, Guild, Invite, Member, Message, Role, User};
 use crate::owner::limits::Limits;
 use crate::permissions::Permissions;
 use crate::state::GuildState;
+use crate::storage::import::ImportRow;
 use crate::storage::{BotRow, ThreadRow};
 
 /// A row change. All rows of a plan are in one shard and commit together.
@@ -72,6 +74,9 @@ pub enum RowChange {
     InviteDeleted(Id, String),
     Message(Box<Message>),
     MessageEdited(Box<Message>),
+    /// A message without an event of its own.
+    ImportedMessage(Box<Message>),
+    Import(ImportRow),
     /// Deletes a message and its reactions.
     MessageDeleted(Id, Id),
     /// Pins or unpins a message: channel, message, pin time.

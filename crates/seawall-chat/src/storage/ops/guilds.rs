@@ -126,6 +126,7 @@ pub fn guild_delete(guild: Id) -> Vec<Op> {
         &DELETE_TIMEOUTS,
         &DELETE_THREADS,
         &DELETE_WEBHOOKS,
+        &crate::storage::import::DELETE_KEYS,
         &DELETE_AUDIT_LOG,
     ];
     let rest = all.map(|sql| Op::any(sql, args()));

@@ -120,6 +120,19 @@ impl Fixture {
         chat("POST", "/api/v10/applications", &token, json!({"name": "assistant"}));
         chat("PATCH", &format!("/api/admin/users/{member}"), "", json!({"administrator": true}));
         chat("POST", &format!("/api/admin/users/{member}/deactivate"), "", json!({}));
+
+        let old: seawall_chat::import::Entry = seawall_chat::import::Entry::new(
+            seawall_chat::id::Id(1 << 60),
+            seawall_chat::import::Author::User(member.parse().unwrap()),
+            "imported".to_owned(),
+        );
+        chat("POST", "/api/admin/import", "", json!({"link": {"key": "slack user U1", "user": member}}));
+        chat(
+            "POST",
+            "/api/admin/import",
+            "",
+            json!({"messages": {"channel": channel["id"], "entries": [old]}}),
+        );
         self.author = Author { token, guild, channel: field(&channel, "id") };
 
         let feed = |method, path: &str, user: &str, body| ok(call(self.site.feed, method, path, user, &body));

@@ -1,0 +1,79 @@
+//! Converts Slack's message format to Discord's.
+
+mod emoji;
+mod markdown;
+
+use serde_json::{Value, json};
+
+pub use self::emoji::emoji;
+pub use self::markdown::markdown;
+
+/// The text of a message or an attachment, as Markdown. With layout blocks, `text` is only a summary for notifications.
+#[must_use]
+pub fn text_of(message: &Value) -> String {
+    let mut lines = Vec::from_iter(items(&message["blocks"]).flat_map(block_lines));
+    // What people type has a block of this type, and the same again in `text`.
+    if lines.is_empty() || items(&message["blocks"]).any(|block| block["type"] == "rich_text") {
+        lines.insert(0, converted(&message["text"]).unwrap_or_default());
+    }
+    lines.join("\n")
+}
+
+fn block_lines(block: &Value) -> Vec<String> {
+    let text = |object: &Value| converted(&object["text"]);
+    match block["type"].as_str() {
+        Some("header") => Vec::from_iter(text(&block["text"]).map(|title| format!("**{title}**"))),
+        Some("section") => {
+            [&block["text"]].into_iter().chain(items(&block["fields"])).filter_map(text).collect()
+        }
+        Some("context") => items(&block["elements"]).filter_map(text).collect(),
+        Some("markdown") => Vec::from_iter(block["text"].as_str().map(str::to_owned)),
+        Some("image") => Vec::from_iter(block["image_url"].as_str().map(str::to_owned)),
+        _ => Vec::new(),
+    }
+}
+
+/// The embed for one of a message's `attachments`, not yet validated.
+#[must_use]
+pub fn embed(attachment: &Value) -> Value {
+    let title = converted(&attachment["title"]);
+    let text = format!("{}\n{}", converted(&attachment["pretext"]).unwrap_or_default(), text_of(attachment));
+    let description = match text.trim() {
+        "" => converted(&attachment["fallback"]).filter(|_| title.is_none()),
+        text => Some(text.to_owned()),
+    };
+
+    let field = |field: &Value| {
+        let [name, value] = ["title", "value"].map(|key| converted(&field[key]).unwrap_or_default());
+        json!({ "name": name, "value": value, "inline": field["short"] == true })
+    };
+    let author = |name| json!({ "name": name, "url": attachment["author_link"] });
+    json!({
+        "title": title,
+        "url": attachment["title_link"],
+        "description": description,
+        "color": attachment["color"].as_str().and_then(color),
+        "author": converted(&attachment["author_name"]).map(author),
+        "footer": { "text": converted(&attachment["footer"]) },
+        "image": { "url": attachment["image_url"] },
+        "thumbnail": { "url": attachment["thumb_url"] },
+        "fields": Vec::from_iter(items(&attachment["fields"]).map(field)),
+    })
+}
+
+fn color(name: &str) -> Option<u32> {
+    match name {
+        "good" => Some(0x2E_B886),
+        "warning" => Some(0xDA_A038),
+        "danger" => Some(0xA3_0200),
+        hex => u32::from_str_radix(hex.trim_start_matches('#'), 16).ok(),
+    }
+}
+
+fn converted(text: &Value) -> Option<String> {
+    text.as_str().filter(|text| !text.is_empty()).map(markdown)
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
