@@ -129,7 +129,7 @@ pub(super) fn as_list(response: &Value) -> Result<&Vec<Value>, Failure> {
 }
 
 /// Formats an API error as one line: `content: Must be 2000 or fewer in length. (code 50035)`.
-fn error_message(status: StatusCode, payload: &Value) -> String {
+pub(super) fn error_message(status: StatusCode, payload: &Value) -> String {
     let Some(message) = payload["message"].as_str().or(payload["error"]["message"].as_str()) else {
         return format!("the server responded with {status}; is it a Seawall chat server?");
     };

@@ -1,4 +1,4 @@
-//! `seawall chat user|bot|guild|channel|invite|send|tail|sessions|kick|deletions|push`.
+//! `seawall chat user|bot|guild|channel|invite|send|tail|sessions|kick|deletions|push|import|export`.
 //!
 //! Operator commands call `/api/admin`, which needs no token from the same machine unless the server sets
 //! `exposure.token_file`. User and bot commands use the Discord REST API and gateway with the account's
@@ -11,6 +11,7 @@ mod push;
 mod retention;
 mod session;
 mod tail;
+mod transfer;
 mod user;
 
 use std::path::PathBuf;
@@ -28,7 +29,7 @@ use client::ChatClient;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const AUTH_HELP: &str = "Authentication: commands act as the user or bot whose token is in --token-file or \
-     SEAWALL_CHAT_TOKEN.\nOperator commands (user, bot, guild create|add, sessions, kick, deletions, push) need no token \
+     SEAWALL_CHAT_TOKEN.\nOperator commands (user, bot, guild create|add, sessions, kick, deletions, push, import, export) need no token \
      on the server's own machine.\nFrom another machine, or if the server sets exposure.token_file, pass one \
      of its tokens with --token-file or SEAWALL_TOKEN_FILE.";
 
@@ -44,7 +45,21 @@ pub(crate) struct ChatArgs {
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    #[command(flatten)]
+    Other(Verb),
+    /// Import history from Slack, DiscordChatExporter or `chat export`; a second run adds only what is missing (operator)
+    #[command(
+        after_help = "  seawall chat import slack.zip --owner alice --dry-run\n  seawall chat import discord/ --owner alice --public general"
+    )]
+    Import(transfer::ImportArgs),
+    /// Write a guild with its history and files to a directory that `chat import` reads (operator)
+    #[command(after_help = "  seawall chat export 1573512735910526983 harbour --direct-messages")]
+    Export(transfer::ExportArgs),
 }
 
 #[derive(Subcommand)]
@@ -306,8 +321,14 @@ struct KickArgs {
 }
 
 pub(crate) fn run(args: ChatArgs) -> Result<ExitCode, Failure> {
-    let ChatArgs { remote, source, json, verb } = args;
+    let ChatArgs { remote, source, json, command } = args;
     let server = remote.server(&source, |config| config.chat.listener.listen)?;
+    let verb = match command {
+        Command::Import(args) => return transfer::import(&transfer::Api::new(server, &remote, json)?, &args),
+        Command::Export(args) => return transfer::export(&transfer::Api::new(server, &remote, json)?, &args),
+        Command::Other(verb) => verb,
+    };
+
     super::http::block_on(REQUEST_TIMEOUT, async |http| {
         let chat = ChatClient::new(ApiClient::new(http, server, None, json), remote);
         match verb {

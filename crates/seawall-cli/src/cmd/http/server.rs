@@ -101,6 +101,17 @@ impl Server {
         }
     }
 
+    /// A server outside the installation, whose certificate is checked against the system's roots.
+    #[cfg(feature = "chat")]
+    pub(crate) fn public(address: Address) -> Result<Server, Failure> {
+        let name = address.name().to_owned();
+        if address.is_https == Some(true) {
+            Server::encrypted(address, name, None)
+        } else {
+            Server::plain(address, None)
+        }
+    }
+
     /// A port of a process that runs with `config` or shares its `[tls]` section. The certificate is checked for
     /// the peer name, because it need not list the address.
     pub(crate) fn configured(
