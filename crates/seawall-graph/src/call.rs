@@ -108,6 +108,10 @@ pub enum Write {
         id2: Id,
         to: AssocType,
     },
+    /// Deletes an object, if it exists, and then its associations in the background.
+    ObjectPurge {
+        id: Id,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -189,6 +193,12 @@ pub enum GraphError {
     /// A region is beyond the lag bound.
     #[error("writes to shard {shard} are held until another region has caught up")]
     Held { shard: u32, retry_ms: u64 },
+    /// Another object has this value of a unique field.
+    #[error("object {holder} already has this `{field}`")]
+    Taken { field: String, holder: Id },
+    /// A look-up found nothing, but not all objects are indexed.
+    #[error("the index of `{0}` is incomplete; see `seawall graph schema indexes`")]
+    IndexIncomplete(String),
     #[error("the field `{field}` of object {id} is {current}, so the sum would be out of range")]
     OutOfRange { id: Id, field: String, current: i64 },
     #[error("object {0} has changed since WATCH")]

@@ -137,6 +137,14 @@ impl Edges {
         self.entries().partition_point(|entry| unpack(entry).0 > high.as_micros())
     }
 
+    /// Index of the first edge that follows this position.
+    pub(crate) fn first_after(&self, time: Time, id2: Id) -> usize {
+        self.entries().partition_point(|entry| {
+            let (micros, id, _) = unpack(entry);
+            (micros, id) >= (time.as_micros(), id2.get())
+        })
+    }
+
     /// Finds the edge to `id2` by linear scan.
     #[must_use]
     pub fn find(&self, id2: Id) -> Option<EdgeRef<'_>> {

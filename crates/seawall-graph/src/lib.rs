@@ -27,6 +27,7 @@ pub mod api;
 pub mod cache;
 pub mod call;
 mod config;
+mod cursor;
 pub mod degradation;
 mod descriptor;
 pub mod edges;
@@ -44,6 +45,7 @@ pub mod storage;
 pub mod ticket;
 mod time;
 mod transaction;
+mod unique;
 
 use std::net::SocketAddr;
 use std::path::Path;

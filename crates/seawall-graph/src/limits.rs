@@ -19,6 +19,15 @@ pub const OFFSET_MAX: u32 = 1_000_000;
 /// Maximum associations in one range query, whatever the schema allows (TAO's limit is typically 6,000).
 pub const RANGE_MAX: u32 = 6000;
 
+/// Default number of objects or associations in a page.
+pub const PAGE_DEFAULT: u32 = 50;
+
+/// Maximum objects in a page of one type.
+pub const OBJECT_PAGE_MAX: usize = 1000;
+
+/// Data bytes after which such a page ends.
+pub const OBJECT_PAGE_BYTES_MAX: usize = 8 << 20;
+
 /// Edges fetched by the first fill of a list. 99.5 % of lists are shorter than 25 (LinkBench's out-degrees),
 /// so one fill nearly always suffices.
 pub const HEAD_INITIAL: u32 = 128;

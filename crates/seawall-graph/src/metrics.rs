@@ -83,6 +83,7 @@ impl WriteOutcome {
                 | GraphError::WrongType(_)
                 | GraphError::VersionConflict { .. }
                 | GraphError::IdUsed(_)
+                | GraphError::Taken { .. }
                 | GraphError::OutOfRange { .. }
                 | GraphError::WatchFailed(_)
                 | GraphError::KeyReused,

@@ -198,7 +198,7 @@ fn validate(schema: &Schema, write: &Write) -> Result<(), String> {
             schema::check_size(&kind.fields, kind.data_max, data)
         }
         Write::ObjectUpdate { set, .. } => schema::check_size(&[], OBJECT_DATA_MAX as u32, set),
-        Write::ObjectDelete { .. } => Ok(()),
+        Write::ObjectDelete { .. } | Write::ObjectPurge { .. } => Ok(()),
         Write::AssocAdd { atype, data, .. } => validate_assoc(schema, *atype, data),
         Write::AssocDelete { atype, .. } => assoc_kind(schema, *atype).map(|_| ()),
         Write::AssocChangeType { from, to, .. } => {
@@ -242,6 +242,7 @@ fn fingerprint(write: &Write) -> u64 {
             (1, [id.get(), data(set), xxh3_64(unset), version])
         }
         Write::ObjectDelete { id } => (2, [id.get(), 0, 0, 0]),
+        Write::ObjectPurge { id } => (2, [id.get(), 1, 0, 0]),
         Write::AssocAdd { id1, atype, id2, time: _, data: fields } => {
             (3, [id1.get(), u64::from(atype.0), id2.get(), data(fields)])
         }

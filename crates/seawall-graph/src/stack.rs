@@ -85,7 +85,11 @@ pub(crate) fn http(
     host: &Host,
 ) -> Server<PortHandler> {
     let (ownership, upstream) = (service.upstream().ownership().clone(), service.upstream().clone());
-    let range_of = Box::new(move |_: &_| upstream.has_single_leader().then_some(Range::FIRST));
+    let range_of = Box::new(move |request: &axum::extract::Request| {
+        // Such a leader would ignore the parameter, so this process refuses the request.
+        let is_cascade = || request.uri().query().is_some_and(|query| query.contains("cascade=true"));
+        (upstream.has_single_leader() && !is_cascade()).then_some(Range::FIRST)
+    });
     let forwarder = Forwarder::new(ownership.clone(), range_of, host).with_generated_keys(|_| true);
     let report = move || {
         let report = ownership.view().report();

@@ -14,7 +14,7 @@ pub(crate) enum IdFormat {
     /// Integers, except where the HTTP API always has strings.
     #[default]
     Integer,
-    /// Ids and all `int` fields are decimal strings. The schema does not say which fields hold ids, and
+    /// Ids and all `int` fields are decimal strings. The schema may not say which fields hold ids, and
     /// choosing by value would change a field's type for the one id in a thousand that is below 2^53.
     String,
 }

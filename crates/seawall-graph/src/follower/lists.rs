@@ -3,6 +3,7 @@
 
 use super::{EdgeSlice, Follower, ReadOptions, ReadResult, fill_missing, fresh};
 use crate::call::{AssocType, GraphError, Key, Time};
+use crate::cursor::EdgeCursor;
 use crate::edges::{EdgeRef, Edges};
 use crate::id::Id;
 use crate::limits::{HEAD_INITIAL, HEAD_MAX, OFFSET_MAX};
@@ -135,6 +136,30 @@ impl Follower {
         }
     }
 
+    /// Like [`Follower::time_range`], for the edges that follow a cursor.
+    pub(crate) async fn page(
+        &self,
+        id1: Id,
+        atype: AssocType,
+        after: Option<EdgeCursor>,
+        (high, low): (Time, Time),
+        limit: u32,
+        options: &ReadOptions<'_>,
+    ) -> Result<ReadResult<EdgeSlice>, GraphError> {
+        let Some(after) = after.filter(|after| after.time <= high) else {
+            return self.time_range(id1, atype, high, low, limit, options).await;
+        };
+
+        let head = self.head(id1, atype, HEAD_INITIAL, options).await?;
+        let first = head.value.edges.first_after(after.time, after.id2);
+        if let Some(value) = EdgeSlice::down_to(&head.value, first, low, limit) {
+            return Ok(ReadResult { value, is_stale: head.is_stale });
+        }
+
+        let edges = self.upstream.range_after(id1, atype, after, low, limit, options.deadline).await?;
+        Ok(ReadResult { value: EdgeSlice::new(edges, 0, limit), is_stale: false })
+    }
+
     /// [`Follower::points`] from the cache; `None` on a miss. Copies the result if there are several `id2s`.
     #[must_use]
     pub fn cached_points(
@@ -212,7 +237,11 @@ impl EdgeSlice {
 
     /// The edges in a time range, or `None` if the head does not cover it.
     fn time_range(head: &ListHead, high: Time, low: Time, limit: u32) -> Option<EdgeSlice> {
-        let first = head.edges.first_at_or_before(high);
+        EdgeSlice::down_to(head, head.edges.first_at_or_before(high), low, limit)
+    }
+
+    /// The edges from index `first` down to the time `low`, or `None` if the head does not cover them.
+    fn down_to(head: &ListHead, first: usize, low: Time, limit: u32) -> Option<EdgeSlice> {
         // Times are integers, so `low - 1` finds the first edge older than `low`.
         let below = low.as_micros().checked_sub(1).map(Time::from_micros);
         let end = below.map_or(head.edges.len(), |below| head.edges.first_at_or_before(below));

@@ -13,6 +13,7 @@
 
 mod audit;
 mod change_log;
+mod find;
 mod lists;
 mod streams;
 mod sync;

@@ -17,9 +17,12 @@
 //! applied. A follower may be further along that stream, so its fill names the position of the key's last change, and a
 //! leader that has not reached it reads the store.
 
+mod indexes;
 mod inverses;
 mod locks;
 mod permits;
+mod purge;
+mod queries;
 mod reads;
 mod repair;
 mod route;
@@ -29,6 +32,7 @@ mod transactions;
 mod upgrade;
 mod writes;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
@@ -41,7 +45,7 @@ use seawall_net::tasks::Tasks;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono, Rng};
 use seawall_store::{Position, Topology};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use self::locks::StripedLocks;
 use self::permits::ReadPermits;
@@ -59,6 +63,7 @@ use crate::metrics::Metrics;
 use crate::peer::{Peers, Request, Response};
 use crate::schema::{Schema, TypesInUse};
 use crate::storage::{ChangeBatch, Storage, StorageError};
+use crate::unique::IndexId;
 
 const READ_RETRY_MS: u64 = 1000;
 
@@ -82,6 +87,9 @@ pub struct Leader {
     schema_lock: tokio::sync::Mutex<()>,
     /// Serializes loads of the schema.
     schema_loading: tokio::sync::Mutex<()>,
+    schema_changed: Notify,
+    /// The schema revision at which each unique index was last seen to be built.
+    built_indexes: Mutex<HashMap<IndexId, u64>>,
     ownership: Ownership,
     peers: Peers,
     /// The number of ranges that it leads.
@@ -132,6 +140,8 @@ impl Leader {
             schema: ArcSwap::from_pointee(CurrentSchema { revision: 0, schema: Arc::new(schema) }),
             schema_lock: tokio::sync::Mutex::new(()),
             schema_loading: tokio::sync::Mutex::new(()),
+            schema_changed: Notify::new(),
+            built_indexes: Mutex::default(),
             peers: Peers::new(ownership.clone(), storage.set.topology().id(), host),
             ownership,
             ranges: AtomicUsize::new(0),
@@ -165,15 +175,17 @@ impl Leader {
         self.cache.usage()
     }
 
-    /// Starts the background tasks: the repair scans (unless the `no-repair` failpoint is set) and the shard
-    /// probes.
+    /// Starts the background tasks: the repair scans (unless the `no-repair` failpoint is set), index maintenance,
+    /// cascading deletes and the shard probes.
     pub fn start(self: &Arc<Leader>, host: &Host) {
         let tasks = &host.tasks;
         if !host.plants.has("no-repair") {
             tasks.critical("graph-repair", self.clone().repair(tasks.clone()));
             tasks.critical("graph-inverses", self.clone().repair_inverses(tasks.clone()));
         }
+        tasks.critical("graph-indexes", self.clone().maintain_indexes(tasks.clone()));
         for shard in 0..self.storage.shards() {
+            tasks.critical("graph-purge", self.clone().purge(shard, tasks.clone()));
             tasks.critical("graph-probe", self.clone().probe(shard, tasks.clone()));
         }
     }
@@ -211,7 +223,11 @@ impl Leader {
         let batch = self.storage.changes(shard, from, max).await;
         self.degradation.set_change_stream_ok(shard, batch.is_ok());
         let batch = batch.map_err(|error| self.read_error(shard, &error))?;
-        if shard == 0 && (has_skipped || matches!(batch, ChangeBatch::Missed { .. })) {
+        let has_gap = has_skipped || matches!(batch, ChangeBatch::Missed { .. });
+        if has_gap {
+            self.storage.announce_purges(shard);
+        }
+        if shard == 0 && has_gap {
             self.load_schema().await?;
         } else if shard == 0 {
             self.sync_schema(self.storage.schema_announced()).await?;

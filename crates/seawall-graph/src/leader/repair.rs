@@ -43,6 +43,7 @@ impl Leader {
             if self.has_new_ranges.swap(false, Ordering::AcqRel) {
                 if self.is_leader() && has_all_terms() {
                     self.scan_all(Wall(i64::MAX)).await;
+                    (0..self.storage.shards()).for_each(|shard| self.storage.announce_purges(shard));
                 } else {
                     self.has_new_ranges.store(true, Ordering::Release);
                 }

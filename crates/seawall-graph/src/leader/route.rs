@@ -138,6 +138,10 @@ impl Leader {
         encoded_with: &Arc<Schema>,
         deadline: Deadline,
     ) -> Result<Changeset, GraphError> {
+        if matches!(write.write, Write::ObjectPurge { .. }) {
+            Box::pin(self.require_upgraded_members()).await?;
+        }
+
         let has_key = write.key.is_some();
         let result = match self.route(Request::Write(write), encoded_with, deadline).await {
             Ok(Response::Write(changeset)) => {
@@ -195,6 +199,7 @@ impl Leader {
             GraphError::NoObject(_)
                 | GraphError::VersionConflict { .. }
                 | GraphError::IdUsed(_)
+                | GraphError::Taken { .. }
                 | GraphError::OutOfRange { .. }
                 | GraphError::WatchFailed(_)
                 | GraphError::KeyReused
@@ -335,7 +340,8 @@ fn ids_of(write: &Write) -> [Id; 2] {
         Write::ObjectAdd { placement: Placement::Anywhere, .. } => unreachable!("`place` has replaced it"),
         Write::ObjectAdd { placement: Placement::Near(id) | Placement::Exactly(id), .. }
         | Write::ObjectUpdate { id, .. }
-        | Write::ObjectDelete { id } => [id, id],
+        | Write::ObjectDelete { id }
+        | Write::ObjectPurge { id } => [id, id],
         Write::AssocAdd { id1, id2, .. }
         | Write::AssocDelete { id1, id2, .. }
         | Write::AssocChangeType { id1, id2, .. } => [id1, id2],

@@ -4,6 +4,7 @@
 //! A change may drop or redefine a type only if no row has it, and no write may add one meanwhile. So it locks the
 //! stored schema, fences every leader, scans, and then replaces or unlocks the schema. A term reads the schema after
 //! its claim and waits while it is locked. Each term is therefore either fenced or knows the result.
+//! A change to the unique fields does the same, so that no write can miss an index.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use super::writes::write_error;
 use crate::call::GraphError;
 use crate::peer::Request;
 use crate::schema::{Schema, TypesInUse};
-use crate::storage::{Storage, StorageError, StoredSchema};
+use crate::storage::{IndexState, Storage, StorageError, StoredSchema};
+use crate::unique::IndexId;
 
 /// How long a term waits for a locked schema before it unlocks it, which makes the change start again or fail.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -105,6 +107,7 @@ impl Leader {
             }
             Arc::new(CurrentSchema { revision, schema: schema.clone() })
         });
+        self.schema_changed.notify_one();
     }
 
     /// Loads the schema if this process is behind `revision`, once for all concurrent callers.
@@ -169,6 +172,11 @@ impl Leader {
     }
 
     pub(super) async fn put_schema(&self, new: Schema, deadline: Deadline) -> Result<(), GraphError> {
+        // An earlier release could not parse it.
+        if new.has_unique_fields() || new.has_id_fields() {
+            self.require_upgraded_members().await?;
+        }
+
         let (new, _guard) = (Arc::new(new), self.lock_scans(deadline).await?);
         // Past the deadline the store rejects the attempt.
         while !self.try_change(&new, deadline).await? {}
@@ -185,33 +193,43 @@ impl Leader {
         if old.revision > 0 && old.schema == *new {
             return Ok(true);
         }
-        let needs_scan = old.revision > 0 && !new.losses(&old.schema).is_empty();
+
+        let changes_indexes = IndexId::all(new) != IndexId::all(&old.schema);
+        let needs_scan = old.revision > 0 && (changes_indexes || !new.losses(&old.schema).is_empty());
+        let mut indexes = if old.revision == 0 { self.changed_indexes(new, None).await? } else { Vec::new() };
         if needs_scan {
             let locked = StoredSchema { revision: next.revision, text: old.schema.text(), is_locked: true };
             if !self.store_schema(&locked, deadline).await? {
                 return Ok(false);
             }
-            if let Err(error) = self.fence_and_scan(new, &old.schema).await {
-                self.unlock_schema(locked).await?;
-                return Err(error);
+            match self.fence_and_scan(new, &old.schema).await {
+                Ok(states) => indexes = states,
+                Err(error) => {
+                    self.unlock_schema(locked).await?;
+                    return Err(error);
+                }
             }
             next.revision += 1;
         }
         // Writes wait for a locked schema, so the deadline no longer applies.
         let deadline = if needs_scan { Deadline::after(self.clock.now(), LOCK_WAIT_MAX) } else { deadline };
-        let is_stored = self.store_schema(&next, deadline).await?;
+        let storing = self.storage.put_schema_with(&next, &indexes, deadline);
+        let is_stored = storing.await.map_err(|error| write_error(0, error))?;
         if is_stored {
             self.adopt_schema(next.revision, new);
         }
         Ok(is_stored)
     }
 
-    async fn fence_and_scan(&self, new: &Schema, old: &Schema) -> Result<(), GraphError> {
+    async fn fence_and_scan(&self, new: &Schema, old: &Schema) -> Result<Vec<IndexState>, GraphError> {
         let epochs = self.storage.claim().await.map_err(|_| GraphError::Busy)?;
         self.end_terms();
         // The scan must see the rows of a transaction that has committed.
         self.storage.settle_transactions(&epochs).await.map_err(|_| GraphError::Busy)?;
         let losses = losses(&self.storage, new, old).await;
-        if losses.is_empty() { Ok(()) } else { Err(GraphError::Invalid(losses.join("; "))) }
+        if !losses.is_empty() {
+            return Err(GraphError::Invalid(losses.join("; ")));
+        }
+        self.changed_indexes(new, Some(old)).await
     }
 }

@@ -16,7 +16,7 @@ use crate::degradation::{CallKind, CallPermit};
 use crate::id::{Id, LogicalShard};
 use crate::limits::UPDATE_ATTEMPTS_MAX;
 use crate::message::{Changeset, FillRequest, KeyState, ObjectState};
-use crate::schema::{check_required, check_size, merge};
+use crate::schema::{check_required, check_size, merge, raw_fields};
 use crate::storage::{PlannedWrite, ShardError, StorageError};
 
 /// Maximum random ids tried for a new object. Each object in the logical shard adds a collision chance of 1
@@ -45,6 +45,10 @@ impl Leader {
         deadline: Deadline,
     ) -> Result<Changeset, GraphError> {
         let WriteRequest { write, key } = request;
+        if self.needs_transaction(&write, deadline).await? {
+            return Box::pin(self.write_as_transaction(term, write, key, deadline)).await;
+        }
+
         let planned = match write {
             Write::ObjectAdd { otype, data, placement } => {
                 return self.add(term, otype, &data, placement, key, deadline).await;
@@ -53,6 +57,7 @@ impl Leader {
                 let update = Update { id, set, unset, if_version };
                 return self.update(term, &update, key, deadline).await;
             }
+            Write::ObjectPurge { .. } => unreachable!("it needs a transaction"),
             Write::ObjectDelete { id } => PlannedWrite::ObjectDelete { id },
             Write::AssocAdd { id1, atype, id2, time, data } => {
                 PlannedWrite::AssocAdd { id1, atype, id2, time, data, inverse: self.inverse(atype)? }
@@ -69,6 +74,32 @@ impl Leader {
             None => self.commit(term, &planned, key, deadline).await,
             Some(_) => self.commit_cross_shard(term.clone(), planned, key, deadline).await,
         }
+    }
+
+    /// Whether the write may also change a unique index, or adds a job.
+    async fn needs_transaction(&self, write: &Write, deadline: Deadline) -> Result<bool, GraphError> {
+        let otype = match write {
+            Write::ObjectPurge { .. } => return Ok(true),
+            _ if !self.schema.load().schema.has_unique_fields() => return Ok(false),
+            Write::ObjectAdd { otype, .. } => *otype,
+            Write::ObjectUpdate { id, .. } | Write::ObjectDelete { id } => {
+                // A type never changes, but an object that seems absent may be created at any moment.
+                let state = Box::pin(self.read_object(*id, false, deadline)).await?;
+                let Some((otype, _)) = state.object else { return Ok(true) };
+                otype
+            }
+            _ => return Ok(false),
+        };
+
+        let is_written = |field: u8| match write {
+            Write::ObjectUpdate { set, unset, .. } => {
+                unset.contains(&field) || raw_fields(set.bytes()).any(|(number, _)| number == field)
+            }
+            _ => true,
+        };
+        let current = self.schema.load();
+        let fields = current.schema.object_kind(otype).map_or(&[][..], |kind| &kind.fields);
+        Ok(fields.iter().any(|field| field.unique && is_written(field.number)))
     }
 
     /// Commits in a separate task, so that cancelling the caller cannot abandon a multi-step write halfway.

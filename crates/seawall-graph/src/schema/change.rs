@@ -3,7 +3,7 @@
 //! Stored data identifies types and fields by number. A number must keep its meaning, a field must keep its
 //! type, and valid data must stay valid. Otherwise a client could read a URL as a name, or be unable to
 //! update an object without first fixing unrelated fields. Always allowed: new types, new optional fields,
-//! higher maximums, making a field optional, and `range_max`.
+//! higher maximums, making a field optional, a change between `int` and `id`, `unique`, and `range_max`.
 //!
 //! A type or field is removed by *retiring* its number: its stored data is hidden, and the number is never
 //! reused. Retired numbers stay in the schema for ever, because nothing else records them.
@@ -132,7 +132,8 @@ impl Losses {
                 }
                 continue;
             };
-            if old_def.field_type != field.field_type {
+            let are_integers = old_def.field_type.is_integer() && field.field_type.is_integer();
+            if old_def.field_type != field.field_type && !are_integers {
                 self.0.push(format!(
                     "{key}.type: cannot change from \"{}\" to \"{}\", because stored data would be \
                          misread; retire number {} and add a new field",

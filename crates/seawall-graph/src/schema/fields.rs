@@ -20,6 +20,7 @@ use serde_json::{Map, Number, Value};
 
 use super::{AssocKind, Field, FieldType};
 use crate::call::Data;
+use crate::id::Id;
 
 /// A decoded value, borrowed from the encoded data.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -29,6 +30,8 @@ pub enum FieldValue<'a> {
     Bool(bool),
     Text(&'a str),
     Bytes(&'a [u8]),
+    /// Not always a valid id: the field may have been an `int` when it was written.
+    Id(i64),
 }
 
 impl FieldValue<'_> {
@@ -37,6 +40,7 @@ impl FieldValue<'_> {
     pub fn to_json(&self) -> Value {
         match *self {
             FieldValue::Int(number) => Value::from(number),
+            FieldValue::Id(number) => Value::from(number.to_string()),
             // Finite, or it would not have been encoded.
             FieldValue::Real(number) => Number::from_f64(number).map_or(Value::Null, Value::Number),
             FieldValue::Bool(flag) => Value::Bool(flag),
@@ -50,7 +54,7 @@ impl FieldValue<'_> {
         use std::io::Write;
         // Writing to a `Vec` cannot fail.
         let _ = match *self {
-            FieldValue::Int(number) => write!(out, "{number}"),
+            FieldValue::Int(number) | FieldValue::Id(number) => write!(out, "{number}"),
             FieldValue::Real(number) => write!(out, "{number}"),
             FieldValue::Bool(flag) => write!(out, "{flag}"),
             FieldValue::Text(text) => out.write_all(text.as_bytes()),
@@ -85,7 +89,8 @@ impl<'a> Encoder<'a> {
 
         let mut bytes = Vec::new();
         match value {
-            FieldValue::Int(number) => varint::put(&mut bytes, zigzag(number)),
+            FieldValue::Id(..=0) => return Err(type_error(field)),
+            FieldValue::Int(number) | FieldValue::Id(number) => varint::put(&mut bytes, zigzag(number)),
             FieldValue::Real(number) if number.is_finite() => bytes.extend_from_slice(&number.to_le_bytes()),
             FieldValue::Real(_) => return Err(type_error(field)),
             FieldValue::Bool(flag) => bytes.push(u8::from(flag)),
@@ -112,7 +117,7 @@ fn check_length(field: &Field, value: FieldValue<'_>) -> Result<(), String> {
     let (length, unit) = match value {
         FieldValue::Text(text) => (text.chars().count(), "characters"),
         FieldValue::Bytes(bytes) => (bytes.len(), "bytes"),
-        FieldValue::Int(_) | FieldValue::Real(_) | FieldValue::Bool(_) => return Ok(()),
+        FieldValue::Int(_) | FieldValue::Id(_) | FieldValue::Real(_) | FieldValue::Bool(_) => return Ok(()),
     };
     if length <= field.max as usize {
         return Ok(());
@@ -142,6 +147,7 @@ fn text_value(field_type: FieldType, value: &[u8]) -> Option<FieldValue<'_>> {
     let number = || text().filter(|text| !text.starts_with('+'));
     Some(match field_type {
         FieldType::Int => FieldValue::Int(number()?.parse().ok()?),
+        FieldType::Id => FieldValue::Id(text()?.parse::<Id>().ok()?.to_sql()),
         FieldType::Real => FieldValue::Real(number()?.parse().ok()?),
         FieldType::Bool => FieldValue::Bool(match value {
             b"true" | b"1" => true,
@@ -167,8 +173,11 @@ pub fn encode_json(fields: &[Field], values: &Map<String, Value>) -> Result<Data
             (FieldType::Int, Value::Number(number)) => {
                 encoder.put(field, FieldValue::Int(number.as_i64().ok_or_else(invalid)?))?;
             }
-            (FieldType::Int, Value::String(text)) => {
-                let value = text_value(FieldType::Int, text.as_bytes()).ok_or_else(invalid)?;
+            (FieldType::Id, Value::Number(number)) => {
+                encoder.put(field, FieldValue::Id(number.as_i64().ok_or_else(invalid)?))?;
+            }
+            (FieldType::Int | FieldType::Id, Value::String(text)) => {
+                let value = text_value(field.field_type, text.as_bytes()).ok_or_else(invalid)?;
                 encoder.put(field, value)?;
             }
             (FieldType::Real, Value::Number(number)) => {
@@ -189,6 +198,7 @@ pub fn encode_json(fields: &[Field], values: &Map<String, Value>) -> Result<Data
 fn type_error(field: &Field) -> String {
     let description = match field.field_type {
         FieldType::Int => "a whole number of 64 bits",
+        FieldType::Id => "an id, from 1 to 9223372036854775807",
         FieldType::Real => "a finite number",
         FieldType::Bool => "true or false",
         FieldType::Text => "text in UTF-8",
@@ -317,7 +327,8 @@ pub fn raw_fields(data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 #[must_use]
 pub fn decode_value(field_type: FieldType, raw: &[u8]) -> Option<FieldValue<'_>> {
     match field_type {
-        FieldType::Int => match varint::split(raw)? {
+        FieldType::Int | FieldType::Id => match varint::split(raw)? {
+            (number, []) if field_type == FieldType::Id => Some(FieldValue::Id(unzigzag(number))),
             (number, []) => Some(FieldValue::Int(unzigzag(number))),
             _ => None,
         },

@@ -53,6 +53,8 @@ const SOCIAL: &str = include_str!("social.toml");
 pub const TYPES_MAX: usize = 1024;
 /// Maximum fields per type.
 pub const FIELDS_MAX: usize = 64;
+/// Maximum unique fields in a schema. A change commits one statement for each that it adds or removes.
+pub const UNIQUE_FIELDS_MAX: usize = 256;
 /// Default limit on an object's encoded fields, in bytes (TAO's mean is 673). A type may raise it up to
 /// [`OBJECT_DATA_MAX`](crate::limits::OBJECT_DATA_MAX).
 pub const OBJECT_DATA_DEFAULT: u32 = 64 << 10;
@@ -76,6 +78,8 @@ pub struct Schema {
     object_names: Vec<u16>,
     /// Indices into `assocs`, sorted by name.
     assoc_names: Vec<u16>,
+    has_unique_fields: bool,
+    has_id_fields: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +92,8 @@ pub enum FieldType {
     Text,
     /// Arbitrary bytes; base64 in JSON.
     Bytes,
+    /// An object's id. It is stored like an `Int`, and is a string in JSON.
+    Id,
 }
 
 /// A field of an object or association type.
@@ -100,6 +106,8 @@ pub struct Field {
     pub field_type: FieldType,
     /// Whether an object or association without it is rejected.
     pub required: bool,
+    /// Whether no two objects of the type may have the same value.
+    pub unique: bool,
     /// Maximum length of a text in characters, or of a bytes value in bytes; 0 for the other types.
     pub max: u32,
 }
@@ -142,8 +150,8 @@ pub struct AssocKind {
 }
 
 impl FieldType {
-    const ALL: [FieldType; 5] =
-        [FieldType::Int, FieldType::Real, FieldType::Bool, FieldType::Text, FieldType::Bytes];
+    const ALL: [FieldType; 6] =
+        [FieldType::Int, FieldType::Real, FieldType::Bool, FieldType::Text, FieldType::Bytes, FieldType::Id];
 
     /// The name used in schema files.
     #[must_use]
@@ -154,11 +162,17 @@ impl FieldType {
             FieldType::Bool => "bool",
             FieldType::Text => "text",
             FieldType::Bytes => "bytes",
+            FieldType::Id => "id",
         }
     }
 
     fn from_name(name: &str) -> Option<FieldType> {
         FieldType::ALL.into_iter().find(|field_type| field_type.name() == name)
+    }
+
+    /// Whether values are stored as integers, so that a field may change between such types.
+    fn is_integer(self) -> bool {
+        matches!(self, FieldType::Int | FieldType::Id)
     }
 
     /// Whether values have a variable length, which `max` limits.
@@ -239,6 +253,15 @@ impl Schema {
         }
     }
 
+    #[must_use]
+    pub fn has_unique_fields(&self) -> bool {
+        self.has_unique_fields
+    }
+
+    pub(crate) fn has_id_fields(&self) -> bool {
+        self.has_id_fields
+    }
+
     /// All object types, sorted by number.
     #[must_use]
     pub fn objects(&self) -> &[ObjectKind] {
@@ -266,7 +289,22 @@ impl Schema {
         object_names.sort_by_key(|&index| &objects[usize::from(index)].name);
         let mut assoc_names: Vec<u16> = (0..assocs.len() as u16).collect();
         assoc_names.sort_by_key(|&index| &assocs[usize::from(index)].name);
-        Schema { objects, assocs, retired_objects, retired_assocs, object_names, assoc_names }
+
+        let object_fields = || objects.iter().flat_map(|kind| &kind.fields);
+        let assoc_fields = assocs.iter().flat_map(|kind| &kind.fields);
+        let has_unique_fields = object_fields().any(|field| field.unique);
+        let has_id_fields =
+            object_fields().chain(assoc_fields).any(|field| field.field_type == FieldType::Id);
+        Schema {
+            objects,
+            assocs,
+            retired_objects,
+            retired_assocs,
+            object_names,
+            assoc_names,
+            has_unique_fields,
+            has_id_fields,
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::{
     AssocKind, FIELDS_MAX, Field, FieldType, Inverse, NAME_MAX, OBJECT_DATA_DEFAULT, ObjectKind, Schema,
-    TEXT_MAX, TYPES_MAX,
+    TEXT_MAX, TYPES_MAX, UNIQUE_FIELDS_MAX,
 };
 use crate::call::{AssocType, ObjectType};
 use crate::limits::{EDGE_DATA_MAX, OBJECT_DATA_MAX, RANGE_MAX};
@@ -255,7 +255,7 @@ impl Parser {
         }
         // Parse the fields last, because `data_max` is the default of each field's `max`.
         if let Some((key, value)) = fields {
-            kind.fields = self.fields(&key, value, &kind);
+            kind.fields = self.fields(&key, value, &kind, is_assoc);
         }
         if !table.iter().any(|(name, _)| &**name.get_ref() == "number") {
             self.report(
@@ -267,7 +267,13 @@ impl Parser {
         Some(kind)
     }
 
-    fn fields(&mut self, key: &str, value: &Spanned<DeValue<'_>>, kind: &RawType) -> Vec<Field> {
+    fn fields(
+        &mut self,
+        key: &str,
+        value: &Spanned<DeValue<'_>>,
+        kind: &RawType,
+        is_assoc: bool,
+    ) -> Vec<Field> {
         let Some(table) = value.get_ref().as_table() else {
             self.report(
                 &value.span(),
@@ -289,6 +295,10 @@ impl Parser {
             let key = format!("{key}.{}", entry.0.get_ref());
             self.check_name(entry.0, &key, &RESERVED_FIELD_NAMES);
             let Some(field) = self.field(&key, entry, kind.data_max) else { continue };
+            if field.unique && (is_assoc || matches!(field.field_type, FieldType::Real | FieldType::Bool)) {
+                let message = format_args!("only an object's text, bytes, int and id fields can be unique");
+                self.report(&entry.0.span(), &key, message);
+            }
             if kind.retired.contains(&field.number) {
                 let number = field.number;
                 let message = format_args!("number {number} is retired; choose one that was never used");
@@ -313,6 +323,7 @@ impl Parser {
             return None;
         };
         let (mut number, mut field_type, mut required, mut max) = (None, None, false, None);
+        let mut unique = false;
         for (name, value) in table {
             let key = format!("{key}.{}", name.get_ref());
             match &**name.get_ref() {
@@ -320,20 +331,19 @@ impl Parser {
                 "type" => {
                     field_type = Some(value.get_ref().as_str().and_then(FieldType::from_name));
                     if let Some(None) = field_type {
-                        let message =
-                            format_args!("use \"int\", \"real\", \"bool\", \"text\" or \"bytes\", in quotes");
+                        let message = format_args!(
+                            "use \"int\", \"id\", \"real\", \"bool\", \"text\" or \"bytes\", in quotes"
+                        );
                         self.report(&value.span(), &key, message);
                     }
                 }
-                "required" => match value.get_ref().as_bool() {
-                    Some(flag) => required = flag,
-                    None => self.report(&value.span(), &key, format_args!("use true or false")),
-                },
+                "required" => required = self.flag(&key, value),
+                "unique" => unique = self.flag(&key, value),
                 "max" => max = Some((self.size(&key, value, data_max), value.span())),
                 _ => self.report(
                     &name.span(),
                     &key,
-                    format_args!("unknown key; use number, type, required or max"),
+                    format_args!("unknown key; use number, type, required, unique or max"),
                 ),
             }
         }
@@ -345,7 +355,7 @@ impl Parser {
         }
         if field_type.is_none() {
             let message =
-                format_args!("the type is missing; write `type = \"text\"`, or int, real, bool, bytes");
+                format_args!("the type is missing; write `type = \"text\"`, or int, id, real, bool, bytes");
             self.report(&name.span(), key, message);
         }
         let field_type = field_type.flatten()?;
@@ -362,7 +372,7 @@ impl Parser {
             _ => data_max,
         };
         let name = Box::from(&**name.get_ref());
-        Some(Field { number: number.flatten().unwrap_or(0), name, field_type, required, max })
+        Some(Field { number: number.flatten().unwrap_or(0), name, field_type, required, unique, max })
     }
 
     fn check_name(&mut self, name: &Spanned<std::borrow::Cow<'_, str>>, key: &str, reserved: &[&str]) {
@@ -381,6 +391,14 @@ impl Parser {
             let message = format_args!("`{text}` is reserved; choose another name");
             self.report(&name.span(), key, message);
         }
+    }
+
+    fn flag(&mut self, key: &str, value: &Spanned<DeValue<'_>>) -> bool {
+        let flag = value.get_ref().as_bool();
+        if flag.is_none() {
+            self.report(&value.span(), key, format_args!("use true or false"));
+        }
+        flag.unwrap_or(false)
     }
 
     /// Parses a number from 1 to `max`, or reports a problem.
@@ -434,6 +452,15 @@ impl Parser {
             types.assocs.iter().map(|kind| (kind.name.as_str(), kind)).collect();
         for kind in &types.assocs {
             self.check_inverse(kind, &by_name);
+        }
+
+        let unique = types.objects.iter().flat_map(|kind| &kind.fields).filter(|field| field.unique).count();
+        if unique > UNIQUE_FIELDS_MAX {
+            self.problems.add(
+                0,
+                "",
+                format_args!("use at most {UNIQUE_FIELDS_MAX} unique fields, not {unique}"),
+            );
         }
         self.types = types;
     }

@@ -64,7 +64,8 @@ impl Text {
             self.line(format_args!("data_max = {data_max}"));
         }
         self.numbers("retired", retired);
-        for Field { number, name, field_type, required, max } in fields {
+        for Field { number, name, field_type, required, unique, max } in fields {
+            let unique = if *unique { ", unique = true" } else { "" };
             let required = if *required { ", required = true" } else { "" };
             let max = if field_type.has_max() && *max != data_max {
                 format!(", max = {max}")
@@ -73,7 +74,7 @@ impl Text {
             };
             let field_type = field_type.name();
             self.line(format_args!(
-                "fields.{name} = {{ number = {number}, type = \"{field_type}\"{required}{max} }}"
+                "fields.{name} = {{ number = {number}, type = \"{field_type}\"{required}{unique}{max} }}"
             ));
         }
     }

@@ -9,7 +9,7 @@ use seawall_store::{Batch, Committed, Epoch, Op, Position, Sql, Value, WriteOutc
 
 use super::error::CallError;
 use super::rows::int;
-use super::{OWNER_SCOPE, Storage, StorageError, WRITE_TIMEOUT, events};
+use super::{IndexState, OWNER_SCOPE, Storage, StorageError, WRITE_TIMEOUT, events};
 
 const SCHEMA_GET: Sql =
     Sql { name: "the schema", text: "SELECT number, text, is_locked FROM graph_schema WHERE hk = $1" };
@@ -51,13 +51,29 @@ impl Storage {
 
     /// Stores a schema and announces it in the change stream. Returns `false` unless its revision is the next one.
     pub async fn put_schema(&self, new: &StoredSchema, deadline: Deadline) -> Result<bool, StorageError> {
+        self.put_schema_with(new, &[], deadline).await
+    }
+
+    /// Also saves the states of indexes, in the same commit.
+    pub(crate) async fn put_schema_with(
+        &self,
+        new: &StoredSchema,
+        indexes: &[IndexState],
+        deadline: Deadline,
+    ) -> Result<bool, StorageError> {
+        let mut index_ops = Vec::new();
+        for state in indexes {
+            index_ops.push(self.index_state_op(state.index, Some(state))?);
+        }
+
         let first = self.set.get(0);
         let (hk, sql) = (first.hk_min(), if new.revision == 1 { &SCHEMA_INSERT } else { &SCHEMA_UPDATE });
         let build = || {
             let (is_locked, revision) =
                 (Value::Int(new.is_locked.into()), Value::Int(new.revision.cast_signed()));
             let put = Op::one(sql, vec![hk.into(), new.text.as_str().into(), is_locked, revision]);
-            Batch { hk, key: None, owned: None, ops: vec![put], tell: vec![events::schema(new.revision)] }
+            let ops = std::iter::once(put).chain(index_ops.clone()).collect();
+            Batch { hk, key: None, owned: None, ops, tell: vec![events::schema(new.revision)] }
         };
         match self.commit(first, deadline, true, build).await {
             (Ok(_), _) => Ok(true),

@@ -11,16 +11,20 @@
 mod cross_shard;
 mod error;
 mod events;
+mod indexes;
 mod inverses;
 mod metadata;
 mod plan;
+mod purge;
 mod read;
 mod resharded;
 mod rows;
+mod scan;
 mod tables;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod unique;
 mod usage;
 mod write;
 
@@ -35,11 +39,13 @@ use seawall_store::{
     Batch, Committed, Epoch, Event, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadError,
     ReadResponse, Rows, Shard, ShardSet, Sql, Value, WriteOutcome,
 };
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 pub use error::{ShardError, StorageError};
+pub(crate) use indexes::{IndexPhase, IndexState};
 pub use metadata::StoredSchema;
 pub(crate) use plan::EdgeKey;
+pub(crate) use purge::PurgeJob;
 pub use tables::{OWNER_SCOPE, OWNERSHIP, SCHEMA, SET};
 pub(crate) use transaction::{Attempt, Settled};
 
@@ -173,6 +179,8 @@ pub struct Storage {
     key_counter: Arc<AtomicU64>,
     /// The newest schema revision that the change stream has announced.
     schema_announced: Arc<AtomicU64>,
+    /// One for each shard.
+    purges_announced: Arc<[Notify]>,
     /// The shards have not changed since.
     opened_at: Mono,
     /// The failpoint `no-fencing`.
@@ -240,6 +248,7 @@ impl Storage {
     #[must_use]
     pub fn new(set: ShardSet, clock: Arc<dyn Clock>) -> Storage {
         Storage {
+            purges_announced: (0..set.len()).map(|_| Notify::new()).collect(),
             set,
             opened_at: clock.now(),
             clock,

@@ -8,7 +8,7 @@ use seawall_store::{
 
 use super::plan::EdgeKey;
 use super::rows::{atype, data, id, int, otype, time, time_columns, version};
-use super::{ChangeBatch, READ_TIMEOUT, Storage, StorageError, events};
+use super::{ChangeBatch, READ_TIMEOUT, Storage, StorageError, events, purge};
 use crate::call::{AssocType, Data, Edge, Object, Time};
 use crate::edges::{EdgeRef, Edges};
 use crate::id::Id;
@@ -169,6 +169,9 @@ impl Storage {
         if let Some(revision) = events.iter().rev().find_map(|(_, event)| events::schema_revision(event)) {
             self.schema_announced.fetch_max(revision, Ordering::AcqRel);
         }
+        if events.iter().any(|(_, event)| event.topic == purge::TOPIC) {
+            self.announce_purges(index);
+        }
         let last = events.last().map_or(from, |(at, _)| *at);
         // A short page is the end, because events are too small to hit the store's size limit (see
         // `EDGE_DATA_MAX`).
@@ -217,12 +220,12 @@ impl Storage {
     }
 
     /// The `hk` of a cursor before all rows of a shard. Its id can be 0, because every id is above 0.
-    fn first_hk(&self, shard: u32) -> Value {
+    pub(super) fn first_hk(&self, shard: u32) -> Value {
         self.set.get(shard).hk_min().into()
     }
 
     /// Reads a page, halving `max` while the result is too large. A single row always fits.
-    async fn page(
+    pub(super) async fn page(
         &self,
         shard: u32,
         sql: &'static Sql,
@@ -251,13 +254,17 @@ async fn read_at(
 }
 
 /// Reads many rows as fresh as the primary has them, from a standby if it has caught up.
-async fn scan(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Result<ReadResponse<Rows>, ReadError> {
+pub(super) async fn scan(
+    shard: &Shard,
+    sql: &'static Sql,
+    args: Vec<Value>,
+) -> Result<ReadResponse<Rows>, ReadError> {
     let read = async { shard.read(shard.freshness_now().await?, sql, args).await };
     shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline))
 }
 
 /// Packs rows that are in list order, with `id2`, time and data starting at `column`.
-fn pack_edges(rows: &[Row], column: usize) -> Result<Edges, StorageError> {
+pub(super) fn pack_edges(rows: &[Row], column: usize) -> Result<Edges, StorageError> {
     let parts = rows.iter().map(|row| {
         let (id2, time) = (id(row, column)?, time(row, column + 1)?);
         Ok(EdgeRef { id2, time, data: row.blob(column + 2)? })

@@ -114,6 +114,7 @@ pub const SCHEMA: &[Migration] = &[
         ALTER TABLE graph_schema ADD COLUMN is_locked BIGINT NOT NULL DEFAULT 0;",
     },
     Migration { version: 6, sql: super::transaction::MIGRATION },
+    Migration { version: 7, sql: super::indexes::MIGRATION },
 ];
 
 /// Where the processes record who owns each range.

@@ -357,6 +357,13 @@ async fn every_statement_uses_an_index() {
                 "(time,micros)>(?,?) AND (time,micros)<(?,?)",
             )],
         ),
+        (
+            &scan::RANGE_AFTER,
+            9,
+            vec![("SEARCH graph_assocs USING INDEX graph_assocs_time", "(time,micros,id2)<(?,?,?)")],
+        ),
+        (&scan::OF_TYPE, 4, vec![("SEARCH graph_objects USING INDEX graph_objects_type", "(hk,id)>(?,?)")]),
+        (&unique::HOLDER, 4, vec![("SEARCH graph_unique USING INDEX", "digest=?")]),
         (&read::POINTS, 19, vec![(&assocs, "id2=?")]),
         (&read::EDGE, 4, vec![(&assocs, "id2=?")]),
         (&read::PAGE_OBJECTS, 3, vec![(&objects, "(hk,id)>(?,?)")]),

@@ -1,4 +1,4 @@
-//! Finds the types that have stored rows. No index starts with the type, so these statements scan their
+//! Finds the types that have stored rows. No index covers them, so these statements scan their
 //! tables. They run only for a schema change that drops or redefines something, and hit the read timeout on a
 //! large graph. `hk` is the shard-key hash.
 

@@ -180,7 +180,10 @@ impl Model {
                 }
                 WriteResult::AssocChanged(true)
             }
-            Write::ObjectAdd { .. } | Write::ObjectUpdate { .. } | Write::ObjectDelete { .. } => {
+            Write::ObjectAdd { .. }
+            | Write::ObjectUpdate { .. }
+            | Write::ObjectDelete { .. }
+            | Write::ObjectPurge { .. } => {
                 unreachable!("object writes use `set`")
             }
         }

@@ -130,6 +130,8 @@ fn associations_have_inverses_and_list_newest_first() {
     assert_eq!(graph.run_ok(&["assoc", "count", last, "followed_by"]), "1");
     let newest = graph.run_ok(&["assoc", "range", me, "follows", "--limit", "2", "--data"]);
     assert_eq!(newest, format!("{last}  104  notify=false\n{}  103  notify=true", users[4]));
+    let paged = graph.run_ok(&["assoc", "range", me, "follows", "--limit", "2", "--all"]);
+    assert_eq!(paged, graph.run_ok(&["assoc", "range", me, "follows"]));
     let rest = graph.run_ok(&["assoc", "range", me, "follows", "--pos", "4"]);
     assert_eq!(rest, format!("{}  100", users[1]));
     let between = graph.run_ok(&["assoc", "time-range", me, "follows", "--high", "102", "--low", "101"]);

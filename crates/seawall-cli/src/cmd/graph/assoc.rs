@@ -118,6 +118,9 @@ pub(super) struct RangeArgs {
     /// Maximum number of results
     #[arg(long, value_name = "N", default_value_t = 50)]
     limit: u32,
+    /// Continue to the end, in pages of --limit
+    #[arg(long)]
+    all: bool,
     /// Include each association's fields
     #[arg(long)]
     data: bool,
@@ -190,21 +193,31 @@ pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failu
             graph.print(&count, || count.count.to_string())?;
         }
         Verb::Range { list, pos, range } => {
-            print_assocs(graph, &format!("{}?pos={pos}&{}", list.path(), range.query()), &range.format)
-                .await?;
+            let path = format!("{}?{}", list.path(), range.query());
+            print_range(graph, &path, &format!("&pos={pos}"), &range).await?;
         }
         Verb::TimeRange { list, mut times, range } => {
             // The server treats the request as a time range only if it has a bound.
             times.low = times.low.or(Some(0));
             let path = format!("{}?{}{}", list.path(), range.query(), times.query());
-            print_assocs(graph, &path, &range.format).await?;
+            print_range(graph, &path, "", &range).await?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints one association per line: `id2  time  fields`.
-async fn print_assocs(graph: &ApiClient, path: &str, format: &IdArgs) -> Result<(), Failure> {
+/// `start` is added to the query of the first page.
+async fn print_range(graph: &ApiClient, path: &str, start: &str, range: &RangeArgs) -> Result<(), Failure> {
+    let mut next = print_assocs(graph, &format!("{path}{start}"), &range.format).await?;
+    while let Some(after) = next.filter(|_| range.all) {
+        next =
+            print_assocs(graph, &format!("{path}&after={}", encode_segment(&after)), &range.format).await?;
+    }
+    Ok(())
+}
+
+/// Prints one association per line: `id2  time  fields`. Returns the cursor of the next page.
+async fn print_assocs(graph: &ApiClient, path: &str, format: &IdArgs) -> Result<Option<String>, Failure> {
     let response: Assocs = graph.get(&format.apply(path)).await?;
     for assoc in &response.associations {
         let text = || {
@@ -213,5 +226,5 @@ async fn print_assocs(graph: &ApiClient, path: &str, format: &IdArgs) -> Result<
         };
         graph.print(assoc, text)?;
     }
-    Ok(())
+    Ok(response.next)
 }

@@ -4,14 +4,16 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use http::Method;
+use seawall_graph::api::http::queries::{FindObject, ObjectPage};
 use seawall_graph::api::http::wire::{
     Created, Deleted, GetObjects, NewObject, Object, Objects, UpdateObject, Updated, WireId,
 };
 use seawall_graph::id::Id;
+use seawall_graph::limits::OBJECT_PAGE_MAX;
 
 use super::common::{IdArgs, fetch_schema, fields, format_fields};
 use super::{parse_field, parse_id};
-use crate::cmd::http::ApiClient;
+use crate::cmd::http::{ApiClient, encode_segment};
 use crate::exit::Failure;
 
 #[derive(Subcommand)]
@@ -47,6 +49,24 @@ pub(super) enum Verb {
         #[command(flatten)]
         format: IdArgs,
     },
+    /// Find an object by a unique field
+    #[command(after_help = "  seawall graph obj find user email=ada@example.org")]
+    Find {
+        /// Object type
+        r#type: String,
+        /// The field, as NAME=VALUE
+        #[arg(value_parser = parse_field, value_name = "FIELD")]
+        field: (String, String),
+        #[command(flatten)]
+        format: IdArgs,
+    },
+    /// List all objects of a type
+    List {
+        /// Object type
+        r#type: String,
+        #[command(flatten)]
+        format: IdArgs,
+    },
     /// Update an object's fields and print its new version
     #[command(
         after_help = "  seawall graph obj update 140737488355341 about=Countess --unset picture --if-version 3"
@@ -68,11 +88,14 @@ pub(super) enum Verb {
         #[arg(long, value_name = "KEY")]
         key: Option<String>,
     },
-    /// Delete an object; its associations remain, and its id is never reused
+    /// Delete an object; its id is never reused
     Delete {
         /// Object id
         #[arg(value_parser = parse_id)]
         id: Id,
+        /// Also delete its associations, in the background
+        #[arg(long)]
+        cascade: bool,
     },
 }
 
@@ -100,13 +123,38 @@ pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failu
             let response: Updated = graph.call(Method::PATCH, &path, key.as_deref(), Some(&request)).await?;
             graph.print(&response, || response.version.to_string())?;
         }
-        Verb::Delete { id } => {
-            let path = format!("/v1/objects/{id}");
+        Verb::Find { r#type, field: (field, value), format } => {
+            // Every type that can be unique accepts a string.
+            let request = FindObject { otype: r#type, field, value: value.into() };
+            let path = format.apply("/v1/objects/find");
+            let object: Object = graph.call(Method::POST, &path, None, Some(&request)).await?;
+            print_object(graph, &object)?;
+        }
+        Verb::List { r#type, format } => list(graph, &r#type, &format).await?,
+        Verb::Delete { id, cascade } => {
+            let query = if cascade { "?cascade=true" } else { "" };
+            let path = format!("/v1/objects/{id}{query}");
             let response: Deleted = graph.call(Method::DELETE, &path, None, None::<&()>).await?;
             graph.print(&response, || (if response.deleted { "deleted" } else { "not found" }).to_owned())?;
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_object(graph: &ApiClient, object: &Object) -> Result<(), Failure> {
+    let Object { id: WireId(id), otype, version, fields } = object;
+    graph.print(object, || format!("{id}  {otype} v{version}  {}", format_fields(fields)))
+}
+
+async fn list(graph: &ApiClient, otype: &str, format: &IdArgs) -> Result<(), Failure> {
+    let first = format.apply(&format!("/v1/objects?type={}&limit={OBJECT_PAGE_MAX}", encode_segment(otype)));
+    let mut next = Some(first.clone());
+    while let Some(path) = next {
+        let page: ObjectPage = graph.get(&path).await?;
+        page.objects.iter().try_for_each(|object| print_object(graph, object))?;
+        next = page.next.map(|after| format!("{first}&after={}", encode_segment(&after)));
+    }
+    Ok(())
 }
 
 /// Prints the objects in the order requested. Exits 1 if any is missing.
@@ -118,9 +166,7 @@ async fn get(graph: &ApiClient, ids: &[Id], critical: bool, format: &IdArgs) -> 
     let mut all_found = true;
     for (id, object) in ids.iter().zip(&response.objects) {
         match object {
-            Some(object) => graph.print(object, || {
-                format!("{id}  {} v{}  {}", object.otype, object.version, format_fields(&object.fields))
-            })?,
+            Some(object) => print_object(graph, object)?,
             None => {
                 all_found = false;
                 eprintln!("seawall: object {id} not found");

@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Subcommand;
 use http::Method;
+use seawall_graph::api::http::queries::{Index, IndexProgress, Indexes};
 use seawall_graph::schema::{Schema, TypesInUse};
 use serde_json::json;
 
@@ -13,6 +15,8 @@ use crate::cmd::http::{ApiClient, response_error};
 use crate::cmd::terminal;
 use crate::exit::Failure;
 use crate::input::read_text;
+
+const INDEX_POLL: Duration = Duration::from_millis(250);
 
 #[derive(Subcommand)]
 pub(super) enum Verb {
@@ -32,6 +36,8 @@ pub(super) enum Verb {
         /// Schema file
         file: PathBuf,
     },
+    /// Show the index of each unique field; exits 1 unless all are ready
+    Indexes,
 }
 
 pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failure> {
@@ -51,9 +57,10 @@ pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failu
         }
         Verb::Apply { file } => {
             let text = read_text(&file)?;
-            if let Err(problems) = Schema::parse(&text) {
-                return report(graph, &problems, "");
-            }
+            let schema = match Schema::parse(&text) {
+                Ok(schema) => schema,
+                Err(problems) => return report(graph, &problems, ""),
+            };
             let body = Some(("application/toml", text.into()));
             let response = graph.send(Method::PUT, "/v1/schema", None, body).await?;
             if !response.status().is_success() {
@@ -67,7 +74,51 @@ pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failu
                     _ => Err(response_error(&response)),
                 };
             }
-            report(graph, &[], "applied")
+            report(graph, &wait_for_indexes(graph, &schema).await?, "applied")
+        }
+        Verb::Indexes => {
+            let Indexes { indexes } = graph.get("/v1/schema/indexes").await?;
+            for index in &indexes {
+                graph.print(index, || describe(index))?;
+            }
+            let are_ready = indexes.iter().all(|index| index.state == IndexProgress::Ready);
+            Ok(if are_ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        }
+    }
+}
+
+/// Waits until no index is being built, and returns the problems of those that have duplicates.
+async fn wait_for_indexes(graph: &ApiClient, schema: &Schema) -> Result<Vec<String>, Failure> {
+    if !schema.has_unique_fields() {
+        return Ok(Vec::new());
+    }
+
+    let mut is_announced = false;
+    loop {
+        let Indexes { indexes } = graph.get("/v1/schema/indexes").await?;
+        if indexes.iter().all(|index| index.state != IndexProgress::Building) {
+            let blocked = indexes.iter().filter(|index| index.state == IndexProgress::Duplicates);
+            return Ok(blocked.map(|index| format!("applied, but {}", describe(index))).collect());
+        }
+
+        if !std::mem::replace(&mut is_announced, true) {
+            eprintln!("seawall: indexing the unique fields; that continues if you interrupt this command");
+        }
+        tokio::time::sleep(INDEX_POLL).await;
+    }
+}
+
+fn describe(index: &Index) -> String {
+    let name = terminal::escape(&format!("{}.{}", index.otype, index.field));
+    match index.state {
+        IndexProgress::Ready => format!("{name} is ready"),
+        IndexProgress::Building => format!("{name} is being built"),
+        IndexProgress::Duplicates => {
+            let mut pairs = Vec::new();
+            for pair in &index.duplicates {
+                pairs.push(pair.iter().map(|id| id.0.to_string()).collect::<Vec<_>>().join(" and "));
+            }
+            format!("{name} has duplicates; change or delete one object of each pair: {}", pairs.join(", "))
         }
     }
 }

@@ -22,12 +22,10 @@ use super::{
 };
 use crate::api::ids::IdFormat;
 use crate::call::{Time, Write, WriteResult};
+use crate::cursor::EdgeCursor;
 use crate::follower::{EdgeSlice, ReadResult};
-use crate::limits::POINT_QUERY_MAX;
+use crate::limits::{PAGE_DEFAULT, POINT_QUERY_MAX};
 use crate::schema::AssocKind;
-
-/// Default `limit` of a range query.
-const LIMIT_DEFAULT: u32 = 50;
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -36,6 +34,8 @@ pub(super) struct RangeParams {
     #[serde(default)]
     #[param(inline)]
     ids: IdFormat,
+    /// The `next` of an earlier response. Cannot be combined with `pos`.
+    after: Option<String>,
     /// How many of the newest to skip. Cannot be combined with `high` or `low`.
     #[param(default = 0)]
     pos: Option<u32>,
@@ -87,25 +87,31 @@ pub(super) async fn range(
     let context = read_context(&parts, &api, params.consistency.as_ref())?;
     let schema = api.service.schema();
     let kind = assoc_type(&schema, &atype)?;
-    let limit = params.limit.unwrap_or(LIMIT_DEFAULT.min(kind.range_max));
+    let limit = params.limit.unwrap_or(PAGE_DEFAULT.min(kind.range_max));
     if !(1..=kind.range_max).contains(&limit) {
         return Err(invalid(format!("limit: use 1 to {} for `{}`, not {limit}", kind.range_max, kind.name)));
     }
     let (follower, options) = (api.service.follower(), context.options());
     let is_by_time = params.high.is_some() || params.low.is_some();
+    let after = params.after.as_deref().map(str::parse::<EdgeCursor>).transpose();
+    let after = after.map_err(|error| bad_query(format!("after: {error}")))?;
+
     let result = match params.pos {
+        Some(_) if after.is_some() => return Err(bad_query("pos: cannot be combined with after")),
         Some(_) if is_by_time => {
             return Err(bad_query(
                 "pos: cannot be combined with high or low; a range is by position or by time",
             ));
         }
-        None if is_by_time => {
-            let (high, low) = time_bounds(params.high, params.low)?;
-            follower.time_range(id1, kind.atype, high, low, limit, &options).await
+        None if is_by_time || after.is_some() => {
+            let bounds = time_bounds(params.high, params.low)?;
+            follower.page(id1, kind.atype, after, bounds, limit, &options).await
         }
         pos => follower.range(id1, kind.atype, pos.unwrap_or(0), limit, &options).await,
     };
-    Ok(list_response(result.map_err(problem)?, kind, params.data.unwrap_or(false), params.ids))
+    let page = result.map_err(problem)?;
+    let next = EdgeCursor::after(&page.value, limit);
+    Ok(list_response(page, next, kind, params.data.unwrap_or(false), params.ids))
 }
 
 pub(super) async fn get(
@@ -123,7 +129,7 @@ pub(super) async fn get(
     }
     let (high, low) = time_bounds(params.high, params.low)?;
     let result = api.service.follower().points(id1, kind.atype, &id2s, high, low, &context.options()).await;
-    Ok(list_response(result.map_err(problem)?, kind, true, params.ids))
+    Ok(list_response(result.map_err(problem)?, None, kind, true, params.ids))
 }
 
 fn time_bounds(high: Option<u32>, low: Option<u32>) -> Result<(Time, Time), Problem> {
@@ -136,6 +142,7 @@ fn time_bounds(high: Option<u32>, low: Option<u32>) -> Result<(Time, Time), Prob
 
 fn list_response(
     result: ReadResult<EdgeSlice>,
+    next: Option<EdgeCursor>,
     kind: &AssocKind,
     with_data: bool,
     format: IdFormat,
@@ -146,7 +153,8 @@ fn list_response(
             time: edge.time.seconds(),
             fields: with_data.then(|| fields_to_json(&kind.fields, edge.data, format)),
         });
-        Json(Assocs { associations: associations.collect() }).into_response()
+        let next = next.map(|cursor| cursor.to_string());
+        Json(Assocs { associations: associations.collect(), next }).into_response()
     })
 }
 

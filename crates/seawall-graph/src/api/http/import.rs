@@ -130,7 +130,12 @@ fn reject(summary: &mut ImportSummary, line: u64, error: Problem, retryable: boo
     }
 }
 
-async fn import_line(api: &Api, line: Line, deadline: Deadline) -> Result<LineOutcome, Rejection> {
+async fn import_line(api: &Api, mut line: Line, deadline: Deadline) -> Result<LineOutcome, Rejection> {
+    // In an export of an SQL table, null means that there is no value.
+    if let Line::Object(ObjectLine { fields, .. }) | Line::Association(AssocLine { fields, .. }) = &mut line {
+        fields.retain(|_, value| !value.is_null());
+    }
+
     let schema = api.service.schema();
     let write = match &line {
         Line::Object(line) => object_write(&schema, line).map_err(permanent)?,

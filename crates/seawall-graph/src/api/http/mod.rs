@@ -15,6 +15,7 @@ mod export;
 mod import;
 mod objects;
 pub mod problems;
+pub mod queries;
 mod routes;
 mod transactions;
 pub mod wire;
@@ -69,7 +70,7 @@ pub fn priority(method: &Method, path: &str) -> Priority {
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     match path {
         "/v1/export" | "/v1/import" | "/v1/changes" | "/v1/schema/usage" => Priority::P3,
-        "/v1/objects/get" | "/v1/assocs/counts" | degradation::PATH => Priority::P0,
+        "/v1/objects/get" | "/v1/objects/find" | "/v1/assocs/counts" | degradation::PATH => Priority::P0,
         _ if path.starts_with("/v1/versions/") => Priority::P3,
         _ if is_read => Priority::P0,
         _ => Priority::P1,
@@ -82,7 +83,7 @@ pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
         "/openapi.json" if method.is_safe() => return Requirement::Public,
         _ if !path.starts_with("/v1/") => return Requirement::Unlisted,
         _ if method.is_safe() => Level::Read,
-        "/v1/objects/get" | "/v1/assocs/counts" if method == Method::POST => Level::Read,
+        "/v1/objects/get" | "/v1/objects/find" | "/v1/assocs/counts" if method == Method::POST => Level::Read,
         "/v1/objects" | "/v1/import" | "/v1/transactions" => Level::Write,
         _ if path.starts_with("/v1/objects/") || path.starts_with("/v1/assocs/") => Level::Write,
         // The schema and the shards' degradation levels.

@@ -29,9 +29,18 @@ use crate::schema::{ObjectKind, Schema, unset};
 pub(super) struct ReadParams {
     #[serde(default)]
     #[param(inline)]
-    ids: IdFormat,
+    pub(super) ids: IdFormat,
     #[param(inline)]
-    consistency: Option<Consistency>,
+    pub(super) consistency: Option<Consistency>,
+}
+
+// Other parameters are accepted, as they were before this route had any.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct DeleteParams {
+    /// Also delete its lists and their inverses, in the background.
+    #[param(default = false)]
+    cascade: Option<bool>,
 }
 
 pub(super) async fn add(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
@@ -133,9 +142,14 @@ pub(super) async fn delete(
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id, parts) = (parse_segment(&id)?, request_parts(request));
+    let id = parse_segment(&id)?;
+    let mut parts = request_parts(request);
+    let params: DeleteParams = parse_query(&mut parts, &api).await?;
+    let write =
+        if params.cascade == Some(true) { Write::ObjectPurge { id } } else { Write::ObjectDelete { id } };
+
     let context = WriteContext::from_request(&parts, &api)?;
-    let (changeset, headers) = context.write(&api, Write::ObjectDelete { id }).await?;
+    let (changeset, headers) = context.write(&api, write).await?;
     let WriteResult::ObjectDeleted(deleted) = changeset.result else { return Err(unexpected_result()) };
     Ok(headers.add_to(Json(Deleted { deleted })))
 }

@@ -19,6 +19,7 @@
 //! | 409 | `id_used` | an object with this id was already created, though it may be deleted |
 //! | 409 | `other_type` | the fields belong to a different object type |
 //! | 409 | `out_of_range` | an increment would overflow, or pass its `min` or `max` |
+//! | 409 | `taken` | another object has this value of a unique field |
 //! | 410 | `changes_gone` | these changes are no longer retained; start again without `after` |
 //! | 413 | `body_too_large` | the body exceeds `body_max` bytes |
 //! | 422 | `idempotency_key_reused` | the key was used for a different request in the last day |
@@ -26,6 +27,7 @@
 //! | 503 | `writes_held` | a region is beyond the lag bound; nothing was written |
 //! | 503 | `read_only` | the shard is rejecting writes but serving reads; retry after `Retry-After` |
 //! | 503 | `unavailable` | neither the cache nor the store can serve the read; retry after `Retry-After` |
+//! | 503 | `index_incomplete` | a look-up found nothing, but not all objects are indexed yet |
 //! | 503 | `overloaded` | retry after `Retry-After` |
 //! | 503 | `standby` | no leader could be reached before the deadline; nothing was written |
 //! | 503 | `upgrading` | the request needs every process to be upgraded; nothing was written |
@@ -68,6 +70,8 @@ pub(super) fn problem(error: GraphError) -> Problem {
         GraphError::Unavailable { retry_ms, .. } => {
             Problem::unavailable(message).retry_in(Duration::from_millis(retry_ms))
         }
+        GraphError::Taken { .. } => Problem::new(StatusCode::CONFLICT, "taken", message),
+        GraphError::IndexIncomplete(_) => Problem::unavailable(message).with_code("index_incomplete"),
         GraphError::Busy => Problem::overloaded(message),
         GraphError::OutcomeUnknown => Problem::outcome_unknown(message).with_code("unknown_outcome"),
         GraphError::Upgrading => Problem::unavailable(message).with_code("upgrading").retry_in(STANDBY_RETRY),
@@ -85,6 +89,7 @@ pub(super) fn is_retryable(error: &GraphError) -> bool {
             | GraphError::Held { .. }
             | GraphError::Unavailable { .. }
             | GraphError::Busy
+            | GraphError::IndexIncomplete(_)
             | GraphError::OutcomeUnknown
             | GraphError::Standby
             | GraphError::Upgrading
@@ -118,6 +123,8 @@ mod tests {
             GraphError::WrongType(id),
             GraphError::VersionConflict { id, current: Version(3) },
             GraphError::IdUsed(id),
+            GraphError::Taken { field: "user.email".to_owned(), holder: id },
+            GraphError::IndexIncomplete("user.email".to_owned()),
             GraphError::OutOfRange { id, field: "n".to_owned(), current: 1 },
             GraphError::Upgrading,
             GraphError::KeyReused,

@@ -9,7 +9,8 @@ use utoipa::PartialSchema;
 use super::admin::{ChangesParams, PinRequest, Shards, TOML, VersionParams};
 use super::assocs::{CountParams, PointParams, RangeParams};
 use super::export::ExportParams;
-use super::objects::ReadParams;
+use super::objects::{DeleteParams, ReadParams};
+use super::queries::{self, FindObject, Indexes, ListParams, ObjectPage};
 use super::transactions::{self, TransactionParams, TransactionRequest, TransactionResponse};
 use super::wire::{
     Assocs, Changes, Count, Counts, Created, Deleted, GetCounts, GetObjects, ImportSummary, Line, NewObject,
@@ -45,6 +46,14 @@ fn add_objects(routes: &mut Routes<Arc<Api>>) {
         .body::<GetObjects>();
     routes.add(read(op.returns::<Objects>(200, "The objects.")), objects::multi_get);
 
+    let op = Operation::new("get", "/v1/objects", "listObjects", "List the objects of a type");
+    routes.add(op.query::<ListParams>().returns::<ObjectPage>(200, "A page of objects."), queries::list);
+
+    let op = Operation::new("post", "/v1/objects/find", "findObject", "Find an object by a unique field")
+        .query::<ReadParams>()
+        .body::<FindObject>();
+    routes.add(with_ticket(op.returns::<Object>(200, "The object.")), queries::find);
+
     let path = "/v1/objects/{id}";
     let op = Operation::new("get", path, "getObject", "Read an object").query::<ReadParams>();
     routes.add(read(op.returns::<Object>(200, "The object.")), objects::get);
@@ -53,7 +62,8 @@ fn add_objects(routes: &mut Routes<Arc<Api>>) {
     routes.add(write(op.body::<UpdateObject>().returns::<Updated>(200, "Updated.")), objects::update);
 
     let op = Operation::new("delete", path, "deleteObject", "Delete an object")
-        .description("Its associations remain, and its id is never reused.");
+        .description("Its id is never reused. Without `cascade`, its associations remain.")
+        .query::<DeleteParams>();
     routes.add(write(op.returns::<Deleted>(200, "The object no longer exists.")), objects::delete);
 }
 
@@ -112,6 +122,9 @@ fn add_admin(routes: &mut Routes<Arc<Api>>) {
             "Only these constrain a schema change. Scans the store, and times out on a large graph.",
         );
     routes.add(op.returns::<TypesInUse>(200, "Type numbers, ascending."), admin::schema_usage);
+
+    let op = Operation::new("get", "/v1/schema/indexes", "getIndexes", "List the indexes of unique fields");
+    routes.add(op.returns::<Indexes>(200, "Their states."), queries::indexes);
 
     let version = |op: Operation| op.query::<VersionParams>().returns::<TierVersion>(200, "The version.");
     let path = "/v1/versions/objects/{id}";

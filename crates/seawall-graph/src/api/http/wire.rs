@@ -198,6 +198,9 @@ pub struct Assoc {
 pub struct Assocs {
     /// Newest first.
     pub associations: Vec<Assoc>,
+    /// Pass it as `after` to continue a range. Absent at the end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 /// The length of an association list.

@@ -4,10 +4,13 @@ use seawall_net::resp::{Protocol, Reply};
 
 use super::parse::TimeUnit;
 use crate::api::ids::IdFormat;
-use crate::call::{AssocType, Key, ObjectType, Time, Version};
+use crate::call::{AssocType, Key, Object, ObjectType, Time, Version};
 use crate::follower::{EdgeSlice, RecentChanges};
 use crate::message::ObjectState;
 use crate::schema::{Field, FieldType, FieldValue, Schema, decode_value, raw_fields};
+
+/// JavaScript's `Number.MAX_SAFE_INTEGER`.
+const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
 /// What a reply depends on besides its data and the protocol version.
 #[derive(Clone, Copy)]
@@ -47,13 +50,34 @@ pub(super) fn object(state: &ObjectState, format: Format<'_>, reply: &mut Reply<
 pub(super) fn fields(
     version: Version,
     object: Option<(ObjectType, &[u8])>,
-    Format { schema, ids }: Format<'_>,
+    format: Format<'_>,
     reply: &mut Reply<'_>,
 ) {
     let Some((otype, data)) = object else { return reply.null() };
-    let kind = schema.object_kind(otype);
+    object_map(None, version, otype, data, format, reply);
+}
+
+/// Like [`fields`], with the `id` first.
+pub(super) fn object_with_id(object: &Object, format: Format<'_>, reply: &mut Reply<'_>) {
+    object_map(Some(object.id.to_sql()), object.version, object.otype, object.data.bytes(), format, reply);
+}
+
+#[inline]
+fn object_map(
+    id: Option<i64>,
+    version: Version,
+    otype: ObjectType,
+    data: &[u8],
+    format: Format<'_>,
+    reply: &mut Reply<'_>,
+) {
+    let kind = format.schema.object_kind(otype);
     let fields = kind.map_or(&[][..], |kind| &kind.fields);
-    reply.map(2 + known_fields(fields, data).count());
+    reply.map(usize::from(id.is_some()) + 2 + known_fields(fields, data).count());
+    if let Some(id) = id {
+        reply.bulk(b"id");
+        id_value(id, format.ids, reply);
+    }
     // Pre-encoded bulk strings, because every object has these keys.
     reply.raw(b"$4\r\ntype\r\n");
     match kind {
@@ -63,7 +87,7 @@ pub(super) fn fields(
     }
     reply.raw(b"$7\r\nversion\r\n");
     int(i64::try_from(version.0).unwrap_or(i64::MAX), reply);
-    known_fields(fields, data).for_each(|(field, raw)| field_entry(field, raw, ids, reply));
+    known_fields(fields, data).for_each(|(field, raw)| field_entry(field, raw, format, reply));
 }
 
 /// The stored fields that the schema defines, each with its encoded value.
@@ -106,7 +130,7 @@ pub(super) fn edges(
     atype: AssocType,
     with_data: bool,
     unit: TimeUnit,
-    Format { schema, ids }: Format<'_>,
+    format @ Format { schema, ids }: Format<'_>,
     reply: &mut Reply<'_>,
 ) {
     let edges = slice.iter();
@@ -125,20 +149,25 @@ pub(super) fn edges(
         id(edge.id2.to_sql(), ids, reply);
         time(edge.time, unit, reply);
         reply.map(known_fields(fields, edge.data).count());
-        known_fields(fields, edge.data).for_each(|(field, raw)| field_entry(field, raw, ids, reply));
+        known_fields(fields, edge.data).for_each(|(field, raw)| field_entry(field, raw, format, reply));
     });
 }
 
 #[inline]
-fn field_entry(field: &Field, raw: &[u8], ids: IdFormat, reply: &mut Reply<'_>) {
+fn field_entry(field: &Field, raw: &[u8], Format { schema, ids }: Format<'_>, reply: &mut Reply<'_>) {
     reply.bulk(field.name.as_bytes());
     // Text was validated as UTF-8 when it was written.
     if matches!(field.field_type, FieldType::Text | FieldType::Bytes) {
         return reply.bulk(raw);
     }
     match decode_value(field.field_type, raw) {
-        Some(FieldValue::Int(number)) if ids == IdFormat::String => reply.bulk_int(number),
-        Some(FieldValue::Int(number)) => int(number, reply),
+        // In a schema without `id` fields, any `int` may be an id.
+        Some(FieldValue::Int(number))
+            if schema.has_id_fields() && number.unsigned_abs() <= SAFE_INTEGER_MAX =>
+        {
+            int(number, reply)
+        }
+        Some(FieldValue::Int(number) | FieldValue::Id(number)) => id_value(number, ids, reply),
         Some(FieldValue::Real(number)) => reply.double(number),
         Some(FieldValue::Bool(flag)) if reply.protocol() == Protocol::Three => reply.boolean(flag),
         // Use the form that writes accept, so values round-trip.
@@ -147,6 +176,11 @@ fn field_entry(field: &Field, raw: &[u8], ids: IdFormat, reply: &mut Reply<'_>) 
         Some(FieldValue::Bytes(bytes)) => reply.bulk(bytes),
         None => reply.null(),
     }
+}
+
+/// A map value that may need all 63 bits.
+fn id_value(number: i64, ids: IdFormat, reply: &mut Reply<'_>) {
+    if ids == IdFormat::String { reply.bulk_int(number) } else { int(number, reply) }
 }
 
 /// An integer map value. RESP2 sends it as a string, as `HGETALL` does.

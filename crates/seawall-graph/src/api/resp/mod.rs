@@ -13,6 +13,7 @@
 mod encode;
 mod errors;
 mod parse;
+mod queries;
 mod read;
 mod table;
 mod transaction;

@@ -7,14 +7,16 @@ use super::encode::Format;
 use super::errors::{RETRY_MS, SYNTAX, reply_error};
 use super::parse::{Args, ParseError, TimeUnit, echo};
 use super::table::Verb;
-use super::{GraphCommands, Session, encode};
-use crate::call::{AssocType, GraphError, Key, Time};
+use super::{GraphCommands, Session, encode, queries};
+use crate::call::{AssocType, GraphError, Key, ObjectType, Time};
+use crate::cursor::EdgeCursor;
 use crate::follower::{ReadOptions, ReadResult};
 use crate::id::Id;
-use crate::limits::{MULTI_GET_BYTES_MAX, MULTI_GET_MAX, POINT_QUERY_MAX};
+use crate::limits::{MULTI_GET_BYTES_MAX, MULTI_GET_MAX, PAGE_DEFAULT, POINT_QUERY_MAX};
 use crate::schema::{AssocKind, Schema};
 use crate::service::Tier;
 use crate::ticket::Ticket;
+use crate::unique::UniqueKey;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReadCommand {
@@ -33,14 +35,13 @@ struct TrailingOptions {
 }
 
 impl TrailingOptions {
-    fn parse_range(args: &mut Args<'_>) -> TrailingOptions {
-        let mut options = TrailingOptions::default();
+    fn parse_range(&mut self, args: &mut Args<'_>) {
         loop {
             match () {
-                () if args.accept("withdata") => options.with_data = true,
-                () if args.accept("critical") => options.is_critical = true,
-                () if args.accept("micros") => options.unit = TimeUnit::Micros,
-                () => return options,
+                () if args.accept("withdata") => self.with_data = true,
+                () if args.accept("critical") => self.is_critical = true,
+                () if args.accept("micros") => self.unit = TimeUnit::Micros,
+                () => return,
             }
         }
     }
@@ -56,6 +57,9 @@ pub(super) enum Query {
     TimeRange { id1: Id, atype: AssocType, high: Time, low: Time, limit: u32, with_data: bool },
     Points { id1: Id, atype: AssocType, id2s: Id2s, high: Time, low: Time },
     Version(Tier, Key),
+    Find(UniqueKey),
+    ObjectScan { otype: ObjectType, after: Option<Id>, limit: u32 },
+    AssocScan { id1: Id, atype: AssocType, after: Option<EdgeCursor>, limit: u32, with_data: bool },
 }
 
 /// The `id2`s of a point query. There is nearly always one, which needs no allocation.
@@ -113,18 +117,21 @@ impl ReadCommand {
             Verb::AssocRange => {
                 let (id1, kind, pos) = (args.id()?, args.assoc(schema)?, args.next_u32()?);
                 let limit = limit(&mut args, kind)?;
-                options = TrailingOptions::parse_range(&mut args);
+                options.parse_range(&mut args);
                 Query::Range { id1, atype: kind.atype, pos, limit, with_data: options.with_data }
             }
             Verb::AssocTimeRange => {
                 let (id1, kind) = (args.id()?, args.assoc(schema)?);
                 let (high, low) = (args.time_bound()?, args.time_bound()?);
                 let limit = limit(&mut args, kind)?;
-                options = TrailingOptions::parse_range(&mut args);
+                options.parse_range(&mut args);
                 let (high, low) = (options.unit.high(high)?, options.unit.low(low)?);
                 Query::TimeRange { id1, atype: kind.atype, high, low, limit, with_data: options.with_data }
             }
             Verb::AssocGet => return ReadCommand::points(args, schema),
+            Verb::ObjFind => Query::Find(queries::unique_key(&mut args, schema)?),
+            Verb::ObjScan => object_scan(&mut args, schema)?,
+            Verb::AssocScan => assoc_scan(&mut args, schema, &mut options)?,
             Verb::GraphVersion => version(&mut args, schema)?,
             _ => return Err(SYNTAX.to_owned()),
         };
@@ -170,6 +177,31 @@ fn limit(args: &mut Args<'_>, kind: &AssocKind) -> Result<u32, ParseError> {
         ));
     }
     Ok(limit)
+}
+
+fn object_scan(args: &mut Args<'_>, schema: &Schema) -> Result<Query, ParseError> {
+    let otype = queries::object_kind(args, schema)?.otype;
+    let after = queries::cursor(args)?;
+    let limit = if args.accept("count") { args.next_u32()? } else { PAGE_DEFAULT };
+    Ok(Query::ObjectScan { otype, after, limit })
+}
+
+fn assoc_scan(
+    args: &mut Args<'_>,
+    schema: &Schema,
+    options: &mut TrailingOptions,
+) -> Result<Query, ParseError> {
+    let id1 = args.id()?;
+    let kind = args.assoc(schema)?;
+    let after = queries::cursor(args)?;
+
+    options.parse_range(args);
+    let limit = if args.accept("count") { limit(args, kind)? } else { PAGE_DEFAULT.min(kind.range_max) };
+    options.parse_range(args);
+    if limit == 0 {
+        return Err(SYNTAX.to_owned());
+    }
+    Ok(Query::AssocScan { id1, atype: kind.atype, after, limit, with_data: options.with_data })
 }
 
 fn version(args: &mut Args<'_>, schema: &Schema) -> Result<Query, ParseError> {
@@ -258,7 +290,7 @@ impl GraphCommands {
             Query::Points { id1, atype, id2s, high, low } => follower
                 .cached_points(*id1, *atype, id2s.as_slice(), *high, *low, &options)
                 .map(|slice| encode::edges(&slice, *atype, true, read.unit, format, reply)),
-            Query::Version(..) => None,
+            Query::Version(..) | Query::Find(_) | Query::ObjectScan { .. } | Query::AssocScan { .. } => None,
         };
         found.is_some()
     }
@@ -335,6 +367,28 @@ impl GraphCommands {
                 let slice = self
                     .unmarked(follower.points(*id1, *atype, id2s.as_slice(), *high, *low, &options).await?)?;
                 encode::edges(&slice, *atype, true, read.unit, Format { schema: &schema(), ids }, reply);
+            }
+            // These are boxed, so that the futures of other misses stay small.
+            Query::Find(key) => match Box::pin(follower.find(*key, &options)).await? {
+                Some(object) => encode::object_with_id(&object, Format { schema: &schema(), ids }, reply),
+                None => reply.null(),
+            },
+            Query::ObjectScan { otype, after, limit } => {
+                let upstream = self.service.upstream();
+                let page =
+                    Box::pin(upstream.objects_of_type(*otype, *after, *limit as usize, deadline)).await?;
+                let format = Format { schema: &schema(), ids };
+                queries::begin_page(page.next, reply);
+                reply.array(page.objects.len());
+                page.objects.iter().for_each(|object| encode::object_with_id(object, format, reply));
+            }
+            Query::AssocScan { id1, atype, after, limit, with_data } => {
+                let reading =
+                    Box::pin(follower.page(*id1, *atype, *after, (Time::MAX, Time::MIN), *limit, &options));
+                let slice = self.unmarked(reading.await?)?;
+                let format = Format { schema: &schema(), ids };
+                queries::begin_page(EdgeCursor::after(&slice, *limit), reply);
+                encode::edges(&slice, *atype, *with_data, read.unit, format, reply);
             }
             Query::Version(tier, key) => match self.service.version(*tier, *key, deadline).await? {
                 Some(version) => encode::count(version.0, reply),

@@ -7,6 +7,9 @@ use seawall_policy::priority::Priority;
 pub enum Verb {
     ObjGet,
     ObjMGet,
+    ObjFind,
+    ObjScan,
+    AssocScan,
     ObjAdd,
     ObjUpdate,
     ObjDelete,
@@ -43,6 +46,9 @@ impl Verb {
             b"assoc.mcount" => Verb::AssocMCount,
             b"assoc.timerange" => Verb::AssocTimeRange,
             b"obj.mget" => Verb::ObjMGet,
+            b"obj.find" => Verb::ObjFind,
+            b"obj.scan" => Verb::ObjScan,
+            b"assoc.scan" => Verb::AssocScan,
             b"obj.add" => Verb::ObjAdd,
             b"obj.update" => Verb::ObjUpdate,
             b"obj.delete" => Verb::ObjDelete,
@@ -74,6 +80,9 @@ impl Verb {
         match self {
             Verb::ObjGet
             | Verb::ObjMGet
+            | Verb::ObjFind
+            | Verb::ObjScan
+            | Verb::AssocScan
             | Verb::AssocRange
             | Verb::AssocTimeRange
             | Verb::AssocGet
@@ -114,6 +123,8 @@ const ID1: Argument = Argument::new("id1", Kind::Integer);
 const ID2: Argument = Argument::new("id2", Kind::Integer);
 const TYPE: Argument = Argument::new("type", Kind::Text);
 const LIMIT: Argument = Argument::new("limit", Kind::Integer);
+const CURSOR: Argument = Argument::new("cursor", Kind::Text);
+const COUNT: Argument = Argument::option("count", "COUNT", Kind::Integer);
 const KEY: Argument = Argument::option("idempotency-key", "KEY", Kind::Text);
 const CRITICAL: Argument = Argument::flag("critical", "CRITICAL");
 const WITH_DATA: Argument = Argument::flag("withdata", "WITHDATA");
@@ -178,6 +189,32 @@ pub const SPECS: &[Spec] = &[
         ..READ
     },
     Spec {
+        name: "obj.find",
+        summary: "Returns the object that has a value of a unique field",
+        arity: -4,
+        keys: None,
+        arguments: &[TYPE, Argument::new("field", Kind::Text), Argument::new("value", Kind::Text), CRITICAL],
+        ..READ
+    },
+    Spec {
+        name: "obj.scan",
+        summary: "Returns the next cursor and a page of the objects of a type",
+        complexity: "O(N) where N is the count",
+        arity: -3,
+        keys: None,
+        flags: &["readonly"],
+        arguments: &[TYPE, CURSOR, COUNT],
+        ..READ
+    },
+    Spec {
+        name: "assoc.scan",
+        summary: "Returns the next cursor and a page of a list, newest first",
+        complexity: "O(log(M)+N) where M is the list's length and N the count",
+        arity: -4,
+        arguments: &[ID1, TYPE, CURSOR, COUNT, WITH_DATA, CRITICAL, MICROS],
+        ..READ
+    },
+    Spec {
         name: "obj.add",
         summary: "Creates an object and returns its id",
         arity: -2,
@@ -194,9 +231,9 @@ pub const SPECS: &[Spec] = &[
     },
     Spec {
         name: "obj.delete",
-        summary: "Deletes an object, but not its associations",
+        summary: "Deletes an object and, with CASCADE, its associations",
         arity: -2,
-        arguments: &[ID, KEY],
+        arguments: &[ID, Argument::flag("cascade", "CASCADE"), KEY],
         ..WRITE
     },
     Spec {

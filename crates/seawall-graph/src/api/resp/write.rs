@@ -8,6 +8,7 @@ use seawall_policy::deadline::Deadline;
 use super::encode::Format;
 use super::errors::{SYNTAX, reply_error};
 use super::parse::{Args, ParseError, echo};
+use super::queries::object_kind;
 use super::table::Verb;
 use super::{GraphCommands, Session, encode};
 use crate::call::{GraphError, ObjectType, Placement, Time, Version, Write, WriteResult};
@@ -53,10 +54,7 @@ impl WriteCommand {
             Verb::ObjAdd => object_add(&mut args, schema),
             Verb::ObjUpdate => object_update(&mut args),
             Verb::ObjIncrBy => object_increment(&mut args),
-            Verb::ObjDelete => {
-                let id = args.id()?;
-                with_key_option(Write::ObjectDelete { id }, &mut args)
-            }
+            Verb::ObjDelete => object_delete(&mut args),
             Verb::AssocAdd => assoc_add(&mut args, schema, service),
             Verb::AssocDelete => {
                 let (id1, kind, id2) = (args.id()?, args.assoc(schema)?, args.id()?);
@@ -80,9 +78,7 @@ fn with_key_option(write: Write, args: &mut Args<'_>) -> Result<WriteCommand, Pa
 }
 
 fn object_add(args: &mut Args<'_>, schema: &Schema) -> Result<WriteCommand, ParseError> {
-    let name = args.required()?;
-    let kind = std::str::from_utf8(name).ok().and_then(|name| schema.object(name));
-    let kind = kind.ok_or_else(|| format!("ERR unknown object type '{}'", echo(name)))?;
+    let kind = object_kind(args, schema)?;
     let (mut placement, mut key, mut pairs) = (Placement::Anywhere, None, Vec::new());
     while args.remaining() > 0 {
         match () {
@@ -149,6 +145,20 @@ fn object_increment(args: &mut Args<'_>) -> Result<WriteCommand, ParseError> {
 
     let operation = Operation::Increment(increment);
     Ok(WriteCommand { op: WriteOp::Conditional { operation, fingerprint: args.fingerprint() }, key })
+}
+
+fn object_delete(args: &mut Args<'_>) -> Result<WriteCommand, ParseError> {
+    let id = args.id()?;
+    let mut write = Write::ObjectDelete { id };
+    let mut key = None;
+    while args.remaining() > 0 {
+        match () {
+            () if args.accept("cascade") => write = Write::ObjectPurge { id },
+            () if key.is_none() && args.accept("key") => key = Some(args.required()?.to_vec()),
+            () => return Err(SYNTAX.to_owned()),
+        }
+    }
+    Ok(WriteCommand { op: WriteOp::Encoded(write), key })
 }
 
 fn assoc_add(args: &mut Args<'_>, schema: &Schema, service: &Service) -> Result<WriteCommand, ParseError> {

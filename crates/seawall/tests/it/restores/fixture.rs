@@ -31,6 +31,7 @@ const TRANSIENT: &[&str] = &[
     "feed_held_notifications",
     "feed_jobs",
     "graph_intents",
+    "graph_purges",
     // Running processes and their sessions, which a restore does not bring back.
     "chat_interactions",
     "chat_interrupted",
@@ -97,6 +98,8 @@ impl Fixture {
         let browser = "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0";
         assert_eq!(request(self.site.links, "GET", "/Spring", "localhost", &[browser], b"").status, 301);
 
+        self.fill_unique_index();
+
         let chat = |method, path: &str, user: &str, body| ok(call(self.site.chat, method, path, user, &body));
         let token = field(&chat("POST", "/api/admin/users", "", json!({"username": "author"})), "token");
         let guild = field(&chat("POST", "/api/v10/guilds", &token, json!({"name": "restores"})), "id");
@@ -156,6 +159,14 @@ impl Fixture {
         assert_eq!(log_in(self.site.feed, "zephyrine", "not the password"), None);
 
         self.write_all();
+    }
+
+    fn fill_unique_index(&self) {
+        let graph = self.site.graph;
+        let badge = "[object.badge]\nnumber = 900\nfields.code = { number = 1, type = 'int', unique = true }";
+        let schema = http_get(graph, "/v1/schema").into_text() + badge;
+        ok(request(graph, "PUT", "/v1/schema", "localhost", &[], schema.as_bytes()));
+        ok(call(graph, "POST", "/v1/objects", "", &json!({"type": "badge", "fields": {"code": 7}})));
     }
 
     /// The tables of the stopped installation that should have a row and have none.

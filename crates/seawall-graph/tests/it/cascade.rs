@@ -1,0 +1,76 @@
+//! Tests of deleting an object with its associations.
+
+use seawall_store::Sql;
+use seawall_testkit::needs;
+use seawall_testkit::servers::postgres::Cluster;
+use serde_json::json;
+use tempfile::tempdir;
+
+use crate::model::Engine;
+use crate::support::{Process, config, eventually, host, open_shard, sabotage};
+use crate::unique::{import, spread};
+
+/// More than one transaction deletes.
+const FOLLOWERS: u16 = 130;
+
+/// The same users follow 1 and 2.
+async fn populate(process: &Process) {
+    assert_eq!(process.redis("OBJ.ADD user ID 1 FIELDS name Ada").await, ":1");
+    for id2 in [1, 2] {
+        let edge =
+            |n| json!({"association": {"id1": spread(n).get(), "type": "follows", "id2": id2, "time": 9}});
+        import(process, (1..=FOLLOWERS).map(edge)).await;
+    }
+    for edge in ["1 friend 1", "1 follows 1", "2 friend 1", "1 blocks 2"] {
+        assert_eq!(process.redis(&format!("ASSOC.ADD {edge}")).await, ":1");
+    }
+}
+
+async fn wait_until_purged(process: &Process) {
+    for list in ["1 followed_by", "1 follows", "1 friend", "2 friend", "1 blocks"] {
+        eventually(list, async || process.redis(&format!("ASSOC.COUNT {list}")).await == ":0").await;
+    }
+
+    let ids = Vec::from_iter((1..=FOLLOWERS).map(|n| spread(n).get()));
+    let request = json!({"type": "follows", "ids": ids}).to_string();
+    let expected = json!({"counts": vec![1; ids.len()]});
+    let counts = async || process.request("POST", "/v1/assocs/counts", &request).await.1;
+    eventually("the inverses are deleted", async || counts().await == expected).await;
+    assert_eq!(process.redis("ASSOC.COUNT 2 followed_by CRITICAL").await, format!(":{FOLLOWERS}"));
+}
+
+#[tokio::test]
+async fn cascade_deletes_both_directions_on_postgresql() {
+    needs!(POSTGRES);
+    let server = Cluster::start_new(&[]).await.unwrap();
+    let dir = tempdir().unwrap();
+    let process =
+        Process::try_start_on(config(2), Engine::Postgres(&server.url()), dir.path(), host()).await.unwrap();
+    populate(&process).await;
+
+    assert_eq!(process.request("DELETE", "/v1/objects/1?cascade=yes", "").await.0, 400);
+    assert_eq!(process.request("DELETE", "/v1/objects/1?cascade=true", "").await.1, json!({"deleted": true}));
+    wait_until_purged(&process).await;
+
+    assert_eq!(process.redis("ASSOC.ADD 2 friend 1").await, ":1");
+    assert_eq!(process.redis("OBJ.DELETE 1 KEY k CASCADE").await, ":0");
+    wait_until_purged(&process).await;
+}
+
+#[tokio::test]
+async fn next_leader_continues_a_cascade() {
+    const BREAK: Sql = Sql { name: "lose the lists", text: "ALTER TABLE graph_lists RENAME TO lost" };
+    const RESTORE: Sql = Sql { name: "have lists again", text: "ALTER TABLE lost RENAME TO graph_lists" };
+    let dir = tempdir().unwrap();
+    let process = Process::start(config(1), dir.path()).await;
+    populate(&process).await;
+
+    // So that the first leader cannot finish the job.
+    let shard = open_shard(dir.path(), 1, 0);
+    sabotage(&shard, &BREAK).await;
+    assert_eq!(process.redis("OBJ.DELETE 1 CASCADE").await, ":1");
+    process.kill();
+    sabotage(&shard, &RESTORE).await;
+
+    wait_until_purged(&Process::start(config(1), dir.path()).await).await;
+}
