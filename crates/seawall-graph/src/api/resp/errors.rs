@@ -20,10 +20,12 @@ pub(super) fn reply_error(error: &GraphError, reply: &mut Reply<'_>) {
         GraphError::VersionConflict { .. } | GraphError::WatchFailed(_) => "CHANGED",
         GraphError::OutOfRange { .. } => "RANGE",
         GraphError::IdUsed(_) => "USED",
+        GraphError::Taken { .. } => "TAKEN",
         GraphError::KeyReused => "KEYREUSED",
         GraphError::ReadOnly { .. }
         | GraphError::Held { .. }
         | GraphError::Unavailable { .. }
+        | GraphError::IndexIncomplete(_)
         | GraphError::Busy
         | GraphError::Upgrading => "TRYAGAIN",
         GraphError::DeadlineExceeded => "LATE",
@@ -36,7 +38,7 @@ pub(super) fn reply_error(error: &GraphError, reply: &mut Reply<'_>) {
         | GraphError::Unavailable { retry_ms, .. } => {
             reply.error(format!("{prefix} {error}; retry in {retry_ms} ms"));
         }
-        GraphError::Busy | GraphError::Upgrading => {
+        GraphError::IndexIncomplete(_) | GraphError::Busy | GraphError::Upgrading => {
             reply.error(format!("{prefix} {error}; retry in {RETRY_MS} ms"))
         }
         _ => reply.error(format!("{prefix} {error}")),
