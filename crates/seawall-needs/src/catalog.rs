@@ -108,6 +108,8 @@ catalog! {
     GRPCIO: PIP = Pip(&["grpcio==1.86.1"]);
     HIKARI: PIP = Pip(&["hikari==2.7.0"]);
     HTTP_ECE: PIP = Pip(&["http-ece==1.2.1"]);
+    JSONSCHEMA: PIP = Pip(&["jsonschema==4.26.0"]);
+    SLACK_SDK: PIP = Pip(&["slack_sdk==3.53.0"]);
     OPENTELEMETRY_PY: PIP = Pip(&["opentelemetry-exporter-otlp-proto-http==1.46.2"]);
     PY_CONSUL: PIP = Pip(&["py-consul==1.8.0"]);
     PY_EUREKA: PIP = Pip(&["py-eureka-client==0.13.3"]);
