@@ -17,3 +17,4 @@ mod storage;
 mod storage_model;
 mod support;
 mod text;
+mod transactions;
