@@ -28,6 +28,7 @@ mod chat_bots;
 mod chat_cli;
 mod chat_crash;
 mod chat_hosts;
+mod chat_import;
 mod chat_page;
 mod chat_reopened;
 mod chat_server;
