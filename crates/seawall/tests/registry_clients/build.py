@@ -13,12 +13,12 @@ CACHE = Path(os.environ.get("SEAWALL_CACHE", USER_CACHE / "seawall"))
 JVM_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx384m"]
 
 
-def built(project: str, command: list[str]) -> Path:
+def built(project: str | Path, command: list[str]) -> Path:
     """Returns a copy of the project in which the command has succeeded."""
     source = Path(__file__).parent / project
     contents = [path.read_bytes() for path in sorted(source.rglob("*")) if path.is_file()]
     digest = hashlib.sha256(repr((command, contents)).encode()).hexdigest()[:16]
-    result = CACHE / "clients" / f"{project}-{digest}"
+    result = CACHE / "clients" / f"{source.name}-{digest}"
     if result.exists():
         return result
 
@@ -26,7 +26,7 @@ def built(project: str, command: list[str]) -> Path:
     result.parent.mkdir(parents=True, exist_ok=True)
     environment = {"MAVEN_OPTS": " ".join(JVM_OPTIONS), "CGO_ENABLED": "0", **os.environ}
     with tempfile.TemporaryDirectory(dir=result.parent) as scratch:
-        copy = shutil.copytree(source, Path(scratch) / project)
+        copy = shutil.copytree(source, Path(scratch) / source.name)
         subprocess.run(command, cwd=copy, env=environment, check=True)
         copy.rename(result)
     return result
