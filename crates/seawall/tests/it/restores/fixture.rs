@@ -31,6 +31,8 @@ const TRANSIENT: &[&str] = &[
     "feed_held_notifications",
     "feed_jobs",
     "graph_intents",
+    "graph_locks",
+    "graph_transactions",
     "graph_purges",
     // Running processes and their sessions, which a restore does not bring back.
     "chat_interactions",
