@@ -23,7 +23,7 @@ export class Api {
     this.#token = token;
   }
 
-  call = (method, path, body) => this.#call(method, path, body);
+  call = (method, path, body, extraHeaders) => this.#call(method, path, body, extraHeaders);
 
   say(channel, message, files) {
     const payload = { ...message, enforce_nonce: true };
@@ -35,13 +35,6 @@ export class Api {
 
   typing = (channel) => this.#call("POST", `/channels/${channel}/typing`);
   directWith = (user) => this.#call("POST", "/users/@me/channels", { recipient_id: user });
-  join = (code) => this.#call("POST", `/invites/${encodeURIComponent(code)}`, {});
-  invite = (channel, max_age, max_uses) =>
-    this.#call("POST", `/channels/${channel}/invites`, { max_age, max_uses });
-  pushKey = () => this.#call("GET", "/push/key");
-  subscriptions = () => this.#call("GET", "/users/@me/push-subscriptions");
-  subscribe = (subscription) => this.#call("POST", "/users/@me/push-subscriptions", subscription);
-  unsubscribe = (id) => this.#call("DELETE", `/users/@me/push-subscriptions/${id}`);
 
   /** Newest first; those before an id when one is given. */
   history(channel, limit, before) {
@@ -49,9 +42,9 @@ export class Api {
     return this.#call("GET", `/channels/${channel}/messages?limit=${limit}${older}`);
   }
 
-  async #call(method, path, body) {
+  async #call(method, path, body, extraHeaders) {
     for (let waited = 0; ; waited++) {
-      const answer = await this.#once(method, path, body);
+      const answer = await this.#once(method, path, body, extraHeaders);
       if (answer.status === 204) return null;
       const said = await answer.json().catch(() => ({}));
       if (answer.ok) return said;
@@ -63,8 +56,8 @@ export class Api {
     }
   }
 
-  async #once(method, path, body) {
-    const headers = { Authorization: this.#token };
+  async #once(method, path, body, extraHeaders) {
+    const headers = { ...extraHeaders, Authorization: this.#token };
     const isUpload = body instanceof FormData;
     if (body !== undefined && !isUpload) headers["Content-Type"] = "application/json";
     try {

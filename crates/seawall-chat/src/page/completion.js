@@ -1,19 +1,25 @@
-// Suggests people and roles after @, channels after # and commands after /. The field holds readable names, which
-// become Discord's ids when the message is sent.
+// Suggests people and roles after @, channels after # and commands after /.
 
-import { $, el, nameOf } from "./dom.js";
+import { el } from "./dom.js";
+import { lacksMembers, loadMembers, mentionable } from "./mentions.js";
 import { toast } from "./widgets.js";
 
-/** @import { App, Json } from "./widgets.js" */
-/** @typedef {{name: string, hint?: string, tag?: string, command?: Json}} Entry */
+/** @import { App } from "./types.js" */
+/** @import { Json } from "./widgets.js" */
+/** @typedef {{name: string, hint?: string, command?: Json}} Entry */
 
 const SHOWN_MAX = 8;
-/** Code and addresses, in which nothing is a mention. */
-const LITERAL = "```[^]*?```|`[^`]*`|https?://\\S+";
+/** The server is asked for members this long after the last keystroke. */
+const PAUSE_MS = 200;
 
 export class Completion {
   #app;
   #text;
+  #list;
+  #channel = "";
+  /** What the server was last asked for. */
+  #searched = "";
+  #timer = 0;
   /** @type {Entry[]} */
   #shown = [];
   /** @type {Entry[] | null} */
@@ -21,44 +27,18 @@ export class Completion {
   #selected = 0;
   #start = 0;
 
-  /** @param {App} app @param {HTMLTextAreaElement} text */
-  constructor(app, text) {
+  /** @param {App} app @param {HTMLTextAreaElement} text @param {HTMLElement} list */
+  constructor(app, text, list) {
     this.#app = app;
     this.#text = text;
+    this.#list = list;
   }
 
-  reset() {
+  /** @param {string} channel */
+  open(channel) {
+    this.#channel = channel;
     this.#commands = null;
-  }
-
-  /** @returns {Entry[]} */
-  #mentionable() {
-    const { state } = this.#app;
-    const guild = state.guildOf(state.open);
-    const users = state.usersIn(state.open).map((/** @type {Json} */ user) =>
-      ({ name: `@${user.username}`, hint: nameOf(user), tag: `<@${user.id}>` }));
-    if (!guild) return users;
-    const roles = [...guild.roles.values()].filter((role) => role.id !== guild.id);
-    return [...users, ...roles.map((role) => ({ name: `@${role.name}`, hint: "role", tag: `<@&${role.id}>` })),
-      ...state.textChannels(guild).map((/** @type {Json} */ channel) => ({ name: `#${channel.name}`, tag: `<#${channel.id}>` })),
-      { name: "@everyone" }, { name: "@here" }];
-  }
-
-  /** Replaces names by ids. The longest name wins. @param {string} text */
-  encode(text) {
-    if (!/[@#]/.test(text)) return text;
-    const entries = this.#mentionable().sort((a, b) => b.name.length - a.name.length);
-    const tags = new Map([...entries].reverse().map(({ name, tag }) => [name.toLowerCase(), tag]));
-    const names = entries.map(({ name }) => name.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&")).join("|");
-    const pattern = new RegExp(`${LITERAL}|(?<![\\p{L}\\p{N}<\\\\])(${names})(?![\\p{L}\\p{N}_-])`, "giu");
-    return text.replace(pattern, (whole, name) => tags.get(name?.toLowerCase()) ?? whole);
-  }
-
-  /** Replaces ids by names, where that can be undone. @param {string} content */
-  decode(content) {
-    const names = new Map(this.#mentionable().map(({ name, tag }) => [tag, name]));
-    const text = content.replace(/<[@#]&?\d+>/g, (tag) => names.get(tag) ?? tag);
-    return this.encode(text) === content ? text : content;
+    this.#searched = "";
   }
 
   update() {
@@ -69,16 +49,32 @@ export class Completion {
     else if (!this.#commands) this.#loadCommands().catch(toast);
     const matches = (/** @type {Entry} */ { name, hint }) =>
       name.toLowerCase().startsWith(word) || (!isCommand && `${name[0]}${hint ?? ""}`.toLowerCase().startsWith(word));
-    this.#shown = found ? (this.#commands ?? this.#mentionable()).filter(matches).slice(0, SHOWN_MAX) : [];
+    this.#shown = found ? (this.#commands ?? mentionable(this.#app.state, this.#channel)).filter(matches).slice(0, SHOWN_MAX) : [];
     this.#start = found?.index ?? 0;
     this.#selected = 0;
     this.#draw();
+    this.#searchMembers(word);
+  }
+
+  /** @param {string} word */
+  #searchMembers(word) {
+    clearTimeout(this.#timer);
+    const guild = this.#app.state.guildOf(this.#channel);
+    if (!guild || !lacksMembers(guild) || !/^@./.test(word) || word === this.#searched) return;
+
+    this.#timer = setTimeout(async () => {
+      const known = guild.members.size;
+      this.#searched = word;
+      // Sending looks a name up again, and reports a failure.
+      await loadMembers(this.#app, guild, word.slice(1), SHOWN_MAX).catch(() => {});
+      if (guild.members.size > known && this.#selected === 0) this.update();
+    }, PAUSE_MS);
   }
 
   async #loadCommands() {
     /** @type {Entry[]} */
     const entries = this.#commands = [];
-    for (const command of await this.#app.bots.commands(this.#app.state.open)) {
+    for (const command of await this.#app.bots.commands(this.#channel)) {
       entries.push({ name: `/${command.names.join(" ")}`, hint: command.description, command });
     }
     this.update();
@@ -100,14 +96,14 @@ export class Completion {
   #accept({ name, command }) {
     this.#text.setRangeText(command ? "" : `${name} `, this.#start, this.#text.selectionStart, "end");
     this.#text.dispatchEvent(new Event("input"));
-    if (command) this.#app.bots.run(this.#app.state.open, command).catch(toast);
+    if (command) this.#app.bots.run(this.#channel, command).catch(toast);
   }
 
   #draw() {
-    $("suggestions").replaceChildren(...this.#shown.map((entry, at) => el("li", {
-      id: `suggestion-${at}`, role: "option", ariaSelected: String(at === this.#selected),
+    this.#list.replaceChildren(...this.#shown.map((entry, at) => el("li", {
+      id: `${this.#list.id}-${at}`, role: "option", ariaSelected: String(at === this.#selected),
       onmousedown: (/** @type {Event} */ event) => event.preventDefault(), onclick: () => this.#accept(entry),
     }, entry.name, el("span", { className: "hint" }, entry.hint))));
-    this.#text.setAttribute("aria-activedescendant", this.#shown.length > 0 ? `suggestion-${this.#selected}` : "");
+    this.#text.setAttribute("aria-activedescendant", this.#shown.length > 0 ? `${this.#list.id}-${this.#selected}` : "");
   }
 }

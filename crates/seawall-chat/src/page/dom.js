@@ -5,7 +5,8 @@ export const $ = (id) => document.getElementById(id);
 
 /**
  * An element with properties, data attributes under `data`, other attributes under `attrs`, and children.
- * @type {(tag: string, props?: object, ...children: (Node | string | null | undefined)[]) => any}
+ * @type {<Tag extends string>(tag: Tag, props?: object, ...children: (Node | string | null | undefined)[])
+ *   => Tag extends keyof HTMLElementTagNameMap ? HTMLElementTagNameMap[Tag] : HTMLElement}
  */
 export function el(tag, { data, attrs, ...props } = {}, ...children) {
   const made = Object.assign(document.createElement(tag), props);

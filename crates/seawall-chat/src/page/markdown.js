@@ -1,6 +1,7 @@
 // Discord's Markdown, built as DOM nodes. No text is parsed as HTML, and only http and https addresses become links.
 
 import { el } from "./dom.js";
+import { lists } from "./lists.js";
 
 /** @typedef {(sign: string, id: string) => Node} Mention renders `<@id>`, `<@&id>` or `<#id>` */
 /** @typedef {(Node | string)[]} Nodes */
@@ -35,7 +36,7 @@ const INLINE = [
   [/~~([^]+?)~~/y, (m, inner) => el("s", {}, ...inner(m[1]))],
   [/\|\|([^]+?)\|\|/y, (m, inner) => spoiler(inner(m[1]))],
 ];
-const BLOCK = /```(?:[\w+#.-]*\n)?([^]+?)\n?```\n?|^>>> ([^]+)|((?:^> .*\n?)+)|^(#{1,3}|-#) (.+)\n?|((?:^(?: *[-*]| +\d{1,9}\.) .+\n?)+|(?:^(?: *\d{1,9}\.| +[-*]) .+\n?)+)/gm;
+const BLOCK = /```(?:[\w+#.-]*\n)?([^]+?)\n?```\n?|^>>> ([^]+)|((?:^> .*\n?)+)|^(#{1,3}|-#) (.+)\n?|((?:^ *(?:[-*]|\d{1,9}\.) .+\n?)+)/gm;
 
 /** @param {string} text @param {Mention} mention @returns {Nodes} */
 export function markdown(text, mention, depth = 0) {
@@ -48,14 +49,11 @@ export function markdown(text, mention, depth = 0) {
     nodes.push(...spans(text.slice(done, found.index)));
     done = found.index + whole.length;
     if (code) {
-      nodes.push(el("pre", { tabIndex: 0 }, el("code", {}, code)));
+      nodes.push(el("pre", { dir: "ltr" }, el("code", {}, code)));
     } else if (level) {
       nodes.push(el(level === "-#" ? "small" : `h${level.length + 3}`, {}, ...spans(heading)));
     } else if (list) {
-      const items = list.trimEnd().split("\n").map((line) =>
-        el("li", { className: line.startsWith(" ") ? "nested" : "" }, ...spans(line.replace(/^ *\S+ /, ""))));
-      const start = parseInt(list, 10);
-      nodes.push(Number.isNaN(start) ? el("ul", {}, ...items) : el("ol", { start }, ...items));
+      nodes.push(lists(list, spans));
     } else {
       nodes.push(el("blockquote", {}, ...markdown(rest ?? quote.replace(/^> /gm, ""), mention, depth + 1)));
     }
@@ -85,7 +83,8 @@ function inline(text, mention, depth) {
 /** The label alone, unless `url` is http or https. @param {string | undefined} url @param {string} label */
 export function link(url, label) {
   if (!url || !/^https?:\/\//i.test(url)) return label;
-  return el("a", { href: url, title: url, target: "_blank", rel: "noopener noreferrer" }, label);
+  const target = url.startsWith(`${location.origin}/app#`) ? "" : "_blank";
+  return el("a", { href: url, title: url, target, rel: "noopener noreferrer" }, label);
 }
 
 /** @param {Nodes} nodes */

@@ -2,9 +2,11 @@
 
 import { el, nameOf } from "./dom.js";
 import { link, markdown, spoiler, time } from "./markdown.js";
-import { button, dialog, field, menu } from "./widgets.js";
+import { openMenu, showMenu } from "./menus.js";
+import { button, confirmLoss, dialog, field } from "./widgets.js";
 
-/** @import { App, Json } from "./widgets.js" */
+/** @import { App, Channel } from "./types.js" */
+/** @import { Json } from "./widgets.js" */
 
 const EPHEMERAL = 64;
 const LOADING = 128;
@@ -26,7 +28,7 @@ export function rich({ state, open }, message, text) {
 /** @param {App} app @param {Json} message @returns {string} */
 function plain(app, message) {
   const box = el("span", {}, ...rich(app, message, message.content));
-  for (const block of box.querySelectorAll("li, pre, blockquote, small, h4, h5, h6")) block.append(" ");
+  box.querySelectorAll("li, pre, blockquote, small, h4, h5, h6").forEach((block) => block.replaceWith(" ", block, " "));
   return box.textContent.replace(/\s+/g, " ").trim();
 }
 
@@ -44,7 +46,7 @@ export function context(app, message) {
 /** @param {App} app @param {Json} message */
 export function body(app, message) {
   const { id, channel_id: channel, flags } = message;
-  const content = el("div", { className: "content" }, ...(flags & LOADING
+  const content = el("div", { className: "content", dir: "auto" }, ...(flags & LOADING
     ? [el("em", {}, `${nameOf(message.author)} is thinking…`)] : rich(app, message, message.content)));
   if (message.edited_timestamp) content.append(el("span", { className: "edited" }, " (edited)"));
   const reactions = (message.reactions ?? []).map((/** @type {Json} */ { emoji, count, me }) => Object.assign(
@@ -55,12 +57,9 @@ export function body(app, message) {
     ...(message.embeds ?? []).map((/** @type {Json} */ one) => embed(app, message, one)),
     ...(message.components ?? []).map((/** @type {Json} */ one) => component(app, message, one)),
     reactions.length > 0 ? el("div", { className: "row" }, ...reactions) : null,
-    message.thread ? button(`Thread: ${message.thread.name} ›`, () => {
-      if (!app.state.channel(id)) app.state.apply("THREAD_CREATE", message.thread);
-      app.open(id);
-    }, "quiet thread") : null);
+    message.thread ? button(`Thread: ${message.thread.name} ›`, () => app.open(id), "quiet thread") : null);
   if (!(flags & EPHEMERAL)) return [content, extras, toolbar(app, message)];
-  extras.append(el("p", { className: "hint" }, "Only you can see this.",
+  extras.append(el("p", { className: "hint ephemeral" }, "Only you can see this.",
     button("Dismiss", () => app.state.apply("MESSAGE_DELETE", { id, channel_id: channel }))));
   return [content, extras];
 }
@@ -96,7 +95,7 @@ function picture(message, url) {
 
 /** @param {App} app @param {Json} message @param {Json} embed */
 function embed(app, message, { author, title, url, description, fields = [], image, thumbnail, footer, timestamp, color }) {
-  const text = (/** @type {string} */ value) => el("div", { className: "text" }, ...rich(app, message, value));
+  const text = (/** @type {string} */ value) => el("div", { className: "text", dir: "auto" }, ...rich(app, message, value));
   const box = el("div", { className: "embed" },
     author && el("small", {}, link(author.url, author.name)),
     title ? el("strong", {}, link(url, title)) : null,
@@ -116,11 +115,11 @@ function component(app, message, part) {
   if (part.type === 2 && part.url) return link(part.url, `${label} ↗`);
   if (part.type === 2) return Object.assign(button(label, () => use(undefined), `component style-${part.style}`), { disabled: part.disabled });
   if (part.type === 3) {
-    const options = () => part.options.map((/** @type {Json} */ option) => [option.label, () => use([option.value])]);
+    const options = () => part.options.map((/** @type {Json} */ option) => ({ label: option.label, action: () => use([option.value]) }));
     const title = part.placeholder ?? "Make a selection";
-    return Object.assign(button(`${title} ▾`, () => menu(title, options()), "component"), { disabled: part.disabled });
+    return Object.assign(button(`${title} ▾`, () => showMenu(title, options()), "component"), { disabled: part.disabled });
   }
-  if (part.type === 10) return el("div", { className: "text" }, ...rich(app, message, part.content));
+  if (part.type === 10) return el("div", { className: "text", dir: "auto" }, ...rich(app, message, part.content));
   if (part.type === 14) return el("hr");
   if (!part.components) return el("span", { className: "hint" }, "This page cannot show this component.");
   const children = [...part.components, part.accessory].filter(Boolean).map((child) => component(app, message, child));
@@ -138,25 +137,27 @@ function react(app, message, emoji, isOn) {
 /** @param {App} app @param {Json} message */
 export function confirmDelete(app, message) {
   const quote = el("p", { className: "context" }, plain(app, message));
-  dialog("Delete this message?", [quote], "Delete", () => app.api.call("DELETE", path(message)));
+  confirmLoss("Delete this message?", [quote], "Delete", () => app.api.call("DELETE", path(message)));
 }
 
 /** @param {App} app @param {Json} message */
 function toolbar(app, message) {
-  const { state, api, outbox } = app;
+  const { state, api } = app;
   const isMine = message.author.id === state.me.id;
   const channel = state.channel(message.channel_id);
-  const pick = () => menu("Add a reaction", EMOJI.map((emoji) => [emoji, () => react(app, message, emoji, true)]), "emoji");
+  const pick = () => showMenu("Add a reaction", EMOJI.map((emoji) => ({ label: emoji, action: () => react(app, message, emoji, true) })), "emoji");
   const name = () => field("Name", "name", { required: true, pattern: ".{0,100}", title: "At most 100 characters", value: plain(app, message).slice(0, 28) });
   const thread = () => dialog("Start a thread", [name()], "Start", async (values) => {
+    /** @type {Channel} */
     const created = await api.call("POST", `${path(message)}/threads`, values);
     state.apply("THREAD_CREATE", created);
     app.open(created.id);
   });
   return el("div", { className: "toolbar", role: "group", ariaLabel: "Message actions" },
     button("React", pick, "quiet react"),
-    button("Reply", () => outbox.target("reply", message), "quiet reply"),
+    button("Reply", () => app.paneOf(message.channel_id)?.composer.target("reply", message), "quiet reply"),
     channel?.type === 0 && !message.thread ? button("Thread", thread, "quiet start-thread") : null,
-    isMine ? button("Edit", () => outbox.target("edit", message), "quiet edit") : null,
-    isMine || state.can(channel, "moderate") ? button("Delete", () => confirmDelete(app, message), "quiet delete") : null);
+    isMine ? button("Edit", () => app.paneOf(message.channel_id)?.composer.target("edit", message), "quiet edit") : null,
+    isMine || state.can(channel, "moderate") ? button("Delete", () => confirmDelete(app, message), "quiet danger delete") : null,
+    button("⋯", () => openMenu("message", "Message", message), "quiet more", "More actions"));
 }

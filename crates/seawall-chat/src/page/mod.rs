@@ -4,6 +4,8 @@
 //! To prevent cross-site scripting, all user content becomes text nodes (`dom.js`). As a second defence, the
 //! content security policy blocks scripts, styles and images from other origins.
 
+mod assets;
+
 use axum::Router;
 use axum::extract::Path;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -12,6 +14,8 @@ use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderName, StatusCode};
+
+use self::assets::FILES;
 
 /// `connect-src` lists the schemes because browsers disagree on whether 'self' covers same-origin WebSockets.
 const CSP: &str = "default-src 'self'; connect-src 'self' ws: wss:; base-uri 'none'; form-action 'self'; \
@@ -23,35 +27,6 @@ const JS: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
 const INDEX: &str = include_str!("index.html");
-/// Name, content type and content of each asset under `/app/`.
-const FILES: &[(&str, &str, &str)] = &[
-    ("account.js", JS, include_str!("account.js")),
-    ("api.js", JS, include_str!("api.js")),
-    ("completion.js", JS, include_str!("completion.js")),
-    ("composer.js", JS, include_str!("composer.js")),
-    ("dom.js", JS, include_str!("dom.js")),
-    ("file-urls.js", JS, include_str!("file-urls.js")),
-    ("gateway.js", JS, include_str!("gateway.js")),
-    ("guilds.js", JS, include_str!("guilds.js")),
-    ("icon.svg", SVG, include_str!("icon.svg")),
-    ("interactions.js", JS, include_str!("interactions.js")),
-    ("markdown.js", JS, include_str!("markdown.js")),
-    ("message.css", CSS, include_str!("message.css")),
-    ("message.js", JS, include_str!("message.js")),
-    ("notifications.js", JS, include_str!("notifications.js")),
-    ("page.css", CSS, include_str!("page.css")),
-    ("page.js", JS, include_str!("page.js")),
-    ("people.js", JS, include_str!("people.js")),
-    ("permissions.js", JS, include_str!("permissions.js")),
-    ("places.js", JS, include_str!("places.js")),
-    ("read-states.js", JS, include_str!("read-states.js")),
-    ("search.js", JS, include_str!("search.js")),
-    ("state.js", JS, include_str!("state.js")),
-    ("talk.js", JS, include_str!("talk.js")),
-    ("timeline.js", JS, include_str!("timeline.js")),
-    ("widgets.js", JS, include_str!("widgets.js")),
-    ("worker.js", JS, include_str!("worker.js")),
-];
 
 /// Serves `/app` and its assets, and redirects `/` there. WebSocket upgrades on `/` belong to the gateway and
 /// must be handled before this router.
@@ -64,8 +39,16 @@ pub fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {
 
 async fn serve_asset(Path(name): Path<String>) -> Response {
     match FILES.iter().find(|(known, ..)| *known == name) {
-        Some((_, content_type, text)) => file(content_type, text),
+        Some((_, text)) => file(content_type(&name), text),
         None => StatusCode::NOT_FOUND.into_response(),
+    }
+}
+
+fn content_type(name: &str) -> &'static str {
+    match name.rsplit_once('.') {
+        Some((_, "css")) => CSS,
+        Some((_, "svg")) => SVG,
+        _ => JS,
     }
 }
 
@@ -94,7 +77,7 @@ mod tests {
 
     #[test]
     fn all_referenced_assets_are_served() {
-        let texts = FILES.iter().map(|(_, _, text)| *text).chain([INDEX]);
+        let texts = FILES.iter().map(|(_, text)| *text).chain([INDEX]);
         for name in texts.flat_map(references) {
             assert!(FILES.iter().any(|(known, ..)| *known == name), "{name}");
         }
@@ -102,11 +85,11 @@ mod tests {
 
     #[test]
     fn assets_avoid_html_injection_and_external_resources() {
-        for (name, content_type, text) in FILES.iter().filter(|(_, content_type, _)| *content_type != SVG) {
+        for (name, text) in FILES.iter().filter(|(name, _)| content_type(name) != SVG) {
             for forbidden in
                 ["innerHTML =", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "url("]
             {
-                assert!(!text.contains(forbidden), "{name} ({content_type}): {forbidden}");
+                assert!(!text.contains(forbidden), "{name}: {forbidden}");
             }
         }
         assert!(

@@ -1,6 +1,7 @@
-// The list on the right: who is here, who is away. Each is a button that opens a direct message.
+// The list on the right: who is here, who is away. Each is a button that opens a menu.
 
 import { $, Kept, arrange, avatar, el, nameOf, write } from "./dom.js";
+import { atPointer, openMenu } from "./menus.js";
 import { can } from "./permissions.js";
 
 /** People drawn; a guild can have more of them than anybody scrolls through. */
@@ -8,13 +9,10 @@ const DRAWN_MAX = 300;
 
 export class People {
   #state;
-  #message;
   #kept = new Kept();
 
-  /** `message(user)` opens a direct message. */
-  constructor(state, message) {
+  constructor(state) {
     this.#state = state;
-    this.#message = message;
   }
 
   draw() {
@@ -61,18 +59,23 @@ export class People {
 
   #row({ user, name, status }) {
     const mine = user.id === this.#state.me.id;
+    const menu = () => {
+      const current = this.#state.current(this.#state.open, user);
+      openMenu("member", `@${current.username}`, { user: current, guild: this.#state.guildOf(this.#state.open) });
+    };
     const row = this.#kept.get(`${user.id} ${user.avatar}`, () => el("li", {}, el("button", {
       type: "button",
       className: "person",
-      disabled: mine,
       data: { user: user.id },
-      onclick: () => this.#message(user.id),
+      ariaHasPopup: "menu",
+      onclick: menu,
+      oncontextmenu: atPointer(menu),
     }, avatar(user), el("span", { className: "name" }),
-    user.bot ? el("span", { className: "badge", textContent: "bot" }) : null)));
+    user.bot ? el("span", { className: "badge", textContent: "bot" }) : null, el("span", { className: "unseen" }))));
     const [button] = row.children;
     button.dataset.status = status;
     write(button.children[1], mine ? `${name} (you)` : name);
-    button.setAttribute("aria-label", mine ? `${name}, you` : `${name}, ${status}; send a direct message`);
+    write(button.lastChild, status);
     return row;
   }
 }

@@ -1,16 +1,19 @@
 // The list on the left: direct messages, then each guild with its channels.
 
+import { CATEGORY, categoryRow, isListed, openChannelMenu, outline, signOf, standsOut } from "./categories.js";
 import { $, Kept, arrange, el, write } from "./dom.js";
+import { invite as invitePeople } from "./guilds.js";
+import { atPointer, openMenu } from "./menus.js";
+import { isPrivate } from "./permissions.js";
 
 export class Places {
   #state;
-  #act;
+  #app;
   #kept = new Kept();
 
-  /** `act` has `open(channel)`, `invite(guild)` and `menu(guild)`. */
-  constructor(state, act) {
-    this.#state = state;
-    this.#act = act;
+  constructor(app) {
+    this.#state = app.state;
+    this.#app = app;
   }
 
   draw() {
@@ -24,7 +27,7 @@ export class Places {
     }
     arrange($("place-list"), sections);
     write($("my-name"), state.me ? state.me.global_name ?? state.me.username : "");
-    const unread = this.all().filter((channel) => state.isUnread(channel));
+    const unread = this.all().filter((channel) => standsOut(state, channel));
     const mentions = unread.reduce((sum, channel) => sum + state.reads.of(channel.id).mentions.size, 0);
     $("show-places").classList.toggle("has-unread", unread.length > 0);
     const open = state.open && state.channel(state.open);
@@ -38,19 +41,22 @@ export class Places {
   }
 
   #channels(guild) {
-    return this.#state.textChannels(guild).flatMap((channel) => [channel, ...this.#state.threads(guild, channel)]);
+    return outline(this.#state, guild).filter((channel) => channel.type !== CATEGORY);
   }
 
   #guild(guild) {
-    const rows = this.#channels(guild).map((channel) => this.#row(channel, channel.thread_metadata ? "└" : "#", channel.name));
+    const current = () => this.#state.guilds.get(guild.id);
+    const rows = outline(this.#state, guild).filter((channel) => isListed(this.#app, channel)).map((channel) => channel.type === CATEGORY
+      ? this.#kept.get(`category ${channel.id} ${channel.name}`, () => categoryRow(this.#app, channel))
+      : this.#row(channel, signOf(guild, channel), channel.name, isPrivate(guild, channel)));
     const more = this.#kept.get(`menu ${guild.id}`, () => el("button", {
-      type: "button", className: "quiet guild-menu", textContent: "⋯", ariaLabel: "Guild menu", onclick: () => this.#act.menu(guild.id),
+      type: "button", className: "quiet guild-menu", textContent: "⋯", ariaLabel: "Guild menu", onclick: () => openMenu("guild", current().name, current()),
     }));
     const invite = this.#kept.get(`invite ${guild.id}`, () => el("button", {
       type: "button",
       className: "quiet",
       textContent: "Invite",
-      onclick: () => this.#act.invite(guild.id),
+      onclick: () => invitePeople(this.#app, current()),
     }));
     invite.setAttribute("aria-label", `Invite people to ${guild.name}`);
     return this.#section(`guild ${guild.id}`, guild.name, rows, invite, more);
@@ -66,22 +72,25 @@ export class Places {
     return section;
   }
 
-  #row(channel, sign, name) {
-    const row = this.#kept.get(`channel ${channel.id}`, () => el("li", {}, el("button", {
+  #row(channel, sign, name, isLocked = false) {
+    const row = this.#kept.get(`channel ${channel.id} ${isLocked}`, () => el("li", {}, el("button", {
       type: "button",
       className: "place",
       data: { channel: channel.id },
-      onclick: () => this.#act.open(channel.id),
-    }, el("span", { className: "sign", textContent: sign, attrs: { "aria-hidden": "true" } }),
-    el("span", { className: "name" }), el("span", { className: "mark" }))));
+      onclick: () => this.#app.open(channel.id),
+      oncontextmenu: atPointer(() => openChannelMenu(this.#state, channel.id)),
+    }, el("span", { className: "sign", attrs: { "aria-hidden": "true" } }, sign),
+    el("span", { className: "name" }), el("span", { className: "mark" }), el("span", { className: "unseen" }))));
     const [button] = row.children;
-    const unread = this.#state.isUnread(channel);
+    const unread = standsOut(this.#state, channel);
+    const isMuted = button.classList.toggle("muted", this.#state.isMuted(channel));
     write(button.children[1], name);
     const mentions = this.#state.reads.of(channel.id).mentions.size;
     write(button.children[2], mentions > 99 ? "99+" : `${mentions || ""}`);
-    button.ariaLabel = `${name}${unread ? ", unread" : ""}${mentions > 0 ? `, ${mentions} for you` : ""}`;
+    const notes = [mentions > 0 && "for you", unread && "unread", isLocked && "private", isMuted && "muted"];
+    write(button.children[3], notes.filter(Boolean).join(", "));
     button.classList.toggle("unread", unread);
-    if (channel.id === this.#state.open) button.setAttribute("aria-current", "page");
+    if (channel.id === (this.#state.thread ?? this.#state.open)) button.setAttribute("aria-current", "page");
     else button.removeAttribute("aria-current");
     return row;
   }

@@ -1,41 +1,83 @@
-// Searches the messages of the open guild.
+// Searches the messages of the open guild, in the panel.
 
 import { el } from "./dom.js";
-import { time } from "./markdown.js";
-import { rich } from "./message.js";
-import { button, dialog, field, toast } from "./widgets.js";
+import { markHits } from "./hits.js";
+import { showPanel } from "./panel.js";
+import { preview } from "./preview.js";
+import { button, field, headerButton, messageOf, toast } from "./widgets.js";
 
-/** @import { App, Json } from "./widgets.js" */
+/** @import { App, Message } from "./types.js" */
 
 /** Searching starts this long after the last keystroke. */
 const PAUSE_MS = 250;
+const MAGNIFIER = "M3.5 10a6.5 6.5 0 1 0 13 0a6.5 6.5 0 1 0-13 0M15 15l6 6";
 
 /** @param {App} app */
-export function search(app) {
-  const { state, api } = app;
-  const guild = state.guildOf(state.open);
-  if (!guild) return toast("Direct messages cannot be searched.");
-  const words = field("Whole words", "content", { type: "search" });
-  const status = el("p", { className: "hint", role: "status" });
-  const results = el("div", { id: "results" });
-  const row = (/** @type {Json} */ message) => el("article", {},
-    el("p", { className: "hint" }, `${state.nameIn(message.channel_id, message.author)} in ${state.label(state.channel(message.channel_id))}, `,
-      time(Date.parse(message.timestamp) / 1000, "f"),
-      button("Jump", () => { box.close(); app.open(message.channel_id, message.id); })),
-    el("div", { className: "text" }, ...rich(app, message, message.content)));
-  const find = async (/** @type {number} */ offset) => {
-    const content = words.control.value;
-    const found = await api.call("GET", `/guilds/${guild.id}/messages/search?${new URLSearchParams({ content, offset: `${offset}` })}`);
-    if (content !== words.control.value) return;
-    const { messages = [], total_results: total } = found;
-    status.textContent = total === undefined ? "Search is not ready. Try again shortly." : `${total} found`;
-    const more = button("More", () => find(offset + messages.length));
-    results.replaceChildren(...messages.flat().map(row), ...(offset + messages.length < total ? [more] : []));
-  };
-  let timer = 0;
-  words.oninput = () => {
-    clearTimeout(timer);
-    timer = setTimeout(() => find(0).catch((error) => { status.textContent = error.message; }), PAUSE_MS);
-  };
-  const box = dialog(`Search ${guild.name}`, [words, status, results]);
+export function install(app) {
+  const search = new Search(app);
+  headerButton("search", "Search", MAGNIFIER, () => search.show());
+}
+
+/** The words are kept while the panel is closed, as it is on a phone after each jump. */
+class Search {
+  #app;
+  #guild = "";
+  #words = field("Whole words", "content", { type: "search", dir: "auto" });
+  #status = el("p", { className: "hint", role: "status" });
+  #results = el("div", { id: "results" });
+  /** Counts requests, so that a late response is dropped. */
+  #requests = 0;
+  #timer = 0;
+
+  /** @param {App} app */
+  constructor(app) {
+    this.#app = app;
+    this.#words.oninput = () => {
+      clearTimeout(this.#timer);
+      this.#timer = setTimeout(() => this.#find(0), PAUSE_MS);
+    };
+    this.#words.onkeydown = ({ key }) => { if (key === "Enter") this.#find(0); };
+  }
+
+  show() {
+    const guild = this.#app.state.guildOf(this.#app.state.open);
+    if (!guild) return toast("Direct messages cannot be searched.");
+    this.#guild = guild.id;
+    showPanel(`Search ${guild.name}`, [this.#words, this.#status, this.#results]);
+    this.#words.control.focus();
+    this.#words.control.select();
+    return this.#find(0);
+  }
+
+  /** @param {number} offset */
+  async #find(offset) {
+    clearTimeout(this.#timer);
+    const request = ++this.#requests;
+    const content = this.#words.control.value.trim();
+    if (offset === 0) this.#results.replaceChildren();
+    this.#status.textContent = content && "Searching…";
+    if (!content) return;
+
+    try {
+      const query = new URLSearchParams({ content, offset: `${offset}` });
+      /** @type {{messages?: Message[][], total_results?: number}} */
+      const { messages = [], total_results: total } = await this.#app.api.call("GET", `/guilds/${this.#guild}/messages/search?${query}`);
+      if (request !== this.#requests) return;
+      this.#status.textContent = total === undefined ? "Search is not ready. Try again shortly." : `${total} found`;
+
+      const next = offset + messages.length;
+      this.#results.querySelector(".more")?.remove();
+      this.#results.append(...messages.flat().map((message) => this.#row(message, content)));
+      if (next > offset && next < (total ?? 0)) this.#results.append(button("More", () => this.#find(next), "quiet more"));
+    } catch (error) {
+      if (request === this.#requests) this.#status.textContent = messageOf(error);
+    }
+  }
+
+  /** @param {Message} message @param {string} words */
+  #row(message, words) {
+    const row = preview(this.#app, message);
+    row.querySelectorAll(".text").forEach((text) => markHits(text, words));
+    return row;
+  }
 }

@@ -23,6 +23,9 @@ export class State {
   loading = new Set();
   /** The channel looked at. */
   open = null;
+  thread = null;
+  isAway = false;
+  isMuted = () => false;
   #timelines = new Map();
   #typing = new Map();
   reads;
@@ -87,7 +90,8 @@ export class State {
   /** A channel's active threads. */
   threads(guild, parent) {
     return [...guild.channels.values()].filter((channel) => channel.parent_id === parent.id
-      && channel.thread_metadata && (!channel.thread_metadata.archived || channel.id === this.open));
+      && channel.thread_metadata && (!channel.thread_metadata.archived || channel.id === this.thread
+        || this.reads.of(channel.id).mentions.size > 0 || (channel.member && this.isUnread(channel))));
   }
 
   can(channel, permission) {
@@ -128,7 +132,7 @@ export class State {
     this.#timelines.delete(channel);
     this.#timelines.set(channel, found);
     if (this.#timelines.size > TIMELINES_MAX) {
-      const [oldest] = [...this.#timelines.values()].filter((timeline) => timeline.outbox.length === 0);
+      const [oldest] = [...this.#timelines.values()].filter((timeline) => ![this.open, this.thread].includes(timeline.channel));
       this.#timelines.delete(oldest?.channel);
     }
     return found;
@@ -192,14 +196,15 @@ export class State {
   #guild(d) {
     this.loading.delete(d.id);
     if (d.unavailable) return;
+    // An archived thread that is open is not among the guild's threads.
+    const shown = this.guilds.get(d.id)?.channels.get(this.thread);
+    for (const id of this.guilds.get(d.id)?.channels.keys() ?? []) this.#timelines.get(id)?.forget();
     const presences = new Map((d.presences ?? []).map((p) => [p.user.id, p.status]));
     this.guilds.set(d.id, {
-      id: d.id,
-      name: d.name,
-      owner_id: d.owner_id,
+      ...d,
       roles: new Map(d.roles.map((role) => [role.id, role])),
       count: d.member_count ?? d.members.length,
-      channels: new Map([...d.channels, ...d.threads].map((channel) => [channel.id, { ...channel, guild_id: d.id }])),
+      channels: new Map([...d.channels, ...shown?.thread_metadata.archived ? [shown] : [], ...d.threads].map((channel) => [channel.id, { ...channel, guild_id: d.id }])),
       members: new Map(d.members.map((member) => [member.user.id, member])),
       presences,
     });
@@ -216,8 +221,9 @@ export class State {
 
   #rename(d) {
     const guild = this.guilds.get(d.id);
-    if (guild) Object.assign(guild, { name: d.name, owner_id: d.owner_id });
-    this.#changed("places");
+    const { roles, channels, members, presences, ...settings } = d;
+    if (guild) Object.assign(guild, settings);
+    this.#all();
   }
 
   #guildGone(d) {
@@ -240,7 +246,9 @@ export class State {
 
   #channelGone(d) {
     this.directs.delete(d.id);
-    this.guilds.get(d.guild_id)?.channels.delete(d.id);
+    const channels = this.guilds.get(d.guild_id)?.channels;
+    channels?.delete(d.id);
+    for (const one of channels?.values() ?? []) if (one.thread_metadata && one.parent_id === d.id) channels.delete(one.id);
     this.#timelines.delete(d.id);
     this.#all();
   }
@@ -313,10 +321,12 @@ export class State {
     const timeline = this.#timelines.get(channel);
     if (!timeline) return;
     change(timeline);
-    if (channel === this.open) this.#changed("timeline");
+    if (channel === this.open || channel === this.thread) this.#changed("timeline");
   }
 
   #all() {
+    // No events arrive for a channel that the user cannot see, so its history would have a hole if it came back.
+    for (const [id, timeline] of this.#timelines) if (!this.channel(id) || !this.can(this.channel(id), "view")) timeline.forget();
     for (const part of ["places", "members", "timeline", "typing"]) this.#changed(part);
   }
 }

@@ -2,6 +2,8 @@
 
 import { $, Kept, arrange, avatar, byId, el, write } from "./dom.js";
 import { body, context } from "./message.js";
+import { limitTabStops } from "./tab-order.js";
+import { Unread } from "./unread.js";
 import { toast } from "./widgets.js";
 
 /** So near to the end, in pixels, counts as reading the newest. */
@@ -11,9 +13,7 @@ const NEAR_TOP = 400;
 /** Messages of one author within this time stand under one name. */
 const TOGETHER_MS = 5 * 60_000;
 
-/** Pages of history that a jump to a message loads at most. */
-const JUMP_PAGES = 20;
-const KEYS = { r: "reply", e: "edit", t: "start-thread", "+": "react", Delete: "delete", Backspace: "delete" };
+const KEYS = { r: "reply", e: "edit", t: "start-thread", "+": "react", ".": "more", Delete: "delete", Backspace: "delete" };
 
 const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: "full" });
 const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
@@ -25,21 +25,26 @@ export class Talk {
   #outbox;
   #app;
   #kept = new Kept();
-  #box = $("timeline");
+  #pane;
+  #box;
   /** Follows the newest message, as long as its reader has not scrolled up. */
   #following = true;
-  /** What had been read when the channel was opened with something unread in it: the line "New" stands below it. */
-  #readBefore = null;
+  #unread;
+  /** Where to scroll once the history there is loaded. */
+  #target = null;
 
-  constructor(app) {
+  constructor(app, pane) {
+    this.#pane = pane;
+    this.#box = pane.part("timeline");
+    this.#unread = new Unread(app, pane);
     const { state, api, outbox } = this.#app = app;
     this.#box.onkeydown = (event) => this.#key(event);
     this.#state = state;
     this.#api = api;
     this.#outbox = outbox;
     this.#box.onscroll = () => this.#scrolled();
-    $("newest").onclick = () => {
-      this.#toEnd();
+    this.#pane.part("newest").onclick = () => {
+      this.toNewest();
       this.#box.focus();
     };
     // On a phone the keyboard comes and goes: whoever was at the end stays there.
@@ -47,28 +52,47 @@ export class Talk {
   }
 
   /** Shows another channel. */
-  open(id) {
-    this.#readBefore = this.#state.isUnread(this.#state.channel(id)) ? this.#state.readUpTo(id) : null;
-    this.#following = true;
-    this.draw();
-    this.#seen();
+  open(message) {
+    this.#unread.reset();
+    if (message) this.jump(message);
+    else this.#follow();
   }
 
-  /** Scrolls to a message of the open channel. */
-  async jump(id) {
-    const timeline = this.#state.timeline(this.#state.open);
-    for (let page = 0; page < JUMP_PAGES && !timeline.find(id); page++) {
-      while (timeline.loading) await new Promise((done) => setTimeout(done, 50));
-      this.#following = false;
-      await timeline.older(this.#api);
-    }
+  get isAtEnd() {
+    return this.#following;
+  }
+
+  toNewest() {
+    this.#unread.skipped(this.#pane.channel);
+    this.#follow();
+  }
+
+  #follow() {
+    const timeline = this.#state.timeline(this.#pane.channel);
+    if (timeline.gap) timeline.forget();
+    this.#target = null;
+    this.#following = true;
+    this.draw();
+  }
+
+  /** Scrolls to a message of the open channel, or to the one after it. */
+  jump(id, isAfter = false) {
+    this.#unread.jumped();
+    this.#state.timeline(this.#pane.channel).seek(id);
+    this.#target = { id, isAfter };
     this.#following = false;
     this.draw();
-    const row = this.#box.querySelector(`[data-id="${id}"]`);
-    row?.scrollIntoView({ block: "center" });
-    row?.focus();
+  }
+
+  #reachTarget() {
+    const { id, isAfter } = this.#target;
+    this.#target = null;
+    const rows = [...this.#box.querySelectorAll(".message[data-id]")];
+    const row = rows.find((one) => byId(one.dataset.id, id) >= (isAfter ? 1 : 0)) ?? rows.at(-1);
+    row?.scrollIntoView({ block: isAfter ? "start" : "center" });
+    if (!isAfter && row?.dataset.id === id) row.focus({ preventScroll: true });
+    else if (!isAfter) toast("That message is deleted.");
     this.#scrolled();
-    if (!row) toast("That message is deleted, or too far back to jump to.");
   }
 
   #key(event) {
@@ -76,8 +100,8 @@ export class Talk {
     const rows = [...this.#box.querySelectorAll(".message[data-id]")];
     const row = event.target.closest(".message");
     if (event.key === "ArrowUp") (row ? rows[rows.indexOf(row) - 1] : rows.at(-1))?.focus();
-    else if (event.key === "ArrowDown") (rows[rows.indexOf(row) + 1] ?? $("text")).focus();
-    else if (event.key === "Escape") $("text").focus();
+    else if (event.key === "ArrowDown") (rows[rows.indexOf(row) + 1] ?? this.#pane.part("text")).focus();
+    else if (event.key === "Escape") this.#pane.part("text").focus();
     else if (KEYS[event.key]) row?.querySelector(`.toolbar .${KEYS[event.key]}`)?.click();
     else return;
     event.preventDefault();
@@ -85,38 +109,39 @@ export class Talk {
 
   draw() {
     const state = this.#state;
-    const channel = state.open && state.channel(state.open);
-    $("composer").hidden = !channel || !state.can(channel, "send");
-    $("channel-menu").hidden = !channel || !state.can(channel, "channels");
-    write($("channel-name"), channel ? state.label(channel) : "");
-    write($("channel-topic"), channel?.topic ?? "");
-    $("hint").hidden = Boolean(channel);
+    const channel = state.channel(this.#pane.channel);
+    this.#pane.part("composer").hidden = !channel || !state.can(channel, "send");
+    if (this.#pane.isMain) {
+      $("channel-menu").hidden = !channel;
+      write($("channel-name"), channel ? state.label(channel) : "Seawall chat");
+      write($("channel-topic"), channel?.topic ?? "");
+      $("hint").hidden = Boolean(channel);
+    }
     if (!channel) return arrange(this.#box, []);
     const timeline = state.timeline(channel.id);
     if (this.#following) timeline.trim();
     const anchor = this.#anchor();
     const focused = document.activeElement?.closest(".message")?.dataset.id;
     this.#kept.begin();
-    arrange(this.#box, [this.#top(timeline), ...this.#rows(timeline), ...this.#sending(timeline)]);
-    if (focused && !this.#box.contains(document.activeElement)) this.#box.querySelector(`[data-id="${focused}"]`)?.focus();
-    if (this.#following) this.#toEnd();
+    arrange(this.#box, [this.#top(timeline), ...timeline.complete ? this.#pane.intro : [], ...this.#rows(timeline), ...this.#sending(timeline)]);
+    if (focused && !this.#box.contains(document.activeElement)) this.#box.querySelector(`[data-id="${focused}"]`)?.focus({ preventScroll: true });
+    if (this.#target && timeline.loaded) this.#reachTarget();
+    else if (this.#following) this.#toEnd();
     else if (anchor?.element.isConnected) this.#box.scrollTop += anchor.element.offsetTop - anchor.top;
     if (!timeline.loaded && !timeline.trouble) this.#older();
   }
 
   drawTyping() {
-    const names = this.#state.open ? this.#state.typing(this.#state.open) : [];
+    const names = this.#pane.channel ? this.#state.typing(this.#pane.channel) : [];
     const text = names.length === 0 ? "" : names.length === 1 ? `${names[0]} is typing…`
       : names.length <= 3 ? `${names.slice(0, -1).join(", ")} and ${names.at(-1)} are typing…`
       : "Several people are typing…";
-    write($("typing"), text);
+    write(this.#pane.part("typing"), text);
   }
 
   /** What is on the screen counts as read. */
   #seen() {
-    if (this.#state.open && this.#following && document.visibilityState === "visible") {
-      this.#state.markRead(this.#state.open);
-    }
+    if (!this.#target) this.#unread.update(this.#following);
   }
 
   /** The page is looked at again. */
@@ -134,23 +159,32 @@ export class Talk {
   #toEnd() {
     this.#box.scrollTop = this.#box.scrollHeight;
     this.#following = true;
-    $("newest").hidden = true;
+    this.#pane.part("newest").hidden = true;
     this.#seen();
   }
 
   #scrolled() {
+    if (!this.#pane.channel || this.#target) return;
+    const timeline = this.#state.timeline(this.#pane.channel);
     const below = this.#box.scrollHeight - this.#box.scrollTop - this.#box.clientHeight;
-    this.#following = below < NEAR_END;
-    $("newest").hidden = this.#following;
-    if (this.#following) this.#seen();
-    const timeline = this.#state.open && this.#state.timeline(this.#state.open);
-    if (timeline && this.#box.scrollTop < NEAR_TOP && !timeline.trouble) this.#older();
+    this.#following = below < NEAR_END && !timeline.gap;
+    this.#pane.part("newest").hidden = this.#following;
+    this.#seen();
+    if (timeline.trouble || !timeline.loaded) return;
+    if (timeline.gap && below < NEAR_TOP) this.#newer(timeline);
+    else if (this.#box.scrollTop < NEAR_TOP) this.#older();
+  }
+
+  async #newer(timeline) {
+    if (!await timeline.newer(this.#api) || timeline.channel !== this.#pane.channel) return;
+    this.draw();
+    this.#scrolled();
   }
 
   async #older() {
-    const timeline = this.#state.timeline(this.#state.open);
+    const timeline = this.#state.timeline(this.#pane.channel);
     if (timeline.loading) return;
-    if (await timeline.older(this.#api) && timeline.channel === this.#state.open) {
+    if (await timeline.older(this.#api) && timeline.channel === this.#pane.channel) {
       this.draw();
       const filled = this.#box.scrollHeight > this.#box.clientHeight + NEAR_TOP;
       if (!filled && timeline.loaded && !timeline.complete && !timeline.trouble) this.#older();
@@ -158,17 +192,19 @@ export class Talk {
   }
 
   /** What stands above the oldest message; always there, so that nothing jumps when it changes. */
-  #top(timeline) {
-    const row = this.#kept.get("top", () => el("p", { className: "edge" }));
+  #top(timeline, side = "older") {
+    const row = this.#kept.get(side, () => el("p", { className: "edge" }));
     if (timeline.trouble) {
       const again = () => {
         timeline.trouble = null;
-        this.#older();
+        if (side === "older") this.#older();
+        else this.#newer(timeline);
       };
       row.replaceChildren(`Cannot load the history: ${timeline.trouble} `,
         el("button", { type: "button", className: "quiet", textContent: "Try again", onclick: again }));
     } else {
-      write(row, timeline.complete ? "This is the start of the channel." : "Loading older messages…");
+      const start = `This is the start of the ${this.#pane.isMain ? "channel" : "thread"}.`;
+      write(row, timeline.complete && side === "older" ? start : `Loading ${side} messages…`);
     }
     return row;
   }
@@ -176,10 +212,10 @@ export class Talk {
   #rows(timeline) {
     const rows = [];
     let before = null;
-    for (const message of timeline.messages) {
+    for (const message of timeline.shown) {
       const day = DAY.format(new Date(message.timestamp));
       if (!before || DAY.format(new Date(before.timestamp)) !== day) {
-        rows.push(this.#kept.get(`day ${day}`, () => el("h3", { className: "day", textContent: day })));
+        rows.push(this.#kept.get(`day ${day}`, () => el("h2", { className: "day", textContent: day })));
         before = null;
       }
       if (this.#isFirstNew(message, before, timeline)) {
@@ -193,7 +229,7 @@ export class Talk {
   }
 
   #isFirstNew(message, before, timeline) {
-    const read = this.#readBefore;
+    const read = this.#unread.line;
     if (read === null || byId(message.id, read) <= 0 || message.author.id === this.#state.me.id) return false;
     const previous = before ?? timeline.messages[timeline.messages.indexOf(message) - 1];
     return previous === undefined ? timeline.complete : byId(previous.id, read) <= 0;
@@ -212,29 +248,14 @@ export class Talk {
         : el("p", { className: "head" }, el("span", { className: "author", textContent: name }),
           message.author.bot ? el("span", { className: "badge", textContent: "bot" }) : null, time);
       const className = `message${follows ? " follows" : ""}${this.#state.mentionsMe(message) ? " mentioned" : ""}`;
-      return el("article", { className, tabIndex: -1, data: { id: message.id } },
-        context(this.#app, message), follows ? null : avatar(author), head, ...body(this.#app, message));
+      return limitTabStops(el("article", { className, tabIndex: -1, data: { id: message.id } },
+        context(this.#app, message), follows ? null : avatar(author), head, ...body(this.#app, message)));
     });
   }
 
   #sending(timeline) {
-    return timeline.outbox.map((sending) => {
-      const key = JSON.stringify([sending.nonce, sending.state, sending.why]);
-      return this.#kept.get(key, () => {
-        const failed = sending.state === "failed";
-        const actions = failed ? el("p", { className: "failure", attrs: { role: "alert" } },
-          `Not sent: ${sending.why} `,
-          el("button", { type: "button", className: "quiet", textContent: "Send again",
-            onclick: () => this.#outbox.again(timeline, sending) }),
-          el("button", { type: "button", className: "quiet", textContent: "Discard",
-            onclick: () => this.#outbox.discard(timeline, sending) })) : null;
-        return el("article", { className: `message ${sending.state}`, data: { nonce: sending.nonce } },
-          avatar(this.#state.me),
-          el("p", { className: "head" },
-            el("span", { className: "author", textContent: this.#state.nameIn(timeline.channel, this.#state.me) }),
-            el("span", { className: "sending", textContent: failed ? "not sent" : "sending…" })),
-          el("p", { className: "content", textContent: sending.text }), actions);
-      });
-    });
+    if (!timeline.loaded && !timeline.trouble) return [];
+    if (timeline.gap) return timeline.loaded ? [this.#top(timeline, "newer")] : [];
+    return this.#outbox.of(timeline).map((unsent) => this.#kept.get(`${unsent.nonce} ${unsent.error}`, () => this.#outbox.row(unsent)));
   }
 }

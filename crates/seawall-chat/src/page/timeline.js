@@ -4,6 +4,8 @@ import { byId } from "./dom.js";
 
 /** One page of history. */
 const PAGE = 50;
+/** An overloaded server shortens pages to this, so only a shorter one is the last. */
+const PAGE_MIN = 25;
 /** Messages kept when the reader is at the newest; older ones are fetched again on scrolling up. */
 const KEPT_MAX = 500;
 
@@ -11,8 +13,8 @@ export class Timeline {
   channel;
   /** Oldest first. */
   messages = [];
-  /** Ours on their way: `{ nonce, content, state: "pending" | "failed", why }`. */
-  outbox = [];
+  /** Set when the history after this id is not loaded yet. Later messages are kept, but not shown. */
+  gap = null;
   /** Whether the channel's first message is here. */
   complete = false;
   /** Whether history was read at all. */
@@ -33,21 +35,48 @@ export class Timeline {
     return this.#loading;
   }
 
-  /** Fetches the newest page, or the one before the oldest message here. True when something changed. */
+  get shown() {
+    return this.gap === null ? this.messages : this.messages.filter((message) => byId(message.id, this.gap) <= 0);
+  }
+
+  /** Makes the next load start at this id, unless the history around it is here. */
+  seek(id) {
+    const isAfterStart = this.complete || (this.messages.length > 0 && byId(this.messages[0].id, id) <= 0);
+    if (this.loaded && isAfterStart && (this.gap === null || byId(id, this.gap) < 0)) return;
+    this.forget();
+    this.gap = id;
+  }
+
+  /** Fetches the first pages, or the one before the oldest message here. True when something changed. */
   async older(api) {
-    if (this.#loading || this.complete) return false;
+    if (this.complete) return false;
+    const before = this.loaded ? this.messages[0]?.id : this.gap && BigInt(this.gap) + 1n;
+    return this.#load(() => [api.history(this.channel, PAGE, before), !this.loaded && this.#afterGap(api)]);
+  }
+
+  newer(api) {
+    return this.#load(() => [null, this.#afterGap(api)]);
+  }
+
+  #afterGap(api) {
+    return this.gap && api.call("GET", `/channels/${this.channel}/messages?limit=${PAGE}&after=${this.gap}`);
+  }
+
+  async #load(request) {
+    if (this.#loading) return false;
     this.#loading = true;
     const life = this.#life;
     try {
-      const before = this.loaded ? this.messages[0]?.id : undefined;
-      const page = await api.history(this.channel, PAGE, before);
+      const [older, newer] = await Promise.all(request());
       if (life !== this.#life) return true;
-      this.complete = page.length < PAGE;
+      if (older) this.complete = older.length < PAGE_MIN;
+      else if (this.messages.splice(0, this.shown.length - KEPT_MAX).length > 0) this.complete = false;
+      if (newer) this.gap = newer.length < PAGE_MIN ? null : newer[0].id;
       this.loaded = true;
       this.trouble = null;
-      this.add(page.filter((message) => !this.#gone.has(message.id)));
+      this.add([...older || [], ...newer || []].filter((message) => !this.#gone.has(message.id)));
     } catch (error) {
-      this.trouble = error.message;
+      if (life === this.#life) this.trouble = error.message;
     } finally {
       this.#loading = false;
       this.#gone.clear();
@@ -55,18 +84,13 @@ export class Timeline {
     return true;
   }
 
-  /** Takes messages in; those already here are replaced, and those we were sending have arrived. */
+  /** Takes messages in; those already here are replaced. */
   add(messages) {
     const byTheirId = new Map(this.messages.map((message) => [message.id, message]));
-    const arrived = new Set();
-    for (const message of messages) {
-      byTheirId.set(message.id, message);
-      if (message.nonce !== undefined) arrived.add(String(message.nonce));
-    }
+    for (const message of messages) byTheirId.set(message.id, message);
     // Almost always it is the newest, and there is nothing to sort.
     this.messages = [...byTheirId.values()];
     if (!inOrder(this.messages)) this.messages.sort((a, b) => byId(a.id, b.id));
-    this.outbox = this.outbox.filter((sending) => !arrived.has(sending.nonce));
   }
 
   /** A changed message; one that is not here stays away. */
@@ -103,10 +127,11 @@ export class Timeline {
     this.messages = this.messages.map((m) => ids.includes(m.referenced_message?.id) ? { ...m, referenced_message } : m);
   }
 
-  /** What is here may have holes: only what we were sending stays. */
+  /** What is here may have holes. */
   forget() {
     this.#life += 1;
     this.messages = [];
+    this.gap = null;
     this.complete = this.loaded = false;
     this.trouble = null;
   }

@@ -3,37 +3,15 @@
 use seawall_testkit::needs;
 use seawall_testkit::webdriver::{Driver, ENTER, Window};
 
+use crate::chat_browser::{MESSAGES, act_on_newest, choose, log_in, send_message};
 use crate::chat_server::{ChatServer, string};
 use crate::harness::{eventually, request};
-
-/// Selects the text of the channel's messages, oldest first.
-const MESSAGES: &str = "#timeline .message .content";
-
-fn log_in(window: &Window<'_>, chat: &ChatServer, token: &str) {
-    window.navigate(&format!("http://{}/", chat.addr));
-    window.wait_for_text("h1", "Log in");
-    window.click("summary");
-    window.type_text("[name=token]", token);
-    window.click("#token-login button");
-    window.wait_for_text("#status", "Connected");
-}
-
-fn send_message(window: &Window<'_>, text: &str) {
-    window.type_text("#text", &format!("{text}{ENTER}"));
-}
 
 fn sign_up(window: &Window<'_>, name: &str) {
     window.type_text("#signup [name=name]", name);
     window.type_text("#signup [name=password]", "a long enough passphrase");
     window.click("#signup button");
     window.wait_for_text("#status", "Connected");
-}
-
-/// Taps the newest message, and then a button of its toolbar.
-fn act_on_newest(window: &Window<'_>, action: &str) {
-    eventually("nothing is pending", || window.texts(".pending").is_empty());
-    window.click(".message:last-child .content");
-    window.click(&format!(".message:last-child .toolbar .{action}"));
 }
 
 fn message_count(window: &Window<'_>, text: &str) -> usize {
@@ -90,8 +68,7 @@ fn two_people_go_from_a_fresh_server_to_talking() {
     eventually("Alice sees the thumbnail", || alice.script(picture) == 800);
 
     // A completed name is a mention. The server counts it while Alice is in another channel.
-    alice.click(".guild-menu");
-    alice.click("dialog .menu button");
+    choose(&alice, ".guild-menu", "Create a channel");
     alice.type_text("dialog [name=name]", &format!("night-watch{ENTER}"));
     alice.wait_for_text("#channel-name", "night-watch");
     send_message(&bob, "come back");
@@ -223,6 +200,9 @@ fn page_runs_commands_and_starts_threads() {
     alice.click("#suggestions li");
     alice.type_text("dialog [name=port]", &format!("Hull{ENTER}"));
     alice.wait_for_text(MESSAGES, "tides is thinking");
+    eventually("the dialog is closed", || alice.texts("dialog").is_empty());
+    alice.press("typing goes on");
+    assert_eq!(alice.value("#text"), "typing goes on");
     alice.script("finish()");
     alice.wait_for_text(".embed", "<b>Hull<img src=x>");
     alice.click(".component");
@@ -240,11 +220,12 @@ fn page_runs_commands_and_starts_threads() {
     };
     eventually("the message is indexed", || search()["total_results"] == 1);
     alice.click("#search");
-    alice.type_text("dialog input", "flood");
+    alice.type_text("#panel input", "flood");
     alice.wait_for_text("#results li", "flood");
     alice.click("#results button");
 
-    alice.click("#my-name");
+    alice.click("#close-panel");
+    choose(&alice, "#my-name", "Edit profile");
     alice.type_text("dialog [name=picture]", crate::files::PHOTO_PATH);
     alice.type_text("dialog [name=shown]", &format!("Alice{ENTER}"));
     let avatar = "return document.querySelector('#timeline .avatar img')?.naturalWidth";
@@ -252,13 +233,11 @@ fn page_runs_commands_and_starts_threads() {
     eventually("the dialog is closed", || alice.texts("dialog").is_empty());
 
     // Creating a webhook, and renaming the guild.
-    alice.click("#channel-menu");
-    alice.click("dialog .menu button:nth-child(2)");
+    choose(&alice, "#channel-menu", "Create a webhook");
     alice.type_text("dialog [name=name]", &format!("CI{ENTER}"));
     assert!(alice.value("dialog [name=link]").contains("/api/webhooks/"));
     alice.click("dialog:has([name=link]) .actions button");
-    alice.click(".guild-menu");
-    alice.click("dialog .menu button:nth-child(3)");
+    choose(&alice, ".guild-menu", "Rename");
     alice.type_text("dialog [name=name]", &format!("2{ENTER}"));
     alice.wait_for_text("#place-list h2", "2");
     eventually("the dialog is closed", || alice.texts("dialog").is_empty());
@@ -266,7 +245,7 @@ fn page_runs_commands_and_starts_threads() {
     send_message(&alice, "a topic");
     act_on_newest(&alice, "start-thread");
     alice.click("dialog .primary");
-    alice.wait_for_text("#channel-name", "a topic");
+    alice.wait_for_text("#panel-title", "a topic");
 
     // A long paste is kept whole, and the page says why it is not sent.
     alice.set_value("#text", &"x".repeat(2004));
@@ -310,8 +289,7 @@ fn page_hides_private_channels_renews_urls_and_asks_for_a_guilds_name() {
         "return performance.getEntriesByType('resource').some(it => it.name.includes('around='))";
     eventually("the page reads the message again", || window.script(has_renewed) == true);
 
-    window.click(".guild-menu");
-    window.click("dialog .menu button:last-child");
+    choose(&window, ".guild-menu", "Delete guild");
     window.type_text("dialog [name=name]", &format!("Harbour{ENTER}"));
     window.wait_for_text("dialog .error", "not the guild's name");
     assert_eq!(chat.json(Some(&alice_token), &["guild", "list"]).len(), 1);
