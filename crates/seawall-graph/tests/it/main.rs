@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap shows where the test stopped")]
 
+mod cascade;
 mod cluster;
 mod follower;
 mod http;
@@ -10,6 +11,7 @@ mod leader_failures;
 mod model;
 mod model_concurrent;
 mod model_sequential;
+mod paging;
 mod resp;
 mod restarts;
 mod schema_change;
@@ -18,3 +20,4 @@ mod storage_model;
 mod support;
 mod text;
 mod transactions;
+mod unique;
