@@ -3,10 +3,20 @@
 import { install as address } from "./address.js";
 import { install as guilds } from "./guilds.js";
 import { install as search } from "./search.js";
+import { install as away } from "./away.js";
+import { install as following } from "./following.js";
+import { install as notificationSettings } from "./notification-settings.js";
+import { install as inbox } from "./inbox.js";
+import { install as notifications } from "./notifications.js";
 
 /** @type {((app: import("./types.js").App) => unknown)[]} */
 export const FEATURES = [
   address,
   guilds,
   search,
+  away,
+  following,
+  notificationSettings,
+  inbox,
+  notifications,
 ];

@@ -2,7 +2,8 @@
 // nothing is missed and nothing comes twice. A new READY comes only when the server says that the session is gone.
 
 const OP = {
-  DISPATCH: 0, HEARTBEAT: 1, IDENTIFY: 2, RESUME: 6, RECONNECT: 7, INVALID_SESSION: 9, HELLO: 10, HEARTBEAT_ACK: 11,
+  DISPATCH: 0, HEARTBEAT: 1, IDENTIFY: 2, PRESENCE: 3, RESUME: 6, RECONNECT: 7, INVALID_SESSION: 9,
+  HELLO: 10, HEARTBEAT_ACK: 11,
 };
 
 /** GUILDS, MEMBERS, MESSAGE_CONTENT, PRESENCES, and messages, reactions and typing in guilds and DMs. */
@@ -38,6 +39,7 @@ export class Gateway {
   #beat = 0;
   #acked = true;
   #over = false;
+  #isReady = false;
   #online = () => this.#hurry();
 
   /**
@@ -58,6 +60,11 @@ export class Gateway {
     removeEventListener("online", this.#online);
     clearTimeout(this.#timer);
     this.#leave(1000);
+  }
+
+  /** Does nothing until READY or RESUMED, before which the server would close the connection. */
+  setPresence(presence) {
+    if (this.#isReady) this.#send(OP.PRESENCE, presence);
   }
 
   #connect() {
@@ -109,6 +116,7 @@ export class Gateway {
       this.#session = d.session_id;
       this.#path = pathOf(d.resume_gateway_url);
     }
+    this.#isReady ||= t === "READY" || t === "RESUMED";
     this.#tell.dispatch(t, d);
     if (t === "READY" || t === "RESUMED") {
       this.#failures = 0;
@@ -161,6 +169,7 @@ export class Gateway {
     clearTimeout(this.#beat);
     const socket = this.#socket;
     this.#socket = null;
+    this.#isReady = false;
     if (!socket) return;
     // A dead network closes late; nothing that this connection still says may count.
     socket.onmessage = socket.onclose = null;

@@ -1,95 +1,123 @@
-// The switch for notifications: subscribes this browser to Web Push. worker.js shows what arrives.
+// The switch for notifications, and the desktop notifications of an open page. worker.js shows them.
 
-const WORKER = "/app/worker.js";
-/** The server's id of this browser's subscription. It outlives the tab, as the subscription does. */
-const SAVED_KEY = "seawall-chat-push";
+import { $, byId, el } from "./dom.js";
+import { rich } from "./message.js";
+import { isWanted } from "./notification-settings.js";
+import { findWorker, isSubscribed, startWorker, subscribe, unsubscribe } from "./push.js";
+import { messageOf } from "./widgets.js";
 
-/**
- * @typedef {object} PushApi
- * @property {() => Promise<{public_key: string}>} pushKey
- * @property {() => Promise<{id: string}[]>} subscriptions
- * @property {(subscription: PushSubscriptionJSON) => Promise<{id: string}>} subscribe
- * @property {(id: string) => Promise<null>} unsubscribe
- */
+/** @import { App, Message } from "./types.js" */
 
-export class Notifications {
-  #api;
-  #switch = /** @type {HTMLInputElement} */ (document.getElementById("notify"));
-  #note = /** @type {HTMLElement} */ (document.getElementById("notify-note"));
+/** The id of the user that has turned notifications on in this browser. */
+const ENABLED_KEY = "seawall-chat-notify";
+/** EPHEMERAL, LOADING and SUPPRESS_NOTIFICATIONS. */
+const SILENT = 1 << 6 | 1 << 7 | 1 << 12;
+const PREVIEW_CHARS_MAX = 300;
+/** How long a page whose user is away waits for another tab or device to mark a message as read. */
+const ACK_WAIT_MS = 1_500;
 
-  /**
-   * @param {PushApi} api
-   * @param {(channel: string) => void} open called when the user clicks a notification
-   */
-  constructor(api, open) {
-    this.#api = api;
-    if (!("serviceWorker" in navigator && "PushManager" in window)) {
-      this.#switch.disabled = true;
-      this.#note.textContent = isSecureContext ? "This browser does not support them." : "They need HTTPS.";
-      return;
-    }
-    navigator.serviceWorker.onmessage = (event) => open(event.data);
-    this.#switch.onchange = () => this.#change(() => (this.#switch.checked ? this.#turnOn() : this.turnOff()));
-    this.#change(() => this.#isOn());
+const toggle = /** @type {HTMLInputElement} */ ($("notify"));
+const note = $("notify-note");
+
+/** @param {App} app */
+export function install(app) {
+  toggle.disabled = true;
+  if (!("serviceWorker" in navigator && "Notification" in window)) {
+    note.textContent = isSecureContext ? "This browser does not support them." : "They need HTTPS.";
+    return;
   }
 
-  /** Returns false, the new state. The next user of this browser must not get this one's messages. */
-  async turnOff() {
-    const id = localStorage.getItem(SAVED_KEY);
-    localStorage.removeItem(SAVED_KEY);
-    await (await current())?.unsubscribe();
-    // If this fails, the server deletes the subscription when the push service reports that it is gone.
-    if (id) await this.#api.unsubscribe(id).catch(() => {});
-    return false;
-  }
+  toggle.onchange = () => change(app, toggle.checked ? turnOn : turnOff);
+  navigator.serviceWorker.onmessage = (event) => app.open(event.data);
+  app.beforeLogOut.push(() => turnOff(app));
 
-  async #isOn() {
-    const id = localStorage.getItem(SAVED_KEY);
-    if (!id || !(await current())) return false;
-    return (await this.#api.subscriptions()).some((subscription) => subscription.id === id);
-  }
+  app.on("READY", () => change(app, restore));
+  app.on("MESSAGE_CREATE", (/** @type {Message} */ message) => notify(app, message));
+  app.on("MESSAGE_ACK", (/** @type {{channel_id: string, message_id: string}} */ ack) =>
+    close((shown) => shown.tag === ack.channel_id && byId(shown.data?.message ?? "0", ack.message_id) <= 0));
+  app.on("MESSAGE_DELETE", (/** @type {{id: string}} */ { id }) => close((shown) => shown.data?.message === id));
+}
 
-  async #turnOn() {
-    if ((await Notification.requestPermission()) !== "granted") {
-      throw new Error("Allow notifications for this site in the browser's settings.");
-    }
-    // An earlier subscription may be another user's, or be bound to another key.
-    await this.turnOff();
-    const registration = await navigator.serviceWorker.register(WORKER);
-    await activation(registration);
-    const { public_key: applicationServerKey } = await this.#api.pushKey();
-    const subscription = await registration.pushManager.subscribe({ userVisibleOnly: true, applicationServerKey });
-    localStorage.setItem(SAVED_KEY, (await this.#api.subscribe(subscription.toJSON())).id);
-    return true;
-  }
+/** @param {App} app */
+function isOn(app) {
+  return localStorage.getItem(ENABLED_KEY) === app.state.me.id && Notification.permission === "granted";
+}
 
-  /** @param {() => Promise<boolean>} action returns whether notifications are on */
-  async #change(action) {
-    this.#switch.disabled = true;
-    this.#note.textContent = "";
-    try {
-      this.#switch.checked = await action();
-    } catch (error) {
-      this.#switch.checked = false;
-      this.#note.textContent = error instanceof Error ? error.message : String(error);
-    }
-    this.#switch.disabled = false;
+/** @param {App} app @param {(app: App) => Promise<void>} action */
+async function change(app, action) {
+  toggle.disabled = true;
+  note.textContent = "";
+  await action(app).catch((error) => { note.textContent = messageOf(error); });
+  toggle.checked = isOn(app);
+  toggle.disabled = false;
+}
+
+/** A subscription ends with its login, and is then renewed. @param {App} app */
+async function restore(app) {
+  if (await isSubscribed(app.api)) {
+    localStorage.setItem(ENABLED_KEY, app.state.me.id);
+    await startWorker();
+  } else if (isOn(app)) {
+    await turnOn(app);
   }
 }
 
-async function current() {
-  const registration = await navigator.serviceWorker?.getRegistration(WORKER);
-  return registration?.pushManager.getSubscription();
+/** @param {App} app */
+async function turnOn(app) {
+  if (Notification.permission !== "granted" && (await Notification.requestPermission()) !== "granted") {
+    throw new Error("Allow notifications for this site in the browser's settings.");
+  }
+  const registration = await startWorker();
+  localStorage.setItem(ENABLED_KEY, app.state.me.id);
+
+  // Not awaited: a browser that cannot reach its push service may never respond.
+  subscribe(app.api, registration)
+    .then(() => (isOn(app) ? undefined : unsubscribe(app.api)))
+    .catch((error) => { note.textContent = `Only while this page is open, because push failed: ${messageOf(error)}`; });
 }
 
-/**
- * `navigator.serviceWorker.ready` would never resolve, because the page is outside the worker's scope.
- * @param {ServiceWorkerRegistration} registration
- */
-function activation(registration) {
-  const worker = registration.installing ?? registration.waiting;
-  if (registration.active || !worker) return Promise.resolve();
-  return new Promise((done) => {
-    worker.onstatechange = () => ["activated", "redundant"].includes(worker.state) && done(undefined);
+/** The next user of this browser must not see this one's messages. @param {App} app */
+async function turnOff(app) {
+  localStorage.removeItem(ENABLED_KEY);
+  await Promise.all([unsubscribe(app.api), close(() => true)]);
+}
+
+/** @param {App} app @param {Message} message */
+async function notify(app, message) {
+  const { state } = app;
+  const channel = state.channel(message.channel_id);
+  if (!channel || message.author.id === state.me.id || message.flags & SILENT || !isOn(app)) return;
+  if (app.isReading(channel.id) && document.hasFocus()) return;
+  if (!(await isWanted(app, channel, message))) return;
+
+  if (state.isAway) {
+    await new Promise((done) => { setTimeout(done, ACK_WAIT_MS); });
+    if (byId(state.readUpTo(channel.id), message.id) >= 0) return;
+  }
+
+  const author = { name: state.nameIn(channel.id, message.author) };
+  (await findWorker())?.active?.postMessage({
+    channel_id: channel.id,
+    channel_name: channel.name,
+    guild_name: state.guildOf(channel.id)?.name,
+    count: 1,
+    message: { id: message.id, author, preview: previewOf(app, message) },
   });
+}
+
+/** The text as it is drawn, with names for mentions and with spoilers covered. @param {App} app @param {Message} message */
+function previewOf(app, message) {
+  const [embed] = message.embeds;
+  const drawn = el("div", {}, ...rich(app, message, message.content || embed?.title || embed?.description || ""));
+  drawn.querySelectorAll(".spoiler").forEach((cover) => cover.replaceWith("[spoiler]"));
+  drawn.querySelectorAll("li, pre, blockquote, h4, h5, h6").forEach((block) => block.append("\n"));
+
+  const text = drawn.textContent || message.attachments.map((file) => file.filename).join(", ");
+  return [...text].slice(0, PREVIEW_CHARS_MAX).join("");
+}
+
+/** @param {(shown: Notification) => boolean} isObsolete */
+async function close(isObsolete) {
+  const all = (await (await findWorker())?.getNotifications()) ?? [];
+  for (const shown of all.filter(isObsolete)) shown.close();
 }

@@ -18,6 +18,8 @@ export class ReadStates {
   #loading = Promise.resolve();
   #api;
   #changed;
+  /** @type {(thread: import("./types.js").Channel) => void} */
+  onArchivedThread = () => {};
 
   /** @param {Json} api @param {() => void} changed */
   constructor(api, changed) {
@@ -42,6 +44,7 @@ export class ReadStates {
   load(guild) {
     this.#loading = this.#loading.then(async () => {
       for (const found of await this.#api.call("GET", `/users/@me${guild ? `/guilds/${guild}` : ""}/read-states`)) {
+        if (found.thread) this.onArchivedThread(found.thread);
         for (const id of found.mention_ids) this.of(found.id).mentions.add(id);
         this.advance(found.id, found.last_message_id);
       }
