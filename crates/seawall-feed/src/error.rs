@@ -65,3 +65,16 @@ pub enum FeedError {
     #[error("{0}")]
     Internal(String),
 }
+
+/// Wraps a step that follows a committed write: a transient error now leaves the request partly applied, so
+/// its outcome is unknown.
+pub(crate) fn after_write<T>(result: Result<T, FeedError>) -> Result<T, FeedError> {
+    result.map_err(|error| match error {
+        FeedError::Overloaded
+        | FeedError::DeadlineExceeded
+        | FeedError::ReadOnly { .. }
+        | FeedError::Held { .. }
+        | FeedError::Unavailable { .. } => FeedError::OutcomeUnknown,
+        other => other,
+    })
+}

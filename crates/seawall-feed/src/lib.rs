@@ -235,7 +235,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     pictures::start_cleanup(&service);
     people_index::start(service.clone(), &host);
     if !host.node().is_isolated {
-        erasure::start(service.clone(), config.listener.deadline, &discovery, &host);
+        erasure::start(service.clone(), config.listener.deadline, &host);
     }
     let monitored = (degradation, ranker, cache, storage);
     let monitor =

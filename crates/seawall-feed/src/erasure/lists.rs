@@ -1,7 +1,8 @@
 //! Deletes a user's associations and content from the graph.
 //!
-//! A list is emptied from its head, and an association goes only after what it leads to, so the lists themselves are
-//! the record of what is left. The graph deletes each inverse and corrects both counts.
+//! The graph's cascading delete removes an object's lists and their inverses. Three lists lead to more, and are emptied
+//! first: `authored`, `has_comment` and `apart`. Their entries go only after what they lead to, so the lists are the
+//! record of what is left.
 
 use std::time::Duration;
 
@@ -11,17 +12,18 @@ use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 
 use crate::error::FeedError;
-use crate::graph::edges;
+use crate::graph::{Write, edges, number};
 use crate::id::Id;
 use crate::service::{REQUESTED, REQUESTED_BY, ServiceDeps};
 
-/// The lists of a user that the feed writes. Blocks by others have no inverse, and are found through `apart`.
-pub(super) const USER_LISTS: [&str; 13] = [
+/// Blocks by others have no inverse, and are found through `apart`.
+pub(super) const TRAVERSED_LISTS: [&str; 2] = ["apart", "authored"];
+/// The other lists of a user that the feed writes.
+const USER_LISTS: [&str; 11] = [
     "follows",
     "followed_by",
     REQUESTED,
     REQUESTED_BY,
-    "apart",
     "blocks",
     "mutes",
     "likes",
@@ -29,15 +31,19 @@ pub(super) const USER_LISTS: [&str; 13] = [
     "hides",
     "interacted",
     "interacted_by",
-    "authored",
 ];
 /// The lists of a post or comment.
-const CONTENT_LISTS: [&str; 4] = ["liked_by", "shared_by", "has_comment", "commented_on"];
+const CONTENT_LISTS: [&str; 4] = ["liked_by", "shared_by", "authored_by", "commented_on"];
 /// Associations per read.
 const PAGE_SIZE: u64 = 100;
 /// Deletions in flight: a quarter of the feed's write connections.
 pub(super) const CONCURRENCY: usize = 4;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bounds of the pause between two looks at a cascading delete, which doubles.
+const POLL_MIN: Duration = Duration::from_millis(5);
+const POLL_MAX: Duration = Duration::from_secs(1);
+/// Looks without progress after which the step fails, and is repeated later.
+const IDLE_POLLS_MAX: u32 = 60;
 
 #[derive(Clone, Copy)]
 pub(super) struct Lists<'a>(pub(super) &'a ServiceDeps);
@@ -47,7 +53,7 @@ impl Lists<'_> {
         Deadline::after(self.0.clock.now(), CALL_TIMEOUT)
     }
 
-    /// Deletes the head of one of a user's lists. Returns the number of entries, which is 0 once it is empty.
+    /// Deletes the head of one of [`TRAVERSED_LISTS`]. Returns the number of entries, which is 0 once it is empty.
     pub(super) async fn erase_page(self, user: Id, list: &'static str) -> Result<usize, FeedError> {
         let page = self.head(user, list).await?;
         let (count, graph) = (page.len(), &self.0.graph);
@@ -62,25 +68,58 @@ impl Lists<'_> {
         iter(page).map(Ok).try_for_each_concurrent(CONCURRENCY, erase).await.map(|()| count)
     }
 
-    /// Deletes a post or comment, with the reactions, shares and comments that it has. The object goes last, so that
-    /// a scan finds it again after an interruption.
+    /// Deletes the user's remaining associations, and returns their number.
+    pub(super) async fn erase_user(self, user: Id) -> Result<u64, FeedError> {
+        let count = self.count(user, &USER_LISTS).await?;
+        self.delete_cascading(user, &USER_LISTS).await?;
+        Ok(count)
+    }
+
+    /// Deletes a post or comment, with the reactions, shares and comments that it has.
     pub(super) async fn erase_content(self, id: Id) -> Result<(), FeedError> {
-        let graph = &self.0.graph;
-        for list in CONTENT_LISTS {
-            loop {
-                let page = self.head(id, list).await?;
-                if page.is_empty() {
-                    break;
-                }
-                for to in page {
-                    if list == "has_comment" && !self.0.keeps_comments {
-                        graph.delete(to, self.deadline()).await?;
-                    }
-                    graph.unlink(id, list, to, self.deadline()).await?;
-                }
+        loop {
+            let comments = self.head(id, "has_comment").await?;
+            if comments.is_empty() || self.0.keeps_comments {
+                return self.delete_cascading(id, &CONTENT_LISTS).await;
             }
+
+            let mut writes = Vec::new();
+            for comment in comments {
+                writes.extend([Write::Delete(comment), Write::Unlink(id, "has_comment", comment)]);
+            }
+            self.0.graph.transact(&writes, None, self.deadline()).await?;
         }
-        graph.delete(id, self.deadline()).await.map(drop)
+    }
+
+    /// Returns once `lists` are empty.
+    async fn delete_cascading(self, id: Id, lists: &[&str]) -> Result<(), FeedError> {
+        self.0.graph.delete_cascading(id, self.deadline()).await?;
+
+        let mut pause = POLL_MIN;
+        let mut lowest = u64::MAX;
+        let mut idle_polls = 0;
+        while idle_polls < IDLE_POLLS_MAX {
+            let left = self.count(id, lists).await?;
+            if left == 0 {
+                return Ok(());
+            }
+            idle_polls = if left < lowest { 0 } else { idle_polls + 1 };
+            lowest = lowest.min(left);
+
+            tokio::time::sleep(pause).await;
+            pause = POLL_MAX.min(pause * 2);
+        }
+        Err(FeedError::Internal(format!("the graph's cascading delete of {id} makes no progress")))
+    }
+
+    async fn count(self, from: Id, lists: &[&str]) -> Result<u64, FeedError> {
+        let mut pipeline = Pipeline::new();
+        for list in lists {
+            pipeline.command(4).arg("ASSOC.COUNT").number(from.get()).arg(list).arg("CRITICAL");
+        }
+        let response = self.0.graph.read_bulk(&pipeline, self.deadline()).await?;
+        let mut replies = response.values();
+        lists.iter().map(|_| number(&mut replies).map(i64::unsigned_abs)).sum()
     }
 
     /// Reads from the database: a cache that cannot reach it might report a list as empty.

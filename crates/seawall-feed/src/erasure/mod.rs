@@ -14,13 +14,11 @@ use std::time::Duration;
 
 use futures_util::stream::iter;
 use futures_util::{StreamExt, TryStreamExt};
-use seawall_cluster::Discovery;
 use seawall_net::host::Host;
 use seawall_policy::{Mono, Wall};
 use serde::{Deserialize, Serialize};
 
-use self::lists::{CONCURRENCY, Lists, USER_LISTS};
-use self::objects::ObjectScanner;
+use self::lists::{CONCURRENCY, Lists, TRAVERSED_LISTS};
 use crate::cluster::until_first;
 use crate::error::FeedError;
 use crate::fanout::JOB_TIMEOUT;
@@ -56,14 +54,13 @@ struct Pass {
 #[serde(rename_all = "snake_case")]
 enum Stage {
     Lists,
-    /// With the cursor of the graph's export.
+    /// With the position of the scan.
     Objects(String),
     Notifications(NotificationKey),
 }
 
 struct Eraser {
     service: Arc<Service>,
-    scanner: ObjectScanner,
     /// How long a request or job that began before a deletion may still write. The erasure starts after that.
     settle: Duration,
     step_started: Mono,
@@ -71,12 +68,11 @@ struct Eraser {
 }
 
 /// Runs the erasure whenever this process owns the first range.
-pub(crate) fn start(service: Arc<Service>, request_timeout: Duration, discovery: &Discovery, host: &Host) {
+pub(crate) fn start(service: Arc<Service>, request_timeout: Duration, host: &Host) {
     let ownership = service.deps().ownership.clone();
-    let scanner = ObjectScanner::new(discovery, host);
     let settle = request_timeout.max(JOB_TIMEOUT);
     let mut eraser =
-        Eraser { service: service.clone(), scanner, settle, step_started: host.clock.now(), saved_at: None };
+        Eraser { service: service.clone(), settle, step_started: host.clock.now(), saved_at: None };
     host.tasks.critical("feed-erasure", async move {
         loop {
             until_first(&ownership, true).await;
@@ -175,22 +171,25 @@ impl Eraser {
                 service.remove_account(&deletion, lists.deadline()).await?;
             }
             service.write_pictures(user, vec![crate::pictures::owner(user).release()]).await?;
-            for list in USER_LISTS {
+            for list in TRAVERSED_LISTS {
                 while let count @ 1.. = lists.erase_page(user, list).await? {
                     *pass.users.entry(user).or_default() += count as u64;
                     self.end_step(pass).await?;
                 }
             }
+            let count = lists.erase_user(user).await?;
+            *pass.users.entry(user).or_default() += count;
         }
         Ok(Stage::Objects(String::new()))
     }
 
     /// Examines one page of the graph's objects.
     async fn erase_objects(&mut self, pass: &mut Pass, cursor: &str) -> Result<Stage, FeedError> {
-        let page = self.scanner.page(cursor).await?;
+        let lists = Lists(self.service.deps());
+        let page = objects::read_page(&lists.0.graph, cursor, lists.deadline()).await?;
         for (id, author) in page.authored {
             if let Some(items) = pass.users.get_mut(&author) {
-                Lists(self.service.deps()).erase_content(id).await?;
+                lists.erase_content(id).await?;
                 *items += 1;
             }
         }

@@ -73,9 +73,7 @@ async fn erase_queued(deps: &ServiceDeps, settle: Duration) -> Result<bool, Feed
 
     tokio::time::sleep(settle).await;
     for post in &queued {
-        if erase_if_deleted(deps, post.id).await? {
-            deps.graph.unlink(post.author, "authored", post.id, Lists(deps).deadline()).await?;
-        }
+        erase_if_deleted(deps, post.id).await?;
         deps.storage.dequeue_deleted_post(post).await?;
     }
     Ok(true)

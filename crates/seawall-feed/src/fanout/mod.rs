@@ -34,7 +34,7 @@ use crate::cache::message::{Audience, Entry};
 use crate::cluster::is_local;
 use crate::cluster::readers::{Readers, Receipt, Update};
 use crate::error::FeedError;
-use crate::graph::{Edge, Graph, RequestKey, edges, interaction_counts, number, query};
+use crate::graph::{Edge, Graph, RequestKey, edges, interaction_counts, number, query, scan_cursor};
 use crate::home::HomeFeeds;
 use crate::id::Id;
 use crate::metrics::Metrics;
@@ -51,8 +51,6 @@ const BATCH_SIZE: usize = 256;
 const CONCURRENCY: usize = 32;
 /// Followers read per query: the graph's maximum range length.
 const FOLLOWER_PAGE_SIZE: u64 = 6_000;
-/// Overlap between follower pages, because a concurrent unfollow shifts later entries forward.
-const OVERLAP: u64 = 50;
 /// Fan-out continues up to this multiple of the celebrity threshold, because feeds built before the author
 /// crossed it do not fetch their posts yet.
 const CELEBRITY_MARGIN: f64 = 1.1;
@@ -237,16 +235,22 @@ impl Worker {
     ) -> Result<JobOutcome, FeedError> {
         let source = entry.shared_by.unwrap_or(entry.author);
         let mut total = Receipt::default();
-        let mut pos = 0;
+        let mut after: Option<Edge> = None;
         loop {
             let mut pipeline = Pipeline::new();
             pipeline.command(3).arg("ASSOC.COUNT").number(source.get()).arg("followed_by");
-            query::range(&mut pipeline, source, "followed_by", pos, FOLLOWER_PAGE_SIZE);
+            match after {
+                Some(last) => query::scan(&mut pipeline, source, "followed_by", last, FOLLOWER_PAGE_SIZE),
+                None => query::range(&mut pipeline, source, "followed_by", 0, FOLLOWER_PAGE_SIZE),
+            }
             let response = self.graph.read_bulk(&pipeline, deadline).await?;
             let replies = &mut response.values();
             let count = number(replies)?;
             if count as f64 > f64::from(self.celebrity_threshold) * CELEBRITY_MARGIN {
                 return Ok(JobOutcome::Completed);
+            }
+            if after.is_some() {
+                scan_cursor(replies)?;
             }
             let followers: Vec<Edge> = edges(replies)?;
             let readers = followers.iter().map(|edge| edge.to).collect();
@@ -256,7 +260,7 @@ impl Worker {
             if followers.len() < FOLLOWER_PAGE_SIZE as usize {
                 break;
             }
-            pos += FOLLOWER_PAGE_SIZE - OVERLAP;
+            after = followers.last().copied();
         }
         completed(total)?;
         let latency = Duration::from_millis(self.clock.wall().0.saturating_sub(at_ms).max(0).cast_unsigned());

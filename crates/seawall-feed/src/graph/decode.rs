@@ -182,7 +182,14 @@ pub fn interaction_counts(replies: &mut Replies<'_>) -> Result<Vec<(Id, DecayedC
         .collect())
 }
 
-pub(super) fn array(replies: &mut Replies<'_>) -> Result<usize, FeedError> {
+/// Decodes the start of a scan's reply: its cursor, or `None` at the end. The array of results follows.
+pub(crate) fn scan_cursor<'a>(replies: &mut Replies<'a>) -> Result<Option<&'a str>, FeedError> {
+    array(replies)?;
+    let cursor = next_reply(replies)?.text().ok_or_else(unexpected_reply)?;
+    Ok((cursor != "0").then_some(cursor))
+}
+
+pub(crate) fn array(replies: &mut Replies<'_>) -> Result<usize, FeedError> {
     match next_reply(replies)? {
         Value::Array(items) => Ok(items),
         _ => Err(unexpected_reply()),

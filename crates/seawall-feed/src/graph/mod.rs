@@ -23,6 +23,7 @@ mod decode;
 mod locator;
 pub mod query;
 mod rounds;
+mod transaction;
 mod trust;
 mod write;
 
@@ -52,10 +53,11 @@ pub use decode::{
 pub use write::RequestKey;
 
 use connections::{Connections, RequestClass};
-use decode::array;
+pub(crate) use decode::{array, scan_cursor};
 pub(crate) use locator::Link;
 use locator::Locator;
 pub(crate) use rounds::Rounds;
+pub(crate) use transaction::{End, Write};
 pub(crate) use trust::Trust;
 
 /// Registry name of the graph's RESP port.
@@ -322,6 +324,7 @@ fn find_transient_error(mut replies: Replies<'_>, required: usize) -> Option<Att
 fn parse_transient_error(message: &[u8]) -> Option<AttemptError> {
     let error = |outcome, is_sent, retry_after| Some(AttemptError { outcome, is_sent, retry_after });
     match message.split(|byte| *byte == b' ').next()? {
+        _ if needs_upgrade(message) => None,
         b"TRYAGAIN" => error(Outcome::Overloaded, false, parse_retry_after(message)),
         b"LOADING" | b"NOAUTH" | b"NOPERM" => error(Outcome::Unreachable, false, None),
         b"LATE" => error(Outcome::Timeout, false, None),
@@ -353,6 +356,16 @@ fn unexpected_reply() -> FeedError {
     FeedError::Internal("unexpected reply type from the graph".to_owned())
 }
 
+/// Whether the command was refused because a process of the graph runs an earlier release.
+fn needs_upgrade(message: &[u8]) -> bool {
+    let starts = [
+        "ERR unknown command",
+        "ERR transactions are not supported",
+        "TRYAGAIN this request needs every graph process to be upgraded",
+    ];
+    starts.iter().any(|start| message.starts_with(start.as_bytes()))
+}
+
 fn is_too_long(message: &[u8]) -> bool {
     let message = String::from_utf8_lossy(message);
     message.starts_with("ERR the fields total ")
@@ -366,6 +379,7 @@ fn is_missing_from_schema(message: &[u8]) -> bool {
 
 fn parse_error(message: &[u8]) -> FeedError {
     match message.split(|byte| *byte == b' ').next().unwrap_or_default() {
+        _ if needs_upgrade(message) => FeedError::Upgrading,
         b"KEYREUSED" => FeedError::KeyReused,
         b"TRYAGAIN" => {
             FeedError::Unavailable { retry_after: parse_retry_after(message).unwrap_or(RETRY_AFTER) }

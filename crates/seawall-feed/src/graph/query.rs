@@ -3,6 +3,7 @@
 
 use seawall_net::resp::client::Pipeline;
 
+use super::Edge;
 use crate::id::Id;
 use crate::time::Timestamp;
 
@@ -31,6 +32,12 @@ pub fn time_range(
 ) {
     pipeline.command(7).arg("ASSOC.TIMERANGE").number(from.get()).arg(list);
     pipeline.number(high.as_micros()).number(low.as_micros()).number(limit).arg("MICROS");
+}
+
+/// At most `limit` associations that follow `after`, which need not exist any more. The reply begins with a cursor.
+pub(crate) fn scan(pipeline: &mut Pipeline, from: Id, list: &str, after: Edge, limit: u64) {
+    pipeline.command(7).arg("ASSOC.SCAN").number(from.get()).arg(list);
+    pipeline.arg(format!("{}-{}", after.at.as_micros(), after.to)).arg("COUNT").number(limit).arg("MICROS");
 }
 
 /// One association.

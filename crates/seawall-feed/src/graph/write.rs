@@ -1,10 +1,11 @@
-//! Graph writes. Each is a single idempotent command.
+//! Graph writes of a single idempotent command.
 
 use seawall_net::resp::Value;
 use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::transaction::{End, Write};
 use super::{Graph, next_reply, number, unexpected_reply};
 use crate::error::FeedError;
 use crate::id::Id;
@@ -36,13 +37,13 @@ impl RequestKey {
         self.0.to_be_bytes()
     }
 
-    fn step(self, name: &str) -> String {
+    pub(super) fn step(self, name: &str) -> String {
         format!("feed:{:032x}:{name}", self.0)
     }
 }
 
 /// Field names with optional values.
-type Fields<'a> = &'a [(&'a str, Option<&'a str>)];
+pub(super) type Fields<'a> = &'a [(&'a str, Option<&'a str>)];
 
 impl Graph {
     /// Creates an object, on the shard of `near` if given.
@@ -57,19 +58,8 @@ impl Graph {
         key: RequestKey,
         deadline: Deadline,
     ) -> Result<Id, FeedError> {
-        let present: Vec<_> = fields.iter().filter_map(|(name, value)| Some((name, (*value)?))).collect();
-        let mut command = Pipeline::new();
-        command.command(5 + 2 * usize::from(near.is_some()) + 2 * present.len());
-        command.arg("OBJ.ADD").arg(kind);
-        if let Some(near) = near {
-            command.arg("NEAR").number(near.get());
-        }
-        command.arg("KEY").arg(key.step(kind)).arg("FIELDS");
-        for (name, value) in present {
-            command.arg(name).arg(value);
-        }
-        let response = self.write(&command, deadline).await?;
-        Id::try_from(number(&mut response.values())?).map_err(|_| unexpected_reply())
+        let id = self.write_one(Write::Add { kind, near, fields }, Some(key), deadline).await?;
+        Id::try_from(id).map_err(|_| unexpected_reply())
     }
 
     /// Sets fields of an object and removes those that are `None`. Returns false if the object does not
@@ -101,9 +91,15 @@ impl Graph {
 
     /// Deletes an object. Returns false if it did not exist.
     pub async fn delete(&self, id: Id, deadline: Deadline) -> Result<bool, FeedError> {
+        Ok(self.write_one(Write::Delete(id), None, deadline).await? != 0)
+    }
+
+    /// Deletes an object, if it exists. The graph then deletes its associations in the background.
+    pub(crate) async fn delete_cascading(&self, id: Id, deadline: Deadline) -> Result<(), FeedError> {
         let mut command = Pipeline::new();
-        command.command(2).arg("OBJ.DELETE").number(id.get());
-        self.write_returning_bool(&command, deadline).await
+        command.command(3).arg("OBJ.DELETE").number(id.get()).arg("CASCADE");
+        let response = self.write(&command, deadline).await?;
+        number(&mut response.values()).map(drop)
     }
 
     /// Adds or overwrites an association. Returns true if it is new, or was created by an earlier request
@@ -120,29 +116,25 @@ impl Graph {
         key: RequestKey,
         deadline: Deadline,
     ) -> Result<bool, FeedError> {
-        let present: Vec<_> = fields.iter().filter_map(|(name, value)| Some((name, (*value)?))).collect();
-        let fields = if present.is_empty() { 0 } else { 1 + 2 * present.len() };
-        let mut command = Pipeline::new();
-        command.command(6 + fields).arg("ASSOC.ADD").number(from.get()).arg(kind).number(to.get());
-        command.arg("KEY").arg(key.step(kind));
-        if !present.is_empty() {
-            command.arg("FIELDS");
-            for (name, value) in present {
-                command.arg(name).arg(value);
-            }
-        }
-        self.write_returning_bool(&command, deadline).await
+        let link = Write::Link { from: End::Existing(from), kind, to: End::Existing(to), fields };
+        Ok(self.write_one(link, Some(key), deadline).await? != 0)
     }
 
     /// Deletes an association. Returns false if it did not exist.
     pub async fn unlink(&self, from: Id, kind: &str, to: Id, deadline: Deadline) -> Result<bool, FeedError> {
-        let mut command = Pipeline::new();
-        command.command(4).arg("ASSOC.DELETE").number(from.get()).arg(kind).number(to.get());
-        self.write_returning_bool(&command, deadline).await
+        Ok(self.write_one(Write::Unlink(from, kind, to), None, deadline).await? != 0)
     }
 
-    async fn write_returning_bool(&self, command: &Pipeline, deadline: Deadline) -> Result<bool, FeedError> {
-        Ok(number(&mut self.write(command, deadline).await?.values())? != 0)
+    pub(super) async fn write_one(
+        &self,
+        write: Write<'_>,
+        key: Option<RequestKey>,
+        deadline: Deadline,
+    ) -> Result<i64, FeedError> {
+        let mut command = Pipeline::new();
+        write.encode(key, false, &mut command);
+        let response = self.write(&command, deadline).await?;
+        number(&mut response.values())
     }
 }
 

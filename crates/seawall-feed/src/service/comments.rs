@@ -8,7 +8,7 @@ use super::paging::{ListEntry, Pager};
 use super::users::check_text;
 use super::{ListCursor, PAGE_SIZE_MAX, Service, after_write};
 use crate::error::FeedError;
-use crate::graph::Object;
+use crate::graph::{End, Object, Write};
 use crate::id::Id;
 use crate::model::{Author, Comment, Notification, Timeline};
 use crate::storage::{self, NOTIFICATIONS_MAX, NotificationKind};
@@ -36,8 +36,10 @@ impl Service {
         let (graph, key) = (&self.deps.graph, self.idempotency_key(Some(user), "comment", key));
         let (user_id, post_id) = (user.to_string(), post.to_string());
         let fields = [("text", Some(text)), ("author", Some(&*user_id)), ("post", Some(&*post_id))];
-        let comment = graph.add("comment", Some(post), &fields, key, deadline).await?;
-        after_write(graph.link(comment, "commented_on", post, &[], key, deadline).await)?;
+        let add = Write::Add { kind: "comment", near: Some(post), fields: &fields };
+        let comment =
+            graph.add_linked(add, Write::link(End::Added, "commented_on", post), key, deadline).await?;
+
         let kind = NotificationKind::Commented { post, comment };
         after_write(self.notify(user, author, kind, key, deadline).await)?;
         self.notify_mentioned(user, text, post, Some((comment, author)), deadline).await?;
@@ -83,8 +85,8 @@ impl Service {
         comment: Id,
         deadline: Deadline,
     ) -> Result<(), FeedError> {
-        self.deps.graph.delete(comment, deadline).await?;
-        after_write(self.deps.graph.unlink(comment, "commented_on", post, deadline).await).map(drop)
+        let writes = [Write::Delete(comment), Write::Unlink(comment, "commented_on", post)];
+        self.deps.graph.transact(&writes, None, deadline).await.map(drop)
     }
 
     /// Checks that the caller may read a post, and returns whose blocks apply to its comments. The post's author sees

@@ -26,7 +26,7 @@ impl Service {
         key: RequestKey,
         deadline: Deadline,
     ) -> Result<(), FeedError> {
-        self.deps.graph.link(user, REQUESTED, other, &[], key, deadline).await?;
+        self.deps.graph.link_once(user, REQUESTED, other, &[], key, deadline).await?;
         // A repeat is deduplicated when it is stored.
         after_write(
             self.notify(user, other, NotificationKind::FollowRequested, self.random_key(), deadline).await,

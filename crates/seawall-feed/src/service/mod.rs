@@ -38,7 +38,7 @@ use tokio::sync::Notify;
 use crate::cache::FeedCache;
 use crate::cluster::readers::Readers;
 use crate::degradation::Degradation;
-use crate::error::FeedError;
+use crate::error::{FeedError, after_write};
 use crate::graph::{Graph, Object, RequestKey, objects};
 use crate::home::{FeedQuery, HomeFeeds};
 use crate::id::Id;
@@ -241,17 +241,4 @@ impl Service {
         });
         Ok(authors.collect())
     }
-}
-
-/// Wraps a step that follows a committed write: a transient error now leaves the request partly applied, so
-/// its outcome is unknown.
-fn after_write<T>(result: Result<T, FeedError>) -> Result<T, FeedError> {
-    result.map_err(|error| match error {
-        FeedError::Overloaded
-        | FeedError::DeadlineExceeded
-        | FeedError::ReadOnly { .. }
-        | FeedError::Held { .. }
-        | FeedError::Unavailable { .. } => FeedError::OutcomeUnknown,
-        other => other,
-    })
 }

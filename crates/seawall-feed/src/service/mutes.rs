@@ -26,7 +26,7 @@ impl Service {
                 "you can mute at most {MUTES_MAX} users; unmute one first"
             )));
         }
-        let linked = self.deps.graph.link(user, "mutes", other, &[], self.random_key(), deadline).await;
+        let linked = self.deps.graph.link_once(user, "mutes", other, &[], self.random_key(), deadline).await;
         // Also after an error, since the write may have committed.
         self.deps.home_feeds.remove_author(user, other);
         self.deps.home_feeds.invalidate(user);

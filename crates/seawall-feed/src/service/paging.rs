@@ -8,7 +8,7 @@ use seawall_policy::deadline::Deadline;
 
 use super::{PAGE_SIZE_MAX, Service};
 use crate::error::FeedError;
-use crate::graph::{Edge, edges, query};
+use crate::graph::{Edge, edges, query, scan_cursor};
 use crate::id::Id;
 use crate::model::Timeline;
 use crate::time::Timestamp;
@@ -56,17 +56,27 @@ impl<'a, T> Pager<'a, T> {
 
         let mut pipeline = Pipeline::new();
         for list in self.lists {
-            query::time_range(&mut pipeline, self.from, list, after.at, Timestamp::default(), end as u64 + 1);
+            let limit = end as u64 + 1;
+            match after.id {
+                Some(to) => query::scan(&mut pipeline, self.from, list, Edge { to, at: after.at }, limit),
+                None => {
+                    query::time_range(&mut pipeline, self.from, list, after.at, Timestamp::default(), limit)
+                }
+            }
         }
         let response = service.deps.graph.read(&pipeline, deadline).await?;
         let replies = &mut response.values();
         let mut entries = Vec::new();
         for &list in self.lists {
+            if after.id.is_some() {
+                scan_cursor(replies)?;
+            }
             entries.extend(edges(replies)?.into_iter().map(|edge| ListEntry { list, edge, next: None }));
         }
 
-        // Stable sort: equal times keep the graph's order.
-        entries.sort_by_key(|entry| std::cmp::Reverse(entry.edge.at));
+        entries.sort_by_key(|entry| std::cmp::Reverse((entry.edge.at, entry.edge.to)));
+        // A post that its author shared at the same instant has one position, so it is listed once.
+        entries.dedup_by_key(|entry| entry.edge);
         set_cursors(&mut entries);
         let entries: Vec<ListEntry> = entries.into_iter().take(end).skip(after.skip).collect();
         self.position = entries.last().and_then(|last| last.next);
@@ -89,39 +99,45 @@ impl<'a, T> Pager<'a, T> {
 
 /// Gives each entry but the last the position of the following one.
 fn set_cursors(entries: &mut [ListEntry]) {
-    let mut skip = 0;
     for index in 1..entries.len() {
-        let at = entries[index - 1].edge.at;
+        let Edge { to, at } = entries[index - 1].edge;
         let next = match at.as_micros().checked_sub(1).and_then(Timestamp::from_micros) {
-            // Without a tie no offset is needed, so the cursor stays valid even if its entry is deleted.
-            Some(earlier) if entries[index].edge.at != at => ListCursor { at: earlier, skip: 0 },
-            _ => ListCursor { at, skip: skip + 1 },
+            // Without a tie the time is enough, and every release understands the cursor.
+            Some(earlier) if entries[index].edge.at != at => ListCursor { at: earlier, skip: 0, id: None },
+            _ => ListCursor { at, skip: 0, id: Some(to) },
         };
-        skip = next.skip;
         entries[index - 1].next = Some(next);
     }
 }
 
-/// Cursor for chronological lists: starts at time `at` or earlier, after skipping `skip` items.
+/// Cursor for chronological lists: starts at time `at` or earlier. No write invalidates it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListCursor {
     at: Timestamp,
+    /// Of the entries at exactly `at`, only those with a lower id follow.
+    id: Option<Id>,
+    /// Entries to skip, which earlier releases used in place of `id`.
     skip: usize,
 }
 
 impl ListCursor {
-    pub const FIRST: ListCursor = ListCursor { at: Timestamp::MAX, skip: 0 };
+    pub const FIRST: ListCursor = ListCursor { at: Timestamp::MAX, skip: 0, id: None };
 
     /// Encodes the cursor for clients.
     #[must_use]
     pub fn encode(self) -> String {
-        format!("{}.{:06}-{}", self.at.seconds(), self.at.subsec_micros(), self.skip)
+        let id = self.id.map(|id| format!("-{id}")).unwrap_or_default();
+        format!("{}.{:06}-{}{id}", self.at.seconds(), self.at.subsec_micros(), self.skip)
     }
 
     /// Parses the output of [`ListCursor::encode`].
     pub fn parse(text: &str) -> Result<ListCursor, FeedError> {
         let parse = || {
-            let (at, skip) = text.split_once('-')?;
+            let (at, rest) = text.split_once('-')?;
+            let (skip, id) = match rest.split_once('-') {
+                Some((skip, id)) => (skip, Some(id.parse::<Id>().ok()?)),
+                None => (rest, None),
+            };
             let skip = skip.parse().ok().filter(|skip| *skip <= 1_000)?;
             let at = match at.split_once('.') {
                 Some((seconds, micros)) => Timestamp::new(
@@ -131,7 +147,7 @@ impl ListCursor {
                 // Cursors from earlier versions have whole seconds and count from the end of the second.
                 None => Timestamp::end_of_second(at.parse().ok()?),
             };
-            Some(ListCursor { at, skip })
+            Some(ListCursor { at, skip, id })
         };
         parse().ok_or_else(|| {
             FeedError::Invalid("after: pass the `next` value of the previous page, or omit it".to_owned())
@@ -144,23 +160,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursor_counts_the_entries_of_one_time() {
-        let edge = |micros| Edge { to: crate::id::id(1), at: Timestamp::new(1, micros) };
-        let mut entries =
-            [9, 9, 9, 5, 5].map(|micros| ListEntry { list: "", edge: edge(micros), next: None });
-
-        set_cursors(&mut entries);
-
-        let cursors = entries.map(|entry| entry.next.map(ListCursor::encode).unwrap_or_default());
-        assert_eq!(cursors, ["1.000009-1", "1.000009-2", "1.000008-0", "1.000005-1", ""]);
-    }
-
-    #[test]
     fn list_cursor_round_trips_and_rejects_malformed_text() {
-        let after = ListCursor { at: Timestamp::new(1_766_000_000, 42), skip: 3 };
+        let after = ListCursor { at: Timestamp::new(1_766_000_000, 42), skip: 0, id: Some(crate::id::id(3)) };
         assert_eq!(ListCursor::parse(&after.encode()), Ok(after));
-        assert_eq!(ListCursor::parse("7-2"), Ok(ListCursor { at: Timestamp::end_of_second(7), skip: 2 }));
-        for invalid in ["", "1", "-", "1-x", "x-1", "1-1001", "1.1000000-0", "1.-0", "99999999999-1"] {
+        assert_eq!(
+            ListCursor::parse("7-2"),
+            Ok(ListCursor { at: Timestamp::end_of_second(7), skip: 2, id: None })
+        );
+        for invalid in ["", "1", "-", "1-x", "1-0-x", "x-1", "1-1001", "1.1000000-0", "1.-0", "99999999999-1"]
+        {
             assert!(ListCursor::parse(invalid).is_err(), "{invalid}");
         }
     }

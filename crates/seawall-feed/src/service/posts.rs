@@ -8,7 +8,7 @@ use super::users::check_text;
 use super::{ListCursor, Service, after_write};
 use crate::cache::message::{Audience, Entry, Push};
 use crate::error::FeedError;
-use crate::graph::{Object, Post, RETRY_AFTER, edge_time, edges, query};
+use crate::graph::{End, Object, Post, RETRY_AFTER, RequestKey, Write, edge_time, edges, query};
 use crate::home::hydrate::Celebrities;
 use crate::id::Id;
 use crate::model::{CachedItem, NewPicture, Reaction, Timeline};
@@ -74,19 +74,10 @@ impl Service {
     ) -> Result<CachedItem, FeedError> {
         content.check(false)?;
         self.check_write(author)?;
-        let pictures = content.pictures.unwrap_or_default();
-        self.check_pictures(author, pictures).await?;
-        let kind = content.has_pictures(false).then_some(pictures::KIND);
         let key = self.idempotency_key(Some(author), "post", key);
-        let (graph, id) = (&self.deps.graph, author.to_string());
-        let fields =
-            [("text", Some(content.text)), ("url", content.url), ("author", Some(&*id)), ("kind", kind)];
-        let post = graph.add("post", Some(author), &fields, key, deadline).await?;
-        if kind.is_some() {
-            self.set_pictures(author, post, pictures).await?;
-        }
-        // This edge makes the post visible. A retry keeps the time of the first attempt.
-        after_write(graph.link(author, "authored", post, &[], key, deadline).await)?;
+        let post = self.write_post(author, content, key, deadline).await?;
+
+        // A retry keeps the time of the first attempt.
         let at = after_write(self.added_at(author, "authored", post, deadline).await)?
             .ok_or(FeedError::PostNotFound(post))?;
         let entry = Entry::new(post, author, None, at);
@@ -95,6 +86,32 @@ impl Service {
         self.push_to_own_feed(author, entry);
         self.notify_mentioned(author, content.text, post, None, deadline).await?;
         after_write(self.hydrate_one(entry, Some(author), deadline).await)
+    }
+
+    async fn write_post(
+        &self,
+        author: Id,
+        content: NewPost<'_>,
+        key: RequestKey,
+        deadline: Deadline,
+    ) -> Result<Id, FeedError> {
+        let graph = &self.deps.graph;
+        let id = author.to_string();
+        let kind = content.has_pictures(false).then_some(pictures::KIND);
+        let fields =
+            [("text", Some(content.text)), ("url", content.url), ("author", Some(&*id)), ("kind", kind)];
+        if kind.is_none() {
+            let add = Write::Add { kind: "post", near: Some(author), fields: &fields };
+            return graph.add_linked(add, Write::link(author, "authored", End::Added), key, deadline).await;
+        }
+
+        // The feed's own store claims the pictures by the post's id, before the association makes the post visible.
+        let pictures = content.pictures.unwrap_or_default();
+        self.check_pictures(author, pictures).await?;
+        let post = graph.add("post", Some(author), &fields, key, deadline).await?;
+        self.set_pictures(author, post, pictures).await?;
+        after_write(graph.link(author, "authored", post, &[], key, deadline).await)?;
+        Ok(post)
     }
 
     /// Pushes an entry to the user's own feed immediately (read-your-writes).
@@ -190,24 +207,29 @@ impl Service {
 
     /// Deletes a post by `user`, for that user or for a moderator.
     pub(super) async fn delete_post(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
-        let subject = pictures::subject(user, post);
-        let found = self.own_post(user, post, deadline).await;
-        if found.is_ok() {
-            self.deps.storage.queue_deleted_post(user, post, deadline).await?;
-        }
-        match found {
-            Ok(Post { has_pictures: true, .. }) => {
-                self.write_pictures(user, vec![subject.check_at(self.check_time())]).await?;
-                self.deps.graph.delete(post, deadline).await?;
-                after_write(self.write_pictures(user, vec![subject.release()]).await)?;
+        let has_pictures = match self.own_post(user, post, deadline).await {
+            Ok(found) => found.has_pictures,
+            // An earlier release may have deleted only the object.
+            Err(FeedError::PostNotFound(_)) => {
+                self.deps.home_feeds.remove_post(user, post);
+                return self.deps.graph.unlink(user, "authored", post, deadline).await.map(drop);
             }
-            Ok(_) => drop(self.deps.graph.delete(post, deadline).await?),
-            // An earlier attempt may have deleted the object already.
-            Err(FeedError::PostNotFound(_)) => {}
             Err(error) => return Err(error),
+        };
+
+        let subject = pictures::subject(user, post);
+        self.deps.storage.queue_deleted_post(user, post, deadline).await?;
+        if has_pictures {
+            self.write_pictures(user, vec![subject.check_at(self.check_time())]).await?;
         }
-        after_write(self.deps.graph.unlink(user, "authored", post, deadline).await)?;
+
+        // Not cascading yet: the erasure finds the comments through the post's list.
+        let writes = [Write::Delete(post), Write::Unlink(user, "authored", post)];
+        self.deps.graph.transact(&writes, None, deadline).await?;
         self.deps.home_feeds.remove_post(user, post);
+        if has_pictures {
+            after_write(self.write_pictures(user, vec![subject.release()]).await)?;
+        }
         Ok(())
     }
 
@@ -275,7 +297,7 @@ impl Service {
         }
 
         let key = self.idempotency_key(Some(user), "share", key);
-        if self.deps.graph.link(user, "shares", post, &[], key, deadline).await? {
+        if self.deps.graph.link_once(user, "shares", post, &[], key, deadline).await? {
             // A retry with the same key can arrive after the share was withdrawn.
             let Some(at) = after_write(self.added_at(user, "shares", post, deadline).await)? else {
                 return Ok(());
@@ -306,7 +328,7 @@ impl Service {
         self.check_write(user)?;
         let author = self.visible_author(Some(user), post, deadline).await?.to_string();
         let fields = [("author", Some(&*author))];
-        self.deps.graph.link(user, "hides", post, &fields, self.random_key(), deadline).await?;
+        self.deps.graph.link_once(user, "hides", post, &fields, self.random_key(), deadline).await?;
         self.deps.home_feeds.remove_post(user, post);
         Ok(())
     }

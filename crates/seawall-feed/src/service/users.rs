@@ -7,7 +7,7 @@ use super::paging::Pager;
 use super::{ListCursor, REQUESTED, Service, after_write};
 use crate::cluster::readers::Update;
 use crate::error::FeedError;
-use crate::graph::{Object, RequestKey, interaction_counts, number, objects, query};
+use crate::graph::{Object, RequestKey, Write, interaction_counts, number, objects, query};
 use crate::id::Id;
 use crate::model::{Author, Relation, Timeline, User};
 use crate::storage::{Account, ClaimResult, Job, NotificationKind, Priority};
@@ -280,7 +280,7 @@ impl Service {
             };
         }
 
-        let is_new = self.deps.graph.link(user, "follows", other, &[], key, deadline).await?;
+        let is_new = self.deps.graph.link_once(user, "follows", other, &[], key, deadline).await?;
         // The next read must include the followed user's posts.
         self.deps.home_feeds.invalidate(user);
         if is_new {
@@ -308,12 +308,16 @@ impl Service {
         self.author(other, deadline).await?;
         // Write `blocks` before the derived `apart` edge: a concurrent unblock by the other user checks
         // `blocks`.
-        graph.link(user, "blocks", other, &[], self.random_key(), deadline).await?;
-        after_write(graph.link(user, "apart", other, &[], self.random_key(), deadline).await)?;
-        after_write(graph.unlink(user, "follows", other, deadline).await)?;
-        after_write(graph.unlink(other, "follows", user, deadline).await)?;
-        after_write(self.drop_request(user, other, deadline).await)?;
-        after_write(graph.unlink(other, REQUESTED, user, deadline).await)?;
+        let writes = [
+            Write::link(user, "blocks", other),
+            Write::link(user, "apart", other),
+            Write::Unlink(user, "follows", other),
+            Write::Unlink(other, "follows", user),
+            Write::Unlink(user, REQUESTED, other),
+            Write::Unlink(other, REQUESTED, user),
+        ];
+        graph.transact(&writes, Some(self.random_key()), deadline).await?;
+
         self.deps.home_feeds.remove_author(user, other);
         self.update_feed(other, Update::RemoveAuthor(user), deadline).await
     }
