@@ -9,6 +9,7 @@
 //! Posts keep arriving during a build. They are retained because the build may have missed them, and
 //! deduplicated when it finishes.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use seawall_policy::Mono;
@@ -22,8 +23,8 @@ const REBUILD_THRESHOLD: usize = 20;
 const REBUILD_AGE_MIN: Duration = Duration::from_secs(5);
 /// Pushed posts that trigger a rebuild at any age. It leaves room for those that arrive during the build.
 const URGENT_REBUILD_THRESHOLD: usize = FRESH_MAX - REBUILD_THRESHOLD;
-/// Maximum pushed posts in an unread feed. The oldest are dropped; the next read triggers a rebuild.
-const FRESH_MAX: usize = 100;
+/// Maximum pushed posts in an unread feed. The oldest are dropped; the next read waits for a rebuild.
+pub(crate) const FRESH_MAX: usize = 100;
 /// Maximum posts remembered as shown.
 const SHOWN_MAX: usize = 200;
 /// A share is ignored if its post is already within this many top entries (Mastodon's rule).
@@ -52,6 +53,12 @@ pub(super) struct CachedFeed {
     /// The running build's id, its start time, and the posts that `fresh` held at that time.
     building: Option<(u64, Mono, Vec<Id>)>,
     read_at: Mono,
+    /// A pushed post was dropped that `built` lacks.
+    has_gap: bool,
+    /// One was dropped that the running build may lack too.
+    build_has_gap: bool,
+    /// The version of the announced celebrities that `built` includes.
+    pub(super) celebrities_version: u64,
 }
 
 impl CachedFeed {
@@ -72,12 +79,27 @@ impl CachedFeed {
         self.built.as_ref().map_or(0, |built| built.follows)
     }
 
+    /// Whether the reader follows a user; `None` until the feed is built.
+    pub(super) fn has_source(&self, user: Id) -> Option<bool> {
+        self.built.as_ref().map(|built| built.sources.binary_search(&user).is_ok())
+    }
+
+    /// Adds the followed users that have become celebrities since the build.
+    pub(super) fn add_celebrities(&mut self, all: &HashSet<Id>) {
+        let Some(built) = &mut self.built else { return };
+        built.celebrities.extend(built.sources.iter().filter(|user| all.contains(*user)));
+        built.celebrities.sort_unstable();
+        built.celebrities.dedup();
+    }
+
     /// Bytes on the heap.
     pub(super) fn size(&self) -> usize {
         let built = self.built.as_ref();
         let entries = self.fresh.capacity() + built.map_or(0, |built| built.entries.capacity());
         let ids = self.shown.capacity()
-            + built.map_or(0, |built| built.celebrities.capacity() + built.muted.capacity());
+            + built.map_or(0, |built| {
+                built.sources.capacity() + built.celebrities.capacity() + built.muted.capacity()
+            });
         entries * size_of::<Entry>() + ids * size_of::<Id>()
     }
 
@@ -117,12 +139,15 @@ impl CachedFeed {
             model: built.model,
             built_at: built.at,
             needs_rebuild,
+            has_gap: self.has_gap,
             is_partial,
             sampled: false,
             celebrities: built.celebrities.clone(),
             entries,
         };
-        self.record_shown(&page, query);
+        if !page.has_gap {
+            self.record_shown(&page, query);
+        }
         Some(page)
     }
 
@@ -140,6 +165,7 @@ impl CachedFeed {
     pub(super) fn begin_build(&mut self, build_id: u64, now: Mono) -> BuildContext {
         self.building = Some((build_id, now, self.fresh.iter().map(|entry| entry.post).collect()));
         self.read_at = now;
+        self.build_has_gap = false;
         let previous = self.built.as_ref().map_or_else(Vec::new, |built| built.entries.clone());
         BuildContext { build: build_id, previous, shown: self.shown.clone() }
     }
@@ -152,6 +178,8 @@ impl CachedFeed {
         self.fresh.retain(|fresh| !preexisting.contains(&fresh.post) && !built.is_muted(fresh));
         self.fresh.retain(|fresh| built.entries.iter().all(|entry| entry.post != fresh.post));
         self.fresh.shrink_to_fit();
+        self.has_gap = self.build_has_gap;
+        self.celebrities_version = 0;
         (self.built, self.built_at) = (Some(built), now);
         true
     }
@@ -174,7 +202,10 @@ impl CachedFeed {
             }
         }
         if self.fresh.len() >= FRESH_MAX {
-            self.fresh.remove(0);
+            let dropped = self.fresh.remove(0).post;
+            self.has_gap = true;
+            self.build_has_gap |=
+                self.building.as_ref().is_some_and(|(_, _, earlier)| !earlier.contains(&dropped));
         }
         self.insert_fresh(entry);
         true
@@ -218,6 +249,7 @@ impl CachedFeed {
         self.fresh.retain(is_other);
         if let Some(built) = &mut self.built {
             built.entries.retain(is_other);
+            built.sources.retain(|source| *source != author);
             built.celebrities.retain(|celebrity| *celebrity != author);
         }
     }
@@ -373,6 +405,20 @@ mod tests {
         feed.remove_author(id(1));
         assert_eq!(posts(&mut feed, &query_all(), at(1)), [3]);
         assert!(!feed.finish_build(2, BuiltFeed::default(), at(2)));
+    }
+
+    #[test]
+    fn build_closes_a_gap_unless_it_may_have_missed_a_dropped_post() {
+        for (pushed_during_build, has_gap) in [(100, false), (101, true)] {
+            let mut feed = feed_with([], at(0));
+            (1..=101).for_each(|post| assert!(feed.push(entry(post, 101))));
+            assert!(feed.has_gap);
+
+            feed.begin_build(2, at(1));
+            (0..pushed_during_build).for_each(|post| assert!(feed.push(entry(200 + post, 102))));
+            feed.finish_build(2, BuiltFeed::default(), at(2));
+            assert_eq!(feed.has_gap, has_gap);
+        }
     }
 
     #[test]

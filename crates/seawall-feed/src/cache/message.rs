@@ -63,6 +63,8 @@ pub struct BuiltFeed {
     pub is_partial: bool,
     /// Number of users the reader follows.
     pub follows: u32,
+    /// The followed users that it was built from, sorted.
+    pub sources: Vec<Id>,
     /// Followed users with too many followers for fan-out. Their newer posts are fetched at read time.
     pub celebrities: Vec<Id>,
     /// The users that the reader mutes, sorted.
@@ -110,6 +112,8 @@ pub struct CachePage {
     pub built_at: u32,
     /// The caller should start a rebuild.
     pub needs_rebuild: bool,
+    /// More posts arrived than the feed retains, so the caller should wait for that rebuild.
+    pub has_gap: bool,
     /// See [`BuiltFeed::is_partial`].
     pub is_partial: bool,
     /// Some posts are omitted because the reader follows too many users.
@@ -208,6 +212,7 @@ mod tests {
             model: 3,
             built_at: 4,
             needs_rebuild: true,
+            has_gap: false,
             is_partial: false,
             sampled: false,
             celebrities: vec![],

@@ -5,6 +5,7 @@
 //!
 //! Each process caches the readers of its own ranges: see [`crate::cluster`].
 
+mod celebrities;
 mod feed;
 pub mod message;
 
@@ -21,7 +22,9 @@ use seawall_policy::placement::hash;
 use seawall_policy::{Clock, Mono};
 use tokio::sync::watch;
 
+use self::celebrities::AnnouncedCelebrities;
 use self::feed::CachedFeed;
+pub(crate) use self::feed::FRESH_MAX;
 pub use self::feed::{RESHARE_WINDOW, Ttls};
 use self::message::{Audience, BuildContext, BuiltFeed, CachePage, Entry, PageQuery, Push, PushResult};
 use crate::id::Id;
@@ -80,6 +83,7 @@ pub struct FeedCache {
     feeds: Cache<Id, WeightedFeed, FeedWeighter>,
     options: Options,
     clock: Arc<dyn Clock>,
+    celebrities: AnnouncedCelebrities,
     last_build_id: AtomicU64,
     hits: AtomicU64,
     misses: AtomicU64,
@@ -98,6 +102,7 @@ impl FeedCache {
             feeds: Cache::with_weighter(expected, options.budget, FeedWeighter),
             options,
             clock,
+            celebrities: AnnouncedCelebrities::default(),
             last_build_id: AtomicU64::new(0),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
@@ -122,6 +127,7 @@ impl FeedCache {
         let ttls = Ttls { fresh_for: fresh_for * multiplier, stale_max: stale_max * multiplier };
         self.feeds.get(&query.reader).and_then(|cached| {
             let mut feed = cached.feed.lock();
+            self.celebrities.update(&mut feed);
             let sampled = feed.follows() > self.options.lossy_above;
             let page = feed.get_page(query, self.clock.now(), ttls)?;
             Some(CachePage { sampled, ..page })
@@ -212,6 +218,26 @@ impl FeedCache {
             }
         }
         result
+    }
+
+    /// Makes the feeds of a user's followers pull that user's posts.
+    pub(crate) fn add_celebrity(&self, user: Id) {
+        self.celebrities.add(user);
+    }
+
+    /// Whether a reader's feed takes a user's posts; `None` if it is not built.
+    pub(crate) fn has_source(&self, reader: Id, user: Id) -> Option<bool> {
+        self.feeds.peek(&reader).and_then(|cached| cached.feed.lock().has_source(user))
+    }
+
+    /// The readers with an open event stream.
+    pub(crate) fn subscribers(&self) -> Vec<Id> {
+        let subscribers = self.subscribers.lock();
+        subscribers
+            .iter()
+            .filter(|(_, sender)| sender.receiver_count() > 0)
+            .map(|(reader, _)| *reader)
+            .collect()
     }
 
     /// For a reader following too many users, samples posts uniformly and deterministically.

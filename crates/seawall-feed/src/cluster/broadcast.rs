@@ -1,4 +1,5 @@
-//! Changes that every process must apply: an operator's commands, a logout, moderation, and the deletion of an account.
+//! Changes that every process must apply: an operator's commands, a logout, moderation, the deletion of an account,
+//! and a celebrity's post.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use futures_util::future::join_all;
 use http::Method;
-use seawall_cluster::ownership::{CallError, Member, View};
+use seawall_cluster::ownership::{CallError, Member, Ownership, View};
 use seawall_net::body;
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
@@ -17,6 +18,7 @@ use seawall_policy::deadline::Deadline;
 use serde::{Deserialize, Serialize};
 
 use super::BROADCAST_PATH;
+use crate::cache::message::Entry;
 use crate::id::Id;
 use crate::service::Service;
 use crate::storage::UserFlag;
@@ -47,6 +49,8 @@ pub(crate) enum Message {
     },
     /// Some readers have lost an author's posts. A process confirms once its graph follower knows that.
     WithdrawPosts(Id),
+    /// A post or share that is not fanned out.
+    Announce(Entry),
 }
 
 /// Some process has not confirmed the change.
@@ -63,8 +67,12 @@ impl From<Incomplete> for Problem {
 /// Applies a change here and in every other process.
 pub(crate) async fn send(service: &Service, message: Message) -> Result<(), Incomplete> {
     apply(service, message);
-    let others = others(&service.deps().ownership.view());
-    let results = join_all(others.iter().map(|member| call(service, member, message))).await;
+    send_to_others(&service.deps().ownership, message).await
+}
+
+pub(crate) async fn send_to_others(ownership: &Ownership, message: Message) -> Result<(), Incomplete> {
+    let others = others(&ownership.view());
+    let results = join_all(others.iter().map(|member| call(ownership, member, message))).await;
     if results.iter().all(Result::is_ok) { Ok(()) } else { Err(Incomplete) }
 }
 
@@ -72,8 +80,8 @@ fn others(view: &View) -> Vec<Arc<Member>> {
     view.others().filter(|member| !member.is_single_leader()).cloned().collect()
 }
 
-async fn call(service: &Service, member: &Member, message: Message) -> Result<Option<u8>, CallError> {
-    service.deps().ownership.call_json(member, BROADCAST_PATH, &message, CALL_TIMEOUT, BODY_MAX).await
+async fn call(ownership: &Ownership, member: &Member, message: Message) -> Result<Option<u8>, CallError> {
+    ownership.call_json(member, BROADCAST_PATH, &message, CALL_TIMEOUT, BODY_MAX).await
 }
 
 pub(super) async fn receive(
@@ -83,8 +91,12 @@ pub(super) async fn receive(
     let (head, body) = request.into_parts();
     let message: Message = body::parse(&body::read(&head.headers, body, BODY_MAX).await?)?;
     apply(&service, message);
-    if matches!(message, Message::WithdrawPosts(_)) {
-        service.deps().graph.sync(Deadline::after(service.deps().clock.now(), CALL_TIMEOUT)).await?;
+
+    let deadline = Deadline::after(service.deps().clock.now(), CALL_TIMEOUT);
+    match message {
+        Message::WithdrawPosts(_) => service.deps().graph.sync(deadline).await?,
+        Message::Announce(entry) => service.deps().home_feeds.announce(entry, deadline).await?,
+        _ => {}
     }
     Ok(Json(service.deps().degradation.report().pinned))
 }
@@ -102,7 +114,7 @@ fn apply(service: &Service, message: Message) {
                 tracing::warn!(%error, "cannot pin the level of the other processes; the policies differ");
             }
         }
-        Message::GetPin | Message::CheckRelease => {}
+        Message::GetPin | Message::CheckRelease | Message::Announce(_) => {}
         Message::SetFlag { flag, user, is_set } => {
             deps.flags.set(flag, user, is_set);
             if flag == UserFlag::Suspended && is_set {
@@ -150,7 +162,7 @@ pub(crate) async fn adopt_pins(service: Arc<Service>, tasks: Tasks) {
             others.iter().filter(|other| Some(other.number()) < own).min_by_key(|other| other.number());
         if let Some(oldest) = oldest {
             let before = service.deps().degradation.report().pinned;
-            match call(&service, oldest, Message::GetPin).await {
+            match call(&service.deps().ownership, oldest, Message::GetPin).await {
                 // Unless a newer broadcast has overtaken the response.
                 Ok(level) if service.deps().degradation.report().pinned == before => {
                     apply(&service, Message::Pin(level));

@@ -17,7 +17,8 @@
 //!
 //! Posts go to followers with a cached feed, meaning those active within a week. Other feeds are built from
 //! the graph on demand. Posts by authors with more than `feed.celebrity_followers` followers are not fanned
-//! out; readers fetch them at read time. Fan-out is therefore only an optimisation: a lost feed is rebuilt
+//! out, but announced to each process; readers fetch them at read time.
+//! Fan-out is therefore only an optimisation: a lost feed is rebuilt
 //! with all its posts.
 
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono};
 
 use crate::cache::message::{Audience, Entry};
+use crate::cluster::broadcast::{self, Message};
 use crate::cluster::is_local;
 use crate::cluster::readers::{Readers, Receipt, Update};
 use crate::error::FeedError;
@@ -51,9 +53,11 @@ const BATCH_SIZE: usize = 256;
 const CONCURRENCY: usize = 32;
 /// Followers read per query: the graph's maximum range length.
 const FOLLOWER_PAGE_SIZE: u64 = 6_000;
-/// Fan-out continues up to this multiple of the celebrity threshold, because feeds built before the author
-/// crossed it do not fetch their posts yet.
+/// Fan-out continues up to this multiple of the celebrity threshold. Most feeds then pull the author's posts already, and
+/// do not depend on an announcement.
 const CELEBRITY_MARGIN: f64 = 1.1;
+/// How long after a post its announcement is retried, in milliseconds. A process of an earlier release never confirms it.
+const ANNOUNCE_RETRY_MS: u64 = 60_000;
 pub(crate) const JOB_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the queue is read again after a failure. Otherwise only a commit or a move wakes the worker.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -247,7 +251,7 @@ impl Worker {
             let replies = &mut response.values();
             let count = number(replies)?;
             if count as f64 > f64::from(self.celebrity_threshold) * CELEBRITY_MARGIN {
-                return Ok(JobOutcome::Completed);
+                return self.announce(entry, at_ms, deadline).await;
             }
             if after.is_some() {
                 scan_cursor(replies)?;
@@ -266,6 +270,18 @@ impl Worker {
         let latency = Duration::from_millis(self.clock.wall().0.saturating_sub(at_ms).max(0).cast_unsigned());
         self.metrics.record_fanout(latency);
         Ok(if total.has_deferred { JobOutcome::Deferred(Priority::Active) } else { JobOutcome::Completed })
+    }
+
+    async fn announce(&self, entry: Entry, at_ms: i64, deadline: Deadline) -> Result<JobOutcome, FeedError> {
+        let local = self.home_feeds.announce(entry, deadline).await;
+        let remote = broadcast::send_to_others(&self.ownership, Message::Announce(entry)).await;
+
+        let has_expired = self.clock.wall().0.abs_diff(at_ms) >= ANNOUNCE_RETRY_MS;
+        if has_expired || (local.is_ok() && remote.is_ok()) {
+            Ok(JobOutcome::Completed)
+        } else {
+            Err(UNREACHED)
+        }
     }
 
     /// Stores a notification and counts the interaction for ranking.

@@ -31,6 +31,9 @@ const PER_USER_MAX: usize = 500;
 const PER_USER_MIN: usize = 3;
 /// Maximum extra rounds. Each reads about eight times as far: from 3 posts to 500.
 const EXTRA_ROUNDS_MAX: usize = 3;
+/// The last fifth of a feed goes first to the users that have less than a twentieth of it.
+const RESERVE_DIVISOR: usize = 5;
+const QUOTA_DIVISOR: usize = 20;
 /// Most recent interaction partners read, in each direction.
 const INTERACTIONS_LIMIT: u64 = 500;
 /// Most recently hidden posts read.
@@ -54,6 +57,8 @@ pub(super) struct CandidateSet {
     /// Newest first.
     pub(super) candidates: Vec<Candidate>,
     pub(super) follows: u32,
+    /// The followed users that were read, sorted.
+    pub(super) sources: Vec<Id>,
     pub(super) celebrities: Vec<Id>,
     /// Sorted.
     pub(super) muted: Vec<Id>,
@@ -128,10 +133,12 @@ pub(super) async fn gather_candidates(
         })
         .collect();
     set.muted = lists.muted;
+    set.sources = lists.users.into_iter().filter(|user| *user != reader).collect();
+    set.sources.sort_unstable();
     Ok(set)
 }
 
-/// Merges all lists and keeps the newest `max` entries.
+/// Merges all lists and keeps `max` entries.
 fn merge(sources: &[RecentPosts], max: usize) -> Vec<Entry> {
     let mut entries = Vec::new();
     for source in sources {
@@ -153,7 +160,33 @@ fn keep_newest(entries: &mut Vec<Entry>, max: usize) {
         .sort_unstable_by_key(|entry| (entry.post, entry.shared_by.is_some(), std::cmp::Reverse(entry.at)));
     entries.dedup_by_key(|entry| entry.post);
     entries.sort_unstable_by_key(Entry::newest_first);
-    entries.truncate(max);
+    truncate_fairly(entries, max);
+}
+
+/// Keeps `max` of the sorted entries. Keeping only the newest would let one prolific user fill the feed.
+fn truncate_fairly(entries: &mut Vec<Entry>, max: usize) {
+    if entries.len() <= max {
+        return;
+    }
+
+    let mut counts: HashMap<Id, usize> = HashMap::new();
+    let mut passed_over = Vec::new();
+    for entry in std::mem::take(entries) {
+        if entries.len() == max {
+            break;
+        }
+        let count = counts.entry(entry.shared_by.unwrap_or(entry.author)).or_default();
+        *count += 1;
+        if entries.len() < max - max / RESERVE_DIVISOR || *count <= max.div_ceil(QUOTA_DIVISOR) {
+            entries.push(entry);
+        } else {
+            passed_over.push(entry);
+        }
+    }
+
+    passed_over.truncate(max - entries.len());
+    entries.append(&mut passed_over);
+    entries.sort_by_key(Entry::newest_first);
 }
 
 async fn fetch_reader_lists(

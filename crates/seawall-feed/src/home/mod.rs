@@ -8,6 +8,7 @@
 //!
 //! A page request never fails. If necessary it returns less, with a banner that says so.
 
+mod announce;
 mod candidates;
 pub mod cursor;
 pub mod encoded;
@@ -33,7 +34,7 @@ use self::encoded::{Basis, ENCODED_BYTES, KeptPage, KeptWeighter};
 use self::hydrate::{Celebrities, HydratedPage, Hydrator};
 use self::rank::{RankerClient, order_candidates};
 use crate::cache::FeedCache;
-use crate::cache::message::{Audience, BuiltFeed, CachePage, Entry, PageQuery, Push};
+use crate::cache::message::{Audience, BuiltFeed, CachePage, Entry, Order, PageQuery, Push};
 use crate::degradation::Degradation;
 use crate::error::FeedError;
 use crate::graph::{Graph, RETRY_AFTER};
@@ -313,13 +314,17 @@ impl HomeFeeds {
             );
         }
         if let Some(page) = cached {
-            if page.needs_rebuild {
+            if page.needs_rebuild && !page.has_gap {
                 self.rebuild_in_background(query.reader);
             }
             if record_metrics {
                 self.deps.metrics.record_home_request(FeedSource::Cached);
             }
-            return Ok(page);
+            return Ok(if page.has_gap {
+                Box::pin(self.close_gap(page, query, deadline)).await
+            } else {
+                page
+            });
         }
         // Boxed, so that the future of a cached page stays small.
         let built = Box::pin(self.get_or_build(query.reader, deadline)).await?;
@@ -327,6 +332,19 @@ impl HomeFeeds {
             self.deps.metrics.record_home_request(FeedSource::Built);
         }
         Ok(cache.page_from_build(&built, query))
+    }
+
+    /// Rebuilds a feed that has dropped pushed posts. If that fails, there is still time to serve the `cached` page.
+    async fn close_gap(&self, cached: CachePage, query: &PageQuery, deadline: Deadline) -> CachePage {
+        let now = self.deps.clock.now();
+        let build_by = Deadline::after(now, deadline.remaining(now) / 2);
+        let Ok(built) = self.get_or_build(query.reader, build_by).await else {
+            return CachePage { is_partial: true, ..cached };
+        };
+
+        // The cache also has the posts that arrived during the build.
+        let current = self.deps.cache.peek_page(query).filter(|page| !page.has_gap);
+        current.unwrap_or_else(|| self.deps.cache.page_from_build(&built, query))
     }
 
     /// Replaces or removes invalid shares in the reader's feed. Returns true if any post stays under another
@@ -429,11 +447,17 @@ impl HomeFeeds {
         let ranked = order_candidates(&set.candidates, response.as_ref(), previous, &context.shown);
         let built = BuiltFeed {
             entries: ranked.entries,
-            order: ranked.order,
+            // An empty feed has nothing to rank, which is no failure of the ranker.
+            order: if set.candidates.is_empty() && !effects.chronological {
+                Order::Ranked
+            } else {
+                ranked.order
+            },
             model: ranked.model,
             at: now,
             is_partial: set.is_partial || !is_synced,
             follows: set.follows,
+            sources: set.sources,
             celebrities: set.celebrities,
             muted: set.muted,
         };

@@ -2,12 +2,9 @@
 //!
 //! - Posts already shown go below all others. They are not removed, because an empty feed is worse.
 //! - Authors whose posts the reader hid get a penalty that decays over time.
-//! - No author or sharer appears three times in a row if another one is close below.
+//! - No author or sharer appears three times in a row while another one's post is left.
 //! - A post is not repeated within 40 positions, regardless of the sharer (as Mastodon does for boosts).
 
-/// How far down to search for a different author. This bounds the cost, and lower posts are not worth the
-/// variety.
-const LOOK_AHEAD_MAX: usize = 50;
 /// Positions after a post in which it is not repeated.
 const REPEAT_WINDOW: usize = 40;
 /// Penalty per hidden post on its author's other posts, in [`Model::scores`](super::Model::scores) points:
@@ -47,11 +44,11 @@ pub fn order(posts: &[ScoredPost]) -> Vec<usize> {
     remaining.sort_unstable_by(|a, b| (b.0.cmp(&a.0)).then(a.1.total_cmp(&b.1)).then(b.2.cmp(&a.2)));
     let mut order: Vec<usize> = Vec::with_capacity(posts.len());
     while let Some(&(shown, ..)) = remaining.last() {
-        let window_start = remaining.len().saturating_sub(LOOK_AHEAD_MAX);
-        let pick = remaining[window_start..]
+        // Searches the whole feed, of at most 500 posts: a prolific author's may fill all but its end.
+        let pick = remaining
             .iter()
             .rposition(|(is_shown, _, i)| *is_shown == shown && !is_third_in_a_row(posts, &order, *i))
-            .map_or(remaining.len() - 1, |at| window_start + at);
+            .unwrap_or(remaining.len() - 1);
         let (.., next) = remaining.remove(pick);
         if !order.iter().rev().take(REPEAT_WINDOW).any(|i| posts[*i].post == posts[next].post) {
             order.push(next);
@@ -111,11 +108,11 @@ mod tests {
     }
 
     #[test]
-    fn diversity_look_ahead_is_bounded() {
-        let mut authors = vec![1; 60];
+    fn prolific_author_does_not_bury_another() {
+        let mut authors = vec![1; 499];
         authors.push(2);
         let order = order(&posts_by(&authors));
-        assert_eq!(order.iter().position(|i| *i == 60), Some(60 - LOOK_AHEAD_MAX + 1));
+        assert_eq!(order.iter().position(|i| *i == 499), Some(2));
     }
 
     #[test]

@@ -42,9 +42,9 @@ use crate::time::Timestamp;
 use crate::user_flags::UserFlags;
 use crate::visibility::{Standing, approving};
 
-/// Maximum newer posts read per celebrity, and as many shares. Equals the number of pushed posts a feed
-/// retains.
-const NEWER_MAX: u64 = 100;
+/// Maximum newer posts read per celebrity, and as many shares. It is one more than a feed retains, so that the feed
+/// notices a gap.
+const NEWER_MAX: u64 = crate::cache::FRESH_MAX as u64 + 1;
 /// Capacity of the cache of authors of posts shared by celebrities.
 const AUTHORS_MAX: usize = 4_096;
 /// Seconds before the build time that are read again. A post in flight during the build may be missing, and
