@@ -90,7 +90,7 @@ impl Directory for Users {
     }
 
     async fn discard(&self, user: UserId) -> Result<(), Problem> {
-        self.0.delete_account(id(user)?, self.deadline()).await.map(drop).map_err(problem)
+        self.0.discard_account(id(user)?, self.deadline()).await.map_err(problem)
     }
 
     async fn revoke(&self, user: UserId, batch: Batch, revoked: Revoked) -> Result<bool, Problem> {

@@ -108,6 +108,9 @@ pub struct Item {
     /// The author's account is locked.
     #[serde(default, skip_serializing_if = "is_false")]
     pub locked: bool,
+    /// The caller has hidden it from their home feed.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub hidden: bool,
     /// Number of reactions.
     pub reactions: u32,
     /// Number of comments.
@@ -422,6 +425,7 @@ mod tests {
             comments: 0,
             shares: 0,
             locked: false,
+            hidden: false,
             your_reaction: Some(Reaction::Wow),
         };
         let home = |items: [CachedItem; 1]| FeedPage { items: items.into(), ..FeedPage::default() };

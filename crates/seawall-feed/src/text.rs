@@ -8,6 +8,8 @@ use crate::service::check_handle;
 
 /// Characters of a word that are indexed: a whole handle.
 const WORD_CHARS_MAX: usize = 30;
+/// These end a URL, because no space follows it in Chinese and Japanese.
+const CJK_PUNCTUATION: &str = "。，、．！？；（）「」『』【】〈〉《》〔〕［］｢｣";
 
 /// A part of a text. Each holds the characters that the user typed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,7 +80,8 @@ fn link(rest: &str) -> Option<(usize, Span<'_>)> {
             _ => {}
         }
         c.is_whitespace()
-            || matches!(c, '<' | '>' | '"' | '“' | '”' | '…' | '。' | '，' | '、' | '）')
+            || matches!(c, '<' | '>' | '"' | '“' | '”' | '…' | '«' | '»')
+            || CJK_PUNCTUATION.contains(c)
             || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
     let end = rest.find(is_end).unwrap_or(rest.len());
@@ -103,10 +106,39 @@ pub(crate) fn mentions(text: &str) -> Vec<String> {
 
 /// The words of a name or query, in lower case and without accents.
 pub(crate) fn search_words(text: &str) -> Vec<String> {
-    let folded: String =
-        text.nfkd().filter(|c| !is_combining_mark(*c)).flat_map(char::to_lowercase).collect();
+    let mut folded = String::with_capacity(text.len());
+    for letter in text.nfkd().filter(|c| !is_combining_mark(*c)).flat_map(char::to_lowercase) {
+        match plain_spelling(letter) {
+            Some(plain) => folded.push_str(plain),
+            None => folded.push(letter),
+        }
+    }
+
     let words = folded.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
     words.map(|word| word.chars().take(WORD_CHARS_MAX).collect()).collect()
+}
+
+/// For the lower-case letters that Unicode does not decompose.
+fn plain_spelling(letter: char) -> Option<&'static str> {
+    Some(match letter {
+        'æ' => "ae",
+        'đ' | 'ð' => "d",
+        'ħ' => "h",
+        'ı' => "i",
+        'ł' => "l",
+        'ŋ' => "n",
+        'ø' => "o",
+        'œ' => "oe",
+        'ß' => "ss",
+        'ŧ' => "t",
+        'þ' => "th",
+        'ς' => "σ",
+        _ => return None,
+    })
+}
+
+pub(crate) fn normalize_newlines(text: &str) -> String {
+    text.replace("\r\n", "\n")
 }
 
 #[cfg(test)]
@@ -120,6 +152,7 @@ mod tests {
             ("https://example.org/Rust_(language).", "{https://example.org/Rust_(language)}."),
             ("HTTP://example.org/@ada?q=é!", "{HTTP://example.org/@ada?q=é}!"),
             ("https://example.org/\"><b>", "{https://example.org/}\"><b>"),
+            ("「https://example.org/東京」です", "「{https://example.org/東京}」です"),
             ("@Ada, @bob_2's ü@cyd", "[@Ada], [@bob_2]'s ü[@cyd]"),
             ("a@example.org @ada@example.org @a @1x @me @", "a@example.org @ada@example.org @a @1x @me @"),
             (

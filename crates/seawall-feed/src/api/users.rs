@@ -70,12 +70,19 @@ pub struct Token {
 
 pub(super) async fn sign_up(call: ApiCall) -> Result<Response, Problem> {
     call.require_open_sign_up()?;
-    create(call).await
+    create_account(call, false).await
 }
 
-pub(super) async fn create(mut call: ApiCall) -> Result<Response, Problem> {
+pub(super) async fn create(call: ApiCall) -> Result<Response, Problem> {
+    create_account(call, true).await
+}
+
+async fn create_account(mut call: ApiCall, is_operator: bool) -> Result<Response, Problem> {
     let NewUser { handle, name } = call.json().await?;
-    let account = call.service().sign_up(&handle, &name, call.idempotency_key()?, call.deadline).await?;
+    let account = call
+        .service()
+        .create_account(&handle, &name, call.idempotency_key()?, is_operator, call.deadline)
+        .await?;
     let mut response = created(SignUpResponse { user: account.user, token: account.token });
     if account.is_replay {
         response.headers_mut().insert(idempotency::REPLAYED, HeaderValue::from_static("true"));

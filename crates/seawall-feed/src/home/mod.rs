@@ -249,7 +249,11 @@ impl HomeFeeds {
                 unavailable: newly_unavailable,
                 invalid_shares,
                 expires_at,
-            } = self.hydrator.hydrate(Some(reader), &page.entries, celebrities, deadline).await?;
+            } = self
+                .hydrator
+                .hydrate(Some(reader), &page.entries, celebrities, deadline)
+                .await?
+                .without_hidden();
             (home.order, home.model, home.sampled) = (page.order, page.model, page.sampled);
             // Do this before pushing newer posts: an invalid share would block a valid one of the same post.
             let has_fallbacks = match self.replace_shares(reader, &invalid_shares, deadline).await {
@@ -524,7 +528,7 @@ impl HomeFeeds {
         // Candidates include hidden, deleted and blocked posts, which only hydration filters out.
         let no_celebrities = Celebrities::default();
         let hydrated = self.hydrator.hydrate(Some(reader), &[target.entry], no_celebrities, deadline).await?;
-        if hydrated.into_complete()?.is_empty() {
+        if hydrated.without_hidden().into_complete()?.is_empty() {
             return Ok(None);
         }
         let origin = match target.entry {

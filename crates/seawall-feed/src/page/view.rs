@@ -149,6 +149,7 @@ mod tests {
             comments: 0,
             shares: 0,
             locked: false,
+            hidden: false,
             your_reaction: None,
         }
     }

@@ -12,6 +12,7 @@ use crate::graph::{End, Object, Write};
 use crate::id::Id;
 use crate::model::{Author, Comment, Notification, Timeline};
 use crate::storage::{self, NOTIFICATIONS_MAX, NotificationKind};
+use crate::text::normalize_newlines;
 use crate::visibility::Standing;
 
 /// Maximum comment length, in characters.
@@ -30,6 +31,7 @@ impl Service {
         key: Option<&[u8]>,
         deadline: Deadline,
     ) -> Result<Comment, FeedError> {
+        let text: &str = &normalize_newlines(text);
         check_text("text", text, COMMENT_MAX)?;
         self.check_write(user)?;
         let author = self.visible_author(Some(user), post, deadline).await?;

@@ -10,16 +10,35 @@ use crate::id::Id;
 use crate::storage::StoredDeletion;
 
 impl Service {
-    /// Revokes a user's tokens, hides the account and queues the erasure of its data. Repeating it succeeds.
+    /// Revokes a user's tokens, hides the account, reserves its handle and queues the erasure of its data.
+    /// Repeating it succeeds.
     ///
     /// # Errors
     /// [`FeedError::UserNotFound`], or the write fails.
     pub async fn delete_account(&self, user: Id, deadline: Deadline) -> Result<StoredDeletion, FeedError> {
+        self.begin_deletion(user, true, deadline).await
+    }
+
+    /// Deletes an account whose sign-up has failed. Its handle stays free for the next attempt.
+    pub(crate) async fn discard_account(&self, user: Id, deadline: Deadline) -> Result<(), FeedError> {
+        self.begin_deletion(user, false, deadline).await.map(drop)
+    }
+
+    async fn begin_deletion(
+        &self,
+        user: Id,
+        reserves_handle: bool,
+        deadline: Deadline,
+    ) -> Result<StoredDeletion, FeedError> {
         let storage = &self.deps.storage;
         if let Some(deletion) = storage.deletion(user).await? {
             return Ok(deletion);
         }
         let handle = self.author(user, deadline).await?.handle;
+        if reserves_handle {
+            storage.reserve_handle(&handle, deadline).await?;
+        }
+
         let begun = storage.begin_deletion(user, &handle, deadline).await;
         // Also after an error, since the write may have committed.
         self.end_sessions(user);

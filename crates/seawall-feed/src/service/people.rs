@@ -131,7 +131,7 @@ impl Service {
         entries.truncate(super::PAGE_SIZE);
         let hydrator = self.deps.home_feeds.hydrator();
         let page = hydrator.hydrate(Some(caller), &entries, Celebrities::default(), deadline).await?;
-        Ok(page.items.into_iter().map(|(_, item)| item).collect())
+        Ok(page.without_hidden().items.into_iter().map(|(_, item)| item).collect())
     }
 
     /// The newest entries of each of some lists.

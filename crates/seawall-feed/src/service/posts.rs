@@ -14,6 +14,7 @@ use crate::id::Id;
 use crate::model::{CachedItem, NewPicture, Reaction, Timeline};
 use crate::pictures::{self, ALT_MAX, PICTURES_MAX};
 use crate::storage::{Job, NotificationKind, Priority};
+use crate::text::normalize_newlines;
 use crate::time::Timestamp;
 
 /// Maximum post length, in characters.
@@ -72,6 +73,8 @@ impl Service {
         key: Option<&[u8]>,
         deadline: Deadline,
     ) -> Result<CachedItem, FeedError> {
+        let text: &str = &normalize_newlines(content.text);
+        let content = NewPost { text, url: content.url, pictures: content.pictures };
         content.check(false)?;
         self.check_write(author)?;
         let key = self.idempotency_key(Some(author), "post", key);
@@ -179,6 +182,8 @@ impl Service {
         content: NewPost<'_>,
         deadline: Deadline,
     ) -> Result<CachedItem, FeedError> {
+        let text: &str = &normalize_newlines(content.text);
+        let content = NewPost { text, url: content.url, pictures: content.pictures };
         // Before the read, so that invalid content costs none. Whether the text may be empty is known only after it.
         content.check(true)?;
         self.check_write(user)?;
@@ -323,7 +328,7 @@ impl Service {
         Ok(())
     }
 
-    /// Hides a post from this user and lowers the rank of its author's other posts.
+    /// Hides a post from this user's home feed and lowers the rank of its author's other posts.
     pub async fn hide(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
         let author = self.visible_author(Some(user), post, deadline).await?.to_string();

@@ -72,6 +72,18 @@ impl Service {
         key: Option<&[u8]>,
         deadline: Deadline,
     ) -> Result<NewAccount, FeedError> {
+        self.create_account(handle, name, key, false, deadline).await
+    }
+
+    /// Like [`Service::sign_up`]. An operator may also assign the handle of a deleted account.
+    pub(crate) async fn create_account(
+        &self,
+        handle: &str,
+        name: &str,
+        key: Option<&[u8]>,
+        is_operator: bool,
+        deadline: Deadline,
+    ) -> Result<NewAccount, FeedError> {
         check_handle(handle)?;
         check_text("name", name, NAME_MAX)?;
         if self.deps.degradation.effects().read_only {
@@ -85,7 +97,12 @@ impl Service {
         let key = self.idempotency_key(None, "sign-up", key);
         let storage = &self.deps.storage;
         let existing = self.handle_owner(handle, deadline).await?;
-        if existing.is_some_and(|account| account.sign_up_key != key.bytes()) {
+        let is_taken = match existing {
+            Some(account) => account.sign_up_key != key.bytes(),
+            // A handle is reserved before it is released, so one of the two reads finds it.
+            None => !is_operator && storage.is_handle_reserved(handle).await?,
+        };
+        if is_taken {
             return Err(FeedError::HandleTaken(handle.to_owned()));
         }
         let fields = [("name", Some(name)), ("handle", Some(handle))];
@@ -134,7 +151,7 @@ impl Service {
         if let Ok(id) = name.parse() {
             return Ok(id);
         }
-        let handle = name.strip_prefix('@').unwrap_or(name);
+        let handle = &name.strip_prefix('@').unwrap_or(name).to_ascii_lowercase();
         check_handle(handle).map_err(|_| FeedError::UserNotFound)?;
         Ok(self.deps.storage.account(handle).await?.ok_or(FeedError::UserNotFound)?.id)
     }
@@ -201,12 +218,13 @@ impl Service {
         deadline: Deadline,
     ) -> Result<(), FeedError> {
         self.check_write(user)?;
+        let about = about.map(crate::text::normalize_newlines);
         let mut fields = Vec::new();
         if let Some(name) = name {
             check_text("name", name, NAME_MAX)?;
             fields.push(("name", Some(name)));
         }
-        if let Some(about) = about {
+        if let Some(about) = about.as_deref() {
             if !about.is_empty() {
                 check_text("about", about, ABOUT_MAX)?;
             }

@@ -99,7 +99,7 @@ pub fn token_user(token: &str) -> Option<Id> {
 }
 
 /// The stored form of a token. An unsalted hash is enough, because 24 random bytes cannot be guessed.
-fn hash(token: &str) -> [u8; 32] {
+pub(super) fn hash(token: &str) -> [u8; 32] {
     Sha256::digest(token.as_bytes()).into()
 }
 

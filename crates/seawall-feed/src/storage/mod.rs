@@ -12,6 +12,7 @@ mod people;
 mod queue;
 mod read_marks;
 mod reports;
+mod reserved_handles;
 mod revocable;
 mod revocations;
 mod scan;

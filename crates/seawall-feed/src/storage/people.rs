@@ -9,11 +9,17 @@ use seawall_store::{Batch, Op, Row, Sql, hk};
 use super::{Storage, StorageError, hk_user, read_shard};
 use crate::id::Id;
 
+/// `is_indexed` is the version of the rules that made the words. Version 2 also folds letters such as `ł`.
+pub(super) const REINDEX: &str =
+    "CREATE INDEX feed_handles_outdated ON feed_handles (hk) WHERE is_indexed < 2;";
+
+/// An existing row gains words and loses none, because they may be those of a concurrent rename.
 const ADD: Sql = Sql {
     name: "index a word of a name",
     text: "INSERT INTO feed_people (hk, user_id, word, all_words) SELECT $1, $2, $3, $4
            WHERE NOT EXISTS (SELECT 1 FROM feed_deletions WHERE hk = $1 AND user_id = $2)
-           ON CONFLICT (hk, user_id, word) DO NOTHING",
+           ON CONFLICT (hk, user_id, word) DO UPDATE SET all_words = feed_people.all_words || excluded.all_words
+           WHERE feed_people.all_words <> excluded.all_words",
 };
 const DELETE_WORDS: Sql = Sql {
     name: "delete the indexed words of a user",
@@ -28,11 +34,11 @@ const SEARCH: Sql = Sql {
 };
 const UNINDEXED: Sql = Sql {
     name: "handles that are not indexed",
-    text: "SELECT hk, user_id, handle FROM feed_handles WHERE is_indexed = 0 ORDER BY hk LIMIT $1",
+    text: "SELECT hk, user_id, handle FROM feed_handles WHERE is_indexed < 2 ORDER BY hk LIMIT $1",
 };
 const MARK_INDEXED: Sql = Sql {
     name: "mark a handle as indexed",
-    text: "UPDATE feed_handles SET is_indexed = 1 WHERE hk = $1 AND handle = $2 AND user_id = $3",
+    text: "UPDATE feed_handles SET is_indexed = 2 WHERE hk = $1 AND handle = $2 AND user_id = $3",
 };
 const SAMPLE: Sql = Sql {
     name: "a sample of users",
@@ -82,7 +88,7 @@ impl Storage {
         Ok(users)
     }
 
-    /// Up to `max` users that were never indexed, with their handles.
+    /// Up to `max` users that are not indexed by the current rules, with their handles.
     pub(crate) async fn unindexed_users(&self, max: usize) -> Result<Vec<(Id, String)>, StorageError> {
         let rows = self.merged(&UNINDEXED, Vec::new(), max).await?;
         rows.iter().map(|row| Ok((user_at(row, 1)?, row.text(2)?.to_owned()))).collect()

@@ -153,6 +153,8 @@ pub const SCHEMA: &[Migration] = &[Migration {
     Migration { version: 12, sql: seawall_accounts::identity_schema!("feed_revocations") },
     Migration { version: 13, sql: super::user_flags::SCHEMA },
     Migration { version: 14, sql: super::reports::SCHEMA },
+    Migration { version: 15, sql: super::reserved_handles::SCHEMA },
+    Migration { version: 16, sql: super::people::REINDEX },
 ];
 
 /// Where the processes record who owns each range.

@@ -80,6 +80,12 @@ pub struct HydratedPage {
 }
 
 impl HydratedPage {
+    /// Leaves out the posts that the reader has hidden, as a home feed does.
+    pub(crate) fn without_hidden(mut self) -> HydratedPage {
+        self.items.retain(|(_, item)| !item.hidden);
+        self
+    }
+
     /// Returns the items, for callers that would mistake an omitted post for a deleted one.
     ///
     /// # Errors
@@ -572,13 +578,14 @@ impl PendingPage<'_> {
             };
             if !author.shows_posts()
                 || entry.shared_by.is_some_and(|sharer| !standing(&reader_state, flags, sharer).shows_posts())
-                || reader_state.is_hidden(entry.post)
             {
                 continue;
             }
-            items.push(match reader_state.reaction(entry.post) {
-                None => (index, hydrated),
-                your_reaction => (index, Item { your_reaction, ..(*hydrated).clone() }.into()),
+            items.push(match (reader_state.reaction(entry.post), reader_state.is_hidden(entry.post)) {
+                (None, false) => (index, hydrated),
+                (your_reaction, hidden) => {
+                    (index, Item { your_reaction, hidden, ..(*hydrated).clone() }.into())
+                }
             });
         }
         items
@@ -651,6 +658,7 @@ fn build_items(posts: &[Entry], user_ids: &[Id], found: Vec<Option<Object>>) -> 
             reactions: 0,
             comments: 0,
             shares: 0,
+            hidden: false,
             your_reaction: None,
         })
     };
