@@ -19,6 +19,9 @@ const SIDE_MAX: u32 = 32_768;
 const THUMBNAIL_SIDE: u32 = 800;
 /// A photo in the feed is reduced to this.
 const PHOTO_SIDE: u32 = 2560;
+/// A long picture, such as a scrolled screenshot, keeps a shorter side of this, as far as the next limit allows.
+const PHOTO_SHORTER_SIDE: u32 = 1080;
+const LONG_PHOTO_SIDE: u32 = 16_384;
 const AVATAR_SIDE: u32 = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,6 +77,12 @@ impl Header {
         }
     }
 
+    /// The limit of its longer side in the feed.
+    fn photo_side(self) -> u32 {
+        let side = self.width.max(self.height) * PHOTO_SHORTER_SIDE / self.width.min(self.height);
+        side.clamp(PHOTO_SIDE, LONG_PHOTO_SIDE)
+    }
+
     pub(crate) fn pixels(self) -> u64 {
         u64::from(self.width) * u64::from(self.height)
     }
@@ -93,7 +102,7 @@ pub(crate) fn prepare(bytes: Bytes, header: Header, purpose: Purpose) -> Result<
 
 fn try_prepare(bytes: Bytes, header: Header, purpose: Purpose) -> Option<Prepared> {
     let Header { format, width, height } = header;
-    let needed_side = if purpose == Purpose::Picture { PHOTO_SIDE } else { THUMBNAIL_SIDE };
+    let needed_side = if purpose == Purpose::Picture { header.photo_side() } else { THUMBNAIL_SIDE };
     let decoded = decode::first_frame(&bytes, header, needed_side)?;
     if purpose == Purpose::Avatar {
         let square = decoded.square(AVATAR_SIDE);
@@ -106,7 +115,7 @@ fn try_prepare(bytes: Bytes, header: Header, purpose: Purpose) -> Option<Prepare
     // unless it says how to turn them.
     let is_turned = decoded.orientation != 1 && !decoded.is_animated;
     if purpose == Purpose::Picture && (format == Format::Jpeg || is_turned) {
-        let photo = decoded.fit(PHOTO_SIDE);
+        let photo = decoded.fit(header.photo_side());
         return Some(Prepared {
             dimensions: photo.size(),
             content: photo.encode(format != Format::Png)?,

@@ -148,3 +148,12 @@ fn a_truncated_file_is_refused_or_still_a_picture() {
         assert!(accepted.into_iter().flatten().all(|picture| decoded(&picture.content.1).width > 0));
     }
 }
+
+#[test]
+fn long_photo_stays_readable() {
+    assert_eq!(prepared(&jpeg(16, 12_000, 1), Purpose::Picture).unwrap().dimensions, (16, 12_000));
+
+    for (width, height, side) in [(4000, 3000, 2560), (2160, 12_000, 6000), (32_000, 1000, 16_384)] {
+        assert_eq!(Header { format: Format::Jpeg, width, height }.photo_side(), side);
+    }
+}
