@@ -21,7 +21,7 @@
 //! | 404 | `no_post` | the post does not exist or was deleted |
 //! | 404 | `not_found` | unknown path, report or follow request |
 //! | 405 | `method_not_allowed` | the path does not support the method |
-//! | 409 | `handle_taken` | another user has this handle |
+//! | 409 | `handle_taken` | another user has this handle, or a deleted account had it |
 //! | 409 | `deactivated` | a deactivated account cannot be given a reset link |
 //! | 413 | `body_too_large` | more than `body_max` bytes |
 //! | 422 | `idempotency_key_reused` | the key was used for a different request within a day |

@@ -246,7 +246,7 @@ fn feed_account_is_erased(database: &Database) {
     drop(standby);
     assert_eq!(as_gone("GET", "/home", Value::Null).status, 401);
     eventually("the post is hidden", || f.home(&ada) == ["kept"]);
-    assert_eq!(sign_up().status, 422, "a replayed sign-up must not bring the account back");
+    assert_eq!(sign_up().status, 409, "a replayed sign-up must not bring the account back");
     eventually("the erasure has begun", || json_of(&cli(&site, &["deletions", &id]))["state"] != "queued");
     f.up.process.kill().unwrap();
     f.up = site.start(&[&["registry", "graph", "feed", "--set", "feed.shed.steps=[{}]"], &args[..]].concat());
@@ -258,11 +258,14 @@ fn feed_account_is_erased(database: &Database) {
 
     assert_eq!(database.tables_with(&site, MARKER), [""; 0]);
     // The graph keeps the ids of deleted objects and of empty lists.
-    assert_eq!(database.tables_with(&site, &id), ["feed_deletions", "graph_lists", "graph_objects"]);
+    database.wait_for_tables(&site, &id, &["feed_deletions", "graph_lists", "graph_objects"]);
     let (profile, post) = (f.get(&ada, "/users/me"), f.get(&ada, &format!("/posts/{kept}")));
     assert_eq!([&profile["followers"], &profile["follows"], &profile["posts"]], [0, 0, 1]);
     assert_eq!([&post["reactions"], &post["comments"], &post["shares"]], [1, 0, 0]);
-    assert_ne!(f.create_user(MARKER).id, id, "the handle is free");
+
+    let body = json!({"handle": MARKER, "name": MARKER});
+    assert_eq!(f.request(None, "POST", "/users", &body).error_code(), "handle_taken");
+    assert_eq!(f.request(None, "POST", "/operator/users", &body).status, 201);
 }
 
 fn deleted_post_leaves_only_tombstones(database: &Database) {

@@ -10,7 +10,7 @@ use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::text::{Sample, percent_encoded, samples};
 use serde_json::{Value, json};
 
-use super::{OPERATOR, PASSWORD, Server, between, fill, is_page, seed, string};
+use super::{OPERATOR, PASSWORD, Server, between, fill, seed, string};
 use crate::files::PHOTO_PATH;
 
 const SITE: &str = "https://example.org/";
@@ -108,8 +108,7 @@ impl Writer {
             }
 
             assert!(!sample.is_too_long, "{route} accepts a long {name}");
-            // Browsers send every line break as CRLF.
-            let text = if is_page(route) { text.replace("\r\n", "\n") } else { text };
+            let text = text.replace("\r\n", "\n");
             assert_eq!(stored()[name], text, "{route}");
         }
     }
