@@ -1,13 +1,14 @@
 //! Tests that home feeds and other lists lose no entry, and what users may type.
 
-use std::io::BufRead;
+use std::io::{BufRead, Write, read_to_string};
+use std::net::TcpStream;
 
 use seawall_feed::graph::RequestKey;
 use serde_json::{Value, json};
 
 use crate::feed::{FeedFixture, User, texts};
 use crate::feed_delivery::metric;
-use crate::harness::{eventually, request, resp};
+use crate::harness::{eventually, request};
 
 const NO_SHEDDING: &str = "--set=graph.shed.steps=[{}]";
 
@@ -129,7 +130,9 @@ fn retry_completes_a_post_that_an_earlier_release_began() {
     let ada = fixture.create_user("ada");
     let key = u128::from_be_bytes(RequestKey::from_client(ada.id.parse().ok(), "post", b"once").bytes());
     let add = format!("OBJ.ADD post NEAR {0} KEY feed:{key:032x}:post FIELDS text hello author {0}", ada.id);
-    let added = resp(fixture.site.graph_resp, &format!("{add}\r\nQUIT\r\n"));
+    let mut graph = TcpStream::connect(fixture.site.graph_resp).unwrap();
+    graph.write_all(format!("{add}\r\nQUIT\r\n").as_bytes()).unwrap();
+    let added = read_to_string(graph).unwrap();
 
     let send = |text: &str| {
         fixture.request_with(Some(&ada), "POST", "/posts", &json!({"text": text}), &["Idempotency-Key: once"])
