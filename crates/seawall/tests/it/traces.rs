@@ -170,8 +170,8 @@ fn trace_runs_from_a_client_through_the_balancer_into_every_system() {
         5,
         &[
             "feed server POST /api/v1/posts",
-            "feed client OBJ.ADD",
-            "graph server OBJ.ADD",
+            "feed client PIPELINE MULTI",
+            "graph server PIPELINE MULTI",
             "graph client commit",
         ],
     );
@@ -233,7 +233,7 @@ fn trace_follows_a_request_to_the_process_that_owns_its_key() {
             "feed server POST /api/v1/posts",
             "feed client POST",
             "feed server POST /api/v1/posts",
-            "feed client OBJ.ADD",
+            "feed client PIPELINE MULTI",
         ],
         [
             "chat server POST /api/v10/",
