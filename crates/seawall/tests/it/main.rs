@@ -30,6 +30,7 @@ mod chat_cli;
 mod chat_crash;
 mod chat_hosts;
 mod chat_import;
+mod chat_notifications;
 mod chat_page;
 mod chat_page_reading;
 mod chat_page_writing;
