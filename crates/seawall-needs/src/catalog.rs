@@ -114,6 +114,8 @@ catalog! {
     PY_CONSUL: PIP = Pip(&["py-consul==1.8.0"]);
     PY_EUREKA: PIP = Pip(&["py-eureka-client==0.13.3"]);
     REDIS_PY: PIP = Pip(&["redis==8.1.0"]);
+    SHLINK_JS: NODE = Npm(&["@shlinkio/shlink-js-sdk@3.2.1"]);
+    YOURLS_PY: PIP = Pip(&["yourls==1.2.3"]);
     /// Speaks RESP2, whereas ioredis 6 speaks RESP3.
     IOREDIS_5: NODE = Npm(&["ioredis@5.11.1"]);
     REDIS_JS: NODE = Npm(&["ioredis@6.2.0", "redis@6.4.0", "iovalkey@0.4.0"]);
