@@ -63,6 +63,7 @@ mod feed_cluster;
 mod feed_crash;
 mod feed_delivery;
 mod feed_journey;
+mod feed_lists;
 mod feed_page;
 mod feed_people;
 mod feed_train;
