@@ -273,7 +273,8 @@ fn parse_presence(d: &str) -> Result<ClientPresence, CloseReason> {
     }
     let wire: Wire<'_> = parse_data(d)?;
     let status = match wire.status.as_deref() {
-        None | Some("online") => "online",
+        // Go clients send an empty string for a field that is not set.
+        None | Some("" | "online") => "online",
         Some("idle") => "idle",
         Some("dnd") => "dnd",
         Some("invisible") => "invisible",
@@ -365,6 +366,12 @@ mod tests {
 
     fn close_code(text: &str, has_session: bool) -> u16 {
         parse(text, has_session).expect_err(text).code()
+    }
+
+    #[test]
+    fn empty_status_is_online() {
+        let presence = r#"{"since":0,"game":{"name":"","type":0},"status":"","afk":false}"#;
+        assert_eq!(parse_presence(presence), Ok(ClientPresence::default()));
     }
 
     fn try_identify(d: &str) -> Result<Identify, CloseReason> {
