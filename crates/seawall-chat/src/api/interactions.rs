@@ -8,10 +8,10 @@ use super::rate::Bucket;
 use super::{commands, messages, token_messages};
 use crate::bots::definition::{self, CHAT_INPUT, OPTIONS_MAX};
 use crate::bots::options::OptionsParser;
-use crate::bots::{BotRequest, Callback, Input, Interaction, modal};
+use crate::bots::{BotRequest, Callback, Input, Interaction, modal, select};
 use crate::command::{Command, MessageFields};
 use crate::error::ApiError;
-use crate::form::{Form, TextKind, echo};
+use crate::form::{Form, TextKind};
 use crate::id::Id;
 use crate::model::Message;
 use crate::storage;
@@ -84,9 +84,7 @@ fn command(data: &mut Form, mut command: Value, is_autocomplete: bool) -> Input 
 fn component(form: &mut Form, data: &mut Form) -> Option<Input> {
     let (message, custom_id) =
         (required_id(form, "message_id"), data.text("custom_id", 1..=100, TextKind::Lines));
-    let values = data.list("values", OPTIONS_MAX).unwrap_or_default();
-    let values =
-        values.iter().map(|value| value.as_str().map_or_else(|| echo(value), str::to_owned)).collect();
+    let values = select::texts(&data.list("values", OPTIONS_MAX).unwrap_or_default());
     Some(Input::Component { custom_id: data.required("custom_id", custom_id)?, message: message?, values })
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod definition;
 pub(crate) mod modal;
 pub(crate) mod options;
 mod request;
+pub(crate) mod select;
 
 use std::time::Duration;
 

@@ -28,6 +28,7 @@ const CONTAINER: i64 = 17;
 const TOP_LEVEL: &[i64] = &[ACTION_ROW, SECTION, TEXT_DISPLAY, MEDIA_GALLERY, FILE, SEPARATOR, CONTAINER];
 const IN_CONTAINER: &[i64] = &[ACTION_ROW, SECTION, TEXT_DISPLAY, MEDIA_GALLERY, FILE, SEPARATOR];
 const IN_ROW: &[i64] = &[BUTTON, STRING_SELECT, USER_SELECT, ROLE_SELECT, MENTIONABLE_SELECT, CHANNEL_SELECT];
+pub(crate) const SELECT_MENUS: &[i64] = IN_ROW.split_at(1).1;
 
 const LINK_STYLE: i64 = 5;
 const PREMIUM_STYLE: i64 = 6;
@@ -234,32 +235,38 @@ impl Parser {
 
     fn select(&mut self, form: &mut Form, kind: i64) -> Option<Fields> {
         let custom_id = self.custom_id(form);
-        let min = form.int("min_values", 0..=25).unwrap_or(1);
-        let max = form.int("max_values", 1..=25).unwrap_or(1);
-        if min > max {
-            form.add_error("min_values", "NUMBER_TYPE_MAX", "Must be less than or equal to max_values.");
-        }
-        let mut fields = vec![
-            ("placeholder", optional_text(form, "placeholder", 150)),
-            ("min_values", Some(min.min(max).into())),
-            ("max_values", Some(max.into())),
-            ("disabled", flag(form, "disabled")),
-        ];
-        if kind == STRING_SELECT {
-            let options = form.objects("options", 1..=CHOICES_MAX, &mut option);
-            fields.push(("options", Some(options.filter(|list| !list.is_empty())?.into())));
-        } else {
-            let max_defaults = usize::try_from(max).unwrap_or(CHOICES_MAX);
-            let defaults =
-                form.objects("default_values", 0..=max_defaults, &mut |form| default_value(form, kind));
-            fields.push(("default_values", defaults.map(Value::from)));
-        }
-        if kind == CHANNEL_SELECT {
-            fields.push(("channel_types", channel_types(form)));
-        }
+        let mut fields = select_menu(form, kind)?;
         fields.push(("custom_id", Some(custom_id?)));
         Some(fields)
     }
+}
+
+/// The fields of a select menu, without its type and ids.
+pub(crate) fn select_menu(form: &mut Form, kind: i64) -> Option<Fields> {
+    let min = form.int("min_values", 0..=25).unwrap_or(1);
+    let max = form.int("max_values", 1..=25).unwrap_or(1);
+    if min > max {
+        form.add_error("min_values", "NUMBER_TYPE_MAX", "Must be less than or equal to max_values.");
+    }
+    let mut fields = vec![
+        ("placeholder", optional_text(form, "placeholder", 150)),
+        ("min_values", Some(min.min(max).into())),
+        ("max_values", Some(max.into())),
+        ("disabled", flag(form, "disabled")),
+    ];
+    if kind == STRING_SELECT {
+        let options = form.objects("options", 1..=CHOICES_MAX, &mut option);
+        fields.push(("options", Some(options.filter(|list| !list.is_empty())?.into())));
+    } else {
+        let max_defaults = usize::try_from(max).unwrap_or(CHOICES_MAX);
+        let defaults =
+            form.objects("default_values", 0..=max_defaults, &mut |form| default_value(form, kind));
+        fields.push(("default_values", defaults.map(Value::from)));
+    }
+    if kind == CHANNEL_SELECT {
+        fields.push(("channel_types", channel_types(form)));
+    }
+    Some(fields)
 }
 
 fn option(form: &mut Form) -> Option<Value> {

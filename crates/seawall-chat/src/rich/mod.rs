@@ -13,7 +13,9 @@ use serde_json::{Map, Value};
 
 use crate::form::{Form, TextKind};
 
-pub(crate) use components::{channel_types, check_layout, collect_text, optional_text, required_text};
+pub(crate) use components::{
+    SELECT_MENUS, channel_types, check_layout, collect_text, optional_text, required_text, select_menu,
+};
 
 /// Maximum JSON size of a message's embeds, or of its components. Keeps a reply and the message it refers to
 /// within the store's limit for one event.

@@ -150,8 +150,8 @@ async fn components_and_modals_are_checked_against_what_the_bot_sent() {
 
     let it = g.deliver(&mut bot, press(&message, "menu", json!(["a"]))).await;
     let modal = |input: Value| json!({ "custom_id": "m", "title": "T", "components": [{ "type": 18, "label": "L", "component": input }] });
-    let select = modal(json!({ "type": 3, "custom_id": "s" }));
-    assert_invalid(&g.respond(&it, 9, select).await, "/data/components/0/component/type");
+    let upload = modal(json!({ "type": 19, "custom_id": "s" }));
+    assert_invalid(&g.respond(&it, 9, upload).await, "/data/components/0/component/type");
     g.respond(&it, 9, modal(json!({ "type": 4, "custom_id": "name", "max_length": 3 }))).await.ok();
     assert_eq!(next(&mut person, "INTERACTION_MODAL_CREATE").await["id"], it["id"]);
     let submit = |value: &str| json!({ "type": 5, "data": { "id": it["id"], "components": [{ "custom_id": "name", "value": value }] } });
@@ -164,4 +164,34 @@ async fn components_and_modals_are_checked_against_what_the_bot_sent() {
     assert_eq!(g.interact(&g.person, submit("Al")).await.code(), (404, Some(10062)));
     g.respond(&submitted, 7, json!({ "content": "Hello Al", "components": [] })).await.ok();
     assert_eq!(g.history(&f.general).await[0]["content"], "Hello Al");
+}
+
+#[tokio::test]
+async fn select_menus_of_a_modal_are_checked_and_resolved() {
+    let g = Guild::new().await;
+    let mut bot = g.session(&g.f.member).await;
+    let command = g.register(json!({ "name": "ask", "description": "Asks" })).await;
+    let it = g.deliver(&mut bot, json!({ "type": 2, "data": { "id": command } })).await;
+    let rows = [
+        json!({ "type": 3, "custom_id": "size", "max_values": 2, "options": [{ "label": "A", "value": "a" }] }),
+        json!({ "type": 8, "custom_id": "place" }),
+        json!({ "type": 5, "custom_id": "who", "required": false }),
+    ];
+    let rows = rows.map(|menu| json!({ "type": 18, "label": "L", "component": menu }));
+    g.respond(&it, 9, json!({ "custom_id": "m", "title": "T", "components": rows })).await.ok();
+
+    let submit = |sizes: &[&str], place: &str| {
+        let given =
+            json!([{ "custom_id": "size", "values": sizes }, { "custom_id": "place", "values": [place] }]);
+        json!({ "type": 5, "data": { "id": it["id"], "components": given } })
+    };
+    for sizes in [&["b"][..], &["a", "a"], &[]] {
+        assert_invalid(&g.interact(&g.person, submit(sizes, &g.f.general)).await, "/data/components/size");
+    }
+    assert_invalid(&g.interact(&g.person, submit(&["a"], &g.f.hidden)).await, "/data");
+
+    let data = g.deliver(&mut bot, submit(&["a"], &g.f.general)).await["data"].take();
+    assert_eq!(data["components"][0]["component"]["values"], json!(["a"]));
+    assert_eq!(data["components"][2]["component"]["values"], json!([]));
+    assert_eq!(data["resolved"]["channels"][&g.f.general]["name"], "general");
 }

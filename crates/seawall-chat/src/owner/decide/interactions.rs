@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::messages::{self, ChannelRef};
 use super::{Caller, Context, Plan, PlanResult, RowChange, event, extended, resolved};
-use crate::bots::definition::{self, CHANNEL, CHAT_INPUT, MESSAGE_COMMAND, USER, USER_COMMAND};
-use crate::bots::{Input, Interaction, Reference, find_component, items, modal};
+use crate::bots::definition::{self, CHAT_INPUT, MESSAGE_COMMAND, USER, USER_COMMAND};
+use crate::bots::{Input, Interaction, Reference, find_component, items, modal, select};
 use crate::error::ApiError;
 use crate::event::{Audience, EventKind};
 use crate::id::{Id, parse_id};
@@ -14,8 +14,6 @@ use crate::permissions::Permissions;
 use crate::storage::{BotRow, token_hash};
 
 const BUTTON: i64 = 2;
-const STRING_SELECT: i64 = 3;
-const CHANNEL_SELECT: i64 = 8;
 
 /// A request to create an interaction, with the rows that it names.
 pub struct Invocation {
@@ -79,10 +77,12 @@ pub fn invoke(channel_ref: ChannelRef<'_>, cx: &mut Context<'_>, invocation: Inv
         Input::Modal { components, .. } => {
             let mut trigger = trigger.filter(|t| t.user == user.id).ok_or(ApiError::UnknownInteraction)?;
             let form = trigger.modal.take().ok_or(ApiError::UnknownInteraction)?;
+            let (mut data, references) = modal::submission(&form, &components)?;
+            resolved::add(&mut data, channel_ref, cx.caller(), &references)?;
             let details = Details {
                 kind: Interaction::MODAL_SUBMIT,
                 application: Some(trigger.application),
-                data: modal::submission(&form, &components)?,
+                data,
                 metadata: json!({ "triggering_interaction_metadata": trigger.metadata }),
                 message_kind: trigger.message_kind,
                 source: message,
@@ -216,27 +216,8 @@ fn component(
         find_component(&message.components, &|c| c["custom_id"] == custom_id && c["disabled"] != true);
     let found = found.ok_or_else(|| invalid("data.custom_id", "No such component, or it is disabled."))?;
     let kind = found["type"].as_i64().unwrap_or_default();
-    let [min, max] = ["min_values", "max_values"].map(|key| found[key].as_u64().unwrap_or(0) as usize);
-    let has_repeats = values.iter().enumerate().any(|(i, value)| values[..i].contains(value));
-    if !(min..=max).contains(&values.len()) || has_repeats {
-        return Err(invalid("data.values", &format!("Choose between {min} and {max} different values.")));
-    }
-    let mut references = Vec::new();
-    for value in values {
-        if kind != STRING_SELECT
-            && let Ok(id) = value.parse()
-        {
-            // The menus of users, roles and both are 5 to 7, and those option types are 6, 8 and 9.
-            let kind = match kind {
-                CHANNEL_SELECT => CHANNEL,
-                5 => USER,
-                other => other + 2,
-            };
-            references.push(Reference { kind, id, channel_types: found["channel_types"].clone() });
-        } else if !items(&found["options"]).iter().any(|option| option["value"] == *value) {
-            return Err(invalid("data.values", "Must be among the menu's options."));
-        }
-    }
+    let references = select::check(found, values, "data.values")?;
+
     let mut data = json!({ "id": found["id"], "custom_id": custom_id, "component_type": kind });
     if kind != BUTTON {
         data["values"] = json!(values);
