@@ -1,4 +1,4 @@
-//! Reads a request body, up to a size limit, as JSON or as a multipart form that carries JSON.
+//! Reads a request body, up to a size limit, as JSON or as a form.
 
 use axum::body::{Body, Bytes};
 use http::HeaderMap;
@@ -16,22 +16,55 @@ const PARTS_MAX: usize = 32;
 
 /// Reads the body as JSON. An empty body is an empty object.
 pub(super) async fn read(headers: &HeaderMap, body: Body, max: usize) -> Result<Value, ApiError> {
-    let bytes = read_limited(headers, body, max).await.map_err(|error| match error {
-        BodyError::TooLarge => ApiError::TooLarge,
-        BodyError::Broken => ApiError::BadJson,
-    })?;
-    let content_type = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let media_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    match media_type.as_str() {
+    let bytes = read_bytes(headers, body, max).await?;
+    match media_type(headers).as_str() {
         _ if bytes.is_empty() => Ok(Value::Object(Map::new())),
         "" | "application/json" => parse(&bytes),
-        "multipart/form-data" => multipart(content_type, bytes.freeze()).await,
+        "multipart/form-data" => multipart(content_type(headers), bytes).await,
         _ => Err(ApiError::field(
             "",
             "CONTENT_TYPE_INVALID",
             "Expected \"Content-Type\" header to be one of {'application/json'}.",
         )),
     }
+}
+
+/// Like [`read`], and also takes a URL-encoded form. Any site can make a browser post one, so this is only for routes
+/// that always need a token.
+pub(super) async fn read_message(headers: &HeaderMap, body: Body, max: usize) -> Result<Value, ApiError> {
+    if media_type(headers) != "application/x-www-form-urlencoded" {
+        return read(headers, body, max).await;
+    }
+
+    let bytes = read_bytes(headers, body, max).await?;
+    // `curl -d` gives JSON this type too.
+    if bytes.trim_ascii_start().starts_with(b"{") {
+        return parse(&bytes);
+    }
+
+    let pairs = url::form_urlencoded::parse(&bytes).into_owned().take(PARTS_MAX + 1);
+    let fields = Vec::from_iter(pairs.map(|(name, value)| (name, Bytes::from(value))));
+    if fields.len() > PARTS_MAX || percent_encoding::percent_decode(&bytes).decode_utf8().is_err() {
+        let message = format!("A form must be UTF-8, and have {PARTS_MAX} or fewer fields.");
+        return Err(ApiError::field("", "CONTENT_TYPE_INVALID", message));
+    }
+    from_fields(fields)
+}
+
+async fn read_bytes(headers: &HeaderMap, body: Body, max: usize) -> Result<Bytes, ApiError> {
+    match read_limited(headers, body, max).await {
+        Ok(bytes) => Ok(bytes.freeze()),
+        Err(BodyError::TooLarge) => Err(ApiError::TooLarge),
+        Err(BodyError::Broken) => Err(ApiError::BadJson),
+    }
+}
+
+fn content_type(headers: &HeaderMap) -> &str {
+    headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default()
+}
+
+fn media_type(headers: &HeaderMap) -> String {
+    content_type(headers).split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
 /// Parses JSON nested at most [`DEPTH_MAX`] deep. Rejects NaN, numbers that overflow a float, raw control
@@ -67,12 +100,12 @@ async fn multipart(kind: &str, bytes: Bytes) -> Result<Value, ApiError> {
     from_fields(fields)
 }
 
-/// The JSON of a multipart form: the part `payload_json`, or without it one field for each part.
+/// The JSON of a form: the part `payload_json` (`payload` for Slack and GitHub), or else one field for each part.
 pub(super) fn from_fields(parts: Vec<(String, Bytes)>) -> Result<Value, ApiError> {
     let (mut payload, mut fields) = (None, Map::new());
     for (name, content) in parts {
         match name.as_str() {
-            "payload_json" => payload = Some(parse(&content)?),
+            "payload_json" | "payload" => payload = Some(parse(&content)?),
             _ if name.starts_with("file") => {
                 return Err(ApiError::field(
                     "attachments",
@@ -80,7 +113,7 @@ pub(super) fn from_fields(parts: Vec<(String, Bytes)>) -> Result<Value, ApiError
                     "A file's part needs a filename.",
                 ));
             }
-            "content" | "nonce" => {
+            "content" | "nonce" | "text" | "username" => {
                 let text = std::str::from_utf8(&content).map_err(|_| malformed())?;
                 fields.insert(name, Value::String(text.to_owned()));
             }

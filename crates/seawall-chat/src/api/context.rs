@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{FromRequestParts, Query, RawPathParams};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use parking_lot::{Mutex, RwLock};
@@ -52,6 +52,8 @@ pub(super) enum Reply {
     Created(Box<RawValue>),
     /// 200 with JSON that is already serialized, such as the owner process's response.
     Raw(Box<RawValue>),
+    /// 200 with plain text.
+    Text(&'static str),
     /// 204.
     Empty,
     /// The same, marked as possibly out of date.
@@ -92,6 +94,7 @@ impl From<Reply> for Response {
                 response.headers_mut().extend(parts.1);
                 response
             }
+            Reply::Text(text) => text.into_response(),
             Reply::Empty => {
                 let mut response = Response::new(Body::empty());
                 *response.status_mut() = StatusCode::NO_CONTENT;
@@ -300,6 +303,12 @@ impl RequestContext {
     /// Reads the body as a JSON object to validate.
     pub(super) async fn form(&mut self) -> Result<Form, ApiError> {
         Form::new(self.json().await?)
+    }
+
+    /// Like [`RequestContext::form`], for a message, which may also be URL-encoded.
+    pub(super) async fn message_form(&mut self) -> Result<Form, ApiError> {
+        let body = self.body.take();
+        Form::new(body::read_message(&self.headers, body, self.api.body_max).await?)
     }
 
     /// Returns the guild in the path, if the caller is a member.

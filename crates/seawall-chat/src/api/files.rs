@@ -86,7 +86,7 @@ impl RequestContext {
     /// nothing is stored.
     pub(super) async fn form_with_files(&mut self) -> Result<Form, ApiError> {
         if !is_multipart(&self.headers) {
-            return self.form().await;
+            return self.message_form().await;
         }
         let target = self.channel().await.and_then(|access| {
             let files_max = match &access {
@@ -101,7 +101,7 @@ impl RequestContext {
     /// The same for the token of a webhook or an interaction in `channel`.
     pub(super) async fn token_form_with_files(&mut self, channel: Id) -> Result<Form, ApiError> {
         if !is_multipart(&self.headers) {
-            return self.form().await;
+            return self.message_form().await;
         }
         let location = self.api.storage.channel_location(channel).await?.ok_or(ApiError::UnknownChannel);
         let target = location.map(|location| (location, channel, ATTACHMENTS_MAX));

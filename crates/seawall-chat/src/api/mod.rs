@@ -43,6 +43,7 @@ mod dispatch;
 mod endpoints;
 mod errors;
 pub(crate) mod files;
+mod foreign_webhooks;
 mod guilds;
 mod inbox;
 mod interactions;

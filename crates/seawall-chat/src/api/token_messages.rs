@@ -4,7 +4,7 @@ use super::context::{HandlerResult, Reply, RequestContext};
 use super::url_token::Holder;
 use super::{messages, webhooks};
 use crate::bots::{BotRequest, Sender};
-use crate::command::MessageFields;
+use crate::command::{CommandResponse, MessageFields};
 use crate::error::ApiError;
 use crate::form::{Form, UNSUPPORTED, parse_int};
 use crate::id::Id;
@@ -62,11 +62,21 @@ pub(super) fn parse_fields(form: &mut Form, channel: Id) -> MessageFields {
 
 /// Responds after the commit, even without `wait`.
 pub(super) async fn send(mut ctx: RequestContext, holder: &Holder) -> HandlerResult {
-    let (channel, is_webhook) = (holder.channel(&ctx)?, matches!(holder, Holder::Webhook(_)));
-    let wants_message = ctx.query_flag("wait")? || !is_webhook;
-    let mut form = ctx.token_form_with_files(holder.home()).await?;
+    let wants_message = ctx.query_flag("wait")? || matches!(holder, Holder::Interaction(_));
+    let form = ctx.token_form_with_files(holder.home()).await?;
+    let response = submit(&ctx, holder, form).await?;
+    Ok(if wants_message { Reply::Raw(response.body) } else { Reply::Empty })
+}
+
+/// Validates and commits a new message.
+pub(super) async fn submit(
+    ctx: &RequestContext,
+    holder: &Holder,
+    mut form: Form,
+) -> Result<CommandResponse, ApiError> {
+    let channel = holder.channel(ctx)?;
     let fields = parse_fields(&mut form, channel);
-    if !is_webhook {
+    if matches!(holder, Holder::Interaction(_)) {
         form.unsupported(&["username", "avatar_url"]);
     } else if fields.flags & Message::EPHEMERAL != 0 {
         form.add_error("flags", UNSUPPORTED, "Only a response to an interaction can be ephemeral.");
@@ -76,8 +86,7 @@ pub(super) async fn send(mut ctx: RequestContext, holder: &Holder) -> HandlerRes
     let avatar_url = rich::http_url(&mut form, "avatar_url");
     form.finish()?;
     let request = BotRequest::Send { sender: holder.sender(), fields, username, avatar_url };
-    let response = ctx.submit_as(None, channel, request).await?;
-    Ok(if wants_message { Reply::Raw(response.body) } else { Reply::Empty })
+    ctx.submit_as(None, channel, request).await
 }
 
 pub(super) async fn get(ctx: RequestContext, holder: &Holder) -> HandlerResult {

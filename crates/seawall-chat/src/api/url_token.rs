@@ -16,7 +16,7 @@ use super::auth::Caller;
 use super::context::{BoxFuture, HandlerResult, RequestContext};
 use super::dispatch::{Rejection, RouteTable};
 use super::rate::{Bucket, RateLimitStatus};
-use super::{Api, interactions, token_messages, webhooks};
+use super::{Api, foreign_webhooks, interactions, token_messages, webhooks};
 use crate::bots::{BotRequest, Interaction, Webhook};
 use crate::command::{Command, CommandResponse};
 use crate::error::ApiError;
@@ -34,6 +34,8 @@ pub(super) enum Holder {
 enum Action {
     Callback,
     Send,
+    SendSlack,
+    SendGithub,
     GetMessage,
     EditMessage,
     DeleteMessage,
@@ -51,6 +53,8 @@ pub(super) fn register(table: &mut RouteTable) {
     for ((method, filter), path, bucket, action) in [
         (post, CALLBACK, Bucket::Changes, Action::Callback),
         (post, WEBHOOK, Bucket::Messages, Action::Send),
+        (post, "/webhooks/{webhook_id}/{token}/slack", Bucket::Messages, Action::SendSlack),
+        (post, "/webhooks/{webhook_id}/{token}/github", Bucket::Messages, Action::SendGithub),
         (get, MESSAGE, Bucket::Reads, Action::GetMessage),
         (patch, MESSAGE, Bucket::Edits, Action::EditMessage),
         (delete, MESSAGE, Bucket::Deletes, Action::DeleteMessage),
@@ -147,6 +151,8 @@ impl Endpoint {
         match (self.action, &holder) {
             (Action::Callback, Holder::Interaction(it)) => interactions::callback(ctx, it).await,
             (Action::Send, _) => token_messages::send(ctx, &holder).await,
+            (Action::SendSlack, Holder::Webhook(_)) => foreign_webhooks::from_slack(ctx, &holder).await,
+            (Action::SendGithub, Holder::Webhook(_)) => foreign_webhooks::from_github(ctx, &holder).await,
             (Action::GetMessage, _) => token_messages::get(ctx, &holder).await,
             (Action::EditMessage, _) => token_messages::change(ctx, &holder, true).await,
             (Action::DeleteMessage, _) => token_messages::change(ctx, &holder, false).await,

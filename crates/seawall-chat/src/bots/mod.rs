@@ -11,6 +11,7 @@
 //! This module has the types and the validation. The routes are in `api`, and the decisions in `owner::decide`.
 
 pub(crate) mod definition;
+pub(crate) mod formats;
 pub(crate) mod modal;
 pub(crate) mod options;
 mod request;

@@ -7,9 +7,9 @@ use super::{ALT_TEXT_MAX, COLOR_MAX, HTTP_SCHEMES, URL_MAX, object, url};
 use crate::form::{Form, TextKind};
 use crate::model::iso;
 
-const EMBEDS_MAX: usize = 10;
+pub(crate) const EMBEDS_MAX: usize = 10;
 /// Maximum characters across all texts of a message's embeds.
-const TEXT_MAX: usize = 6000;
+pub(crate) const TEXT_MAX: usize = 6000;
 const FIELDS_MAX: usize = 25;
 const IMAGE_SCHEMES: &[&str] = &["http", "https", "attachment"];
 

@@ -16,6 +16,7 @@ use crate::form::{Form, TextKind};
 pub(crate) use components::{
     SELECT_MENUS, channel_types, check_layout, collect_text, optional_text, required_text, select_menu,
 };
+pub(crate) use embeds::{EMBEDS_MAX, TEXT_MAX as EMBED_TEXT_MAX};
 
 /// Maximum JSON size of a message's embeds, or of its components. Keeps a reply and the message it refers to
 /// within the store's limit for one event.

@@ -95,3 +95,90 @@ async fn webhooks_of_a_hidden_channel_stay_hidden_and_end_with_it() {
     chat.delete(&format!("/channels/{}", f.hidden), &f.owner.token).await.ok();
     assert_eq!(chat.get(&hidden_url, "").await.code(), (404, Some(10015)));
 }
+
+const FORM: &str = "Content-Type: application/x-www-form-urlencoded\r\n";
+
+#[tokio::test]
+async fn form_bodies_post_messages_but_do_not_reach_the_admin_api() {
+    let g = Guild::new().await;
+    let (_, url) = create(&g, &g.f.general, &g.f.owner).await;
+    for (suffix, body, expected) in [
+        ("", "content=a+%C3%A9%26&username=42", Some("a é&")),
+        ("", "payload_json=%7B%22content%22:%22b%22%7D", Some("b")),
+        ("/slack", "payload=%7B%22text%22:%22*c*%22%7D", Some("**c**")),
+        ("/slack", r#"{"text":"d+e"}"#, Some("d+e")),
+        ("/slack", "text=5", Some("5")),
+        ("/slack", "payload=[]", None),
+        ("", "content=%FF", None),
+        ("", "content=a&tts=true", None),
+    ] {
+        let response = g.chat.raw("POST", &format!("/api{url}{suffix}"), FORM, body.as_bytes()).await;
+        match expected {
+            Some(content) => assert_eq!(g.history(&g.f.general).await.pop().unwrap()["content"], content),
+            None => assert_eq!(response.status, 400, "{body}"),
+        }
+    }
+    assert!(g.chat.raw("POST", "/api/admin/users", FORM, b"username=eve").await.status >= 400);
+}
+
+#[tokio::test]
+async fn slack_attachments_are_shortened_and_unsupported_parts_are_refused() {
+    let g = Guild::new().await;
+    let url = format!("{}/slack", create(&g, &g.f.general, &g.f.owner).await.1);
+    let long = json!({ "title": "Down", "text": "é".repeat(9000), "ts": 1_704_067_200 });
+    assert_eq!(g.chat.post(&url, "", json!({ "attachments": [long, long] })).await.text(), "ok");
+    let embed = g.history(&g.f.general).await.pop().unwrap()["embeds"][1].take();
+    assert_eq!(embed["title"], "Down");
+    assert_eq!(embed["description"], "é".repeat(2995) + "…");
+    assert_eq!(embed["timestamp"], "2024-01-01T00:00:00.000000+00:00");
+
+    for (body, path) in [
+        (json!({ "text": "a", "thread_ts": "1.2" }), "/thread_ts"),
+        (json!({ "text": "a", "blocks": [{ "type": "input" }] }), "/blocks"),
+        (json!({ "text": "a", "attachments": [5] }), "/attachments/0"),
+        (json!({ "attachments": [{ "actions": [{ "type": "select" }] }] }), "/actions"),
+        (json!({ "attachments": [{ "title": "a", "title_link": "javascript:a" }] }), "/embeds/0/url"),
+    ] {
+        assert_invalid(&g.chat.post(&url, "", body).await, path);
+    }
+}
+
+#[tokio::test]
+async fn github_events_become_embeds_that_mention_no_one() {
+    let g = Guild::new().await;
+    let (_, url) = create(&g, &g.f.general, &g.f.owner).await;
+    let deliver = async |event: &str, mut payload: Value| {
+        payload["sender"] = json!({ "login": "ann" });
+        payload["repository"] = json!({ "full_name": "a/b", "html_url": "https://example.org/a/b" });
+        let header = format!("X-GitHub-Event: {event}\r\n");
+        g.chat.raw("POST", &format!("/api{url}/github"), &header, payload.to_string().as_bytes()).await
+    };
+
+    let topic = json!({ "number": 7, "title": "Leak", "body": "@everyone ".repeat(900), "merged": true });
+    let commit = json!({ "id": "0123456789", "url": "https://example.org", "message": "Fix\n\nWhy", "author": { "name": "Ann" } });
+    let suite = json!({ "app": { "name": "CI" }, "head_branch": "main", "conclusion": "failure" });
+    let mut expected = Vec::new();
+    for (event, payload, title) in [
+        ("push", json!({ "ref": "refs/heads/main", "commits": [commit] }), Some("1 new commit on main")),
+        ("ping", json!({}), None),
+        ("create", json!({ "ref": "v1", "ref_type": "tag" }), Some("Created tag v1")),
+        ("issues", json!({ "action": "opened", "issue": topic }), Some("Opened issue #7: Leak")),
+        ("issues", json!({ "action": "labeled", "issue": topic }), None),
+        ("issue_comment", json!({ "action": "created", "issue": topic }), Some("Comment on issue #7: Leak")),
+        (
+            "pull_request",
+            json!({ "action": "closed", "pull_request": topic }),
+            Some("Merged pull request #7: Leak"),
+        ),
+        ("check_suite", json!({ "action": "completed", "check_suite": suite }), Some("CI on main: failure")),
+    ] {
+        assert_eq!(deliver(event, payload).await.status, 204, "{event}");
+        expected.extend(title.map(|title| format!("[a/b] {title}")));
+    }
+    assert_invalid(&deliver("gollum", json!({})).await, "/X-GitHub-Event");
+
+    let history = g.history(&g.f.general).await;
+    assert_eq!(Vec::from_iter(history.iter().map(|message| text(&message["embeds"][0]["title"]))), expected);
+    assert_eq!(history[0]["embeds"][0]["description"], "[0123456](https://example.org) Fix - Ann");
+    assert!(history.iter().all(|message| message["mention_everyone"] == false));
+}

@@ -238,7 +238,7 @@ async fn multipart_accepts_json_and_files() {
         let response = post(&chat, &fixture, content_type, malformed.as_bytes()).await;
         assert_eq!(response.status, 400, "{malformed:?}: {response:?}");
     }
-    for content_type in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data"] {
+    for content_type in ["text/plain", "multipart/form-data"] {
         let response = post(&chat, &fixture, content_type, b"{\"content\":\"x\"}").await;
         assert_eq!(field_errors(&response)[0].1, "CONTENT_TYPE_INVALID", "{content_type}");
     }
