@@ -60,6 +60,9 @@ pub struct User {
     /// The same, under the name some libraries read.
     #[serde(default)]
     pub flags: u64,
+    /// Always null.
+    #[serde(skip_deserializing)]
+    pub primary_guild: (),
 }
 
 fn zero() -> String {
@@ -163,6 +166,9 @@ pub struct Channel {
     /// 0 (no limit) in a voice channel, absent elsewhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user_limit: Option<u32>,
+    /// Always 0.
+    #[serde(default)]
+    pub flags: u64,
 }
 
 impl Channel {
@@ -202,6 +208,7 @@ impl Channel {
             recipients: Vec::new(),
             bitrate: is_voice.then_some(Channel::BITRATE),
             user_limit: is_voice.then_some(0),
+            flags: 0,
         }
     }
 }
@@ -231,6 +238,15 @@ pub struct Member {
     /// End of the member's timeout, in [`iso`] format; possibly in the past.
     #[serde(default)]
     pub communication_disabled_until: Option<String>,
+    /// Always null.
+    #[serde(skip_deserializing)]
+    pub avatar: (),
+    /// Always null.
+    #[serde(skip_deserializing)]
+    pub banner: (),
+    /// Always null.
+    #[serde(skip_deserializing)]
+    pub premium_since: (),
 }
 
 impl Member {
@@ -247,6 +263,9 @@ impl Member {
             flags: 0,
             pending: false,
             communication_disabled_until: None,
+            avatar: (),
+            banner: (),
+            premium_since: (),
         }
     }
 }
@@ -493,6 +512,7 @@ pub fn new_user(id: Id, username: String, global_name: Option<String>, bot: bool
         bot,
         public_flags: 0,
         flags: 0,
+        primary_guild: (),
     }
 }
 

@@ -248,7 +248,17 @@ impl GuildState {
     /// deserializers require.
     #[must_use]
     pub fn guild_json(&self) -> Value {
-        json!({
+        // Apart, because one `json!` for all fields would exceed the recursion limit.
+        let unused = json!({
+            "home_header": null,
+            "region": "deprecated",
+            "nsfw": false,
+            "widget_enabled": false,
+            "widget_channel_id": null,
+            "max_video_channel_users": 0,
+            "max_stage_video_channel_users": 0,
+        });
+        let guild = json!({
             "id": self.guild.id,
             "name": self.guild.name,
             "icon": self.guild.icon,
@@ -282,7 +292,8 @@ impl GuildState {
             "incidents_data": null,
             "max_presences": null,
             "max_members": Limits::default().members_max,
-        })
+        });
+        crate::model::extended(&unused, guild)
     }
 }
 

@@ -66,7 +66,7 @@ impl Thread {
     /// The thread object; with `member`, if `user` has joined.
     #[must_use]
     pub fn json(&self, user: Option<Id>) -> Value {
-        let counts = json!({ "member_count": self.members.len(), "total_message_sent": self.message_count, "flags": 0 });
+        let counts = json!({ "member_count": self.members.len(), "total_message_sent": self.message_count });
         let mut thread = extended(self, counts);
         if let Some(member) = user.and_then(|user| self.member_json(user)) {
             thread["member"] = member;

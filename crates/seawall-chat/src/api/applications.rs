@@ -172,9 +172,17 @@ async fn describe(api: &Api, bot: &Account) -> Result<Value, ApiError> {
         "owner": owner,
         "team": null,
         "flags": PRIVILEGED,
+        "flags_new": PRIVILEGED.to_string(),
         "bot": bot.user,
         "rpc_origins": [],
         "approximate_guild_count": guilds.len(),
         "approximate_user_install_count": 0,
+        "approximate_user_authorization_count": 0,
+        "type": null,
+        "redirect_uris": [],
+        "eligible_oauth2_scopes": [],
+        "interactions_endpoint_url": null,
+        "role_connections_verification_url": null,
+        "explicit_content_filter": 0,
     }))
 }

@@ -11,6 +11,7 @@ use super::rate::Bucket;
 use crate::error::ApiError;
 use crate::form::{check_range, invalid_id_message, truncate};
 use crate::id::Id;
+use crate::model::extended;
 use crate::permissions::Permissions;
 use crate::search::limits::{CHANNELS_MAX, CONTENT_MAX, LIMIT_MAX, OFFSET_MAX, USERS_MAX};
 use crate::search::{AuthorType, Has, Query, Sort};
@@ -54,7 +55,7 @@ async fn search(ctx: RequestContext) -> HandlerResult {
             ctx.api.storage.message(ChannelLocation::Guild(guild.id), hit.channel, hit.message, ctx.me.id);
         // The index may lag slightly: skip messages that were deleted since.
         if let Some(message) = read.await? {
-            messages.push([message]);
+            messages.push([extended(&message, json!({ "hit": true }))]);
         }
     }
     Ok(Reply::Json(json!({

@@ -70,6 +70,7 @@ fn page(threads: &[&Thread], me: Id) -> Value {
     json!({
         "threads": Vec::from_iter(threads.iter().map(|thread| thread.json(Some(me)))),
         "members": Vec::from_iter(threads.iter().filter_map(|thread| thread.member_json(me))),
+        "has_more": false,
     })
 }
 

@@ -331,10 +331,12 @@ fn media_item(form: &mut Form) -> Option<Fields> {
     form.require_key("media");
     let media = form.object("media", &mut |form| {
         let url = url(form, "url", URL_MAX, HTTP_SCHEMES);
-        Some(object(vec![("url", Some(form.required("url", url)?))]))
+        let url = form.required("url", url)?;
+        // The server keeps no copy, so there is no id and no other address.
+        Some(json!({ "id": "0", "url": url, "proxy_url": url }))
     });
     Some(vec![
-        ("description", optional_text(form, "description", ALT_TEXT_MAX)),
+        ("description", Some(optional_text(form, "description", ALT_TEXT_MAX).into())),
         ("spoiler", flag(form, "spoiler")),
         ("media", Some(media?)),
     ])

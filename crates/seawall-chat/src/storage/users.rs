@@ -145,6 +145,7 @@ pub(super) fn parse_user(row: &Row) -> Result<User, StorageError> {
         bot: row.bool(4)?,
         public_flags: flags,
         flags,
+        primary_guild: (),
     })
 }
 

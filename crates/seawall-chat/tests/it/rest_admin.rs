@@ -91,7 +91,7 @@ async fn admin_creates_and_finds_users_and_guilds() {
     let created = created.ok();
     let user = json!({
         "id": "<id>", "username": "Alice", "discriminator": "0", "global_name": "Al", "avatar": null, "bot": false,
-        "public_flags": 0, "flags": 0,
+        "public_flags": 0, "flags": 0, "primary_guild": null,
     });
     golden(&created, &json!({ "user": user, "token": "<any>" }));
     let id = text(&created["user"]["id"]);

@@ -9,7 +9,7 @@ const EVERYONE: &str = "1071698660929";
 fn user(name: &str) -> Value {
     json!({
         "id": "<id>", "username": name, "discriminator": "0", "global_name": null, "avatar": null, "bot": true,
-        "public_flags": 0, "flags": 0,
+        "public_flags": 0, "flags": 0, "primary_guild": null,
     })
 }
 
@@ -23,7 +23,7 @@ fn current_user(name: &str) -> Value {
 fn member(name: &str) -> Value {
     json!({
         "user": user(name), "nick": null, "roles": [], "joined_at": "<time>", "deaf": false, "mute": false, "flags": 0,
-        "pending": false, "communication_disabled_until": null,
+        "pending": false, "communication_disabled_until": null, "avatar": null, "banner": null, "premium_since": null,
     })
 }
 
@@ -40,7 +40,7 @@ fn channel(name: &str, position: i64) -> Value {
     json!({
         "id": "<id>", "type": 0, "guild_id": "<id>", "name": name, "topic": null, "position": position,
         "parent_id": null, "nsfw": false, "rate_limit_per_user": 0, "permission_overwrites": [],
-        "last_message_id": null,
+        "last_message_id": null, "flags": 0,
     })
 }
 
@@ -51,7 +51,7 @@ fn hidden(guild: &str) -> Value {
 }
 
 fn guild(fixture: &Fixture, name: &str) -> Value {
-    json!({
+    let guild = json!({
         "id": fixture.guild, "name": name, "icon": null, "splash": null, "discovery_splash": null,
         "owner_id": fixture.owner.id, "afk_channel_id": null, "afk_timeout": 300, "verification_level": 0,
         "default_message_notifications": 0, "explicit_content_filter": 0, "roles": [role("@everyone", 0)],
@@ -60,7 +60,12 @@ fn guild(fixture: &Fixture, name: &str) -> Value {
         "banner": null, "premium_tier": 0, "premium_subscription_count": 0, "preferred_locale": "en-US",
         "public_updates_channel_id": null, "nsfw_level": 0, "premium_progress_bar_enabled": false, "stickers": [],
         "safety_alerts_channel_id": null, "incidents_data": null, "max_presences": null, "max_members": 100_000,
-    })
+    });
+    let unused = json!({
+        "home_header": null, "region": "deprecated", "nsfw": false, "widget_enabled": false,
+        "widget_channel_id": null, "max_video_channel_users": 0, "max_stage_video_channel_users": 0,
+    });
+    seawall_chat::model::extended(&guild, unused)
 }
 
 fn message(content: &str, author: &str) -> Value {
@@ -87,6 +92,9 @@ async fn user_and_application_match_golden() {
         "id": fixture.owner.id, "name": "owner", "icon": null, "description": "", "summary": "", "bot_public": false,
         "bot_require_code_grant": false, "verify_key": "", "owner": user("owner"), "team": null, "flags": 282_624,
         "bot": user("owner"), "rpc_origins": [], "approximate_guild_count": 1, "approximate_user_install_count": 0,
+        "approximate_user_authorization_count": 0, "type": null, "redirect_uris": [], "eligible_oauth2_scopes": [],
+        "interactions_endpoint_url": null, "role_connections_verification_url": null, "explicit_content_filter": 0,
+        "flags_new": "282624",
     });
     for path in ["/applications/@me", "/oauth2/applications/@me"] {
         golden(&get(&chat, path, token).await, &application);
@@ -107,7 +115,7 @@ async fn user_and_application_match_golden() {
     ] {
         golden(&get(&chat, &path, token).await, &json!([]));
     }
-    let threads = json!({ "threads": [], "members": [] });
+    let threads = json!({ "threads": [], "members": [], "has_more": false });
     golden(&get(&chat, &format!("/guilds/{g}/threads/active"), token).await, &threads);
 
     let changed = chat.patch("/users/@me", token, json!({ "global_name": "The Owner" })).await.ok();
@@ -300,7 +308,7 @@ async fn invites_match_golden() {
         "type": 0, "code": "<any>", "guild_id": g, "channel_id": c, "inviter": user("owner"), "expires_at": "<time>",
         "guild": {
             "id": g, "name": "guild", "icon": null, "splash": null, "banner": null, "description": null,
-            "features": [], "verification_level": 0, "vanity_url_code": null, "nsfw_level": 0,
+            "features": [], "verification_level": 0, "vanity_url_code": null, "nsfw_level": 0, "nsfw": false,
             "premium_subscription_count": 0,
         },
         "channel": { "id": c, "name": "general", "type": 0 },

@@ -61,7 +61,8 @@ async fn results_have_the_usual_message_format() {
     let results = search(&chat, &fixture, token, "content=brass").await.ok();
     let message = chat.get(&format!("/channels/{c}/messages/{first}"), token).await.ok();
     assert_eq!(message["reactions"][0]["me"], true);
-    assert_eq!(results["messages"], json!([[message]]), "read from storage for this caller");
+    let hit = seawall_chat::model::extended(&message, json!({ "hit": true }));
+    assert_eq!(results["messages"], json!([[hit]]), "read from storage for this caller");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -89,6 +89,7 @@ pub(crate) fn user(id: u64, name: &str) -> User {
         bot: false,
         public_flags: 0,
         flags: 0,
+        primary_guild: (),
     }
 }
 

@@ -151,6 +151,7 @@ pub fn invite_json(state: &GuildState, invite: &Invite) -> Value {
                 "features": [],
                 "verification_level": 0,
                 "vanity_url_code": null,
+                "nsfw": false,
                 "nsfw_level": 0,
                 "premium_subscription_count": 0,
             },

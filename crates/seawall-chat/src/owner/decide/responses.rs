@@ -105,7 +105,7 @@ pub fn respond(
             return Err(ApiError::field("type", "INTERACTION_CALLBACK_TYPE_INVALID", message));
         }
     };
-    let mut reply = json!({ "interaction": { "id": interaction.id, "type": interaction.kind }, "resource": { "type": kind } });
+    let mut reply = json!({ "interaction": { "id": interaction.id, "type": interaction.kind } });
     if let Ok(message) = serde_json::from_str::<Message>(plan.reply.get()) {
         interaction.original = Some(message.id);
         let summary = &mut reply["interaction"];
@@ -113,7 +113,7 @@ pub fn respond(
         summary["response_message_loading"] = (message.flags & Message::LOADING != 0).into();
         summary["response_message_ephemeral"] = (message.flags & Message::EPHEMERAL != 0).into();
         if matches!(kind, 4 | 7) {
-            reply["resource"]["message"] = json!(message);
+            reply["resource"] = json!({ "type": kind, "message": message });
         }
     }
     if !is_autocomplete {
