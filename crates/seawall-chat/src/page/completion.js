@@ -1,12 +1,13 @@
-// Suggests people and roles after @, channels after # and commands after /.
+// Suggests people and roles after @, channels after #, emoji after : and commands after /.
 
 import { el } from "./dom.js";
+import { findEmoji } from "./emoji.js";
 import { lacksMembers, loadMembers, mentionable } from "./mentions.js";
 import { toast } from "./widgets.js";
 
 /** @import { App } from "./types.js" */
-/** @import { Json } from "./widgets.js" */
-/** @typedef {{name: string, hint?: string, command?: Json}} Entry */
+/** @import { CommandEntry } from "./interactions.js" */
+/** @typedef {{name: string, hint?: string, command?: CommandEntry}} Entry */
 
 const SHOWN_MAX = 8;
 /** The server is asked for members this long after the last keystroke. */
@@ -42,14 +43,17 @@ export class Completion {
   }
 
   update() {
-    const found = /(?<=^|\s)[@#][^\s@#]*$|^\/[^\n]*$/.exec(this.#text.value.slice(0, this.#text.selectionStart));
+    const found = /(?<=^|\s)(?:[@#][^\s@#]*|:[a-z+-][\w+-]+)$|^\/[^\n]*$/.exec(this.#text.value.slice(0, this.#text.selectionStart));
     const word = found?.[0].toLowerCase() ?? "";
     const isCommand = word.startsWith("/");
     if (!isCommand) this.#commands = null;
     else if (!this.#commands) this.#loadCommands().catch(toast);
     const matches = (/** @type {Entry} */ { name, hint }) =>
       name.toLowerCase().startsWith(word) || (!isCommand && `${name[0]}${hint ?? ""}`.toLowerCase().startsWith(word));
-    this.#shown = found ? (this.#commands ?? mentionable(this.#app.state, this.#channel)).filter(matches).slice(0, SHOWN_MAX) : [];
+    const entries = () => word.startsWith(":")
+      ? findEmoji(word.slice(1)).map(({ emoji, code }) => ({ name: emoji, hint: `:${code}:` }))
+      : (this.#commands ?? mentionable(this.#app.state, this.#channel)).filter(matches);
+    this.#shown = found ? entries().slice(0, SHOWN_MAX) : [];
     this.#start = found?.index ?? 0;
     this.#selected = 0;
     this.#draw();

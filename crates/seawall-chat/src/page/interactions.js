@@ -1,101 +1,138 @@
-// Runs bots' slash commands, presses their buttons and shows their forms.
+// Runs bots' slash commands, uses their buttons and menus, and shows their forms.
 
-import { el, nameOf } from "./dom.js";
-import { dialog, field, toast } from "./widgets.js";
+import { OPTION, inputField, menuField, optionField } from "./bot-fields.js";
+import { el } from "./dom.js";
+import { showMenu } from "./menus.js";
+import { rich } from "./message.js";
+import { dialog, toast } from "./widgets.js";
 
-/** @import { Json } from "./widgets.js" */
+/** @import { Choice, CommandOption, Field, Input } from "./bot-fields.js" */
+/** @import { Api, Message, State } from "./types.js" */
+/** @typedef {CommandOption & {id: string, application_id: string}} Command */
+/** @typedef {{command: Command, names: string[], description: string, options: CommandOption[]}} CommandEntry */
+/** @typedef {{content?: string, label?: string, description?: string, component?: Input, components?: Input[]}} Row */
+/** @typedef {{id: string, title: string, channel_id: string, application: {id: string}, components: Row[]}} Modal */
+/** @typedef {{nonce: string} & (Modal | {choices?: Choice[]})} BotResponse */
 
-/** Discord gives a bot 3 s. A later response is still shown. */
+/** Discord gives a bot 3 s. */
 const RESPONSE_MS = 5_000;
-const OPTION = { GROUP: 2, INTEGER: 4, BOOLEAN: 5, USER: 6, CHANNEL: 7, ROLE: 8, MENTIONABLE: 9, NUMBER: 10 };
+/** Until then, a late form still opens. */
+const FORGET_MS = 60_000;
+const TYPE = { COMMAND: 2, COMPONENT: 3, AUTOCOMPLETE: 4, MODAL: 5 };
+const RESPONSES = ["INTERACTION_SUCCESS", "INTERACTION_MODAL_CREATE", "APPLICATION_COMMAND_AUTOCOMPLETE_RESPONSE"];
 
 export class Interactions {
   #state;
   #api;
-  /** Timers of the interactions that have no response yet, by nonce. @type {Map<string, number>} */
+  /** Receivers of the bots' responses, by nonce. @type {Map<string, (response: BotResponse) => void>} */
   #waiting = new Map();
 
-  /** @param {Json} state @param {Json} api */
+  /** @param {State} state @param {Api} api */
   constructor(state, api) {
     this.#state = state;
     this.#api = api;
   }
 
-  /** @param {string} t @param {Json} d */
-  apply(t, d) {
+  /** @param {string} type @param {object} data */
+  apply(type, data) {
+    if (!RESPONSES.includes(type)) return;
+    const response = /** @type {BotResponse} */ (data);
     // Every tab of the user gets these events; only the one that sent the nonce acts.
-    if (!t.startsWith("INTERACTION_") || !this.#waiting.has(d.nonce)) return;
-    clearTimeout(this.#waiting.get(d.nonce));
-    if (t !== "INTERACTION_MODAL_CREATE") return;
-    const fields = d.components.map((/** @type {Json} */ row) => {
-      const { label, custom_id, style, required, value, placeholder } = row.component ?? row.components[0];
-      const props = { required, value: value ?? "", placeholder: placeholder ?? "" };
-      return field(row.label ?? label, custom_id, props, style === 2 ? "textarea" : "input");
-    });
-    dialog(d.title, fields, "Submit", (values) => {
-      const components = Object.entries(values).map(([custom_id, value]) => ({ custom_id, value }));
-      return this.#send({ type: 5, application_id: d.application.id, channel_id: d.channel_id, data: { id: d.id, components } });
-    });
+    const receive = this.#waiting.get(response.nonce);
+    receive?.(response);
+    if (receive && "components" in response) this.#showModal(response);
   }
 
-  /** The slash commands of a channel, one entry per subcommand. @param {string} channel @returns {Promise<Json[]>} */
+  /** The slash commands of a channel, one entry per subcommand. @param {string} channel */
   async commands(channel) {
+    /** @type {{application_commands: Command[]}} */
     const index = await this.#api.call("GET", `/channels/${channel}/application-command-index`);
-    /** @type {(command: Json, node: Json, names: string[]) => Json[]} */
-    const leaves = (command, node, names) => node.options?.[0]?.type <= OPTION.GROUP
-      ? node.options.flatMap((/** @type {Json} */ child) => leaves(command, child, [...names, child.name]))
-      : [{ command, names, description: node.description, options: node.options ?? [] }];
-    return index.application_commands.flatMap((/** @type {Json} */ one) => one.type === 1 ? leaves(one, one, [one.name]) : []);
+    /** @type {(command: Command, node: CommandOption, names: string[]) => CommandEntry[]} */
+    const leaves = (command, { description, options = [] }, names) => options[0]?.type <= OPTION.GROUP
+      ? options.flatMap((child) => leaves(command, child, [...names, child.name]))
+      : [{ command, names, description, options }];
+    return index.application_commands.flatMap((one) => one.type === 1 ? leaves(one, one, [one.name]) : []);
   }
 
-  /** Runs an entry of `commands`, after asking for its options. @param {string} channel @param {Json} entry */
-  async run(channel, { command, names, description, options }) {
-    const submit = (/** @type {Json} */ values) => {
-      let given = options.filter((/** @type {Json} */ { name }) => values[name]).map((/** @type {Json} */ { name, type }) => {
-        const isNumber = type === OPTION.INTEGER || type === OPTION.NUMBER;
-        return { name, value: isNumber ? Number(values[name]) : type === OPTION.BOOLEAN ? values[name] === "true" : values[name] };
-      });
-      for (const name of names.slice(1).reverse()) given = [{ name, options: given }];
-      return this.#send({ type: 2, application_id: command.application_id, channel_id: channel, data: { id: command.id, options: given } });
-    };
-    if (options.length === 0) return submit({});
-    const fields = options.map((/** @type {Json} */ option) => this.#field(channel, option));
-    dialog(`/${names.join(" ")}`, [el("p", { className: "hint" }, description), ...fields], "Run", submit);
+  /** Runs a command, after asking for its options. @param {string} channel @param {CommandEntry} entry */
+  async run(channel, entry) {
+    const { names, description, options } = entry;
+    /** @type {Field<unknown>[]} */
+    const fields = options.map((option) => optionField(this.#state, channel, option, (value) => {
+      const others = given().filter(({ name }) => name !== option.name);
+      return this.#suggest(invocation(channel, entry, [...others, { name: option.name, value, focused: true }]));
+    }));
+    const given = () => options.map(({ name }, at) => ({ name, value: fields[at].read() })).filter(({ value }) => value !== "");
+    const submit = () => this.#send({ type: TYPE.COMMAND, ...invocation(channel, entry, given()) });
+
+    if (options.length === 0) return submit();
+    dialog(`/${names.join(" ")}`, [el("p", { className: "hint" }, description), ...fields.map(({ node }) => node)], "Run", submit);
   }
 
-  /** @param {Json} message @param {string} custom_id @param {string[]} [values] */
+  /** @param {Message} message @param {string} custom_id @param {string[]} [values] */
   press(message, custom_id, values) {
-    return this.#send({ type: 3, channel_id: message.channel_id, message_id: message.id, data: { custom_id, values } });
+    return this.#send({ type: TYPE.COMPONENT, channel_id: message.channel_id, message_id: message.id, data: { custom_id, values } });
   }
 
-  /** @param {string} channel @param {Json} option */
-  #field(channel, { name, description, type, required, choices }) {
-    const guild = this.#state.guildOf(channel);
-    const users = () => this.#state.usersIn(channel).map((/** @type {Json} */ user) => [nameOf(user), user.id]);
-    const roles = () => [...guild?.roles.values() ?? []].map((role) => [role.name, role.id]);
-    /** @type {string[][] | undefined} */
-    const pairs = choices?.length ? choices.map((/** @type {Json} */ choice) => [choice.name, choice.value]) : {
-      [OPTION.BOOLEAN]: () => [["Yes", "true"], ["No", "false"]],
-      [OPTION.USER]: users,
-      [OPTION.CHANNEL]: () => guild ? this.#state.textChannels(guild).map((/** @type {Json} */ one) => [one.name, one.id]) : [],
-      [OPTION.ROLE]: roles,
-      [OPTION.MENTIONABLE]: () => [...users(), ...roles()],
-    }[/** @type {number} */ (type)]?.();
-    const label = `${name}${required ? "" : " (optional)"}: ${description}`;
-    if (pairs) return field(label, name, { required }, "select", [["", ""], ...pairs].map(([text, value]) => new Option(text, value)));
-    return field(label, name, { required, step: "any", type: type === OPTION.INTEGER || type === OPTION.NUMBER ? "number" : "text" });
+  /** Opens a message's select menu. @param {Message} message @param {string} title @param {Input} menu */
+  select(message, title, menu) {
+    const use = (/** @type {string[]} */ values) => this.press(message, menu.custom_id, values);
+    if (menu.options && menu.max_values === 1) {
+      showMenu(title, menu.options.map(({ label, value }) => ({ label, action: () => use([value]) })));
+    } else {
+      const { node, read } = menuField(this.#state, message.channel_id, "Your choice", menu);
+      dialog(title, [node], "Select", () => use(read()));
+    }
   }
 
-  /** @param {object} interaction */
-  async #send(interaction) {
+  /** @param {Modal} modal */
+  #showModal({ id, title, channel_id, application, components }) {
+    /** @type {Field<object>[]} */
+    const fields = [];
+    const body = components.flatMap((row) => {
+      const input = row.component ?? row.components?.[0];
+      if (!input) return el("div", { className: "text", dir: "auto" }, ...rich({ state: this.#state }, { channel_id }, row.content ?? ""));
+
+      const field = inputField(this.#state, channel_id, row.label || input.label || input.custom_id, input);
+      fields.push(field);
+      return [field.node, row.description ? el("p", { className: "hint" }, row.description) : null];
+    });
+
+    dialog(title, body, "Submit", () => {
+      const data = { id, components: fields.map(({ read }) => read()) };
+      return this.#send({ type: TYPE.MODAL, application_id: application.id, channel_id, data });
+    });
+  }
+
+  /** @param {object} interaction @returns {Promise<Choice[]>} */
+  #suggest(interaction) {
+    return new Promise((resolve, reject) => {
+      const receive = (/** @type {BotResponse} */ response) => resolve("choices" in response && response.choices || []);
+      this.#send({ type: TYPE.AUTOCOMPLETE, ...interaction }, receive, reject).catch(reject);
+    });
+  }
+
+  /** Resolves once the server has it. @param {object} interaction @param {(response: BotResponse) => void} [receive] */
+  async #send(interaction, receive, onSilence = toast) {
     const nonce = crypto.getRandomValues(new BigUint64Array(1))[0].toString();
-    this.#waiting.set(nonce, setTimeout(() => toast("The application did not respond."), RESPONSE_MS));
-    setTimeout(() => this.#waiting.delete(nonce), 12 * RESPONSE_MS);
+    const timer = setTimeout(() => onSilence(new Error("The application did not respond.")), RESPONSE_MS);
+    this.#waiting.set(nonce, (response) => {
+      clearTimeout(timer);
+      receive?.(response);
+    });
+    setTimeout(() => this.#waiting.delete(nonce), FORGET_MS);
+
     try {
       await this.#api.call("POST", "/interactions", { ...interaction, nonce });
     } catch (error) {
-      clearTimeout(this.#waiting.get(nonce));
+      clearTimeout(timer);
       throw error;
     }
   }
+}
+
+/** @param {string} channel @param {CommandEntry} entry @param {object[]} given */
+function invocation(channel, { command, names }, given) {
+  const options = names.slice(1).reduceRight((inner, name) => [{ name, options: inner }], given);
+  return { application_id: command.application_id, channel_id: channel, data: { id: command.id, options } };
 }

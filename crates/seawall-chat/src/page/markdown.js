@@ -1,6 +1,7 @@
 // Discord's Markdown, built as DOM nodes. No text is parsed as HTML, and only http and https addresses become links.
 
 import { el } from "./dom.js";
+import { SHORT_CODES, expand } from "./emoji.js";
 import { lists } from "./lists.js";
 
 /** @typedef {(sign: string, id: string) => Node} Mention renders `<@id>`, `<@&id>` or `<#id>` */
@@ -35,6 +36,7 @@ const INLINE = [
   [/\*(?!\s)((?:\*\*|[^*])+?)(?<!\s)\*(?!\*)|\b_([^_]+)_\b/y, (m, inner) => el("em", {}, ...inner(m[1] ?? m[2]))],
   [/~~([^]+?)~~/y, (m, inner) => el("s", {}, ...inner(m[1]))],
   [/\|\|([^]+?)\|\|/y, (m, inner) => spoiler(inner(m[1]))],
+  [new RegExp(SHORT_CODES, "y"), (m) => expand(m[0])],
 ];
 const BLOCK = /```(?:[\w+#.-]*\n)?([^]+?)\n?```\n?|^>>> ([^]+)|((?:^> .*\n?)+)|^(#{1,3}|-#) (.+)\n?|((?:^ *(?:[-*]|\d{1,9}\.) .+\n?)+)/gm;
 
@@ -65,7 +67,7 @@ export function markdown(text, mention, depth = 0) {
 function inline(text, mention, depth) {
   if (depth > DEPTH_MAX) return [text];
   const nodes = [];
-  const starts = /[\\`<@[*_~|]|https?:/g;
+  const starts = /[\\`<@[*_~|:]|https?:/g;
   let done = 0;
   for (let start; (start = starts.exec(text));) {
     for (const [pattern, build] of INLINE) {

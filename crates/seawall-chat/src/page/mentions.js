@@ -1,6 +1,7 @@
 // Converts between the readable names in the field for writing and Discord's mentions by id.
 
 import { nameOf } from "./dom.js";
+import { SHORT_CODES, expand } from "./emoji.js";
 
 /** @import { App, Guild, Member, State } from "./types.js" */
 /** @typedef {{name: string, hint?: string, tag?: string}} Mentionable */
@@ -9,6 +10,7 @@ import { nameOf } from "./dom.js";
 const LITERAL = "```[^]*?```|`[^`]*`|https?://\\S+";
 const START = "(?<![\\p{L}\\p{N}<\\\\])";
 const USERNAME = new RegExp(`${LITERAL}|${START}@([\\p{L}\\p{N}_.-]*[\\p{L}\\p{N}_])`, "gu");
+const EMOJI = new RegExp(`${LITERAL}|${SHORT_CODES.source}`, "g");
 /** Unknown names in one message; each takes a request. */
 const LOOKUPS_MAX = 50;
 /** The API's largest page. It searches by prefix, so the exact name may be one of many. */
@@ -57,7 +59,10 @@ export async function loadMembers(app, guild, query, limit = MEMBERS_MAX) {
   for (const member of found) if (!guild.members.has(member.user.id)) guild.members.set(member.user.id, member);
 }
 
-/** Like `encode`, after asking the server for unknown names. @param {App} app @param {string} channel @param {string} text */
+/**
+ * Like `encode`, after asking the server for unknown names. Also replaces short codes by emoji.
+ * @param {App} app @param {string} channel @param {string} text
+ */
 export async function resolveMentions(app, channel, text) {
   const guild = app.state.guildOf(channel);
   if (guild && lacksMembers(guild)) {
@@ -67,5 +72,5 @@ export async function resolveMentions(app, channel, text) {
     if (unknown.size > LOOKUPS_MAX) throw new Error(`A message can name up to ${LOOKUPS_MAX} offline members.`);
     for (const name of unknown) await loadMembers(app, guild, name);
   }
-  return encode(app.state, channel, text);
+  return encode(app.state, channel, text).replace(EMOJI, (found) => found.startsWith(":") ? expand(found) : found);
 }

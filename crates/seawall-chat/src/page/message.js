@@ -1,8 +1,9 @@
 // The body of a message (text, files, embeds, components, reactions) and the actions on it.
 
 import { el, nameOf } from "./dom.js";
+import { pickEmoji } from "./emoji-picker.js";
 import { link, markdown, spoiler, time } from "./markdown.js";
-import { openMenu, showMenu } from "./menus.js";
+import { openMenu } from "./menus.js";
 import { button, confirmLoss, dialog, field } from "./widgets.js";
 
 /** @import { App, Channel } from "./types.js" */
@@ -11,14 +12,14 @@ import { button, confirmLoss, dialog, field } from "./widgets.js";
 const EPHEMERAL = 64;
 const LOADING = 128;
 const IS_SPOILER = 8;
-const EMOJI = "👍 👎 ❤️ 😂 🎉 👀 ✅ ❌ 🙏 🔥 😀 😊 😍 🤔 😮 😢 😡 😅 👏 🙌 💪 👋 🚀 💯 ⭐ 💡 ⚠️ ❓ ☕ 🐛".split(" ");
+const SELECT_MENUS = [3, 5, 6, 7, 8];
 
-/** @param {App} app @param {Json} message @param {string} text */
+/** @param {{state: App["state"], open?: App["open"]}} app @param {Json} message @param {string} text */
 export function rich({ state, open }, message, text) {
   const guild = state.guildOf(message.channel_id);
   return markdown(text, (sign, id) => {
     const channel = sign === "#" && state.channel(id);
-    if (channel && state.can(channel, "view")) return button(state.label(channel), () => open(id), "mention");
+    if (channel && state.can(channel, "view")) return button(state.label(channel), () => open?.(id), "mention");
     const user = guild?.members.get(id)?.user ?? message.mentions?.find((/** @type {Json} */ one) => one.id === id);
     const name = sign === "@&" ? guild?.roles.get(id)?.name : user && state.nameIn(message.channel_id, user);
     return el("span", { className: "mention" }, `${sign[0]}${name ?? "unknown"}`);
@@ -111,13 +112,12 @@ function embed(app, message, { author, title, url, description, fields = [], ima
 /** @param {App} app @param {Json} message @param {Json} part @returns {Node | string} */
 function component(app, message, part) {
   const label = [part.emoji?.name, part.label].filter(Boolean).join(" ");
-  const use = (/** @type {string[] | undefined} */ values) => app.bots.press(message, part.custom_id, values);
+  const press = () => app.bots.press(message, part.custom_id);
   if (part.type === 2 && part.url) return link(part.url, `${label} ↗`);
-  if (part.type === 2) return Object.assign(button(label, () => use(undefined), `component style-${part.style}`), { disabled: part.disabled });
-  if (part.type === 3) {
-    const options = () => part.options.map((/** @type {Json} */ option) => ({ label: option.label, action: () => use([option.value]) }));
-    const title = part.placeholder ?? "Make a selection";
-    return Object.assign(button(`${title} ▾`, () => showMenu(title, options()), "component"), { disabled: part.disabled });
+  if (part.type === 2) return Object.assign(button(label, press, `component style-${part.style}`), { disabled: part.disabled });
+  if (SELECT_MENUS.includes(part.type)) {
+    const title = part.placeholder || "Make a selection";
+    return Object.assign(button(`${title} ▾`, () => app.bots.select(message, title, part), "component"), { disabled: part.disabled });
   }
   if (part.type === 10) return el("div", { className: "text", dir: "auto" }, ...rich(app, message, part.content));
   if (part.type === 14) return el("hr");
@@ -145,7 +145,7 @@ function toolbar(app, message) {
   const { state, api } = app;
   const isMine = message.author.id === state.me.id;
   const channel = state.channel(message.channel_id);
-  const pick = () => showMenu("Add a reaction", EMOJI.map((emoji) => ({ label: emoji, action: () => react(app, message, emoji, true) })), "emoji");
+  const pick = () => pickEmoji((emoji) => react(app, message, emoji, true));
   const name = () => field("Name", "name", { required: true, pattern: ".{0,100}", title: "At most 100 characters", value: plain(app, message).slice(0, 28) });
   const thread = () => dialog("Start a thread", [name()], "Start", async (values) => {
     /** @type {Channel} */

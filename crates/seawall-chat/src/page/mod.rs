@@ -5,6 +5,7 @@
 //! content security policy blocks scripts, styles and images from other origins.
 
 mod assets;
+mod emoji;
 
 use axum::Router;
 use axum::extract::Path;
@@ -40,6 +41,7 @@ pub fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {
 async fn serve_asset(Path(name): Path<String>) -> Response {
     match FILES.iter().find(|(known, ..)| *known == name) {
         Some((_, text)) => file(content_type(&name), text),
+        None if name == "emoji.json" => file("application/json", emoji::TABLE.as_str()),
         None => StatusCode::NOT_FOUND.into_response(),
     }
 }
