@@ -46,7 +46,7 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
 }
 
 fn is_file(path: &str) -> bool {
-    path.starts_with("/attachments/") || path.starts_with("/avatars/")
+    ["/attachments/", "/avatars/", "/embed/avatars/"].iter().any(|prefix| path.starts_with(prefix))
 }
 
 /// What a route requires of its caller.

@@ -32,7 +32,7 @@ const TYPES: &[(&str, &str)] = &[
 /// What a file is uploaded as, which decides how it is checked and changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// Any file. A JPEG loses its metadata; the others are stored byte for byte.
+    /// Any file. A picture loses its metadata; other files are stored byte for byte.
     Attachment,
     /// A picture for the public, stored without its metadata.
     Picture,

@@ -49,6 +49,7 @@ pub use config::Config;
 pub use deadline::with_upload_deadline;
 pub use error::Error;
 pub use file::{File, Key, Object, Owner, Purpose, clean_name};
+pub use picture::default_avatar::default_avatar;
 pub use receive::{Expected, Received, Reservation, is_multipart};
 
 /// The bodies in memory may add up to this many files of the largest size.

@@ -33,7 +33,7 @@ impl Media {
         owner: Owner,
         purpose: Purpose,
         name: String,
-        bytes: Bytes,
+        mut bytes: Bytes,
     ) -> Result<(Key, File), Error> {
         if bytes.len() > self.config.size_max() {
             return Err(Error::TooLarge(self.config.size_max()));
@@ -41,6 +41,12 @@ impl Media {
         self.location.check_shared()?;
         let picture = match self.prepare(purpose, bytes.clone()).await {
             Err(Error::NotAPicture) if purpose == Purpose::Attachment => None,
+            // It becomes a download, without dimensions or a picture's type, so that no client decodes it unasked.
+            Err(error @ Error::TooManyPixels(_)) if purpose == Purpose::Attachment => {
+                let stripped = self.host.tasks.blocking(move || picture::without_metadata(&bytes)).await;
+                bytes = stripped.ok().flatten().ok_or(error)?;
+                None
+            }
             prepared => Some(prepared?),
         };
         let key = Key { hk: owner.hk, id: random::hex_id().map_err(|e| Error::Storage(e.to_string()))? };

@@ -7,7 +7,8 @@ use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Redirect, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use seawall_media::{Error, Key, Media, Purpose};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use seawall_media::{Error, Key, Media, Purpose, default_avatar};
 
 use super::context::RequestContext;
 use super::files::api_error;
@@ -64,7 +65,14 @@ fn cut_out_picture(json: Bytes) -> (Bytes, Option<Vec<u8>>) {
     }
 }
 
-/// Serves `/avatars/{user}/{hash}.{any extension}`. Messages keep the hash that their author had then, so a hash that is
+/// Serves `/embed/avatars/{index}.png`, which libraries derive from the id of a user without an avatar.
+pub(super) async fn serve_default(Path(name): Path<String>) -> Response {
+    let index = name.strip_suffix(".png").and_then(|index| index.parse().ok());
+    let Some(png) = index.and_then(default_avatar) else { return Media::not_found() };
+    ([(CONTENT_TYPE, "image/png"), (CACHE_CONTROL, "public, max-age=86400")], png).into_response()
+}
+
+/// Serves `/avatars/{user}/{hash}.{any extension}`. Clients and embeds keep old URLs, so a hash that is
 /// gone leads to the current one.
 pub(super) async fn serve(
     State(api): State<Arc<Api>>,

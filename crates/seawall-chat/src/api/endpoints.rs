@@ -86,6 +86,7 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
     let routes = Router::new()
         .route("/attachments/{key}/{*name}", axum::routing::get(files::serve))
         .route("/avatars/{user_id}/{name}", axum::routing::get(avatars::serve))
+        .route("/embed/avatars/{name}", axum::routing::get(avatars::serve_default))
         .nest("/api/v10", versioned.clone())
         .nest("/api/v9", versioned.clone())
         .nest("/api", versioned)

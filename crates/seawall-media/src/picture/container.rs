@@ -9,46 +9,68 @@ const PNG_KEPT: [&[u8]; 15] = [
     b"pHYs", b"acTL", b"fcTL", b"fdAT",
 ];
 const WEBP_KEPT: [&[u8]; 7] = [b"VP8X", b"VP8 ", b"VP8L", b"ALPH", b"ANIM", b"ANMF", b"ICCP"];
-/// In the first byte of the chunk VP8X.
-const WEBP_EXIF_AND_XMP_FLAGS: u8 = 0b1100;
+// In the first byte of the chunk VP8X.
+const WEBP_EXIF_FLAG: u8 = 0b1000;
+const WEBP_XMP_FLAG: u8 = 0b0100;
 
+/// The same compressed pixels, and of the metadata only the colour profile and the orientation.
 pub(super) fn without_metadata(bytes: &[u8], format: Format) -> Option<Vec<u8>> {
-    let mut kept = Vec::with_capacity(bytes.len());
     match format {
-        Format::Jpeg => return None,
-        Format::Gif => _ = gif(bytes, &mut |block| kept.extend_from_slice(block))?,
-        Format::Png => {
-            let (signature, mut rest) = bytes.split_at_checked(8)?;
-            kept.extend_from_slice(signature);
-            loop {
-                let chunk;
-                (chunk, rest) = rest.split_at_checked((big_endian(rest, 0)? as usize).checked_add(12)?)?;
-                if PNG_KEPT.contains(&&chunk[4..8]) {
-                    kept.extend_from_slice(chunk);
-                }
-                if &chunk[4..8] == b"IEND" {
-                    break;
-                }
-            }
-        }
-        Format::WebP => {
-            kept.extend_from_slice(bytes.get(..12)?);
-            riff_chunks(webp_chunks(bytes)?, &mut |name, chunk| {
-                kept.extend_from_slice(if WEBP_KEPT.contains(&name) { chunk } else { &[] });
-                Some(())
-            })?;
-            if kept.get(12..16)? == b"VP8X" {
-                *kept.get_mut(20)? &= !WEBP_EXIF_AND_XMP_FLAGS;
-            }
-            let length = u32::try_from(kept.len() - 8).ok()?;
-            kept[4..8].copy_from_slice(&length.to_le_bytes());
+        Format::Jpeg => Some(jpeg_without_metadata(bytes)),
+        Format::Png => png_without_metadata(bytes),
+        Format::WebP => webp_without_metadata(bytes),
+        Format::Gif => {
+            let mut kept = Vec::with_capacity(bytes.len());
+            gif(bytes, &mut |block| kept.extend_from_slice(block))?;
+            Some(kept)
         }
     }
+}
+
+fn png_without_metadata(bytes: &[u8]) -> Option<Vec<u8>> {
+    let mut kept = Vec::with_capacity(bytes.len());
+    let (signature, mut rest) = bytes.split_at_checked(8)?;
+    kept.extend_from_slice(signature);
+
+    loop {
+        let chunk;
+        (chunk, rest) = rest.split_at_checked((big_endian(rest, 0)? as usize).checked_add(12)?)?;
+        let name = &chunk[4..8];
+        if PNG_KEPT.contains(&name) {
+            kept.extend_from_slice(chunk);
+        } else if name == b"eXIf" {
+            kept.extend(exif::reduce_png_chunk(chunk));
+        }
+        if name == b"IEND" {
+            return Some(kept);
+        }
+    }
+}
+
+fn webp_without_metadata(bytes: &[u8]) -> Option<Vec<u8>> {
+    let mut kept = Vec::with_capacity(bytes.len());
+    let mut orientation = Vec::new();
+    kept.extend_from_slice(bytes.get(..12)?);
+    riff_chunks(webp_chunks(bytes)?, &mut |name, chunk| {
+        if WEBP_KEPT.contains(&name) {
+            kept.extend_from_slice(chunk);
+        } else if name == b"EXIF" {
+            orientation = exif::reduce_webp_chunk(chunk);
+        }
+        Some(())
+    })?;
+
+    if kept.get(12..16)? == b"VP8X" {
+        let dropped = if orientation.is_empty() { WEBP_XMP_FLAG | WEBP_EXIF_FLAG } else { WEBP_XMP_FLAG };
+        *kept.get_mut(20)? &= !dropped;
+        kept.extend(orientation);
+    }
+    let length = u32::try_from(kept.len() - 8).ok()?;
+    kept[4..8].copy_from_slice(&length.to_le_bytes());
     Some(kept)
 }
 
-/// A JPEG with the same compressed pixels, and of its metadata only the colour profile and `orientation`.
-pub(super) fn jpeg_without_metadata(bytes: &[u8], orientation: u8) -> Vec<u8> {
+fn jpeg_without_metadata(bytes: &[u8]) -> Vec<u8> {
     const END: [u8; 2] = [0xFF, 0xD9];
     // Not a stuffed byte, a restart, the start of the file or padding.
     let is_marker = |pair: &[u8]| pair[0] == 0xFF && !matches!(pair[1], 0 | 1 | 0xD0..=0xD8 | 0xFF);
@@ -65,7 +87,7 @@ pub(super) fn jpeg_without_metadata(bytes: &[u8], orientation: u8) -> Vec<u8> {
         (segment, rest) = rest.split_at((2 + usize::from(u16::from_be_bytes([high, low]))).min(rest.len()));
         let is = |name: &[u8]| segment.get(4..).is_some_and(|body| body.starts_with(name));
         match marker {
-            0xE1 if is(b"Exif") && orientation != 1 => kept.extend(exif::jpeg_segment(orientation)),
+            0xE1 if is(b"Exif") => kept.extend(exif::reduce_jpeg_segment(segment)),
             // Applications' segments and comments. Adobe's says how the colours are coded.
             0xE0..=0xEF | 0xFE
                 if !(is(b"JFIF") || is(b"ICC_PROFILE") || (marker == 0xEE && is(b"Adobe"))) => {}

@@ -9,10 +9,32 @@ pub(super) fn orientation(exif: Option<&[u8]>) -> u8 {
     found.and_then(|value| u8::try_from(value).ok()).filter(|value| (1..=8).contains(value)).unwrap_or(1)
 }
 
-/// A JPEG segment whose Exif data is one directory with one entry.
-pub(super) fn jpeg_segment(orientation: u8) -> Vec<u8> {
-    let head = b"\xFF\xE1\0\x22Exif\0\0MM\0*\0\0\0\x08\0\x01\x01\x12\0\x03\0\0\0\x01\0";
-    [&head[..], &[orientation], &[0; 6]].concat()
+/// Exif data with only the orientation of `exif`: one directory with one entry. `None` if the picture is upright.
+fn only_orientation(exif: Option<&[u8]>) -> Option<Vec<u8>> {
+    let head = b"MM\0*\0\0\0\x08\0\x01\x01\x12\0\x03\0\0\0\x01\0";
+    let orientation = orientation(exif);
+    (orientation != 1).then(|| [&head[..], &[orientation], &[0; 6]].concat())
+}
+
+/// What replaces a JPEG's Exif segment.
+pub(super) fn reduce_jpeg_segment(segment: &[u8]) -> Vec<u8> {
+    let Some(exif) = only_orientation(segment.get(4..)) else { return Vec::new() };
+    [b"\xFF\xE1\0\x22Exif\0\0".as_slice(), &exif].concat()
+}
+
+/// What replaces a PNG's Exif chunk.
+pub(super) fn reduce_png_chunk(chunk: &[u8]) -> Vec<u8> {
+    let Some(exif) = only_orientation(chunk.get(8..)) else { return Vec::new() };
+    let mut reduced = [b"\0\0\0\x1AeXIf".as_slice(), &exif].concat();
+    let checksum = crc32fast::hash(&reduced[4..]);
+    reduced.extend(checksum.to_be_bytes());
+    reduced
+}
+
+/// What replaces a WebP's Exif chunk.
+pub(super) fn reduce_webp_chunk(chunk: &[u8]) -> Vec<u8> {
+    let Some(exif) = only_orientation(chunk.get(8..)) else { return Vec::new() };
+    [b"EXIF\x1A\0\0\0".as_slice(), &exif].concat()
 }
 
 fn find(tiff: &[u8]) -> Option<u32> {

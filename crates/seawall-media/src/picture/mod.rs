@@ -5,6 +5,7 @@
 
 mod container;
 mod decode;
+pub(crate) mod default_avatar;
 mod exif;
 mod pixels;
 #[cfg(test)]
@@ -33,6 +34,16 @@ pub(crate) enum Format {
 }
 
 impl Format {
+    fn of(bytes: &[u8]) -> Option<Format> {
+        match bytes {
+            [0xFF, 0xD8, 0xFF, ..] => Some(Format::Jpeg),
+            [0x89, b'P', b'N', b'G', ..] => Some(Format::Png),
+            [b'G', b'I', b'F', b'8', ..] => Some(Format::Gif),
+            [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => Some(Format::WebP),
+            _ => None,
+        }
+    }
+
     pub(crate) fn content_type(self) -> &'static str {
         match self {
             Format::Jpeg => "image/jpeg",
@@ -57,14 +68,12 @@ pub(crate) struct Header {
 
 impl Header {
     pub(crate) fn read(bytes: &[u8], pixels_max: u64) -> Result<Header, Error> {
-        let (format, size) = match bytes {
-            [0xFF, 0xD8, 0xFF, ..] => (Format::Jpeg, decode::jpeg_size(bytes)),
-            [0x89, b'P', b'N', b'G', ..] => (Format::Png, container::png_size(bytes)),
-            [b'G', b'I', b'F', b'8', ..] => (Format::Gif, container::gif(bytes, &mut |_| {})),
-            [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => {
-                (Format::WebP, container::webp_size(bytes))
-            }
-            _ => return Err(Error::NotAPicture),
+        let format = Format::of(bytes).ok_or(Error::NotAPicture)?;
+        let size = match format {
+            Format::Jpeg => decode::jpeg_size(bytes),
+            Format::Png => container::png_size(bytes),
+            Format::Gif => container::gif(bytes, &mut |_| {}),
+            Format::WebP => container::webp_size(bytes),
         };
         let (width, height) = size.filter(|size| size.0 > 0 && size.1 > 0).ok_or(Error::NotAPicture)?;
         let header = Header { format, width, height };
@@ -96,6 +105,11 @@ pub(crate) struct Prepared {
     pub(crate) dimensions: (u32, u32),
 }
 
+/// Decodes no pixel, so it works at any size. `None` for a damaged file.
+pub(crate) fn without_metadata(bytes: &[u8]) -> Option<Bytes> {
+    container::without_metadata(bytes, Format::of(bytes)?).map(Bytes::from)
+}
+
 pub(crate) fn prepare(bytes: Bytes, header: Header, purpose: Purpose) -> Result<Prepared, Error> {
     try_prepare(bytes, header, purpose).ok_or(Error::NotAPicture)
 }
@@ -122,11 +136,7 @@ fn try_prepare(bytes: Bytes, header: Header, purpose: Purpose) -> Option<Prepare
             thumbnail,
         });
     }
-    let content = match (purpose, format) {
-        (_, Format::Jpeg) => container::jpeg_without_metadata(&bytes, decoded.orientation).into(),
-        (Purpose::Picture, _) => container::without_metadata(&bytes, format)?.into(),
-        _ => bytes,
-    };
+    let content = without_metadata(&bytes)?;
     let dimensions = if is_turned && decoded.orientation >= 5 { (height, width) } else { (width, height) };
     Some(Prepared { content: (format, content), thumbnail, dimensions })
 }

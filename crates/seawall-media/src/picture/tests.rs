@@ -42,6 +42,17 @@ fn png(width: u32, height: u32) -> Vec<u8> {
     bytes
 }
 
+fn png_with_exif(orientation: u8) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut encoder = png::Encoder::new(&mut bytes, 32, 16);
+    encoder.set_color(png::ColorType::Rgb);
+    let mut writer = encoder.write_header().unwrap();
+    writer.write_chunk(png::chunk::ChunkType(*b"eXIf"), &exif(orientation)).unwrap();
+    writer.write_image_data(&rgb(32, 16)).unwrap();
+    writer.finish().unwrap();
+    bytes
+}
+
 fn animated_gif(width: u16) -> Vec<u8> {
     let mut encoder = gif::Encoder::new(Vec::new(), width, 2, &[0, 0, 0, 255, 255, 255]).unwrap();
     encoder.set_repeat(gif::Repeat::Infinite).unwrap();
@@ -81,7 +92,7 @@ fn photos_are_turned_upright_and_lose_their_metadata() {
     // Where TIFF's definition of each orientation puts the first pixel.
     for (orientation, corner) in (1..=8).zip([0, 1, 3, 2, 0, 1, 3, 2]) {
         let expected = if orientation >= 5 { (16, 32) } else { (32, 16) };
-        for original in [jpeg(32, 16, orientation), webp(orientation)] {
+        for original in [jpeg(32, 16, orientation), webp(orientation), png_with_exif(orientation)] {
             let picture = prepared(&original, Purpose::Picture).unwrap();
             assert!(has_secret(&original) && !has_secret(&picture.content.1));
             assert_eq!(
@@ -90,8 +101,9 @@ fn photos_are_turned_upright_and_lose_their_metadata() {
                 "{orientation}"
             );
             let attachment = prepared(&original, Purpose::Attachment).unwrap();
-            let ((format, stored), before) = (attachment.content, decoded(&original));
-            assert_eq!((attachment.dimensions, has_secret(&stored)), (expected, format != Format::Jpeg));
+            let stored = attachment.content.1;
+            let before = decoded(&original);
+            assert_eq!((attachment.dimensions, has_secret(&stored)), (expected, false));
             assert_eq!((decoded(&stored).data, decoded(&stored).orientation), (before.data, orientation));
         }
     }
