@@ -10,6 +10,7 @@ use crate::error::ApiError;
 use crate::form::{Form, TextKind};
 use crate::model::{Member, iso};
 use crate::patch::Patch;
+use crate::search::fold;
 use crate::state::GuildState;
 
 /// Maximum members per page.
@@ -42,11 +43,11 @@ async fn list(ctx: RequestContext) -> HandlerResult {
 /// Lists members whose username or display name starts with `query`.
 async fn search(ctx: RequestContext) -> HandlerResult {
     let limit = ctx.limit(1..=LIMIT_MAX, 1)?;
-    let Some(query) = ctx.query("query").map(str::to_lowercase) else {
+    let Some(query) = ctx.query("query").map(fold) else {
         return Err(ApiError::field("query", "BASE_TYPE_REQUIRED", "This field is required"));
     };
     let guild = ctx.guild().await?;
-    let has_prefix = |name: &str| name.to_lowercase().starts_with(&query);
+    let has_prefix = |name: &str| fold(name).starts_with(&query);
     guild.read(|g| {
         page(g, limit, |m| {
             let display_name = m.nick.as_deref().or(m.user.global_name.as_deref());

@@ -18,6 +18,7 @@ use super::replica::Replica;
 use super::session::{Session, SessionState};
 use crate::event::{EventKind, intents};
 use crate::model::Member;
+use crate::search::fold;
 use crate::state::GuildState;
 
 /// Members per chunk (Discord's value).
@@ -121,7 +122,7 @@ fn chunks(
             ids.iter().filter_map(|id| state.members.get(id)).collect()
         }
         MemberFilter::Prefix(query, limit) => {
-            let query = query.to_lowercase();
+            let query = fold(query);
             let mut found: Vec<_> = state.members.values().filter(|m| matches_prefix(m, &query)).collect();
             found.sort_unstable_by_key(|m| m.user.id);
             found.truncate(limit.unwrap_or(usize::MAX));
@@ -155,7 +156,7 @@ fn chunks(
 }
 
 fn matches_prefix(member: &Member, query: &str) -> bool {
-    let has_prefix = |name: &str| name.to_lowercase().starts_with(query);
+    let has_prefix = |name: &str| fold(name).starts_with(query);
     query.is_empty()
         || has_prefix(&member.user.username)
         || member.user.global_name.as_deref().is_some_and(has_prefix)

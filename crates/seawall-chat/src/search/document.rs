@@ -17,6 +17,11 @@ pub(super) const TOKENIZER: &str = "seawall-words-1";
 pub(super) const ID: &str = "id";
 pub(super) const CHANNEL: &str = "channel";
 
+/// The keys under which embeds and components hold text for people to read.
+const TEXT_KEYS: [&str; 6] = ["title", "description", "name", "value", "text", "content"];
+/// The keys under which they hold the objects that have such text.
+const PART_KEYS: [&str; 4] = ["author", "fields", "footer", "components"];
+
 /// The index fields. None is stored, because hits are read from storage.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Fields {
@@ -66,6 +71,9 @@ impl Fields {
         };
         document.add_u64(self.author_type, kind as u64);
         document.add_text(self.content, &message.content);
+        for part in message.visible_embeds().iter().chain(&message.components) {
+            visit_texts(part, &mut |text| document.add_text(self.content, text));
+        }
         for user in &message.mentions {
             document.add_u64(self.mentions, user.id.0);
         }
@@ -78,6 +86,17 @@ impl Fields {
 
     pub(super) fn id_term(field: Field, id: Id) -> Term {
         Term::from_field_u64(field, id.0)
+    }
+}
+
+fn visit_texts(part: &Value, visit: &mut dyn FnMut(&str)) {
+    match part {
+        Value::Array(parts) => parts.iter().for_each(|part| visit_texts(part, visit)),
+        Value::Object(_) => {
+            TEXT_KEYS.iter().filter_map(|key| part[*key].as_str()).for_each(&mut *visit);
+            PART_KEYS.iter().for_each(|key| visit_texts(&part[*key], visit));
+        }
+        _ => {}
     }
 }
 

@@ -31,9 +31,9 @@ use crate::id::Id;
 use crate::storage::hk_guild;
 
 /// Increment when the documents change. An index in another format is rebuilt.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 3;
 /// The same for an index that lacks some ranges, which a release without ranges must not take for complete.
-const FORMAT_PARTIAL: u32 = 2;
+const FORMAT_PARTIAL: u32 = 4;
 
 pub(super) type Ranges = BTreeSet<Range>;
 

@@ -39,6 +39,7 @@ use crate::owner::Client;
 use crate::storage::Storage;
 
 pub use self::query::{AuthorType, Has, Hit, Hits, Query, Sort};
+pub(crate) use self::tokenizer::fold;
 
 /// Search availability, set by the degradation controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -8,6 +8,7 @@
 //! There is no stemming and no stop word list: both are language-specific, and a channel may mix languages.
 
 use tantivy::tokenizer::{AsciiFoldingFilter, TextAnalyzer, Token, TokenStream, Tokenizer};
+use unicode_normalization::UnicodeNormalization;
 
 use super::limits::WORD_MAX;
 
@@ -24,6 +25,15 @@ pub(super) fn query_tokens(text: &str) -> Vec<String> {
     words.sort_unstable();
     words.dedup();
     words
+}
+
+/// `text` in lower case and without accents.
+pub(crate) fn fold(text: &str) -> String {
+    if text.is_ascii() {
+        return text.to_ascii_lowercase();
+    }
+    let letters = text.nfkd().flat_map(char::to_lowercase).filter(|c| classify(*c) != CharClass::Combining);
+    letters.map(|c| if c == 'ς' { 'σ' } else { c }).collect()
 }
 
 #[derive(Clone)]
@@ -47,6 +57,10 @@ enum CharClass {
 fn classify(c: char) -> CharClass {
     match u32::from(c) {
         0x0300..=0x036F | 0xFE00..=0xFE0F | 0x200D => CharClass::Combining,
+        // The vowel points of Hebrew and Arabic, which writers mostly omit.
+        0x0591..=0x05BD | 0x05BF | 0x05C1 | 0x05C2 | 0x05C7 | 0x064B..=0x065F | 0x0670 => {
+            CharClass::Combining
+        }
         // The whole block, because these scripts' vowel signs and tone marks are not alphanumeric.
         0x0E00..=0x0EFF | 0x1000..=0x109F | 0x1780..=0x17DD => CharClass::Unsegmented,
         0x3040..=0x30FF | 0x31F0..=0x31FF | 0x3400..=0x4DBF | 0x4E00..=0x9FFF if c.is_alphanumeric() => {
@@ -61,7 +75,7 @@ fn classify(c: char) -> CharClass {
     }
 }
 
-/// Tokenizes eagerly, which is fine for messages of at most 2,000 characters.
+/// Tokenizes eagerly, which is fine for the few thousand characters of a message.
 fn split(text: &str, is_query: bool) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();
@@ -78,7 +92,7 @@ fn split(text: &str, is_query: bool) -> Vec<String> {
             flush_ngrams(&mut run, is_query, &mut words);
         }
         match class {
-            CharClass::Letter => word.extend(c.to_lowercase()),
+            CharClass::Letter => word.push(c),
             CharClass::Unsegmented => run.push(c),
             CharClass::Pictograph => words.push(c.to_string()),
             CharClass::Combining | CharClass::Separator => {}
@@ -90,9 +104,7 @@ fn split(text: &str, is_query: bool) -> Vec<String> {
 }
 
 fn flush_word(word: &mut String, words: &mut Vec<String>) {
-    // Lowercasing can produce combining marks (İ).
-    let letters =
-        word.chars().filter(|c| classify(*c) != CharClass::Combining).take(WORD_MAX).collect::<String>();
+    let letters = fold(word).chars().take(WORD_MAX).collect::<String>();
     word.clear();
     if !letters.is_empty() {
         words.push(letters);
@@ -150,8 +162,11 @@ mod tests {
     fn words_are_lowercased_and_folded() {
         assert_eq!(document_tokens("Don't PANIC, 42!"), ["don", "t", "panic", "42"]);
         assert_eq!(document_tokens("Élan e\u{301}lan ÜBER straße"), ["elan", "elan", "uber", "strasse"]);
-        assert_eq!(document_tokens("ПРИВЕТ Γειά हिन्दी"), ["привет", "γειά", "हिन्दी"]);
-        assert_eq!(document_tokens("İstanbul"), document_tokens("istanbul"));
+        assert_eq!(document_tokens("ПРИВЕТ Γειά हिन्दी"), ["привет", "γεια", "हिन्दी"]);
+        for [text, query] in [["İstanbul", "istanbul"], ["οδός", "ΟΔΟΣ"], ["ёлка", "елка"], ["שָׁלוֹם", "שלום"]]
+        {
+            assert_eq!(document_tokens(text), query_tokens(query));
+        }
     }
 
     #[test]

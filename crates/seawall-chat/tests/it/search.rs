@@ -284,7 +284,7 @@ async fn unusable_index_is_rebuilt() {
         ("missing", |index| fs::rename(index, index.with_extension("moved")).unwrap()),
         ("another format", |index| {
             let meta = fs::read_to_string(index.join("meta.json")).unwrap();
-            let other = meta.replace("\\\"format\\\":1", "\\\"format\\\":0");
+            let other = meta.replace("\\\"format\\\":3", "\\\"format\\\":0");
             assert_ne!(meta, other);
             fs::write(index.join("meta.json"), other).unwrap();
         }),

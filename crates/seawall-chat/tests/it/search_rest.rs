@@ -41,6 +41,36 @@ async fn wait_indexed(chat: &Chat, fixture: &Fixture, messages: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn embeds_are_searched_and_accents_are_ignored() {
+    let chat = chat().await;
+    let f = fixture(&chat).await;
+    let embed = json!({
+        "title": "FIRING", "description": "Αθήνα", "url": "https://example.org/unread", "author": { "name": "pager" },
+        "fields": [{ "name": "severity", "value": "critical" }], "footer": { "text": "runbook" },
+    });
+    for body in [
+        json!({ "embeds": [embed] }),
+        json!({ "content": "suppressed", "embeds": [embed], "flags": 4 }),
+        json!({ "components": [{ "type": 17, "components": [{ "type": 10, "content": "nested" }] }], "flags": 1 << 15 }),
+    ] {
+        chat.post(&format!("/channels/{}/messages", f.general), &f.owner.token, body).await.ok();
+    }
+    wait_indexed(&chat, &f, 3).await;
+
+    for (words, hits) in [("firing αθηνα pager severity critical runbook", 1), ("nested", 1), ("unread", 0)]
+    {
+        let query = format!("content={}", escaped(words));
+        assert_eq!(search_ids(&chat, &f, &f.owner.token, &query).await.len(), hits, "{words}");
+    }
+
+    let andre = chat.human("André").await;
+    f.join(&chat, &andre).await;
+    let found =
+        chat.get(&format!("/guilds/{}/members/search?query=andre", f.guild), &f.owner.token).await.ok();
+    assert_eq!(found[0]["user"]["id"], andre.id);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_have_the_usual_message_format() {
     let chat = chat().await;
     let fixture = fixture(&chat).await;
