@@ -290,7 +290,7 @@ pub struct Emoji {
 const EMOJI_BYTES_MAX: usize = 64;
 
 impl Emoji {
-    /// Whether `text` could be a single emoji: characters from the emoji blocks, plus joiners and modifiers.
+    /// Whether `text` has only characters from the emoji blocks, plus joiners and modifiers.
     /// This avoids a full list, which grows every year; a false positive merely renders as a box.
     #[must_use]
     pub fn is_valid(text: &str) -> bool {
@@ -308,6 +308,15 @@ impl Emoji {
         text.len() <= EMOJI_BYTES_MAX
             && text.chars().next().is_some_and(is_pictograph)
             && text.chars().all(|c| is_pictograph(c) || is_joiner(c))
+    }
+
+    /// Whether `text` is exactly one emoji: a sequence that Unicode lists, or any one pictograph. Stored reactions may
+    /// be only [valid](Emoji::is_valid), and must stay removable.
+    #[must_use]
+    pub fn is_single(text: &str) -> bool {
+        let bare = text.replace('\u{FE0F}', "");
+        let is_listed = emojis::get(text).or_else(|| emojis::get(&bare)).is_some();
+        Emoji::is_valid(text) && (is_listed || bare.chars().count() == 1)
     }
 }
 
@@ -541,7 +550,7 @@ mod tests {
             "🅰️",
             "㊙️",
         ] {
-            assert!(Emoji::is_valid(good), "{good}");
+            assert!(Emoji::is_single(good), "{good}");
         }
         for bad in [
             "", "a", "1", "name:123", "👍a", "👍 ", " ", "\n", "\0", "\u{7}", "é", "ä", "日", "€", "—",
@@ -550,6 +559,9 @@ mod tests {
             assert!(!Emoji::is_valid(bad), "{bad}");
         }
         assert!(!Emoji::is_valid(&"👍".repeat(20)));
+        for several in ["👍👎", "👍\u{200D}👎", "🇩🇪🇫🇷", "12\u{20E3}"] {
+            assert!(!Emoji::is_single(several), "{several}");
+        }
     }
 
     #[test]

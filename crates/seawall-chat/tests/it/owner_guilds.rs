@@ -139,6 +139,7 @@ async fn messages_support_edits_reactions_pins_and_deletion() {
     p.ok(ada, react("👍")).await;
     assert_eq!(p.as_user(ada, react("👍")).await.unwrap().at, None);
     assert_eq!(p.err(ada, react("name:123")).await, ApiError::UnknownEmoji);
+    assert_eq!(p.err(ada, react("👍👎")).await, ApiError::UnknownEmoji);
     let (_, d) = event(&mut feed, "MESSAGE_REACTION_ADD").await;
     assert_eq!((&d["user_id"], &d["emoji"]["name"], &d["type"]), (&json!(ada), &json!("👍"), &json!(0)));
     assert_eq!((&d["message_author_id"], id(&d["member"]["user"])), (&json!(bob), ada));

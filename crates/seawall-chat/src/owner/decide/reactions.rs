@@ -32,7 +32,7 @@ pub fn add(
     let (channel, permissions) = channel_ref.require(cx.caller(), Permissions::READ_HISTORY)?;
     channel_ref.forbid_timed_out(cx)?;
     let message = found.ok_or(ApiError::UnknownMessage)?;
-    if !Emoji::is_valid(&emoji) {
+    if !Emoji::is_single(&emoji) {
         return Err(ApiError::UnknownEmoji);
     }
     match message.reactions.iter().find(|r| r.emoji.name == emoji) {
