@@ -437,6 +437,16 @@ impl Message {
     /// Flag: the message consists of components only.
     pub const COMPONENTS_V2: u64 = 1 << 15;
 
+    /// The profiles of the accounts that it and its reply target name. A webhook's name belongs to each message.
+    pub(crate) fn profiles_mut(&mut self) -> Vec<&mut User> {
+        let is_from_account = self.origin.webhook_id.is_none() || self.origin.user().is_some();
+        let mut profiles =
+            self.referenced_message.as_deref_mut().map(Message::profiles_mut).unwrap_or_default();
+        profiles.extend(is_from_account.then_some(&mut self.author));
+        profiles.extend(&mut self.mentions);
+        profiles
+    }
+
     /// The embeds that clients receive.
     #[must_use]
     pub fn visible_embeds(&self) -> &[Value] {

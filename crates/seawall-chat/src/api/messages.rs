@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::context::{HandlerResult, Reply, RequestContext};
 use super::dispatch::RouteTable;
+use super::profiles::Profiles;
 use super::rate::Bucket;
 use super::{files, mentions, threads};
 use crate::command::{Command, MessageChanges, MessageFields};
@@ -82,6 +83,10 @@ async fn list(ctx: RequestContext) -> HandlerResult {
     };
     if let Ok(access) = &access {
         threads::attach(access, &mut messages);
+        let of_former_members = Profiles::of(&mut messages).in_channel(access);
+        if !is_stale {
+            of_former_members.look_up(&ctx).await;
+        }
     }
     Ok(Reply::json(&messages.iter().map(MessageView).collect::<Vec<_>>())?.stale_if(is_stale))
 }
@@ -116,6 +121,7 @@ pub(super) async fn find(ctx: &RequestContext) -> Result<Message, ApiError> {
     let read = ctx.api.storage.message(access.location(), channel, message, ctx.me.id);
     let mut message = read.await?.ok_or(ApiError::UnknownMessage)?;
     threads::attach(&access, std::slice::from_mut(&mut message));
+    Profiles::of([&mut message]).in_channel(&access).look_up(ctx).await;
     Ok(message)
 }
 
@@ -284,7 +290,11 @@ async fn load_pins(
     if !access.can_read_history() {
         return Ok(Vec::new());
     }
-    Ok(ctx.api.storage.pins(access.location(), channel, ctx.me.id, before, max).await?)
+
+    let mut pins = ctx.api.storage.pins(access.location(), channel, ctx.me.id, before, max).await?;
+    let profiles = Profiles::of(pins.iter_mut().map(|(_, message)| message));
+    profiles.in_channel(&access).look_up(ctx).await;
+    Ok(pins)
 }
 
 async fn list_pins_legacy(ctx: RequestContext) -> HandlerResult {

@@ -53,6 +53,7 @@ mod mentions;
 mod messages;
 mod meta;
 mod notification_settings;
+mod profiles;
 mod push;
 mod rate;
 mod reactions;

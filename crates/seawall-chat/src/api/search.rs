@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::context::{GuildAccess, HandlerResult, Reply, RequestContext};
 use super::dispatch::RouteTable;
+use super::profiles::Profiles;
 use super::rate::Bucket;
 use crate::error::ApiError;
 use crate::form::{check_range, invalid_id_message, truncate};
@@ -58,6 +59,9 @@ async fn search(ctx: RequestContext) -> HandlerResult {
             messages.push([extended(&message, json!({ "hit": true }))]);
         }
     }
+    let profiles = Profiles::of(messages.as_flattened_mut());
+    profiles.in_guild(&guild).look_up(&ctx).await;
+
     Ok(Reply::Json(json!({
         "total_results": hits.total,
         "doing_deep_historical_index": false,

@@ -86,12 +86,7 @@ impl GuildActor {
         let reply_target = match draft.fields.reply_to {
             None => ReplyTarget::NotAReply,
             Some(id) => {
-                let found = self
-                    .term
-                    .storage
-                    .message(self.target.location, draft.channel, id, draft.author)
-                    .await
-                    .map_err(ApiError::from)?;
+                let found = self.message(draft.channel, id, Some(draft.author)).await?;
                 found.map_or(ReplyTarget::Missing, |message| ReplyTarget::Found(Box::new(message)))
             }
         };

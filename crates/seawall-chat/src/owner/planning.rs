@@ -338,6 +338,15 @@ impl GuildActor {
         reader: Option<Id>,
     ) -> Result<Option<Message>, ApiError> {
         let location = self.target.location;
-        Ok(self.term.storage.message(location, channel, id, reader.unwrap_or_default()).await?)
+        let mut found = self.term.storage.message(location, channel, id, reader.unwrap_or_default()).await?;
+
+        // An event with an old profile would put it back into clients' caches.
+        let channel_ref = self.channel_ref(channel)?;
+        for profile in found.iter_mut().flat_map(Message::profiles_mut) {
+            if let Some(present) = channel_ref.find_user(profile.id) {
+                profile.clone_from(present);
+            }
+        }
+        Ok(found)
     }
 }
