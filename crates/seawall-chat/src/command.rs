@@ -8,6 +8,7 @@ use seawall_store::Position;
 
 use crate::attachments::AttachmentEdit;
 use crate::bots::{BotRequest, CommandsEdit};
+use crate::group::{GroupChange, NewGroup};
 use crate::id::Id;
 use crate::model::Overwrite;
 pub use crate::patch::Patch;
@@ -88,6 +89,13 @@ pub enum Command {
         /// The other user.
         recipient: Id,
     },
+    /// Creates a group DM, and returns it.
+    CreateGroup(NewGroup),
+    /// Changes a group DM, and returns it.
+    ChangeGroup {
+        channel: Id,
+        change: GroupChange,
+    },
 
     /// Creates a guild with `@everyone` and a channel `general`, owned by the requester (or by `owner`, for
     /// the operator). Returns the guild in GUILD_CREATE form.
@@ -124,7 +132,7 @@ pub enum Command {
         /// One entry per channel.
         moves: Vec<ChannelMove>,
     },
-    /// Deletes a channel, or closes a DM for the requester. Returns the channel.
+    /// Deletes a channel, closes a DM for the requester, or leaves a group DM. Returns the channel.
     DeleteChannel {
         channel: Id,
     },
@@ -331,6 +339,8 @@ pub enum Purge {
     IdleThread(Id),
     /// A deleted user's rows in a guild, or its profile in a DM.
     User(Id),
+    /// A deleted user in a group DM. For [`Purge::User`], an owner process of 0.2.0 would delete the whole group.
+    Recipient(Id),
 }
 
 /// Channel settings to set. On creation `name` is required and absent fields have defaults.

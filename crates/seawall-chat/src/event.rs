@@ -82,6 +82,10 @@ pub enum EventKind {
     ChannelUpdate,
     #[serde(rename = "CHANNEL_DELETE")]
     ChannelDelete,
+    #[serde(rename = "CHANNEL_RECIPIENT_ADD")]
+    RecipientAdd,
+    #[serde(rename = "CHANNEL_RECIPIENT_REMOVE")]
+    RecipientRemove,
     /// A message was pinned or unpinned.
     #[serde(rename = "CHANNEL_PINS_UPDATE")]
     ChannelPinsUpdate,
@@ -203,7 +207,13 @@ impl EventKind {
 
     /// Whether a process of 0.2.0 or earlier must not be given it during a rolling upgrade.
     pub(crate) fn is_newer_than_0_2(self) -> bool {
-        matches!(self, EventKind::AuditLogEntryCreate | EventKind::UserGuildSettingsUpdate)
+        matches!(
+            self,
+            EventKind::AuditLogEntryCreate
+                | EventKind::UserGuildSettingsUpdate
+                | EventKind::RecipientAdd
+                | EventKind::RecipientRemove
+        )
     }
 
     /// The name sent in a dispatch's `t` field.
@@ -216,6 +226,8 @@ impl EventKind {
             EventKind::ChannelCreate => "CHANNEL_CREATE",
             EventKind::ChannelUpdate => "CHANNEL_UPDATE",
             EventKind::ChannelDelete => "CHANNEL_DELETE",
+            EventKind::RecipientAdd => "CHANNEL_RECIPIENT_ADD",
+            EventKind::RecipientRemove => "CHANNEL_RECIPIENT_REMOVE",
             EventKind::ChannelPinsUpdate => "CHANNEL_PINS_UPDATE",
             EventKind::RoleCreate => "GUILD_ROLE_CREATE",
             EventKind::RoleUpdate => "GUILD_ROLE_UPDATE",
@@ -271,6 +283,8 @@ impl EventKind {
             | EventKind::RoleDelete
             | EventKind::ChannelCreate
             | EventKind::ChannelUpdate
+            | EventKind::RecipientAdd
+            | EventKind::RecipientRemove
             | EventKind::ChannelDelete => (GUILDS, 0),
             EventKind::ChannelPinsUpdate => (GUILDS, DIRECT_MESSAGES),
             EventKind::MemberAdd | EventKind::MemberUpdate | EventKind::MemberRemove => (GUILD_MEMBERS, 0),

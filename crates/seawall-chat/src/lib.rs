@@ -30,6 +30,7 @@ pub mod error;
 pub mod event;
 mod form;
 pub mod gateway;
+pub mod group;
 pub mod id;
 pub mod import;
 mod markup;

@@ -160,6 +160,9 @@ pub struct Channel {
     pub last_message_id: Option<Id>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<User>,
+    /// A group DM's owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner_id: Option<Id>,
     /// Bits per second; [`Channel::BITRATE`] in a voice channel, absent elsewhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bitrate: Option<u32>,
@@ -178,6 +181,7 @@ impl Channel {
     pub const DM: u8 = 1;
     /// A voice channel. It can be created and listed, but carries no audio.
     pub const VOICE: u8 = 2;
+    pub const GROUP_DM: u8 = 3;
     pub const CATEGORY: u8 = 4;
     /// A public thread.
     pub const THREAD: u8 = 11;
@@ -186,7 +190,17 @@ impl Channel {
 
     #[must_use]
     pub fn has_messages(&self) -> bool {
-        [Channel::TEXT, Channel::DM, Channel::THREAD].contains(&self.kind)
+        [Channel::TEXT, Channel::DM, Channel::GROUP_DM, Channel::THREAD].contains(&self.kind)
+    }
+
+    #[must_use]
+    pub fn is_group(&self) -> bool {
+        self.kind == Channel::GROUP_DM
+    }
+
+    #[must_use]
+    pub fn recipient(&self, user: Id) -> Option<&User> {
+        self.recipients.iter().find(|recipient| recipient.id == user)
     }
 
     /// A channel with the defaults of its type.
@@ -206,6 +220,7 @@ impl Channel {
             permission_overwrites: Vec::new(),
             last_message_id: None,
             recipients: Vec::new(),
+            owner_id: None,
             bitrate: is_voice.then_some(Channel::BITRATE),
             user_limit: is_voice.then_some(0),
             flags: 0,

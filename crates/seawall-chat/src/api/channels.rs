@@ -5,10 +5,11 @@ use serde_json::{Value, json};
 use super::context::{ChannelAccess, HandlerResult, Reply, RequestContext};
 use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::threads;
+use super::{groups, threads};
 use crate::command::{ChannelFields, ChannelMove, Command, CommandResponse};
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
+use crate::group;
 use crate::id::Id;
 use crate::model::{Channel, Overwrite};
 use crate::patch::Patch;
@@ -37,6 +38,9 @@ pub(super) fn register(table: &mut RouteTable) {
 
 /// Renders a DM channel for user `me`: `recipients` lists only the other user.
 pub(super) fn direct_json(channel: &Channel, me: Id) -> Value {
+    if channel.is_group() {
+        return group::view(channel, me);
+    }
     json!({
         "id": channel.id,
         "type": channel.kind,
@@ -90,6 +94,10 @@ async fn create(mut ctx: RequestContext) -> HandlerResult {
 async fn modify(mut ctx: RequestContext) -> HandlerResult {
     let channel = ctx.id("channel_id")?;
     let mut form = ctx.form().await?;
+    if groups::is_group(&ctx, channel).await? {
+        return groups::modify(&ctx, channel, form).await;
+    }
+
     let change = ChannelFields {
         archived: form.bool("archived"),
         locked: form.bool("locked"),

@@ -442,6 +442,8 @@ fn affects_replica(command: &Command) -> bool {
             | Command::DeleteUser { .. }
             | Command::SetRetention { .. }
             | Command::OpenDirect { .. }
+            | Command::CreateGroup(_)
+            | Command::ChangeGroup { .. }
             | Command::Presence { .. }
     )
 }

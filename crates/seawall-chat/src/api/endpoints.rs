@@ -12,8 +12,8 @@ use super::auth::TokenCache;
 use super::dispatch::RouteTable;
 use super::rate::{ClusterLimits, Rates};
 use super::{
-    Api, IdempotencyKeys, admin, applications, audit, avatars, channels, commands, errors, files, guilds,
-    inbox, interactions, invites, members, messages, meta, notification_settings, push, reactions,
+    Api, IdempotencyKeys, admin, applications, audit, avatars, channels, commands, errors, files, groups,
+    guilds, inbox, interactions, invites, members, messages, meta, notification_settings, push, reactions,
     read_states, retention, roles, search, server, threads, url_token, users, webhooks,
 };
 use crate::degradation::Degradation;
@@ -128,6 +128,7 @@ fn route_table() -> RouteTable {
     applications::register(&mut table);
     server::register(&mut table);
     channels::register(&mut table);
+    groups::register(&mut table);
     invites::register(&mut table);
     messages::register(&mut table);
     reactions::register(&mut table);

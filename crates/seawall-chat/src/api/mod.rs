@@ -44,6 +44,7 @@ mod endpoints;
 mod errors;
 pub(crate) mod files;
 mod foreign_webhooks;
+mod groups;
 mod guilds;
 mod inbox;
 mod interactions;

@@ -26,9 +26,7 @@ impl<'a> Profiles<'a> {
     pub(super) fn in_channel(self, access: &ChannelAccess) -> Profiles<'a> {
         match access {
             ChannelAccess::Guild { guild, .. } => self.in_guild(guild),
-            ChannelAccess::Direct(channel) => {
-                self.replace(|id| channel.recipients.iter().find(|user| user.id == id))
-            }
+            ChannelAccess::Direct(channel) => self.replace(|id| channel.recipient(id)),
         }
     }
 

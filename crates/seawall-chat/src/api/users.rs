@@ -5,10 +5,11 @@ use serde_json::{Value, json};
 use super::context::{HandlerResult, Reply, RequestContext};
 use super::dispatch::RouteTable;
 use super::rate::Bucket;
-use super::{avatars, channels};
+use super::{avatars, channels, groups};
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
+use crate::group::RECIPIENTS_MAX;
 use crate::state::current_user_json;
 
 /// Default and maximum guilds per page.
@@ -141,12 +142,17 @@ async fn list_directs(ctx: RequestContext) -> HandlerResult {
 
 async fn open_direct(mut ctx: RequestContext) -> HandlerResult {
     let mut form = ctx.form().await?;
-    // The fields of a group DM.
+    // The fields of a group DM that an application manages.
     form.unsupported(&["access_tokens", "nicks"]);
     let recipient = form.id("recipient_id");
-    form.require("recipient_id", recipient.as_ref());
+    let listed = form.ids("recipients", RECIPIENTS_MAX);
+    if listed.is_none() {
+        form.require("recipient_id", recipient.as_ref());
+    }
     form.finish()?;
-    let recipient = recipient.ok_or(ApiError::UnknownUser)?;
+
+    let recipients = Vec::from_iter(recipient.into_iter().chain(listed.unwrap_or_default()));
+    let [recipient] = recipients[..] else { return groups::create(&ctx, recipients).await };
     let response = ctx.submit(Command::OpenDirect { recipient }).await?;
     channels::direct_reply(&ctx, response)
 }

@@ -7,6 +7,7 @@ use super::presence::Presences;
 use super::replica::SharedGuild;
 use super::session::Session;
 use crate::event::intents;
+use crate::group;
 use crate::id::Id;
 use crate::model::{Channel, Member, User};
 use crate::state::current_user_json;
@@ -26,6 +27,9 @@ pub(super) fn ready(
     url: &str,
 ) -> Value {
     let guilds: Vec<_> = guilds.iter().map(|id| json!({ "id": id, "unavailable": true })).collect();
+    let view =
+        |channel: &Channel| if channel.is_group() { group::view(channel, user.id) } else { json!(channel) };
+    let directs = Vec::from_iter(directs.iter().map(view));
     json!({
         "v": VERSION,
         "user": current_user_json(user),

@@ -37,7 +37,7 @@ const TO_USERS: u8 = 3;
 const TO_SESSION: u8 = 4;
 
 /// An event kind is encoded as its index here. Only append; never remove or reorder.
-const KINDS: [EventKind; 44] = [
+const KINDS: [EventKind; 46] = [
     EventKind::GuildCreate,
     EventKind::GuildUpdate,
     EventKind::GuildDelete,
@@ -82,6 +82,8 @@ const KINDS: [EventKind; 44] = [
     EventKind::MessageAck,
     EventKind::UserGuildSettingsUpdate,
     EventKind::AuditLogEntryCreate,
+    EventKind::RecipientAdd,
+    EventKind::RecipientRemove,
 ];
 
 const fn code(t: EventKind) -> u8 {
@@ -130,6 +132,8 @@ const fn code(t: EventKind) -> u8 {
         EventKind::MessageAck => 41,
         EventKind::UserGuildSettingsUpdate => 42,
         EventKind::AuditLogEntryCreate => 43,
+        EventKind::RecipientAdd => 44,
+        EventKind::RecipientRemove => 45,
     }
 }
 

@@ -127,7 +127,7 @@ impl GuildActor {
     /// A new message reopens a closed DM.
     async fn reopen_direct(&mut self) {
         let ActorState::Direct(channel) = &self.state else { return };
-        if self.is_direct_open {
+        if self.is_direct_open || channel.is_group() {
             return;
         }
         let deadline = self.term.clock.now() + WRITE_TIMEOUT;

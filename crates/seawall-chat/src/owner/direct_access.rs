@@ -1,4 +1,5 @@
 //! Who may write to whom: both users of a DM must be in one guild, and the recipient's account must be active.
+//! In a group DM, that must hold for at least one other recipient, so a ban silences a user there too.
 //!
 //! The store is asked each time, because a DM's actor learns nothing of guilds. Reading the history and deleting one's own
 //! messages need neither.
@@ -7,6 +8,7 @@ use super::guild_actor::{ActorState, GuildActor};
 use crate::bots::BotRequest;
 use crate::command::{Command, CommandRequest};
 use crate::error::ApiError;
+use crate::group::GroupChange;
 use crate::id::Id;
 use crate::storage::Storage;
 
@@ -16,9 +18,12 @@ pub(super) async fn check_can_reach(storage: &Storage, sender: Id, recipient: Id
     if share_a_guild && active.is_some() { Ok(()) } else { Err(ApiError::CannotMessageUser) }
 }
 
-/// Whether a command shows something new to the other user.
-fn reaches_recipient(command: &Command) -> bool {
+/// Whether a command shows something new to the other users.
+fn reaches_recipient(command: &Command, sender: Id) -> bool {
     match command {
+        Command::ChangeGroup { change, .. } => {
+            !matches!(change, GroupChange::Remove(user) if *user == sender)
+        }
         Command::CreateMessage { .. }
         | Command::UpdateMessage { .. }
         | Command::AddReaction { .. }
@@ -33,14 +38,26 @@ impl GuildActor {
     /// Accepts every request in a guild.
     pub(super) async fn check_direct_access(&self, request: &CommandRequest) -> Result<(), ApiError> {
         let ActorState::Direct(channel) = &self.state else { return Ok(()) };
-        let Some(sender) = request.requester.filter(|_| reaches_recipient(&request.command)) else {
+        let Some(sender) = request.requester.filter(|sender| reaches_recipient(&request.command, *sender))
+        else {
             return Ok(());
         };
 
-        let recipient = match &channel.recipients[..] {
-            [one, other] | [other, one] if one.id == sender => other.id,
-            _ => return Err(ApiError::UnknownChannel),
-        };
-        Box::pin(check_can_reach(&self.term.storage, sender, recipient)).await
+        channel.recipient(sender).ok_or(ApiError::UnknownChannel)?;
+
+        // The last recipient of a group reaches no one, and may do anything.
+        let mut result = Ok(());
+        for other in &channel.recipients {
+            if other.id == sender {
+                continue;
+            }
+            match Box::pin(check_can_reach(&self.term.storage, sender, other.id)).await {
+                Ok(()) => return Ok(()),
+                // An earlier error of the store leaves the question open.
+                Err(ApiError::CannotMessageUser) if result.is_err() => {}
+                Err(error) => result = Err(error),
+            }
+        }
+        result
     }
 }

@@ -31,7 +31,7 @@ use crate::storage::{self, ChannelLocation, ThreadRow};
 
 pub(super) enum ActorState {
     Guild(Box<GuildState>),
-    /// A DM, with both users as recipients.
+    /// A DM or group DM, with all its users as recipients.
     Direct(Box<Channel>),
 }
 
@@ -312,11 +312,11 @@ impl GuildActor {
             }
             ActorState::Direct(channel) => {
                 for row in &plan.rows {
-                    if let RowChange::DirectDeleted(_) = row {
-                        return Some(Exit::Stop);
-                    }
-                    if let RowChange::Recipients(_, recipients) = row {
-                        channel.recipients.clone_from(recipients);
+                    match row {
+                        RowChange::DirectDeleted(_) => return Some(Exit::Stop),
+                        RowChange::Recipients(_, recipients) => channel.recipients.clone_from(recipients),
+                        RowChange::Group(group) => channel.clone_from(group),
+                        _ => {}
                     }
                 }
             }
@@ -335,6 +335,9 @@ impl GuildActor {
                     deleted_channels.extend(state.threads_in(*channel).map(|thread| thread.channel.id));
                 }
                 (RowChange::Thread(ThreadRow::Deleted(thread)), _) => deleted_channels.push(*thread),
+                (RowChange::DirectDeleted(id), ActorState::Direct(channel)) if channel.is_group() => {
+                    deleted_channels.push(*id)
+                }
                 (RowChange::GuildDeleted(_), ActorState::Guild(state)) => {
                     is_guild_deleted = true;
                     deleted_channels.extend(state.channels.keys().chain(state.threads.keys()));

@@ -27,6 +27,7 @@ mod feed;
 mod feed_item;
 mod former_members;
 mod freshness;
+mod groups;
 mod guild_actor;
 mod import;
 mod interest;

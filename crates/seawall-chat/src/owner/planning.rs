@@ -5,13 +5,15 @@ use seawall_policy::Wall;
 use super::decide::guilds::GuildChanges;
 use super::decide::messages::ChannelRef;
 use super::decide::{
-    Caller, LookupRow, Plan, PlanResult, RowChange, categories, channels, guilds, invites, members, messages,
-    reactions, roles, users,
+    Caller, LookupRow, Plan, PlanResult, RowChange, categories, channels, groups, guilds, invites, members,
+    messages, reactions, roles, users,
 };
+use super::groups::plan_change;
 use super::guild_actor::{ActorState, GuildActor};
 use super::limits::WRITE_TIMEOUT;
 use crate::command::{Command, CommandRequest, MessageChanges};
 use crate::error::ApiError;
+use crate::group::GroupChange;
 use crate::id::Id;
 use crate::model::{Ban, Channel, Message};
 use crate::permissions::Permissions;
@@ -39,6 +41,12 @@ impl GuildActor {
             (Command::Thread { channel, request: thread }, _) => {
                 self.plan_thread_request(request.requester, *channel, thread.clone()).await
             }
+            (Command::ChangeGroup { change, .. }, ActorState::Direct(group)) if group.is_group() => {
+                Box::pin(plan_change(&self.term.storage, group, request.requester, change)).await
+            }
+            (Command::ChangeGroup { channel, .. }, _) => {
+                Err(self.wrong_channel_type(request.requester, *channel))
+            }
             (Command::SyncProfile, _) => self.plan_profile_update(request.requester).await,
             (Command::Import(step), _) => {
                 Box::pin(self.plan_import(request.requester, (**step).clone())).await
@@ -62,6 +70,7 @@ impl GuildActor {
             ActorState::Guild(state) => {
                 self.decide(Some(user.id), |cx| members::update_profile(state, cx, user.clone()))
             }
+            ActorState::Direct(group) if group.is_group() => Ok(groups::update_profile(group, user)),
             ActorState::Direct(channel) => {
                 let mut recipients = channel.recipients.clone();
                 for recipient in recipients.iter_mut().filter(|r| r.id == user.id) {
@@ -248,6 +257,10 @@ impl GuildActor {
 
     async fn plan_direct_command(&self, channel: &Channel, request: &CommandRequest) -> PlanResult {
         match &request.command {
+            Command::DeleteChannel { .. } if channel.is_group() => {
+                let leave = GroupChange::Remove(request.requester.ok_or(ApiError::Unauthorized)?);
+                Box::pin(plan_change(&self.term.storage, channel, request.requester, &leave)).await
+            }
             Command::DeleteChannel { .. } => self.close_direct(channel, request.requester).await,
             Command::UpdateChannel { .. }
             | Command::SetOverwrite { .. }

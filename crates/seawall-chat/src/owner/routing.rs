@@ -22,6 +22,7 @@ pub(super) async fn actor_of(storage: &Storage, request: &CommandRequest) -> Res
         Command::OpenDirect { recipient } => {
             ActorKey::User(request.requester.ok_or(ApiError::Unauthorized)?.min(*recipient))
         }
+        Command::CreateGroup(new) => ActorKey::User(request.requester.unwrap_or(new.owner)),
         Command::CreateGuild { owner, .. } => {
             ActorKey::User(request.requester.or(*owner).ok_or(ApiError::UnknownUser)?)
         }
@@ -53,6 +54,7 @@ pub(super) async fn actor_of(storage: &Storage, request: &CommandRequest) -> Res
         | Command::AddReaction { channel, .. }
         | Command::RemoveReactions { channel, .. }
         | Command::Bot { channel, .. }
+        | Command::ChangeGroup { channel, .. }
         | Command::Thread { channel, .. }
         | Command::Typing { channel } => of_channel(storage, *channel).await?,
         Command::DeleteInvite { code } | Command::UseInvite { code } => {

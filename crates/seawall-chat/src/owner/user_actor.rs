@@ -13,7 +13,7 @@ use serde_json::json;
 use super::actors::{ActorKey, AttemptError, AttemptResult, Envelope};
 use super::decide::{self, Context, Plan, commands, guilds, users};
 use super::term::{OwnershipTerm, empty_response};
-use super::{cleanup, direct_access, writes};
+use super::{cleanup, direct_access, groups, writes};
 use crate::bots::CommandsEdit;
 use crate::command::{Command, CommandRequest, CommandResponse};
 use crate::error::ApiError;
@@ -81,6 +81,9 @@ impl Handler<'_> {
             }
             Command::OpenDirect { recipient } => {
                 self.open_direct(requester.ok_or(ApiError::Unauthorized)?, recipient, false).await
+            }
+            Command::CreateGroup(new) => {
+                Box::pin(groups::create(self.term, request, new, self.deadline)).await
             }
             Command::Import(step) => {
                 users::require_operator(requester)?;

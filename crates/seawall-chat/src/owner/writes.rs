@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use super::decide::{LookupRow, Plan, RowChange};
 use crate::event::Event;
 use crate::id::Id;
-use crate::storage::{self, ChannelLocation, Subject, files, hk_channel, hk_invite, hk_user, ops};
+use crate::storage::{self, ChannelLocation, Subject, files, groups, hk_channel, hk_invite, hk_user, ops};
 
 /// Saves a response with the idempotency key, so that a retry gets the same one.
 const SAVE_RESPONSE: Sql = Sql { name: "save a response", text: "SELECT CAST($1 AS TEXT)" };
@@ -86,6 +86,7 @@ pub(super) fn put_lookup(lookup: &LookupRow) -> (i64, Op) {
             (hk_channel(*channel), ops::location_put(*channel, ChannelLocation::Guild(*guild)))
         }
         LookupRow::Guild(user, guild) => (hk_user(*user), ops::user_guild_put(*user, *guild)),
+        LookupRow::Group(user, group) => (hk_user(*user), groups::lookup_put(*user, *group)),
         LookupRow::Invite(code, guild) => (hk_invite(code), ops::invite_lookup_put(code, *guild)),
     }
 }
@@ -96,6 +97,7 @@ pub(super) fn delete_lookup(lookup: &LookupRow) -> Option<(i64, Op)> {
     match lookup {
         LookupRow::Channel(..) => None,
         LookupRow::Guild(user, guild) => Some((hk_user(*user), ops::user_guild_delete(*user, *guild))),
+        LookupRow::Group(user, group) => Some((hk_user(*user), groups::lookup_delete(*user, *group))),
         LookupRow::Invite(code, _) => Some((hk_invite(code), ops::invite_lookup_delete(code))),
     }
 }
@@ -166,6 +168,7 @@ fn statements(target: &WriteTarget, row: &RowChange, now: Wall) -> Vec<Op> {
         }
         RowChange::Pin(channel, message, at) => ops::message_pin(location, *channel, *message, *at),
         RowChange::Recipients(channel, users) => ops::direct_put(*channel, users),
+        RowChange::Group(group) => groups::put(group),
         RowChange::DirectDeleted(channel) => {
             return vec![storage::direct_delete(*channel), files::owner(location, *channel).release()];
         }

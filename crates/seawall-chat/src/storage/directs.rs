@@ -3,7 +3,7 @@
 use seawall_store::{Row, Sql};
 
 use super::rows::{id, json, opt_id};
-use super::{ChannelLocation, Storage, StorageError, hk_channel, hk_direct, hk_user};
+use super::{ChannelLocation, Storage, StorageError, groups, hk_channel, hk_direct, hk_user};
 use crate::id::Id;
 use crate::model::{Channel, User};
 
@@ -18,7 +18,8 @@ const DIRECT: Sql = Sql {
     name: "a direct message",
     text: "SELECT d.channel_id, d.recipients,
                (SELECT m.id FROM chat_messages AS m WHERE m.hk = d.hk AND m.channel_id = d.channel_id
-                ORDER BY m.id DESC LIMIT 1)
+                ORDER BY m.id DESC LIMIT 1),
+               d.group_dm
            FROM chat_directs AS d WHERE d.hk = $1 AND d.channel_id = $2",
 };
 const BETWEEN: Sql = Sql {
@@ -49,7 +50,7 @@ impl Storage {
         Ok(Some(location))
     }
 
-    /// A DM channel, with both users as `recipients`.
+    /// A DM or group DM, with all its users as `recipients`.
     pub async fn direct(&self, channel: Id) -> Result<Option<Channel>, StorageError> {
         let found = self.read(&DIRECT, hk_direct(channel), vec![channel.into()]).await?;
         found.rows.first().map(parse_direct).transpose()
@@ -61,13 +62,20 @@ impl Storage {
         found.rows.first().map(parse_direct).transpose()
     }
 
-    /// The open direct messages of a user, the newest first, at most [`DIRECTS_MAX`]; `recipients` are the others.
+    /// A user's group DMs and at most [`DIRECTS_MAX`] open DMs, the newest first; `recipients` are the others.
     pub async fn directs_of(&self, user: Id) -> Result<Vec<Channel>, StorageError> {
         let args = vec![user.into(), true.into(), (DIRECTS_MAX as i64).into()];
-        let mut channels = Vec::new();
+        let mut ids = self.group_ids(user).await?;
         for row in &self.read(&DIRECTS_OF, hk_user(user), args).await?.rows {
-            // A lookup row without its channel: the creating process crashed in between.
-            let Some(mut channel) = self.direct(id(row, 0)?).await? else { continue };
+            ids.push(id(row, 0)?);
+        }
+        ids.sort_unstable_by_key(|id| std::cmp::Reverse(*id));
+
+        let mut channels = Vec::new();
+        for id in ids {
+            // A lookup row is stale if a process crashed while the user was joining or leaving.
+            let found = self.direct(id).await?.filter(|channel| channel.recipient(user).is_some());
+            let Some(mut channel) = found else { continue };
             channel.recipients.retain(|r| r.id != user);
             channels.push(channel);
         }
@@ -83,9 +91,10 @@ impl Storage {
 }
 
 fn parse_direct(row: &Row) -> Result<Channel, StorageError> {
-    Ok(Channel {
-        last_message_id: opt_id(row, 2)?,
-        recipients: json::<Vec<User>>(row, 1)?,
-        ..Channel::new(id(row, 0)?, Channel::DM, None)
-    })
+    let id = id(row, 0)?;
+    let channel = match groups::parse(id, row, 3)? {
+        Some(group) => group,
+        None => Channel { recipients: json::<Vec<User>>(row, 1)?, ..Channel::new(id, Channel::DM, None) },
+    };
+    Ok(Channel { last_message_id: opt_id(row, 2)?, ..channel })
 }

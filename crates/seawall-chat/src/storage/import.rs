@@ -187,8 +187,13 @@ impl Storage {
         Ok(found)
     }
 
-    /// All of a user's DMs, the closed ones too, by id.
+    /// All of a user's DMs, the closed ones and the groups too, by id.
     pub(crate) async fn all_direct_ids(&self, user: Id) -> Result<Vec<Id>, StorageError> {
-        self.read_all_pages(&DIRECT_IDS, hk_user(user), user, |row| id(row, 0), |channel| *channel).await
+        let mut ids = self
+            .read_all_pages(&DIRECT_IDS, hk_user(user), user, |row| id(row, 0), |channel| *channel)
+            .await?;
+        ids.extend(self.group_ids(user).await?);
+        ids.sort_unstable();
+        Ok(ids)
     }
 }

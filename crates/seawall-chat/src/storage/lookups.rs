@@ -5,7 +5,7 @@ use seawall_store::{Op, Row, Sql, Value};
 
 use super::rows::{id, json};
 use super::{
-    ChannelLocation, Storage, StorageError, hk_channel, hk_invite, hk_name, hk_user, ops, read_shard,
+    ChannelLocation, Storage, StorageError, groups, hk_channel, hk_invite, hk_name, hk_user, ops, read_shard,
 };
 use crate::id::Id;
 use crate::model::User;
@@ -39,7 +39,7 @@ const INVITES: Sql = Sql {
 // These two have a key of two columns.
 const DIRECTS: Sql = Sql {
     name: "a page of direct messages",
-    text: "SELECT hk, channel_id, recipients FROM chat_directs WHERE (hk, channel_id) > ($1, $2)
+    text: "SELECT hk, channel_id, recipients, group_dm FROM chat_directs WHERE (hk, channel_id) > ($1, $2)
            ORDER BY hk, channel_id LIMIT 500",
 };
 const USERS: Sql = Sql {
@@ -157,6 +157,14 @@ impl Target {
                         of_user(user, &HAS_DIRECT, other, ops::direct_claim(user, other, parent, true))
                     };
                     lookups.extend([(a.id, b.id), (b.id, a.id)].map(side));
+                }
+                for user in groups::parse(parent, row, 3)?.into_iter().flat_map(|group| group.recipients) {
+                    lookups.push(of_user(
+                        user.id,
+                        &groups::HAS_LOOKUP,
+                        parent,
+                        groups::lookup_put(user.id, parent),
+                    ));
                 }
                 lookups
             }

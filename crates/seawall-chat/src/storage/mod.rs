@@ -17,6 +17,7 @@ mod directs;
 mod encoded;
 mod error;
 pub(crate) mod files;
+pub(crate) mod groups;
 mod guard;
 mod guilds;
 pub mod import;

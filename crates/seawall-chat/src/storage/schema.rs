@@ -1,8 +1,8 @@
 //! The database schema.
 //!
 //! A guild's rows share the guild's shard-key hash (`hk`), a DM's rows the channel's, and a user's rows the
-//! user's, so each decision is one batch on one shard. Four lookup tables are secondary indexes into other
-//! shards (`chat_homes`, `chat_user_guilds`, `chat_user_directs`, `chat_invite_codes`). Their rows are
+//! user's, so each decision is one batch on one shard. Five lookup tables are secondary indexes into other
+//! shards (`chat_homes`, `chat_user_guilds`, `chat_user_directs`, `chat_user_groups`, `chat_invite_codes`). Their rows are
 //! written before their targets, and stale ones are harmless.
 //!
 //! Profiles are denormalized into members, messages, bans and DMs, because a guild or a page of history must
@@ -297,6 +297,7 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 21, sql: super::administration::SCHEMA },
     Migration { version: 22, sql: seawall_accounts::identity_schema!("chat_deactivations") },
     Migration { version: 23, sql: super::import::SCHEMA },
+    Migration { version: 24, sql: super::groups::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

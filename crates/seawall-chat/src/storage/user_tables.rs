@@ -23,6 +23,7 @@ pub(super) const USER_TABLES: UserTables = UserTables {
         "chat_names",
         "chat_user_guilds",
         "chat_user_directs",
+        "chat_user_groups",
         "chat_directs",
         "chat_guilds",
         "chat_channels",

@@ -215,6 +215,8 @@ const ROUTES: &[Row] = &[
     manage_channel("PUT", "/channels/{channel_id}/permissions/{overwrite_id}", Overwrite, NO_CONTENT),
     manage_channel("DELETE", "/channels/{channel_id}/permissions/{overwrite_id}", Empty, NO_CONTENT),
     in_channel("POST", "/channels/{channel_id}/typing", Empty, NO_CONTENT),
+    in_channel("PUT", "/channels/{channel_id}/recipients/{user_id}", Empty, (400, 50024)),
+    in_channel("DELETE", "/channels/{channel_id}/recipients/{user_id}", Empty, (400, 50024)),
     in_guild("GET", "/guilds/{guild_id}/channels", Empty, OK),
     manage("POST", "/guilds/{guild_id}/channels", Name, CREATED),
     manage("PATCH", "/guilds/{guild_id}/channels", Positions, NO_CONTENT),

@@ -8,7 +8,8 @@ use crate::api::context::{HandlerResult, Reply};
 use crate::api::{body, channels, guilds, users};
 use crate::command::{ChannelFields, Command, CommandResponse, RoleFields};
 use crate::error::ApiError;
-use crate::form::{Form, TextKind, UNSUPPORTED};
+use crate::form::{Form, TextKind};
+use crate::group::NewGroup;
 use crate::id::{self, Id};
 use crate::import::{Created, Found, GLOBAL, NewUser, Request, SizeLimits, Step, clean_name};
 use crate::model::{Channel, Role};
@@ -52,7 +53,7 @@ async fn execute(ctx: &AdminRequest, request: Request) -> HandlerResult {
             run(ctx, Step::Channel { guild, key, fields: channel_fields(*channel) }).await
         }
         Request::Direct(one, other) => run(ctx, Step::Direct(one, other)).await,
-        Request::Group { .. } => Err(ApiError::field("users", UNSUPPORTED, "This server has no group DMs.")),
+        Request::Group { key, name, users } => create_group(ctx, &key, &name, &users).await,
         Request::Messages { channel, entries } => import_messages::add(ctx, channel, entries).await,
         Request::Finish { channel } => run(ctx, Step::Finish { channel }).await,
     }
@@ -163,6 +164,30 @@ async fn create_guild(
 
     tracing::info!(%guild, "guild created for an import");
     record(ctx, key, guild).await
+}
+
+/// Leaves out bots. Exports name no owner, so the first active account becomes it.
+async fn create_group(ctx: &AdminRequest, key: &str, name: &str, users: &[Id]) -> HandlerResult {
+    let storage = &ctx.api.storage;
+    if let Some(id) = storage.imported(GLOBAL, key).await? {
+        return Reply::json(&Created { id });
+    }
+
+    let mut recipients = Vec::new();
+    let mut deactivated = Vec::new();
+    for user in storage.users(users).await? {
+        match storage.active_user(user.id).await? {
+            _ if user.bot => {}
+            Some(_) => recipients.push(user.id),
+            None => deactivated.push(user.id),
+        }
+    }
+    recipients.extend(deactivated);
+
+    let owner = *recipients.first().ok_or(ApiError::UnknownUser)?;
+    let new = NewGroup { owner, recipients, name: clean_name(name, *channels::NAME.end()) };
+    let id = id_of(&create(ctx, key, Command::CreateGroup(new)).await?)?;
+    record(ctx, key, id).await
 }
 
 fn id_of(object: &Value) -> Result<Id, ApiError> {

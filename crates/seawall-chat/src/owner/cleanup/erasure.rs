@@ -10,7 +10,7 @@ use crate::id::Id;
 use crate::model::iso;
 use crate::owner::actors::ActorKey;
 use crate::storage::{
-    ChannelLocation, Deletion, ScanKey, Storage, StorageError, deletion_finish, direct_lookup_delete,
+    ChannelLocation, Deletion, ScanKey, Storage, StorageError, deletion_finish, direct_lookup_delete, groups,
     hk_name, hk_user, ops,
 };
 
@@ -78,6 +78,10 @@ async fn leave_everything(job: &mut Job, user: Id) -> JobResult<bool> {
         // The user's own row goes last: it is how a new owner finds the rest.
         job.write(hk_user(user), direct_lookup_delete(user, other)).await?;
     }
+    for group in storage.group_ids(user).await? {
+        had_any = true;
+        leave_group(job, group, user).await?;
+    }
     Ok(had_any)
 }
 
@@ -105,6 +109,11 @@ async fn erase_from_audit_logs(job: &mut Job, user: Id) -> JobResult {
             job.throttle(0).await;
         }
     }
+}
+
+pub(super) async fn leave_group(job: &mut Job, group: Id, user: Id) -> JobResult {
+    job.purge(ActorKey::Direct(group), Purge::Recipient(user)).await?;
+    job.write(hk_user(user), groups::lookup_delete(user, group)).await
 }
 
 async fn leave_guild(job: &mut Job, guild: Id, user: Id) -> JobResult {

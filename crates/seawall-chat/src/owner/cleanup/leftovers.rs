@@ -1,5 +1,5 @@
 //! A daily pass that deletes the locations and read positions of deleted channels, which are on other shards than
-//! their guild, and any of their messages that a crash has left.
+//! their guild, and any of their messages that a crash has left. It also finishes the deletions in group DMs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use std::time::Duration;
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 
-use super::{Job, JobResult};
+use super::{Job, JobResult, erasure};
 use crate::id::Id;
 use crate::owner::limits::WRITE_TIMEOUT;
-use crate::storage::{ChannelLocation, ReferenceKey, progress_put};
+use crate::storage::{ChannelLocation, Page, ReferenceKey, progress_put};
 
 /// How often the job looks whether a pass is due.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
@@ -51,6 +51,9 @@ pub(super) async fn run(job: &mut Job) -> JobResult<bool> {
     }
 
     for row in &page {
+        if row.guild.is_none() && matches!(row.key, ReferenceKey::Location(_)) {
+            check_direct(job, row.channel).await?;
+        }
         let Some(guild) = row.guild.filter(|guild| deleted.contains(&(*guild, row.channel))) else {
             continue;
         };
@@ -67,6 +70,26 @@ pub(super) async fn run(job: &mut Job) -> JobResult<bool> {
     let (hk, save) = progress_put(PASS, Some(&pass));
     job.write(hk, save).await?;
     Ok(true)
+}
+
+/// Deletes the messages of a group DM that has ended, and the recipients whose erasure ran in a process of 0.2.0.
+async fn check_direct(job: &mut Job, channel: Id) -> JobResult {
+    let storage = job.term.storage.clone();
+    // Read first, because a channel that has messages is not merely about to be created.
+    let newest = storage.messages(ChannelLocation::Direct, channel, Page::Newest, 1, Id(0)).await?;
+    match storage.direct(channel).await? {
+        None if !newest.is_empty() => job.empty_channel(ChannelLocation::Direct, channel).await?,
+        Some(group) if group.is_group() => {
+            for user in group.recipients {
+                if storage.deletion(user.id).await?.is_some() {
+                    erasure::leave_group(job, channel, user.id).await?;
+                }
+            }
+        }
+        _ => {}
+    }
+    job.throttle(0).await;
+    Ok(())
 }
 
 /// Each channel comes after its guild.

@@ -148,7 +148,7 @@ impl Job {
         let items = match &purge {
             Purge::Messages { ids, .. } => ids.len(),
             Purge::Reactions { keys, .. } => keys.len(),
-            Purge::Mentions { .. } | Purge::IdleThread(_) | Purge::User(_) => 1,
+            Purge::Mentions { .. } | Purge::IdleThread(_) | Purge::User(_) | Purge::Recipient(_) => 1,
         };
         let (command, key) = (Command::Purge(purge), self.term.random()?);
         let request = CommandRequest { requester: None, command, key, timeout_ms: 0, reason: None };

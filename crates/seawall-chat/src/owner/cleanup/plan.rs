@@ -6,7 +6,7 @@ use crate::command::Purge;
 use crate::error::ApiError;
 use crate::id::Id;
 use crate::owner::decide::purge::{self, UserRows};
-use crate::owner::decide::{Caller, Plan, PlanResult, RowChange, require_in_guild, threads};
+use crate::owner::decide::{Caller, Plan, PlanResult, RowChange, groups, require_in_guild, threads};
 use crate::owner::guild_actor::{ActorState, GuildActor};
 use crate::owner::limits::INVITES_PER_STEP_MAX;
 use crate::permissions::Permissions;
@@ -40,6 +40,8 @@ impl GuildActor {
                 let thread = existing(*id)?.thread().ok_or(ApiError::UnknownChannel)?;
                 Ok(self.decide(None, |cx| threads::archive_if_idle(cx, thread)))
             }
+            (Purge::Recipient(user), ActorState::Direct(group)) => Ok(groups::erase(group, *user)),
+            (Purge::Recipient(_), ActorState::Guild(_)) => Err(ApiError::WrongChannelType),
             (Purge::User(user), ActorState::Direct(channel)) => {
                 let remaining = match channel.recipients.iter().find(|other| other.id != *user) {
                     Some(other) if storage.deletion(other.id).await?.is_none() => Some(other),

@@ -29,7 +29,7 @@ pub enum ChannelRef<'a> {
 }
 
 impl<'a> ChannelRef<'a> {
-    /// The channel and the caller's permissions in it. Both users of a DM have the same permissions.
+    /// The channel and the caller's permissions in it. All users of a DM have the same permissions.
     ///
     /// # Errors
     /// The channel does not exist or is hidden from the caller.
@@ -307,7 +307,7 @@ fn message_event(channel_ref: ChannelRef<'_>, t: EventKind, message: &Message) -
         ChannelRef::Guild(state, channel) => {
             state.channel_or_thread(channel).map_or(Channel::TEXT, |c| c.kind)
         }
-        ChannelRef::Direct(_) => Channel::DM,
+        ChannelRef::Direct(channel) => channel.kind,
     };
     let d = channel_ref
         .with_guild_fields(extended(message, json!({ "channel_type": kind })), Some(message.author.id));

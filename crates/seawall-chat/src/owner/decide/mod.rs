@@ -12,6 +12,7 @@ pub(crate) mod audit;
 pub mod categories;
 pub mod channels;
 pub mod commands;
+pub(crate) mod groups;
 pub mod guilds;
 pub(crate) mod import;
 pub mod interactions;
@@ -85,6 +86,8 @@ pub enum RowChange {
     Reaction(Id, Id, String, Id, Wall),
     /// Updates the profiles of a DM's recipients.
     Recipients(Id, Vec<User>),
+    /// Creates or updates a group DM.
+    Group(Box<Channel>),
     /// Deletes a DM; its messages are swept afterwards.
     DirectDeleted(Id),
     /// Sets or removes a retention policy: guild, days, version.
@@ -100,6 +103,8 @@ pub enum LookupRow {
     Channel(Id, Id),
     /// Maps a user to one of its guilds.
     Guild(Id, Id),
+    /// Maps a user to one of its group DMs.
+    Group(Id, Id),
     /// Maps an invite code to its guild.
     Invite(String, Id),
 }

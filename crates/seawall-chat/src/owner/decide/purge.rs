@@ -28,7 +28,7 @@ pub struct UserRows {
 }
 
 /// Stands in for a deleted user in events, which would otherwise store its profile again.
-fn placeholder(id: Id) -> User {
+pub(super) fn placeholder(id: Id) -> User {
     model::new_user(id, "Deleted User".to_owned(), None, false)
 }
 
