@@ -11,13 +11,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use seawall_cluster::ownership::{Range, Term};
 use seawall_net::tasks::Tasks;
+use seawall_policy::deadline::Deadline;
 
 use super::Leader;
 use crate::call::{AssocType, GraphError, Time, Write};
 use crate::id::Id;
 use crate::message::RangeQuery;
-use crate::storage::PurgeJob;
-use crate::transaction::Operation;
+use crate::transaction::{Operation, RowKey};
 
 /// Associations per transaction: a few milliseconds of a shard's writer.
 const BATCH_EDGES: usize = 100;
@@ -25,12 +25,14 @@ const BATCH_EDGES: usize = 100;
 const TURN_EDGES: u32 = 1000;
 /// Jobs of a shard that take their turn together, and share commits.
 const CONCURRENT_JOBS: usize = 8;
+/// How long a turn waits for a write in progress: long enough to settle one that was interrupted.
+const WRITE_WAIT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// What a pass over a shard's jobs did.
 #[derive(Default)]
 struct Round {
-    has_deleted: bool,
+    has_more: bool,
     error: Option<GraphError>,
 }
 
@@ -47,7 +49,7 @@ impl Leader {
             }
             is_failing = round.error.is_some();
 
-            if round.has_deleted {
+            if round.has_more {
                 continue;
             }
             if is_failing {
@@ -68,11 +70,11 @@ impl Leader {
                 Err(error) => return Round { error: Some(self.read_error(shard, &error)), ..round },
             };
             let Some(last) = jobs.last() else { break };
-            after = Some(last.id);
+            after = Some(*last);
 
             for result in join_all(jobs.into_iter().map(|job| self.purge_turn(job))).await {
                 match result {
-                    Ok(has_deleted) => round.has_deleted |= has_deleted,
+                    Ok(has_more) => round.has_more |= has_more,
                     Err(error) => round.error = Some(error),
                 }
             }
@@ -80,21 +82,28 @@ impl Leader {
         round
     }
 
-    /// Returns whether it deleted anything. A turn that finds nothing finishes the job.
-    async fn purge_turn(self: &Arc<Leader>, job: PurgeJob) -> Result<bool, GraphError> {
-        let Some(term) = self.own_term(job.id)? else { return Ok(false) };
-        let shard = self.storage.shard_of(job.id);
+    /// Returns whether the job needs another turn. A turn that finds nothing finishes it.
+    async fn purge_turn(self: &Arc<Leader>, id: Id) -> Result<bool, GraphError> {
+        let Some(term) = self.own_term(id)? else { return Ok(false) };
+        let shard = self.storage.shard_of(id);
+        // Before the lists, so that an add that ends between the two reads shows in one of them.
+        let in_progress = self.read_store(shard, self.storage.edge_in_progress(id)).await?;
 
-        let mut has_deleted = false;
-        for atype in self.read_store(shard, self.storage.lists_of(job.id)).await? {
-            has_deleted |= self.purge_list(job.id, atype).await?;
+        let mut has_more = false;
+        for atype in self.read_store(shard, self.storage.lists_of(id)).await? {
+            has_more |= self.purge_list(id, atype).await?;
+        }
+        if has_more {
+            return Ok(true);
         }
 
-        if !has_deleted {
-            let finished = self.storage.finish_purge(&*term, job).await;
-            finished.map_err(|error| self.background_error(&term, shard, error))?;
+        if let Some(edge) = in_progress {
+            let deadline = Deadline::after(self.clock.now(), WRITE_WAIT);
+            self.storage.wait_for_row(&*term, RowKey::Edge(edge), deadline).await;
+            return Ok(true);
         }
-        Ok(has_deleted)
+        let finished = self.storage.finish_purge(&*term, id).await;
+        finished.map(|()| false).map_err(|error| self.background_error(&term, shard, error))
     }
 
     /// `None` if another process leads the id.

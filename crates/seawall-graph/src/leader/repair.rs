@@ -95,7 +95,13 @@ impl Leader {
                     let term: &Term = &permit;
                     self.storage.settle(term, id, true).await.ok()
                 }
-                Some(Route::Remote(_)) => continue,
+                Some(Route::Remote(_)) if self.are_members_upgraded() => continue,
+                // That leader may be of a release that knows no transactions.
+                Some(Route::Remote(_)) => {
+                    let term = self.ownership.view().terms().find(|term| term.is_held()).cloned();
+                    let Some(term) = term else { return false };
+                    self.storage.settle(&*term, id, false).await.ok()
+                }
                 None => None,
             };
             is_done &= settled.is_some();

@@ -31,6 +31,8 @@ use crate::transaction::{
 const CONCURRENT_READS_MAX: usize = 32;
 /// Maximum rows of a transaction. Only objects with many unique fields reach it.
 const ROWS_MAX: usize = 8000;
+/// A transaction of more rows locks their stripes only after a conflict, because unrelated writes share them.
+const EAGER_LOCKS_MAX: usize = 16;
 /// Bounds of the random delay after a conflict, which doubles. It keeps two coordinators from aborting each other again.
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(128);
@@ -158,11 +160,14 @@ impl Coordinator<'_> {
     async fn run(&self) -> Result<TransactionResult, GraphError> {
         let leader = self.leader;
         let rows = self.rows();
-        // Writes in this process then queue instead of conflicting.
-        let _guards = leader.locks.lock_all(self.stripes(&rows), &*leader.clock, self.deadline).await?;
-
+        let mut guards = Vec::new();
         let mut backoff = BACKOFF_MIN;
         while !self.deadline.is_past(leader.clock.now()) {
+            // Writes in this process then queue instead of conflicting.
+            if guards.is_empty() && (rows.len() <= EAGER_LOCKS_MAX || backoff > BACKOFF_MIN) {
+                guards = leader.locks.lock_all(self.stripes(&rows), &*leader.clock, self.deadline).await?;
+            }
+
             match self.attempt(&rows).await? {
                 Attempt::Done(done) => {
                     for record in &done.changes {
@@ -271,6 +276,7 @@ impl Coordinator<'_> {
     ) -> Result<Attempt, GraphError> {
         let leader = self.leader;
         let shards: BTreeSet<u32> = accesses.iter().map(|access| self.shard_of(access.effect.key)).collect();
+        let puts: Vec<_> = accesses.iter().filter_map(|access| access.effect.put_edge()).collect();
         let commit = match leader.storage.plan_commit(self.home, self.transaction.key, accesses, results) {
             Ok(commit) => commit,
             Err(error) => return self.refuse(write_error(leader.storage.shard_of(self.home), error)).await,
@@ -288,7 +294,15 @@ impl Coordinator<'_> {
         repair.0.take_if(|_| attempt.is_ok());
         leader.metrics.store_write_seconds.observe(leader.clock.now().since(started).as_secs_f64());
         report_outcome(permits, attempt.as_ref().err());
-        attempt.map_err(|failed| self.failure(failed))
+
+        let attempt = attempt.map_err(|failed| self.failure(failed))?;
+        if let Attempt::Conflict(Some(RowKey::Edge(edge))) = attempt
+            && puts.contains(&edge)
+            && leader.storage.is_purged(edge.id1).await.map_err(|failed| self.failure(failed))?
+        {
+            return self.refuse(GraphError::NoObject(edge.id1)).await;
+        }
+        Ok(attempt)
     }
 
     fn shard_of(&self, row: RowKey) -> u32 {

@@ -309,6 +309,7 @@ impl Leader {
         let ShardError { shard, error } = failed;
         match error {
             StorageError::NoObject => GraphError::NoObject(id),
+            StorageError::Purged(id) => GraphError::NoObject(id),
             StorageError::WrongType => GraphError::WrongType(id),
             StorageError::VersionConflict { current } => GraphError::VersionConflict { id, current },
             StorageError::IdUsed => GraphError::IdUsed(id),
@@ -374,6 +375,7 @@ fn outcome(error: &StorageError) -> Outcome {
         | StorageError::VersionConflict { .. }
         | StorageError::IdUsed
         | StorageError::TooLarge
+        | StorageError::Purged(_)
         | StorageError::EdgeChanged
         | StorageError::KeyReused => Outcome::Success,
         // The shard is healthy, but another leader owns it.

@@ -12,7 +12,8 @@
 //! first, so that writes from either end of a pair find the same intent.
 //!
 //! The lower id's leader runs one write per pair at a time, so any intent that a write finds is from an interrupted one.
-//! Transactions wait for the intent, and steps 1 and 2 wait for their locks.
+//! Transactions wait for the intent, and steps 1 and 2 wait for their locks. The one write that is not rolled forward
+//! is an add whose step 2 finds the id purged. It has written nothing and never can, so its intent is deleted.
 //! `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
@@ -37,13 +38,15 @@ const HIGH_STEP: u8 = 2;
 const LOW_STEP: u8 = 3;
 
 /// One statement with its conditions, because `resharded` recognises an intent by that. For a change of type, `$17` is
-/// the type of the edge on the low side, which must still have the time and data that are copied.
+/// the type of the edge on the low side, which must still have the time and data that are copied. `$18` is the lower
+/// id if the write adds to one of its lists.
 pub(super) const INTENT_ADD: Sql = Sql {
     name: "record an intent",
     text: "INSERT INTO graph_intents (hk, low, high, number, fingerprint, at, what, id1, atype, id2, inverse,
                to_atype, to_inverse, time, micros, data)
            SELECT $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16
            WHERE NOT EXISTS (SELECT 1 FROM graph_locks WHERE hk = $1 AND id1 = $2 AND id2 = $3)
+           AND NOT EXISTS (SELECT 1 FROM graph_purges WHERE hk = $1 AND id = $18)
            AND (CAST($17 AS BIGINT) IS NULL OR (SELECT time = $14 AND micros = $15 AND data = $16 FROM graph_assocs
                                                 WHERE hk = $1 AND id1 = $2 AND atype = $17 AND id2 = $3))",
 };
@@ -73,7 +76,7 @@ pub(super) enum RecordOutcome {
     /// The key is known: an earlier attempt recorded the intent or found nothing to do. Holds that attempt's
     /// result.
     Replayed(Committed),
-    /// The pair already has another intent, or a transaction has locked or changed it.
+    /// The pair already has another intent, a transaction has locked or changed it, or the lower id is purged.
     Occupied,
 }
 
@@ -110,7 +113,12 @@ impl Storage {
         if deadline.is_past(self.clock.now()) {
             return Err(ShardError { shard: intent.shard, error: StorageError::Timeout });
         }
-        self.complete(fence, intent).await
+        match self.complete(fence, intent).await {
+            Err(ShardError { error: StorageError::Purged(_), .. }) => {
+                Ok(Changeset { result: WriteResult::AssocAdded(false), changes: Vec::new(), replayed: false })
+            }
+            completed => completed,
+        }
     }
 
     pub(super) async fn write_cross_shard(
@@ -142,6 +150,7 @@ impl Storage {
                     };
                 }
                 RecordOutcome::Occupied => {
+                    Box::pin(self.check_not_purged(&puts(&intent))).await?;
                     self.complete_pending(fence, pair).await?;
                     let guard = pair_guard(pair.low, pair.high);
                     Box::pin(self.wait_for_lock(fence, self.shard_for(pair.low), &guard, deadline)).await;
@@ -216,7 +225,7 @@ impl Storage {
         let low = self.shard_of(pair.low);
         let Some(intent) = self.pending(pair).await.map_err(ShardError::on(low))? else { return Ok(()) };
         match self.complete(fence, &intent).await {
-            Ok(_) => Ok(()),
+            Ok(_) | Err(ShardError { error: StorageError::Purged(_), .. }) => Ok(()),
             // The unknown outcome is the other write's; the caller's own has not started.
             Err(ShardError { shard, error: StorageError::OutcomeUnknown }) => {
                 Err(ShardError { shard, error: StorageError::Busy })
@@ -227,7 +236,13 @@ impl Storage {
 
     /// Runs steps 2 and 3, even past the caller's deadline: a started write is always finished.
     pub(super) async fn complete(&self, fence: &dyn Fence, intent: &Intent) -> Result<Changeset, ShardError> {
-        let high = self.high_step(fence, intent).await?;
+        let high = self.high_step(fence, intent).await;
+        if matches!(high, Err(ShardError { error: StorageError::Purged(_), .. })) {
+            let delete = Op::any(&INTENT_DELETE, delete_args(intent));
+            Box::pin(self.commit_step(fence, intent.pair().hk(), vec![delete])).await?;
+        }
+
+        let high = high?;
         let low = self.low_step(fence, intent).await?;
         write::build_changeset(&intent.planned, &[high, low]).map_err(ShardError::on(intent.shard))
     }
@@ -253,9 +268,14 @@ impl Storage {
         fence: &dyn Fence,
         intent: &Intent,
     ) -> Result<StepResult, ShardError> {
-        let IdPair { low, high } = intent.pair();
-        let args = vec![low.hk().into(), low.into(), high.into(), intent.uid.into()];
-        self.step(fence, intent, low, LOW_STEP, vec![Op::one(&INTENT_DELETE, args)]).await
+        self.step(
+            fence,
+            intent,
+            intent.pair().low,
+            LOW_STEP,
+            vec![Op::one(&INTENT_DELETE, delete_args(intent))],
+        )
+        .await
     }
 
     async fn step(
@@ -278,6 +298,7 @@ impl Storage {
         let key = Idempotency { key: step_key(intent.uid, step), fingerprint: intent.fingerprint };
         let build = || {
             let draft = edge_ops.draft(guards.clone(), is_local);
+            let draft = if step == HIGH_STEP { draft.unless_purged() } else { draft };
             batch(fence, shard, id.hk(), Some(key), draft.ops, draft.events)
         };
         let deadline = self.internal_deadline(shard);
@@ -287,6 +308,14 @@ impl Storage {
         } else {
             self.commit(shard, deadline, false, build).await
         };
+
+        // Step 3 conflicts in the replay of a write that step 2 refused.
+        let high = intent.pair().high;
+        if matches!(committed, Err(CallError::Conflict { .. }))
+            && Box::pin(self.is_purged(high)).await == Ok(true)
+        {
+            return Err(shard_error(StorageError::Purged(high)));
+        }
         let committed = committed.map_err(|error| shard_error(unknown_outcome(error)))?;
         let lists = edge_ops.draft(guards.clone(), is_local).lists;
         Ok((shard.index(), lists, committed))
@@ -312,6 +341,15 @@ fn step_key(uid: [u8; 16], step: u8) -> [u8; 16] {
     let mut bytes = [step; 17];
     bytes[..16].copy_from_slice(&uid);
     xxh3_128(&bytes).to_le_bytes()
+}
+
+fn puts(intent: &Intent) -> Vec<EdgeKey> {
+    EdgeOps::from_write(&intent.planned, &intent.existing).map(|ops| ops.puts).unwrap_or_default()
+}
+
+fn delete_args(intent: &Intent) -> Vec<Value> {
+    let IdPair { low, high } = intent.pair();
+    vec![low.hk().into(), low.into(), high.into(), intent.uid.into()]
 }
 
 fn intent_values(intent: &Intent) -> Vec<Value> {
@@ -353,6 +391,7 @@ fn intent_values(intent: &Intent) -> Vec<Value> {
         micros,
         data.into(),
         low_type.filter(|_| kind == CHANGE_TYPE).into(),
+        if puts(intent).iter().any(|edge| edge.id1 == low) { low.into() } else { Value::Null },
     ]
 }
 

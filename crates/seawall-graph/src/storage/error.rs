@@ -3,7 +3,7 @@
 use seawall_store::{ClaimError, Mismatch, ReadError};
 
 use crate::call::Version;
-use crate::id::InvalidId;
+use crate::id::{Id, InvalidId};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
@@ -19,6 +19,8 @@ pub enum StorageError {
     KeyReused,
     #[error("the transaction is too large; split it into several")]
     TooLarge,
+    #[error("object {0} was deleted with its associations")]
+    Purged(Id),
     /// A change of type must read its association again.
     #[error("the association was changed concurrently")]
     EdgeChanged,

@@ -28,13 +28,14 @@ pub(super) const MIGRATION: &str = "
         PRIMARY KEY (hk, otype, field)
     );
 
-    -- Ids whose associations are being deleted.
+    -- Ids that were deleted with their associations. The row stays, and keeps new ones out.
     CREATE TABLE graph_purges (
         hk BIGINT NOT NULL,
         id BIGINT NOT NULL,
-        requests BIGINT NOT NULL,
+        is_done BIGINT NOT NULL,
         PRIMARY KEY (hk, id)
-    );";
+    );
+    CREATE INDEX graph_purges_done ON graph_purges (is_done, hk, id);";
 
 const ALL: Sql =
     Sql { name: "the indexes", text: "SELECT state FROM graph_indexes WHERE hk = $1 ORDER BY otype, field" };

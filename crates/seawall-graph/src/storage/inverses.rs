@@ -43,7 +43,8 @@ impl Storage {
     /// Makes two directions of an association equal, and returns the change, if any. The caller holds the pair's lock.
     ///
     /// `intact` is the shard, if any, that is known to have every write of the pair. Without one, a missing direction
-    /// may be a lost add or a completed delete. The association is then kept, with its later time.
+    /// may be a lost add or a completed delete. The association is then kept, with its later time. One of a purged id is
+    /// always deleted.
     pub(crate) async fn match_directions(
         &self,
         fence: &dyn Fence,
@@ -63,7 +64,13 @@ impl Storage {
 
         // As a transaction, because the difference may be another transaction that has written one side so far.
         let mut accesses = vec![Access::new(Row::Edge(a, found_a)), Access::new(Row::Edge(b, found_b))];
-        accesses[usize::from(keeps_a)].set(Row::Edge(wrong, right));
+        if self.is_purged(a.id1).await? || self.is_purged(b.id1).await? {
+            accesses[0].set(Row::Edge(a, None));
+            accesses[1].set(Row::Edge(b, None));
+        } else {
+            accesses[usize::from(keeps_a)].set(Row::Edge(wrong, right));
+        }
+
         let shard = self.shard_of(wrong.id1);
         let commit =
             self.plan_commit(wrong.id1, None, accesses, Vec::new()).map_err(ShardError::on(shard))?;

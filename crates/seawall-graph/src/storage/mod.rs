@@ -45,7 +45,6 @@ pub use error::{ShardError, StorageError};
 pub(crate) use indexes::{IndexPhase, IndexState};
 pub use metadata::StoredSchema;
 pub(crate) use plan::EdgeKey;
-pub(crate) use purge::PurgeJob;
 pub use tables::{OWNER_SCOPE, OWNERSHIP, SCHEMA, SET};
 pub(crate) use transaction::{Attempt, Settled};
 

@@ -31,6 +31,13 @@ pub(super) const EDGE_PUT: Sql = Sql {
            ON CONFLICT (hk, id1, atype, id2) DO UPDATE SET
                time = excluded.time, micros = excluded.micros, data = excluded.data",
 };
+pub(super) const EDGE_PUT_UNLESS_PURGED: Sql = Sql {
+    name: "put an association unless its id is purged",
+    text: "INSERT INTO graph_assocs (hk, id1, atype, id2, time, micros, data)
+           SELECT $1, $2, $3, $4, $5, $6, $7 WHERE NOT EXISTS (SELECT 1 FROM graph_purges WHERE hk = $1 AND id = $2)
+           ON CONFLICT (hk, id1, atype, id2) DO UPDATE SET
+               time = excluded.time, micros = excluded.micros, data = excluded.data",
+};
 /// Touches no row if the list never existed.
 pub(super) const LIST_DELETE: Sql = Sql {
     name: "decrement a list count",
@@ -155,6 +162,14 @@ pub(super) struct BatchDraft {
 pub(super) type ListUpdate = (EdgeKey, usize, Option<(Time, Data)>);
 
 impl BatchDraft {
+    /// Makes the batch conflict if it would add to a list of a purged id.
+    pub(super) fn unless_purged(mut self) -> BatchDraft {
+        for op in self.ops.iter_mut().filter(|op| op.sql.name == EDGE_PUT.name) {
+            op.sql = &EDGE_PUT_UNLESS_PURGED;
+        }
+        self
+    }
+
     fn list(&mut self, sql: &'static Sql, edge: EdgeKey, new: Option<(Time, Data)>) -> usize {
         let op = self.ops.len();
         self.ops.push(Op::any(sql, edge.args()));

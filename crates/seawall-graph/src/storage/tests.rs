@@ -371,6 +371,8 @@ async fn every_statement_uses_an_index() {
         (&read::POSITION, 1, vec![("SEARCH graph_leader USING INTEGER PRIMARY KEY", "")]),
         (&plan::LIST_PUT, 4, vec![(&counted, "id2=?")]),
         (&plan::EDGE_PUT, 7, vec![]),
+        (&plan::EDGE_PUT_UNLESS_PURGED, 7, vec![("SEARCH graph_purges", "id=?")]),
+        (&purge::PAGE, 3, vec![("SEARCH graph_purges", "is_done=? AND (hk,id)>(?,?)")]),
         (
             &plan::LIST_DELETE,
             4,
@@ -381,7 +383,11 @@ async fn every_statement_uses_an_index() {
         (&write::OBJECT_ADD, 4, vec![]),
         (&write::OBJECT_REPLACE, 5, vec![(&objects, "(hk=? AND id=?)")]),
         (&write::OBJECT_DELETE, 2, vec![(&objects, "(hk=? AND id=?)")]),
-        (&cross_shard::INTENT_ADD, 17, vec![("SEARCH graph_locks", "id2=?"), (&assocs, "id2=?")]),
+        (
+            &cross_shard::INTENT_ADD,
+            18,
+            vec![("SEARCH graph_locks", "id2=?"), ("SEARCH graph_purges", "id=?"), (&assocs, "id2=?")],
+        ),
         (&cross_shard::INTENT_DELETE, 4, vec![(&intents, "high=?")]),
         (&cross_shard::INTENT, 3, vec![(&intents, "high=?")]),
         (&cross_shard::INTENTS, 3, vec![(&intents, "hk>?")]),

@@ -67,6 +67,9 @@ impl Storage {
             }
             (Some(edge_ops), None) => {
                 let result = self.write_edges(fence, planned, &edge_ops, Vec::new(), key, deadline).await;
+                if matches!(result, Err(CallError::Conflict { .. })) {
+                    Box::pin(self.check_not_purged(&edge_ops.puts)).await?;
+                }
                 result.map_err(ShardError::on(self.shard_of(planned.id())))
             }
         }
@@ -101,7 +104,7 @@ impl Storage {
             let Some(edge_ops) = EdgeOps::from_write(planned, &existing) else { break };
             let guards = vec![old.guard(&existing)];
             match self.write_edges(fence, planned, &edge_ops, guards, key, deadline).await {
-                Err(CallError::Conflict { .. }) => {}
+                Err(CallError::Conflict { .. }) => Box::pin(self.check_not_purged(&edge_ops.puts)).await?,
                 other => return other.map_err(ShardError::on(shard)),
             }
         }
@@ -172,7 +175,7 @@ impl Storage {
         let shard = self.shard_for(id);
         let mut lists = Vec::new();
         let build = || {
-            let draft = edge_ops.draft(guards.clone(), |_| true);
+            let draft = edge_ops.draft(guards.clone(), |_| true).unless_purged();
             lists = draft.lists;
             batch(fence, shard, id.hk(), key, draft.ops, draft.events)
         };

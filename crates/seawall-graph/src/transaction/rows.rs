@@ -72,6 +72,14 @@ impl Row {
     }
 }
 
+impl Effect {
+    /// The edge that it adds or overwrites, if any.
+    pub(crate) fn put_edge(&self) -> Option<EdgeKey> {
+        let Some(Row::Edge(edge, Some(_))) = &self.write else { return None };
+        Some(*edge)
+    }
+}
+
 impl Access {
     pub(crate) fn new(read: Row) -> Access {
         Access { effect: Effect { key: read.key(), write: None, purges: false }, read }

@@ -147,6 +147,10 @@ impl<'s> Workspace<'s> {
             Write::ObjectDelete { id } => self.delete(id),
             Write::ObjectPurge { id } => {
                 self.access(RowKey::Object(id)).effect.purges = true;
+                // An object that took the id later could have no associations.
+                if self.object(id).version == Version(0) {
+                    self.set_object(id, None);
+                }
                 self.delete(id)
             }
             Write::AssocAdd { id1, atype, id2, time, ref data } => {

@@ -52,9 +52,34 @@ async fn cascade_deletes_both_directions_on_postgresql() {
     assert_eq!(process.request("DELETE", "/v1/objects/1?cascade=true", "").await.1, json!({"deleted": true}));
     wait_until_purged(&process).await;
 
-    assert_eq!(process.redis("ASSOC.ADD 2 friend 1").await, ":1");
-    assert_eq!(process.redis("OBJ.DELETE 1 KEY k CASCADE").await, ":0");
-    wait_until_purged(&process).await;
+    check_new_associations(&process).await;
+}
+
+#[tokio::test]
+async fn deleted_id_gets_no_new_associations() {
+    let dir = tempdir().unwrap();
+    check_new_associations(&Process::start(config(2), dir.path()).await).await;
+}
+
+/// The other ends have lower and higher ids, on both shards.
+async fn check_new_associations(process: &Process) {
+    let gone = spread(1006);
+    assert_eq!(process.redis(&format!("OBJ.DELETE {gone} CASCADE")).await, ":0");
+    assert!(process.redis(&format!("OBJ.ADD post ID {gone}")).await.starts_with("-USED"));
+
+    for other in (1000..=1012).map(spread) {
+        let keyed = format!("{other} follows {gone} KEY {other}");
+        for edge in
+            [keyed.clone(), keyed, format!("{gone} friend {other}"), format!("{other} friend {gone} NX")]
+        {
+            let reply = process.redis(&format!("ASSOC.ADD {edge}")).await;
+            assert!(reply.starts_with("-NOTFOUND") && reply.contains(&gone.to_string()), "{edge}: {reply}");
+        }
+        for list in ["follows", "followed_by", "friend"] {
+            assert_eq!(process.redis(&format!("ASSOC.COUNT {other} {list} CRITICAL")).await, ":0");
+        }
+        assert_eq!(process.redis(&format!("ASSOC.DELETE {other} follows {gone}")).await, ":0");
+    }
 }
 
 #[tokio::test]

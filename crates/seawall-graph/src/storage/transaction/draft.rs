@@ -6,10 +6,10 @@ use seawall_store::{Batch, Committed, Event, Expect, Op, Position, Shard, Sql, V
 use super::locks;
 use crate::call::{Idempotency, Version};
 use crate::message::{Change, ChangeRecord};
-use crate::storage::plan::EdgeOps;
+use crate::storage::plan::{EdgeKey, EdgeOps};
 use crate::storage::rows::{int, time_columns};
 use crate::storage::{Fence, StorageError, batch, events, purge, unique};
-use crate::transaction::{Effect, Row, RowKey};
+use crate::transaction::{Access, Effect, Row, RowKey};
 
 /// Maximum rows per batch. A row takes up to three statements, and the decision three more.
 pub(super) const BATCH_ROWS_MAX: usize = (BATCH_OPS_MAX - 3) / 3;
@@ -20,14 +20,16 @@ const OBJECT_CONFLICT: Sql = Sql {
            WHERE COALESCE((SELECT version FROM graph_objects WHERE hk = $1 AND id = $2), 0) <> $3
            OR EXISTS (SELECT 1 FROM graph_locks WHERE hk = $1 AND id1 = $2 AND id2 = 0)",
 };
-/// A negative time stands for an absent edge. The intent of a plain cross-shard write counts as a lock.
+/// A negative time stands for an absent edge. The intent of a plain cross-shard write counts as a lock. `$8` is `id1` if
+/// the transaction puts the edge.
 const EDGE_CONFLICT: Sql = Sql {
     name: "check that an association is unchanged and unlocked",
     text: "SELECT CAST(1 AS BIGINT)
            WHERE NOT COALESCE((SELECT time = $5 AND micros = $6 AND data = $7 FROM graph_assocs
                                WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4), $5 < 0)
            OR EXISTS (SELECT 1 FROM graph_locks WHERE hk = $1 AND id1 = $2 AND id2 = $4 AND atype = $3)
-           OR EXISTS (SELECT 1 FROM graph_intents WHERE hk = $1 AND low = $2 AND high = $4)",
+           OR EXISTS (SELECT 1 FROM graph_intents WHERE hk = $1 AND low = $2 AND high = $4)
+           OR EXISTS (SELECT 1 FROM graph_purges WHERE hk = $1 AND id = $8)",
 };
 const OBJECT_PUT: Sql = Sql {
     name: "put an object",
@@ -45,8 +47,8 @@ pub(super) struct Draft {
     events: Vec<(Event, Option<Row>)>,
 }
 
-/// Queries that conflict unless the row is unchanged and unlocked.
-pub(super) fn guards(row: &Row) -> Vec<Op> {
+/// Queries that conflict unless the row is unchanged and unlocked, and an edge to `put` is allowed.
+pub(super) fn guards(row: &Row, put: Option<EdgeKey>) -> Vec<Op> {
     match row {
         Row::Object(id, state) => {
             vec![expect_none(&OBJECT_CONFLICT, vec![id.hk().into(), (*id).into(), state.version.into()])]
@@ -60,6 +62,7 @@ pub(super) fn guards(row: &Row) -> Vec<Op> {
                 }
                 None => args.extend([Value::Int(-1), Value::Int(0), Value::Blob(Vec::new())]),
             }
+            args.push(put.map_or(Value::Null, |edge| edge.id1.into()));
             vec![expect_none(&EDGE_CONFLICT, args)]
         }
         // The lock comes first: as separate reads, the other order could miss a write between them.
@@ -80,8 +83,8 @@ impl Draft {
         self.ops.push(op);
     }
 
-    pub(super) fn guard(&mut self, read: &Row) {
-        for guard in guards(read) {
+    pub(super) fn guard(&mut self, Access { read, effect }: &Access) {
+        for guard in guards(read, effect.put_edge()) {
             self.guarded.push((self.ops.len(), read.key()));
             self.ops.push(guard);
         }

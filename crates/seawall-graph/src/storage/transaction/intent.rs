@@ -197,7 +197,7 @@ impl Storage {
     }
 
     /// Commits statements that are safe to repeat, even past the caller's deadline.
-    pub(super) async fn commit_step(
+    pub(in crate::storage) async fn commit_step(
         &self,
         fence: &dyn Fence,
         hk: i64,

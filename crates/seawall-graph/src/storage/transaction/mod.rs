@@ -80,7 +80,8 @@ pub(crate) struct Commit {
 #[derive(Debug)]
 pub(crate) enum Attempt {
     Done(TransactionResult),
-    /// Nothing was written, because this row has changed or is locked. `None` if another leader aborted the attempt.
+    /// Nothing was written, because this row has changed, is locked or is a purged id's.
+    /// `None` if another leader aborted the attempt.
     Conflict(Option<RowKey>),
 }
 
@@ -101,7 +102,7 @@ impl Storage {
 
     /// Whether a row is unchanged and unlocked. Rows that all pass, after all were read, are a consistent snapshot.
     pub(crate) async fn is_current(&self, row: &Row) -> Result<bool, StorageError> {
-        for guard in draft::guards(row) {
+        for guard in draft::guards(row, None) {
             let found = self.read(self.set.of(row.key().hk()), guard.sql, guard.args).await?;
             if guard.expect != Expect::Rows(found.rows.len() as u64) {
                 return Ok(false);
@@ -131,6 +132,8 @@ impl Storage {
         locked.extend(local.split_off(local.len().min(BATCH_ROWS_MAX)));
         for access in &local {
             self.guard(&mut decision, access);
+        }
+        for access in &local {
             decision.write(&access.effect);
         }
 
@@ -231,7 +234,7 @@ impl Storage {
 
     fn guard(&self, draft: &mut Draft, access: &Access) {
         if !self.skips_validation {
-            draft.guard(&access.read);
+            draft.guard(access);
         }
     }
 

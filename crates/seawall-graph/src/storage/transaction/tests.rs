@@ -6,7 +6,7 @@ use super::*;
 use crate::call::{Data, ObjectType, Time, Version, WriteResult};
 use crate::message::ObjectState;
 use crate::storage::tests::{A, B, Fixture, add, both_orders, key};
-use crate::storage::{EdgeKey, PlannedWrite};
+use crate::storage::{EdgeKey, PlannedWrite, purge};
 
 const RESULT: OperationResult = OperationResult::Value(7);
 
@@ -119,4 +119,50 @@ async fn transaction_completes_the_plain_write_that_blocks_it() {
 async fn rows_on_one_shard_need_no_locks() {
     let fixture = Fixture::new(2).await;
     assert!(create(&fixture, fixture.id(1, 1), fixture.id(1, 2)).locked.is_empty());
+}
+
+async fn mark_purged(fixture: &Fixture, id: Id) {
+    fixture.storage.commit_step(&fixture.epochs, id.hk(), vec![purge::add_job(id)]).await.unwrap();
+}
+
+#[tokio::test]
+async fn add_that_a_cascade_overtakes_is_dropped_or_visible_to_its_job() {
+    for (steps, is_low_purged, time) in [(1, false, None), (2, false, Some(9)), (1, true, Some(9))] {
+        let fixture = Fixture::new(2).await;
+        let storage = &fixture.storage;
+        let IdPair { low, high } = IdPair::new(fixture.id(0, 1), fixture.id(1, 1));
+        let intent = fixture.write_partially(&add(low, high, 9), None, steps).await;
+        mark_purged(&fixture, if is_low_purged { low } else { high }).await;
+        assert!(storage.edge_in_progress(low).await.unwrap().is_some());
+
+        storage.repair(&fixture.epochs, &intent, fixture.deadline()).await.unwrap();
+        assert_eq!(fixture.time(low, A, high, B).await, time);
+        assert_eq!(storage.edge_in_progress(low).await, Ok(None));
+    }
+}
+
+#[tokio::test]
+async fn transaction_that_a_cascade_overtakes_is_completed() {
+    let fixture = Fixture::new(2).await;
+    let (home, new) = both_orders(&fixture)[0];
+    interrupt(&fixture, &create(&fixture, home, new), 3).await;
+    mark_purged(&fixture, new).await;
+
+    let edge = fixture.storage.edge_in_progress(new).await.unwrap().unwrap();
+    fixture.storage.wait_for_row(&fixture.epochs, RowKey::Edge(edge), fixture.deadline()).await;
+    assert_eq!(fixture.time(home, A, new, B).await, Some(7));
+}
+
+#[tokio::test]
+async fn inverse_repair_does_not_restore_an_association_of_a_purged_id() {
+    let fixture = Fixture::new(2).await;
+    let (id1, id2) = both_orders(&fixture)[0];
+    let half =
+        PlannedWrite::AssocAdd { id1, atype: A, id2, time: Time::MIN, data: Data::default(), inverse: None };
+    fixture.write(&half, None).await;
+    mark_purged(&fixture, id2).await;
+
+    let edges = [EdgeKey { id1, atype: A, id2 }, EdgeKey { id1: id2, atype: B, id2: id1 }];
+    fixture.storage.match_directions(&fixture.epochs, edges, None).await.unwrap();
+    assert_eq!(fixture.time(id1, A, id2, B).await, None);
 }
