@@ -6,7 +6,7 @@ use url::Url;
 
 use crate::config::Config;
 use crate::link::LinkId;
-use crate::name::Name;
+use crate::name::{self, Name};
 use crate::safety;
 use crate::service::LinkError;
 
@@ -79,9 +79,10 @@ impl Domains {
     /// Other domains have the scheme and port of `links.public_url`.
     #[must_use]
     pub fn short_url(&self, id: &LinkId) -> String {
+        let path = name::in_url(id.code.as_str());
         match &id.domain {
-            Some(domain) => format!("{}://{domain}{}/{}", self.scheme, self.port, id.code),
-            None => format!("{}/{}", self.public_url, id.code),
+            Some(domain) => format!("{}://{domain}{}/{path}", self.scheme, self.port),
+            None => format!("{}/{path}", self.public_url),
         }
     }
 }

@@ -1,17 +1,26 @@
-//! Link names: the path segment of a short link, either a generated code or a user-chosen alias.
+//! Link names: the path of a short link, either a generated code or a user-chosen alias.
 //!
-//! Both share one case-sensitive namespace, so `/Launch` and `/launch` are different links. Only characters
-//! that never need escaping in a URL are allowed; any other name cannot exist and gets a 404 without a store
-//! read.
+//! Both share one case-sensitive namespace, so `/Launch` and `/launch` are different links. A name is kept decoded and
+//! in Unicode's composed form (NFC). An invalid name cannot exist and gets a 404 without a store read.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, Cow};
 use std::fmt;
 use std::sync::Arc;
 
-/// Minimum length of a new alias. An imported code may be shorter, since it is already published.
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use unicode_normalization::UnicodeNormalization;
+use unicode_normalization::char::is_combining_mark;
+
+/// Minimum bytes of a new alias. An imported code may be shorter, since it is already published.
 pub const LEN_MIN: usize = 3;
-/// Maximum length of a name.
+/// Maximum characters of a new alias.
 pub const LEN_MAX: usize = 64;
+/// Maximum bytes of any name.
+pub const BYTES_MAX: usize = 256;
+
+/// Persian words and emoji contain these invisible characters.
+const JOINERS: [char; 2] = ['\u{200c}', '\u{200d}'];
+const SEGMENT: &AsciiSet = &CONTROLS.add(b'/');
 
 /// Names that visitors would take for the service's own pages, so only an operator's import may use them. Compared
 /// case-insensitively, since `Admin` would be just as misleading.
@@ -57,6 +66,9 @@ pub const RESERVED: &[&str] = &[
 /// Paths that the port serves, and files that browsers and crawlers request unasked. No link has one of these names.
 const OWN_PATHS: &[&str] = &["admin", "api", "metrics", "openapi.json", "favicon.ico", "robots.txt"];
 
+/// The port serves everything below these.
+const OWN_DIRECTORIES: &[&str] = &["admin", "api", "rest", "static", "-"];
+
 /// A syntactically valid link name. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Name(Arc<str>);
@@ -65,15 +77,17 @@ pub struct Name(Arc<str>);
 pub enum AliasError {
     /// Too short, too long, or has invalid characters.
     #[error(
-        "an alias has {LEN_MIN} to {LEN_MAX} characters of A-Z, a-z, 0-9, - and _, and may have dots inside"
+        "an alias has {LEN_MIN} to {LEN_MAX} letters, digits, emoji, -, _ or ~, and may have dots and slashes between them"
     )]
     Invalid,
     /// The same for an imported code.
-    #[error("a code has 1 to {LEN_MAX} characters of A-Z, a-z, 0-9, - and _, and may have dots inside")]
+    #[error(
+        "a code has 1 to {BYTES_MAX} bytes of letters, digits, emoji, -, _ or ~, and may have dots and slashes between them"
+    )]
     InvalidImported,
-    /// Files such as `ads.txt` speak for the whole domain.
-    #[error("an alias with a dot needs an API key or a token")]
-    AnonymousDot,
+    /// Files such as `ads.txt` speak for the whole domain, and letters of other scripts can imitate a published link.
+    #[error("an alias with other characters than A-Z, a-z, 0-9, - and _ needs an API key or a token")]
+    NeedsCredential,
     /// One of [`RESERVED`].
     #[error("this alias is reserved; choose another")]
     Reserved,
@@ -87,7 +101,8 @@ impl Name {
     /// Parses a name; `None` if it is not syntactically valid.
     #[must_use]
     pub fn parse(text: &str) -> Option<Name> {
-        is_valid(text).then(|| Name(text.into()))
+        let text = composed(text);
+        is_valid(&text).then(|| Name(Arc::from(&*text)))
     }
 
     /// Stands for a code that has yet to be generated.
@@ -97,18 +112,19 @@ impl Name {
 
     /// Validates a user-chosen alias.
     pub fn alias(text: &str) -> Result<Name, AliasError> {
-        if is_reserved(text) {
+        if is_in_own_directory(text) || is_reserved(first_segment(&composed(text))) {
             return Err(AliasError::Reserved);
         }
-        Name::parse(text).filter(|_| text.len() >= LEN_MIN).ok_or(AliasError::Invalid)
+        let fits = |name: &Name| name.0.len() >= LEN_MIN && name.0.chars().count() <= LEN_MAX;
+        Name::parse(text).filter(fits).ok_or(AliasError::Invalid)
     }
 
     /// Validates the code of an imported link.
     pub fn imported(text: &str, allows_reserved: bool) -> Result<Name, AliasError> {
-        if is_own_path(text) {
+        if is_own_path(text) || is_in_own_directory(text) {
             return Err(AliasError::OwnPath);
         }
-        if !allows_reserved && is_reserved(text) {
+        if !allows_reserved && is_reserved(first_segment(&composed(text))) {
             return Err(AliasError::ReservedImported);
         }
         Name::parse(text).ok_or(AliasError::InvalidImported)
@@ -117,6 +133,11 @@ impl Name {
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// For the name of a download, in ASCII.
+    pub(crate) fn file_stem(&self) -> String {
+        in_url(&self.0).replace('/', "-")
     }
 
     /// The name as a shared cache key.
@@ -138,18 +159,77 @@ impl fmt::Display for Name {
     }
 }
 
-/// A dot at the end would be taken for punctuation, and one at the start for a relative path or a hidden file.
+/// A dot at a segment's end would be taken for punctuation, and one at its start for a relative path or a hidden file.
 #[must_use]
 pub fn is_valid(text: &str) -> bool {
-    (1..=LEN_MAX).contains(&text.len())
-        && text.bytes().all(is_allowed)
+    let is_segment = |segment: &str| {
+        segment.starts_with(|c| !is_inner(c) && !is_combining_mark(c)) && !segment.ends_with(is_inner)
+    };
+    is_plain(text)
+        || text.len() <= BYTES_MAX
+            && !is_in_own_directory(text)
+            && text.chars().all(is_allowed)
+            && text.split('/').all(is_segment)
+}
+
+/// Whether it is a valid name that is written the same in every part of a URL, as generated codes are.
+#[inline]
+pub(crate) fn is_plain(text: &str) -> bool {
+    (1..=BYTES_MAX).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_'))
         && !matches!(text.as_bytes(), [b'.', ..] | [.., b'.'])
 }
 
 /// Whether a name can contain this character.
-#[inline]
-pub(crate) fn is_allowed(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_')
+pub(crate) fn is_allowed(c: char) -> bool {
+    // Unicode counts the Hangul fillers as letters, but they are blank.
+    let is_filler = matches!(c, '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}');
+    c.is_alphanumeric() && !is_filler
+        || matches!(c, '-' | '_')
+        || is_inner(c)
+        || is_symbol(c)
+        || is_combining_mark(c)
+}
+
+/// Whether it is allowed only between other characters.
+pub(crate) fn is_inner(c: char) -> bool {
+    matches!(c, '.' | '/') || JOINERS.contains(&c)
+}
+
+/// The tilde, and the blocks that emoji are in.
+pub(crate) fn is_symbol(c: char) -> bool {
+    matches!(c, '~' | '\u{2300}'..='\u{23ff}' | '\u{2600}'..='\u{27bf}' | '\u{2b00}'..='\u{2bff}' | '\u{fe0f}')
+        || ('\u{1f000}'..='\u{1faff}').contains(&c)
+}
+
+/// A valid name as the path of its short URL.
+#[must_use]
+pub fn in_url(name: &str) -> Cow<'_, str> {
+    utf8_percent_encode(name, CONTROLS).into()
+}
+
+/// A valid name, or a link's id, as one segment in a path of the API or the pages.
+#[must_use]
+pub fn in_segment(name: &str) -> Cow<'_, str> {
+    utf8_percent_encode(name, SEGMENT).into()
+}
+
+/// The reverse of [`in_url`]. It does not validate the result.
+#[must_use]
+pub fn from_url(path: &str) -> String {
+    composed(&percent_decode_str(path).decode_utf8_lossy()).into_owned()
+}
+
+fn composed(text: &str) -> Cow<'_, str> {
+    if text.is_ascii() { Cow::Borrowed(text) } else { Cow::Owned(text.nfc().collect()) }
+}
+
+fn first_segment(text: &str) -> &str {
+    text.split_once('/').map_or(text, |(first, _)| first)
+}
+
+pub(crate) fn is_in_own_directory(text: &str) -> bool {
+    text.split_once('/').is_some_and(|(first, _)| OWN_DIRECTORIES.contains(&first))
 }
 
 #[must_use]
@@ -168,9 +248,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alias_needs_three_to_sixty_four_url_safe_characters() {
+    fn alias_needs_three_to_sixty_four_visible_characters() {
         let longest = "x".repeat(64);
-        for good in ["abc", "Launch-2026", "a_b", "---", "a.b", &longest] {
+        for good in
+            ["abc", "Launch-2026", "a_b", "---", "a.b", "a/b", "straße", "日本語", "हिन्दी", "❤️", &longest]
+        {
             assert_eq!(Name::alias(good).unwrap().as_str(), good);
         }
         let too_long = "x".repeat(65);
@@ -179,13 +261,18 @@ mod tests {
             "ab",
             &too_long,
             "a b",
-            "a/b",
+            "a//b",
+            "/ab",
+            "ab/",
+            "a/../b",
+            "a@b",
             "ab%63",
             ".ab",
             "ab.",
-            "straße",
+            "a\u{202e}b",
+            "ab\u{200d}",
             "abc\n",
-            "日本語",
+            "ab\u{3164}",
             "a+b",
             "\0\0\0",
         ] {
@@ -195,7 +282,8 @@ mod tests {
 
     #[test]
     fn reserved_aliases_are_rejected_case_insensitively() {
-        for reserved in ["api", "API", "Admin", "metrics", "favicon.ico", "robots.txt"] {
+        for reserved in ["api", "API", "Admin", "metrics", "favicon.ico", "robots.txt", "login/x", "-/ready"]
+        {
             assert_eq!(Name::alias(reserved), Err(AliasError::Reserved), "{reserved}");
         }
         assert!(Name::alias("apis").is_ok());

@@ -68,7 +68,7 @@ async fn show(
     Ok(match format {
         None | Some(Format::Json) => Json(stats).into_response(),
         Some(Format::Csv) => {
-            let attachment = format!("attachment; filename=\"{}-stats.csv\"", id.code);
+            let attachment = format!("attachment; filename=\"{}-stats.csv\"", id.code.file_stem());
             let headers = [(CONTENT_TYPE, "text/csv; charset=utf-8"), (CONTENT_DISPOSITION, &attachment)];
             (headers, stats.to_csv()).into_response()
         }

@@ -86,6 +86,9 @@ pub(super) async fn list(
             .transpose()?;
         service.search(&filter, after, limit, &caller, deadline).await
     } else {
+        if after.as_deref().and_then(Cursor::parse).is_some() {
+            return Err(bad_cursor());
+        }
         let after = after
             .map(|text| service.cursors.parse(&text, LinkId::parse).ok_or_else(bad_cursor))
             .transpose()?;

@@ -82,7 +82,7 @@ pub(crate) async fn image(
         Format::Svg => ("image/svg+xml", "svg", code.svg(size).into_bytes()),
         Format::Png => ("image/png", "png", code.png(size).map_err(|error| failed(&error))?),
     };
-    let disposition = format!("inline; filename=\"{}.{extension}\"", id.code);
+    let disposition = format!("inline; filename=\"{}.{extension}\"", id.code.file_stem());
     let headers =
         [(CONTENT_TYPE, media_type), (CONTENT_DISPOSITION, &disposition), (CACHE_CONTROL, "private")];
     Ok((headers, image).into_response())

@@ -14,7 +14,7 @@ use super::list;
 use super::properties::{Properties, Property};
 use super::spreadsheet::cell_value;
 use crate::api::import::{CREATED_AT_MS, ImportLink};
-use crate::safety;
+use crate::{name, safety};
 
 /// Maximum links per file. At this size the duplicate check needs 16 MB of memory and 4 GB of disk.
 const LINKS_MAX: u64 = 100_000_000;
@@ -212,7 +212,11 @@ impl<'a> LinkFile<'a> {
             Err(reason) => (Vec::new(), Some(reason)),
         };
 
-        let own = columns.code.map(|column| cell(column).map(split_short_link));
+        let [code, short_link] = columns.code.map(&cell);
+        let short_link = short_link.map(split_short_link);
+        // A shortener that is installed in a directory has published its codes below that.
+        let code = code.filter(|code| !short_link.is_some_and(|(_, path)| ends_with_code(path, code)));
+        let own = [code.map(split_short_link), short_link];
         // An empty cell in a column of domains means the default one, whatever the short link says.
         let host = match columns.domain {
             Some(_) => {
@@ -236,7 +240,7 @@ impl<'a> LinkFile<'a> {
         let mut entries: Vec<Entry> = Vec::new();
         for (host, code) in names {
             let (domain, unavailable_domain) = self.place(host);
-            let link = ImportLink { code: code.map(str::to_owned), domain, ..link.clone() };
+            let link = ImportLink { code: code.map(name::from_url), domain, ..link.clone() };
             if entries.iter().all(|entry| entry.link != link) {
                 let changes = changes
                     .iter()
@@ -300,8 +304,7 @@ fn schema<'a>(is_column: &'a dyn Fn(&str) -> bool) -> Schema<'a> {
     Schema { is_column, is_value: list::is_url, allows_spaces: false }
 }
 
-/// The host and the code in `https://sho.rt/abc`, `sho.rt/abc`, `/abc` or `abc`. A longer path stays whole, and is
-/// then no valid code.
+/// The host and the code in `https://sho.rt/abc`, `sho.rt/abc`, `/abc` or `abc`. The code is not decoded.
 #[must_use]
 pub fn split_short_link(link: &str) -> (Option<&str>, &str) {
     let rest = link.split_once("://").map_or(link, |(_, rest)| rest);
@@ -311,6 +314,12 @@ pub fn split_short_link(link: &str) -> (Option<&str>, &str) {
         }
         _ => (None, link),
     }
+}
+
+fn ends_with_code(path: &str, code: &str) -> bool {
+    let path = name::from_url(path);
+    name::is_valid(&path)
+        && path.strip_suffix(code).is_some_and(|base| base.is_empty() || base.ends_with('/'))
 }
 
 /// Removes the scheme, the port and the path.

@@ -97,7 +97,7 @@ pub(super) async fn save(
         Err(error) => EditPage {
             page: &page,
             path: view::path(&id),
-            name: view::without_scheme(&service.domains.short_url(&id)).to_owned(),
+            name: view::without_scheme(&view::readable_url(service, &id)).to_owned(),
             has_password: form.get("has_password").is_some(),
             error: error.into(),
             fields,
@@ -123,5 +123,5 @@ pub(super) async fn delete(
     Submitted { page, .. }: Submitted,
 ) -> Result<Response, PageError> {
     page.service.delete(&id, &page.caller, page.deadline).await?;
-    Ok(page.redirect(HOME, &format!("{} is deleted.", page.service.domains.short_url(&id))))
+    Ok(page.redirect(HOME, &format!("{} is deleted.", view::readable_url(&page.service, &id))))
 }

@@ -70,7 +70,7 @@ pub(super) async fn download(page: Page, zone: Zone, InPath(id): InPath) -> Resu
     page.service.get(&id, &page.caller).await?;
     let stats = read(&page, &id, page.query.text("from"), page.query.text("to"), &zone).await;
     let csv = stats.map_err(Problem::from)?.to_csv();
-    let attachment = format!("attachment; filename=\"{}-stats.csv\"", id.code);
+    let attachment = format!("attachment; filename=\"{}-stats.csv\"", id.code.file_stem());
     let headers = [
         (CONTENT_TYPE, "text/csv; charset=utf-8"),
         (CONTENT_DISPOSITION, &attachment),

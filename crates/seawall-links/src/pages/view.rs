@@ -10,9 +10,9 @@ use url::form_urlencoded;
 use super::zone::Zone;
 use super::{HOME, Page, PageError};
 use crate::api::Api;
-use crate::keys;
 use crate::link::{LinkId, LinkState, StoredLink};
 use crate::service::{LinkError, Service};
+use crate::{keys, name};
 
 /// The states that a list can be filtered by, with their names in a query and their labels.
 pub(super) const STATES: [(LinkState, &str, &str); 6] = [
@@ -27,6 +27,8 @@ pub(super) const STATES: [(LinkState, &str, &str); 6] = [
 pub(super) struct LinkView {
     /// Of the link's page.
     pub(super) path: String,
+    /// Without percent-escapes, as browsers show it.
+    pub(super) readable_url: String,
     pub(super) short_url: String,
     pub(super) url: String,
     pub(super) title: Option<String>,
@@ -40,6 +42,7 @@ impl LinkView {
     pub(super) fn new(link: &StoredLink, service: &Service, zone: &Zone) -> LinkView {
         LinkView {
             path: path(&link.id),
+            readable_url: readable_url(service, &link.id),
             short_url: service.domains.short_url(&link.id),
             url: link.url.clone(),
             title: link.title.clone(),
@@ -55,7 +58,7 @@ impl LinkView {
     }
 
     pub(super) fn short_name(&self) -> &str {
-        without_scheme(&self.short_url)
+        without_scheme(&self.readable_url)
     }
 
     pub(super) fn state_label(&self) -> &'static str {
@@ -88,6 +91,10 @@ impl LinkView {
             LinkState::Blocked => "This link was blocked and does not redirect.",
         })
     }
+}
+
+pub(super) fn readable_url(service: &Service, id: &LinkId) -> String {
+    name::from_url(&service.domains.short_url(id))
 }
 
 pub(super) fn without_scheme(url: &str) -> &str {
@@ -125,7 +132,7 @@ impl FromRequestParts<Arc<Api>> for InPath {
 
 /// The path of a link's page.
 pub(super) fn path(id: &LinkId) -> String {
-    format!("/admin/links/{id}")
+    format!("/admin/links/{}", name::in_segment(&id.to_string()))
 }
 
 /// Leaves out parameters without a value.

@@ -35,7 +35,8 @@ use self::target::{Target, decide};
 use crate::api::{self, problems};
 use crate::config::Config;
 use crate::metrics::{RedirectLabels, RedirectOutcome};
-use crate::service::{Resolved, Service};
+use crate::resolution::Resolution;
+use crate::service::{LinkError, Resolved, Service};
 use crate::visitor::{self, Visit};
 use crate::{name, stack};
 
@@ -89,9 +90,10 @@ impl Redirects {
         now: Mono,
         out: &mut InlineResponse,
     ) -> Next<Infallible> {
-        // Percent-escapes and punctuation are left to the router.
-        let code = head.path.strip_prefix('/').filter(|code| name::is_valid(code));
-        let Some(code) = code.filter(|_| is_get(head.method)) else { return Next::General };
+        let Some(code) = path::exact_code(head.path).filter(|_| is_get(head.method)) else {
+            return Next::General;
+        };
+        let code = &*code;
         if let Some(tasks) = self.panic_tasks.as_ref().filter(|_| code == "panic-now") {
             tasks.critical("failpoint", async { panic!("failpoint") });
         }
@@ -269,6 +271,16 @@ impl Exchange for Redirects {
     }
 }
 
+/// Also returns the code that the visit is for.
+async fn resolve<'a>(service: &Service, code: &'a str) -> (&'a str, Result<Resolved, LinkError>) {
+    let resolved = service.resolve(code).await;
+    let is_unknown = matches!(resolved, Ok(Resolved { resolution: Resolution::NotFound, .. }));
+    match path::without_symbols(code) {
+        Some(shorter) if is_unknown => (shorter, service.resolve(shorter).await),
+        _ => (code, resolved),
+    }
+}
+
 /// The router's fallback: a visit that missed the fast path, or an unknown path.
 pub(crate) async fn slow_path(
     State(redirects): State<Arc<Redirects>>,
@@ -296,9 +308,9 @@ pub(crate) async fn slow_path(
     }
     let authority = head.headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let host = head.uri.host().or(authority.as_ref().map(Authority::host)).unwrap_or_default();
-    let visit =
-        Visit { code: &code, host, query: head.uri.query(), headers: &head.headers, address: client.ip };
-    let (decision, tier, is_stale) = match redirects.service.resolve(&code).await {
+    let (code, resolved) = resolve(&redirects.service, &code).await;
+    let visit = Visit { code, host, query: head.uri.query(), headers: &head.headers, address: client.ip };
+    let (decision, tier, is_stale) = match resolved {
         Ok(resolved @ Resolved { tier, is_stale, .. }) => {
             (redirects.serve(resolved, &visit, &head, body, deadline).await, tier, is_stale)
         }
@@ -310,7 +322,7 @@ pub(crate) async fn slow_path(
         None => out.header(CACHE_CONTROL, NO_STORE),
     }
     // A purge names only the exact short URL.
-    if path.strip_prefix('/') != Some(&code) && redirects.service.notifications.purges() {
+    if path.strip_prefix('/') != Some(&*name::in_url(code)) && redirects.service.notifications.purges() {
         out.header(CACHE_CONTROL, NO_STORE);
     }
     if is_stale {

@@ -2,22 +2,41 @@
 
 use std::borrow::Cow;
 
-use percent_encoding::percent_decode_str;
-
 use crate::name;
 
 /// The code in `/CODE`. A slash, punctuation or spaces may follow it: mail and chat programs often take the end of a
 /// sentence for part of a link.
 pub(crate) fn code_in(path: &str) -> Option<Cow<'_, str>> {
-    let segment = path.strip_prefix('/')?;
-    if name::is_valid(segment) {
-        return Some(segment.into());
+    let path = path.strip_prefix('/')?;
+    if name::is_plain(path) {
+        return Some(path.into());
     }
-    let decoded = percent_decode_str(segment).decode_utf8().ok()?;
-    let (code, rest) = decoded.split_at(decoded.bytes().take_while(|b| name::is_allowed(*b)).count());
-    let code = code.trim_end_matches('.');
-    let is_code = name::is_valid(code) && !name::is_own_path(code) && !rest.contains(char::is_alphanumeric);
+
+    let decoded = name::from_url(path);
+    let (code, rest) = decoded.split_at(decoded.find(|c| !name::is_allowed(c)).unwrap_or(decoded.len()));
+    let code = code.trim_end_matches(name::is_inner);
+    let continues = rest.contains(|c: char| c.is_alphanumeric() || c == char::REPLACEMENT_CHARACTER);
+    let is_code = name::is_valid(code) && !name::is_own_path(code) && !continues;
     is_code.then(|| code.to_owned().into())
+}
+
+/// The code, if `path` is exactly that of its short URL and can mean no other.
+#[inline]
+pub(super) fn exact_code(path: &str) -> Option<Cow<'_, str>> {
+    let written = path.strip_prefix('/')?;
+    if name::is_plain(written) {
+        return Some(written.into());
+    }
+    if name::is_in_own_directory(written) {
+        return None;
+    }
+    code_in(path).filter(|code| name::in_url(code) == written && without_symbols(code).is_none())
+}
+
+/// The code to try if no link has `code`: an emoji at its end may belong to the sentence.
+pub(super) fn without_symbols(code: &str) -> Option<&str> {
+    let shorter = code.trim_end_matches(|c| name::is_symbol(c) || name::is_inner(c));
+    (shorter.len() < code.len() && name::is_valid(shorter)).then_some(shorter)
 }
 
 #[cfg(test)]
@@ -34,7 +53,7 @@ mod tests {
         assert_eq!(code_in("/a.pdf...)").as_deref(), Some("a.pdf"));
         assert_eq!(code_in("/ab%63").as_deref(), Some("abc"));
         for path in
-            ["/", "//abc", "/abc/x", "/.abc", "/abc%C3%A9", "/abc%FF", "/(abc)", "/api/", "/-/ready", "*"]
+            ["/", "//abc", "/abc//x", "/.abc", "/%61pi%2Fv1", "/abc%FF", "/(abc)", "/api/", "/-/ready", "*"]
         {
             assert_eq!(code_in(path), None, "{path}");
         }

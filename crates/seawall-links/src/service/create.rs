@@ -10,7 +10,7 @@ use crate::caller::Caller;
 use crate::edit::{Edit, LinkUpdate, invalid};
 use crate::link::{LinkId, StoredLink, Verdict};
 use crate::metrics::CreateOutcome;
-use crate::name::{AliasError, Name};
+use crate::name::{self, AliasError, Name};
 use crate::resolution::Resolution;
 use crate::safety;
 use crate::storage::{StorageError, Written};
@@ -108,8 +108,10 @@ impl Service {
 
     async fn create(&self, request: &ShortenRequest<'_>, deadline: Deadline) -> Result<Shortened, LinkError> {
         let alias = request.alias.map(Name::alias).transpose().map_err(LinkError::Alias)?;
-        if request.caller.is_anonymous && request.alias.is_some_and(|alias| alias.contains('.')) {
-            return Err(LinkError::Alias(AliasError::AnonymousDot));
+        if request.caller.is_anonymous
+            && request.alias.is_some_and(|alias| alias.contains('.') || !name::is_plain(alias))
+        {
+            return Err(LinkError::Alias(AliasError::NeedsCredential));
         }
         let mut link = self.new_link(alias.unwrap_or_else(Name::placeholder), request).await?;
         self.abuse.look_up(&mut link, deadline).await;
@@ -207,9 +209,10 @@ impl Service {
     /// key has its own idempotency keys. Parts that are not set add nothing, so stored keys stay valid across upgrades.
     fn idempotency_key(&self, request: &ShortenRequest<'_>, link: &StoredLink) -> Option<IdempotencyKey> {
         let key = request.key?;
-        let hk = self.storage.shards().hk(request.alias.unwrap_or(key).as_bytes());
+        let alias = request.alias.map(|_| link.id.code.as_str());
+        let hk = self.storage.shards().hk(alias.unwrap_or(key).as_bytes());
         // A key contains no NUL, so the separator is unambiguous.
-        let mut scope = format!("{key}\0{}", request.alias.unwrap_or_default());
+        let mut scope = format!("{key}\0{}", alias.unwrap_or_default());
         if let Some(owner) = &link.owner {
             scope = format!("{scope}\0{owner}");
         }

@@ -9,12 +9,13 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::hkdf::{HKDF_SHA256, Salt};
 use seawall_net::random;
 
+use crate::name::{self, Name};
 use crate::storage::StorageError;
 
 /// No plain cursor begins with it.
 const SEALED_PREFIX: char = '.';
 /// Holds a time, the longest code and the longest host name, so that a cursor's length says nothing.
-const PADDED_LEN: usize = 340;
+const PADDED_LEN: usize = 276 + name::BYTES_MAX;
 
 pub struct Cursors {
     key: LessSafeKey,
@@ -29,10 +30,16 @@ impl Cursors {
         Cursors { key: LessSafeKey::new(key) }
     }
 
+    /// The cursor after a link that the caller has seen. No cursor needs escaping in a URL.
+    pub(super) fn after(&self, code: &Name, position: String) -> Result<String, StorageError> {
+        if name::is_plain(code.as_str()) { Ok(position) } else { self.seal(&position) }
+    }
+
     pub(super) fn seal(&self, position: &str) -> Result<String, StorageError> {
         let nonce =
             random::bytes::<NONCE_LEN>().map_err(|fault| StorageError::Internal(fault.to_string()))?;
-        let mut sealed = format!("{position:PADDED_LEN$}").into_bytes();
+        let mut sealed = position.as_bytes().to_vec();
+        sealed.resize(PADDED_LEN.max(position.len()), b' ');
         self.key
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
             .map_err(|_| StorageError::Internal("cannot encrypt a cursor".to_owned()))?;

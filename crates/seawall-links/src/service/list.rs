@@ -62,7 +62,8 @@ impl Service {
             links.extend(found.filter(|link| caller.may_access(link, now)));
             if links.len() > limit {
                 links.truncate(limit);
-                return Ok(Page { next: links.last().map(|last| last.id.to_string()), links });
+                let next = links.last().map(|last| self.cursors.after(&last.id.code, last.id.to_string()));
+                return Ok(Page { next: next.transpose()?, links });
             }
 
             let Some(position) = &after else { return Ok(Page { links, next: None }) };
@@ -130,7 +131,10 @@ impl Service {
             links.extend(scan.links.into_iter().map(|link| self.abuse.with_blocklist(link)).filter(matches));
             if links.len() > limit {
                 links.truncate(limit);
-                return Ok(Page { next: links.last().map(|last| Cursor::from(last).to_string()), links });
+                let next = links
+                    .last()
+                    .map(|last| self.cursors.after(&last.id.code, Cursor::from(last).to_string()));
+                return Ok(Page { next: next.transpose()?, links });
             }
 
             let Some(position) = &after else { return Ok(Page { links, next: None }) };

@@ -21,7 +21,7 @@ use crate::domains::Domains;
 use crate::ids::IdSource;
 use crate::link::StoredLink;
 use crate::metrics::Metrics;
-use crate::name::{AliasError, Name};
+use crate::name::{self, AliasError, Name};
 use crate::notifications::Notifications;
 use crate::password::Passwords;
 use crate::resolution::Resolution;
@@ -115,6 +115,11 @@ impl Service {
     /// Replaces the in-process cache's entry with the links that have `code` at `position`, so that this process
     /// serves a change before the change stream delivers it.
     fn recache(&self, code: &Name, links: &[StoredLink], position: Position) {
+        // The fast path would answer for the path.
+        if name::is_own_path(code.as_str()) {
+            return;
+        }
+
         let shard = self.shard_of(code);
         self.cache.invalidate(shard, code.as_str(), position);
         self.cache.insert(shard, code.key(), Resolution::of(links).into(), position);

@@ -72,7 +72,7 @@ pub enum Index<'a> {
     Review(Verdict),
 }
 
-/// A position in the order from newest to oldest. Displayed as `MILLISECONDS~ID`, which is no link's id.
+/// A position in the order from newest to oldest. Displayed as `MILLISECONDS~ID`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
     pub created_at: Wall,

@@ -31,7 +31,7 @@ async fn import_keeps_codes_and_dates_and_is_idempotent() {
         {"url": "https://example.org/no-code"},
         {"url": "http://127.0.0.1/", "code": "private"},
         {"url": "https://example.org/", "code": "api"},
-        {"url": "https://example.org/", "code": "a/b"},
+        {"url": "https://example.org/", "code": "a//b"},
         {"url": "https://example.org/shop", "code": "shop"},
     ]);
     let expected = ["created", "created", "private_target", "bad_alias", "bad_alias", "created"];

@@ -250,3 +250,17 @@ fn unpublished_links_bit_columns_and_full_tag_lists_keep_their_restrictions() {
     let tags = Vec::from_iter((0..20).map(|n| format!("t{n}"))).join("|");
     assert_eq!(link("password\ttags", &format!("hunter2\t{tags}"))["tags"][19], "needs-password");
 }
+
+#[test]
+fn code_is_the_whole_published_path() {
+    for (cells, code) in [
+        (",https://sho.example/go/abc", "go/abc"),
+        ("abc,https://sho.example/go/abc", "go/abc"),
+        ("v1.2/notes,https://sho.example/v1.2/notes", "v1.2/notes"),
+        (",https://sho.example/caf%C3%A9", "café"),
+        ("new,https://sho.example/renew", "new"),
+    ] {
+        let (links, _) = read(&format!("url,keyword,shorturl\nhttps://a.org/,{cells}\n"));
+        assert_eq!(links, [json!({"code": code})], "{cells}");
+    }
+}

@@ -137,7 +137,9 @@ async fn link_fields(site: &Site, browser: &mut Browser) {
                 let is_url = input.ends_with("url");
                 let text = match field {
                     _ if is_url => format!("{URL}{}", sample.text),
-                    "alias" => sample.text.replacen('a', &(way as u8).to_string(), 1),
+                    "alias" => {
+                        sample.text.replacen(|c: char| c == 'a' || !c.is_ascii(), &(way as u8).to_string(), 1)
+                    }
                     _ => sample.text.clone(),
                 };
                 let code = if is_edit { "edited".to_owned() } else { format!("{way:?}-{input}-{n}") };
@@ -149,7 +151,7 @@ async fn link_fields(site: &Site, browser: &mut Browser) {
                 };
 
                 if is_stored && field == "alias" {
-                    assert_eq!(site.show(&text).await["code"], text);
+                    assert_eq!(site.show(&percent_encoded(&text)).await["url"], URL);
                 } else if is_stored {
                     assert!(!text.contains(['\t', '\n']), "{input} took {text:?}");
                     let stored = if is_url { Url::parse(&text).unwrap().into() } else { text };

@@ -226,7 +226,7 @@ fn bad_arguments_change_nothing() {
         ("edit abc --rule ios", 2, "device=ios"),
         ("edit abc --password hunter2", 2, "--password-file"),
         ("edit abc --title new --redirect-status 303", 1, "use 301, 302, 307 or 308"),
-        ("edit abc a/b --title new", 2, "not a code"),
+        ("edit abc a//b --title new", 2, "not a code"),
         ("shorten https://example.org/1 https://example.org/2 --alias two", 2, "--alias"),
         ("shorten https://example.org/ --domain other.example", 1, "links.domains"),
         ("qr abc --output abc.jpg", 2, "--format"),

@@ -33,7 +33,10 @@ impl LinkName {
 
     /// The API's path for this link, followed by `suffix`.
     pub(super) fn path(&self, suffix: &str) -> String {
-        with_query(&format!("/api/v1/links/{}{suffix}", self.code), &[("domain", self.domain.as_deref())])
+        with_query(
+            &format!("/api/v1/links/{}{suffix}", name::in_segment(&self.code)),
+            &[("domain", self.domain.as_deref())],
+        )
     }
 }
 
@@ -42,12 +45,13 @@ impl FromStr for LinkName {
 
     fn from_str(text: &str) -> Result<LinkName, String> {
         let (host, code) = match text.split_once('@') {
-            Some((code, host)) if !text.contains('/') => (Some(host), code),
+            Some((code, host)) if !host.contains('/') && name::is_valid(code) => (Some(host), code),
             _ => split_short_link(text.split(['?', '#']).next().unwrap_or(text)),
         };
+        let code = name::from_url(code);
         match host.map(safety::canonical) {
-            domain @ (None | Some(Some(_))) if name::is_valid(code) => {
-                Ok(LinkName { code: code.to_owned(), domain: domain.flatten() })
+            domain @ (None | Some(Some(_))) if name::is_valid(&code) => {
+                Ok(LinkName { code, domain: domain.flatten() })
             }
             _ => Err(format!("{} is not a code, CODE@DOMAIN or a short URL", quote(text))),
         }
@@ -58,6 +62,8 @@ impl fmt::Display for LinkName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.domain {
             Some(domain) => write!(f, "{}@{domain}", self.code),
+            // Without the slash, `v1.2/notes` would be read back as a short URL.
+            None if split_short_link(&self.code).0.is_some() => write!(f, "/{}", self.code),
             None => f.write_str(&self.code),
         }
     }
@@ -127,12 +133,15 @@ mod tests {
             ("abc          https://example.org/", "abc"),
             ("abc@Go.Example.org", "abc@go.example.org"),
             ("https://go.example.org:8443/abc/?from=a@b", "abc@go.example.org"),
+            ("https://go.example.org/go/caf%C3%A9", "go/café@go.example.org"),
+            ("sale/2027@go.example.org", "sale/2027@go.example.org"),
+            (r#"{"code":"v1.2/notes"}"#, "/v1.2/notes"),
             ("go.example.org/abc", "abc@go.example.org"),
             (r#"{"code":"abc","domain":"go.example.org","title":"a b"}"#, "abc@go.example.org"),
         ] {
             assert_eq!(name_in_line(line).unwrap().to_string(), expected);
         }
-        for line in ["a/b", "https://example.org/a/b", "https://example.org", "abc@", "..", "{}", "{"] {
+        for line in ["a//b", "https://example.org", "abc@", "..", "{}", "{"] {
             assert!(name_in_line(line).is_err(), "{line}");
         }
     }
