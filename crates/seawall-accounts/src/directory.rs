@@ -86,6 +86,11 @@ pub trait Directory: Send + Sync {
     /// Commits a batch that deletes tokens, and ends their connections in all processes. False after a conflict.
     async fn revoke(&self, user: UserId, batch: Batch, revoked: Revoked) -> Result<bool, Problem>;
 
+    /// The path and the title of each of the system's pages that the account page links to.
+    fn pages(&self) -> &'static [(&'static str, &'static str)] {
+        &[]
+    }
+
     /// Runs after a login.
     async fn logged_in(&self, _user: UserId) {}
 

@@ -17,6 +17,7 @@
 //! | `storage` | the tables |
 
 mod attempts;
+mod confirmation;
 mod deletion;
 mod directory;
 pub mod hasher;
@@ -47,7 +48,7 @@ use tokio::sync::{OnceCell, Semaphore};
 pub use async_trait::async_trait;
 pub use deletion::{Deletion, Deletions};
 pub use directory::{Directory, GroupInvite, NewUser, Revoked, System, UserId};
-pub use page::{is_page, login_token, set_login_cookie};
+pub use page::{clear_storage, is_page, login_token, set_login_cookie};
 pub use seawall_store::Sql;
 pub use storage::{SCHEMA, Statements, delete_rows};
 pub use user_tables::UserTables;

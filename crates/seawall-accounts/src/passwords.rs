@@ -92,7 +92,7 @@ impl Accounts {
     }
 
     /// Checks a password for the normalised `name`, within the limits on attempts.
-    async fn verify(
+    pub(crate) async fn verify(
         &self,
         name: &str,
         password: &str,

@@ -29,7 +29,7 @@ pub(super) fn is_https(request: &Parts) -> bool {
 }
 
 /// Makes the browser drop the previous user's offline copies, and the service worker that gets their notifications.
-pub(super) fn clear_storage(response: &mut HeaderMap) {
+pub fn clear_storage(response: &mut HeaderMap) {
     response.insert("clear-site-data", HeaderValue::from_static("\"storage\""));
 }
 

@@ -31,7 +31,7 @@ use seawall_net::page::{Layout, accepts_html};
 use seawall_net::problem::Problem;
 use seawall_policy::deadline::Deadline;
 
-pub use self::cookie::{login_token, set_login_cookie};
+pub use self::cookie::{clear_storage, login_token, set_login_cookie};
 use self::visit::Visit;
 use crate::Accounts;
 
