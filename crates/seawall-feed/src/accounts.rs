@@ -115,6 +115,16 @@ impl Directory for Users {
         }
     }
 
+    fn pages(&self) -> &'static [(&'static str, &'static str)] {
+        &[
+            ("/@me/blocks", "Blocked users"),
+            ("/@me/mutes", "Muted users"),
+            ("/@me/hidden", "Hidden posts"),
+            ("/me/export", "Export your data"),
+            ("/me/delete", "Delete your account"),
+        ]
+    }
+
     async fn logged_in(&self, user: UserId) {
         if let Ok(user) = id(user) {
             self.0.warm(user, self.deadline()).await;

@@ -23,6 +23,7 @@
 
 mod accounts;
 pub mod api;
+mod avatars;
 pub mod cache;
 pub mod cluster;
 mod config;
@@ -30,6 +31,7 @@ pub mod degradation;
 mod descriptor;
 mod erasure;
 pub mod error;
+mod export;
 pub mod fanout;
 pub mod graph;
 mod health;
@@ -253,6 +255,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         is_sign_up_open,
         service,
         is_private: config.private,
+        exports: export::Slots::default(),
         has_found_graph: graph.has_been_usable(),
         body_max: usize::try_from(config.body_max).unwrap_or(usize::MAX),
         tasks: host.tasks.clone(),

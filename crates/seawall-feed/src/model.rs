@@ -19,6 +19,10 @@ pub struct Author {
     pub handle: String,
     /// Display name.
     pub name: String,
+    /// A square picture, if the user has one that the caller may see. Its URL is like that of a post's picture.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub avatar_url: Option<String>,
 }
 
 /// An account, as the operator sees it.
@@ -182,7 +186,9 @@ impl CachedItem {
     #[must_use]
     pub fn size(&self) -> usize {
         let (item, json) = &*self.0;
-        let names = |author: &Author| author.name.len() + author.handle.len();
+        let names = |author: &Author| {
+            author.name.len() + author.handle.len() + author.avatar_url.as_ref().map_or(0, String::len)
+        };
         let names = names(&item.author) + item.shared_by.as_ref().map_or(0, names);
         let texts = item.text.len() + item.url.as_ref().map_or(0, String::len) + names;
         let picture = |it: &Picture| size_of_val(it) + it.url.len() + it.thumbnail_url.len() + it.alt.len();
@@ -411,7 +417,12 @@ mod tests {
 
     #[test]
     fn preserialised_item_matches_plain_json() {
-        let author = Author { id: 5_u64.try_into().unwrap(), handle: "ada".into(), name: "A \"L\"".into() };
+        let author = Author {
+            id: 5_u64.try_into().unwrap(),
+            handle: "ada".into(),
+            name: "A \"L\"".into(),
+            avatar_url: None,
+        };
         let item = Item {
             pictures: Vec::new(),
             id: 7_u64.try_into().unwrap(),

@@ -18,6 +18,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::outbox::{Options, Outbox};
 use seawall_store::{Files, Op};
 
+use crate::avatars;
 use crate::config::Config;
 use crate::error::FeedError;
 use crate::id::Id;
@@ -34,6 +35,8 @@ pub(crate) const KIND: &str = "photo";
 /// The start of the path of every picture.
 pub(crate) const PREFIX: &str = "/media";
 pub(crate) const UPLOAD_PATH: &str = "/api/v1/pictures";
+/// For the rest of a request, once its pictures are stored.
+pub(crate) const AFTER_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// When the clean-up checks that a post exists, in milliseconds: long after any request to create or delete it has ended.
 const CHECK_AFTER_MS: i64 = 3_600_000;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -69,12 +72,15 @@ pub(crate) fn start_outbox(media: &Media, storage: &Storage, host: &Host) -> Res
 pub(crate) fn start_cleanup(service: &Arc<Service>) {
     let deps = service.deps();
     let service = service.clone();
-    let exists: seawall_media::SubjectExists = Box::new(move |author, post| {
+    let exists: seawall_media::SubjectExists = Box::new(move |author, subject, key| {
         let service = service.clone();
         Box::pin(async move {
             let id = |id: i64| Id::try_from(id.cast_unsigned()).ok();
             let deadline = Deadline::after(service.deps().clock.now(), CHECK_TIMEOUT);
-            service.is_published(id(author)?, id(post)?, deadline).await.ok()
+            if subject == author {
+                return Some(service.avatar(id(author)?, deadline).await.ok()? == Some(key));
+            }
+            service.is_published(id(author)?, id(subject)?, deadline).await.ok()
         })
     });
     deps.media.start_cleanup(deps.outbox.clone(), Some(exists));
@@ -82,9 +88,17 @@ pub(crate) fn start_cleanup(service: &Arc<Service>) {
 
 /// Whether a request may carry a picture, and so gets the time for one.
 pub(crate) fn is_upload(request: &Request) -> bool {
-    let path = request.uri().path();
-    request.method() == Method::POST
-        && (path == UPLOAD_PATH || (path == "/post" && is_multipart(request.headers())))
+    match request.uri().path() {
+        UPLOAD_PATH => request.method() == Method::POST,
+        avatars::API_PATH => request.method() == Method::PUT,
+        "/post" | avatars::FORM_PATH => request.method() == Method::POST && is_multipart(request.headers()),
+        _ => false,
+    }
+}
+
+/// The key of a user's upload, if `id` is well-formed.
+pub(crate) fn upload_key(user: Id, id: &str) -> Option<Key> {
+    Key::parse(&format!("{:016x}{id}", hk_user(user)))
 }
 
 pub(crate) fn owner(user: Id) -> Owner {
@@ -96,8 +110,8 @@ pub(crate) fn subject(author: Id, post: Id) -> Subject {
 }
 
 /// What a user's form may hold.
-pub(crate) fn expected(user: Id, files_max: usize, text_bytes_max: usize) -> Expected {
-    Expected { owner: owner(user), purpose: Purpose::Picture, files_max, text_bytes_max }
+pub(crate) fn expected(user: Id, purpose: Purpose, files_max: usize, text_bytes_max: usize) -> Expected {
+    Expected { owner: owner(user), purpose, files_max, text_bytes_max }
 }
 
 pub(crate) fn to_model(media: &Media, key: Key, file: &File, alt: String) -> Picture {
@@ -124,8 +138,7 @@ impl Service {
     /// Refuses pictures that do not exist, before anything of the post is written.
     pub(crate) async fn check_pictures(&self, author: Id, pictures: &[NewPicture]) -> Result<(), FeedError> {
         for picture in pictures {
-            let key =
-                Key::parse(&format!("{:016x}{}", hk_user(author), picture.id)).ok_or_else(unknown_picture)?;
+            let key = upload_key(author, &picture.id).ok_or_else(unknown_picture)?;
             self.deps().media.table().find(&key).await?.ok_or_else(unknown_picture)?;
         }
         Ok(())

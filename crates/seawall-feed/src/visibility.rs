@@ -29,6 +29,11 @@ impl Standing {
         self.shows_comments() && (!self.is_locked || self.is_approved)
     }
 
+    /// A block hides neither the profile nor its avatar.
+    pub(crate) fn shows_avatar(self) -> bool {
+        Standing { is_blocked: false, ..self }.shows_posts()
+    }
+
     /// Whether the viewer may read the writer's comments on a readable post, and be notified by the writer.
     pub(crate) fn shows_comments(self) -> bool {
         self.is_present && !self.is_blocked

@@ -13,8 +13,8 @@ use crate::location::FileStore;
 use crate::table::{parse_file, read};
 use crate::{Error, File, Key, Media, location};
 
-/// Says whether a subject exists, given its owner's id and its own; `None` if that is unknown.
-pub type SubjectExists = Box<dyn Fn(i64, i64) -> BoxFuture<'static, Option<bool>> + Send + Sync>;
+/// Says whether a subject exists and uses a file, given its owner's id, its own and the file's key; `None` if that is unknown.
+pub type SubjectExists = Box<dyn Fn(i64, i64, Key) -> BoxFuture<'static, Option<bool>> + Send + Sync>;
 
 /// Files that are deleted at once.
 const BATCH: usize = 32;
@@ -174,7 +174,7 @@ impl Cleanup {
         };
         let lease_end = Some(host.clock.wall().0 + LEASE_MS);
         if let (SERVED, Some(subject), Some(exists)) = (state, row.opt_int(6)?, &self.subject_exists) {
-            match exists(row.int(5)?, subject).await {
+            match exists(row.int(5)?, subject, key.clone()).await {
                 Some(true) => return table.write(key.hk, vec![update(SERVED, None)]).await.map(drop),
                 None => return table.write(key.hk, vec![update(SERVED, lease_end)]).await.map(drop),
                 Some(false) => {}

@@ -38,6 +38,8 @@ pub enum Purpose {
     Picture,
     /// A picture, stored as a small square.
     Avatar,
+    /// An avatar whose path is like that of a picture, so that the same checks of access apply.
+    ProfilePicture,
 }
 
 /// The guild, direct message or user that a file belongs to. Its row is on that shard, so that one commit can claim it.

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use futures_util::{TryStreamExt, future};
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt, future};
 use http::header::{
     ACCEPT_RANGES, ACCESS_CONTROL_ALLOW_ORIGIN, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH,
     CONTENT_RANGE, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH, RANGE, X_CONTENT_TYPE_OPTIONS,
@@ -38,6 +40,15 @@ impl Media {
             self.report("download", &error);
             Some(uncached(error.into()))
         })
+    }
+
+    /// A file's content; `None` if the storage lacks it. The caller checks access.
+    pub async fn read(&self, key: &Key) -> Result<Option<BoxStream<'static, Result<Bytes, Error>>>, Error> {
+        let store = self.location.store(&self.table).await?;
+        match store.objects.download(&key.object(false)).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            chunks => Ok(Some(chunks?.map_err(Error::from).boxed())),
+        }
     }
 
     #[must_use]

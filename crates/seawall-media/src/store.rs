@@ -95,6 +95,7 @@ fn describe(
 ) -> File {
     let (directory, name) = match (purpose, picture) {
         (Purpose::Avatar, _) => (format!("/avatars/{}", owner.id), format!("{}.png", key.id)),
+        (Purpose::ProfilePicture, _) => (format!("/media/{key}"), "avatar.png".to_owned()),
         // A camera's file name tells the time and the make.
         (Purpose::Picture, Some(it)) => {
             (format!("/media/{key}"), format!("picture.{}", it.content.0.extension()))

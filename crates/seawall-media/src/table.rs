@@ -66,6 +66,11 @@ const RELEASE: Sql = Sql {
     text: "UPDATE media_files SET state = 1, due_at = 0
            WHERE hk = $1 AND owner = $2 AND scope = $3 AND subject = $4 AND state = 0",
 };
+const RELEASE_FILE: Sql = Sql {
+    name: "release one file of a subject",
+    text: "UPDATE media_files SET state = 1, due_at = 0
+           WHERE hk = $1 AND owner = $2 AND scope = $3 AND subject = $4 AND id = $5 AND state = 0",
+};
 const RELEASE_SCOPE: Sql = Sql {
     name: "release the files of a scope",
     text: "UPDATE media_files SET state = 1, due_at = 0 WHERE hk = $1 AND owner = $2 AND scope = $3 AND state = 0",
@@ -113,6 +118,12 @@ impl Subject {
     #[must_use]
     pub fn release(self) -> Op {
         Op::any(&RELEASE, self.args())
+    }
+
+    /// Releases the file with this [`Key::id`].
+    #[must_use]
+    pub fn release_file(self, id: &str) -> Op {
+        Op::any(&RELEASE_FILE, [self.args(), vec![id.into()]].concat())
     }
 
     /// Has its files deleted at `at` if it does not exist then. Commit it before deleting a subject in another store.

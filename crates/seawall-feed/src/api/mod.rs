@@ -16,6 +16,7 @@ pub(crate) mod home;
 pub(crate) mod media;
 mod moderation;
 mod operator;
+mod own_data;
 mod people;
 mod pictures;
 mod posts;
@@ -79,6 +80,7 @@ pub(crate) struct Api {
     pub(crate) is_sign_up_open: bool,
     /// Whether only users may read.
     pub(crate) is_private: bool,
+    pub(crate) exports: crate::export::Slots,
     /// Whether the graph has been usable since this process started.
     pub(crate) has_found_graph: watch::Receiver<bool>,
     /// Maximum request body size.

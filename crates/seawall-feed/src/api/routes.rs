@@ -44,6 +44,7 @@ pub(super) fn routes<T: 'static>(sign_up: impl Handler<T, Arc<Api>>) -> Routes<A
     routes.add(op.idempotent().returns::<SignUpResponse>(201, "The new user.").replayable(), sign_up);
     add_users(&mut routes);
     super::people::add_routes(&mut routes);
+    super::own_data::add_routes(&mut routes);
     super::followers::add_routes(&mut routes);
     super::moderation::add_routes(&mut routes);
     add_posts(&mut routes);

@@ -15,6 +15,7 @@ pub struct Profile {
     pub name: String,
     /// The user's bio.
     pub about: Option<String>,
+    pub avatar: Option<seawall_media::Key>,
     /// Only approved followers may read the user's posts.
     pub is_locked: bool,
 }
@@ -74,6 +75,7 @@ pub fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
     let (mut text, mut handle, mut name) = (None, None, None);
     let (mut about, mut url, mut author, mut edited) = (None, None, None, None);
     let mut is_locked = false;
+    let mut avatar = None;
     for _ in 0..pairs {
         let (field, value) = (next_reply(replies)?, next_reply(replies)?);
         let Value::Text(field) = field else { return Err(unexpected_reply()) };
@@ -83,6 +85,7 @@ pub fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
             b"handle" => handle = value.text(),
             b"name" => name = value.text(),
             b"about" => about = value.text(),
+            b"picture" => avatar = value.text().and_then(crate::avatars::parse_path),
             b"private" => is_locked = value.text() != Some("false"),
             b"kind" => has_pictures = value.text() == Some(crate::pictures::KIND),
             b"url" => url = value.text(),
@@ -98,6 +101,7 @@ pub fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
             handle: to_owned(handle).unwrap_or_default(),
             name: to_owned(name).unwrap_or_default(),
             about: to_owned(about),
+            avatar,
             is_locked,
         }),
         ("post", Some(author)) => {

@@ -21,6 +21,7 @@ pub mod changes;
 mod connections;
 mod decode;
 mod locator;
+pub(crate) mod pages;
 pub mod query;
 mod rounds;
 mod transaction;

@@ -12,7 +12,7 @@
 //! |---|---|
 //! | [`context`] | request handling: authentication, CSRF check, response helpers |
 //! | [`session`] | sign-up, login and logout |
-//! | [`home`], [`post`], [`profile`], [`find`], [`notifications`], [`moderation`] | the pages and their forms |
+//! | [`home`], [`post`], [`profile`], [`find`], [`notifications`], [`moderation`], [`own_data`] | the pages and their forms |
 
 mod assets;
 mod context;
@@ -20,6 +20,7 @@ mod find;
 mod home;
 mod moderation;
 mod notifications;
+mod own_data;
 mod post;
 mod profile;
 mod session;
@@ -57,6 +58,7 @@ pub(crate) fn router(sign_ups: RateLimitLayer) -> Router<Arc<Api>> {
         .route("/moderation/{action}", get(moderation::confirm).post(moderation::apply_action))
         .route("/notifications", get(notifications::show))
         .route("/notices", get(notifications::show))
+        .merge(own_data::router())
         .merge(session::router(sign_ups))
         .route("/events", get(notifications::events))
         .route("/assets/{*path}", get(assets::asset))

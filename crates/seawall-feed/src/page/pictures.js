@@ -52,13 +52,13 @@ function add(form, input, added) {
 
 export function enhancePictures() {
   document.addEventListener("change", ({ target }) => {
-    if (!(target instanceof HTMLInputElement) || !target.files || !target.form) return;
+    if (!(target instanceof HTMLInputElement) || !target.files || !target.form?.matches(".compose")) return;
     add(target.form, target, [...target.files]);
     target.value = "";
   });
   document.addEventListener("paste", (event) => {
     const form = event.target instanceof Element ? event.target.closest("form") : null;
-    const [input, pasted] = [form?.querySelector("input[type=file]"), event.clipboardData];
+    const [input, pasted] = [form?.querySelector(".attach input"), event.clipboardData];
     // Office programs put a picture of the text beside it.
     if (!form || !(input instanceof HTMLInputElement) || !pasted?.files.length || pasted.types.includes("text/plain")) return;
     event.preventDefault();

@@ -64,7 +64,11 @@ pub(super) async fn list_users(
     let (list, heading) = match list.as_str() {
         "followers" => ("followed_by", "Followers of"),
         "follows" => ("follows", "Followed by"),
-        // Only users themselves see whom they mute.
+        // Only users themselves see these lists.
+        "hidden" if user_ref == "me" => {
+            return super::own_data::list_hidden(PageContext::from_request(request, &api).await?).await;
+        }
+        "blocks" if user_ref == "me" => ("blocks", "Blocked by"),
         "mutes" if user_ref == "me" => ("mutes", "Muted by"),
         "requests" if user_ref == "me" => (REQUESTED_BY, "Requests to follow"),
         _ => return Err(not_found().await.into()),
@@ -76,6 +80,7 @@ pub(super) async fn list_users(
     let after = ctx.list_cursor()?;
     let users = call.service().list_users(user_id, list, after, PAGE_SIZE, call.deadline).await?;
     let buttons = match list {
+        "blocks" => vec![("unblock", "Unblock")],
         "mutes" => vec![("unmute", "Unmute")],
         REQUESTED_BY => vec![("approve", "Approve"), ("remove", "Reject")],
         "followed_by" if ctx.viewer == Some(user_id) => vec![("remove", "Remove")],

@@ -29,9 +29,18 @@ pub(super) fn rfc3339(at: &u32) -> String {
     Wall(i64::from(*at) * 1000).to_string()
 }
 
+/// What `face.html` shows for a user.
+pub(super) struct Face<'a> {
+    pub(super) avatar: Option<&'a str>,
+    pub(super) initial: String,
+}
+
 impl Author {
-    /// The letter shown in the avatar.
-    pub(super) fn initial(&self) -> String {
+    pub(super) fn face(&self) -> Face<'_> {
+        Face { avatar: self.avatar_url.as_deref().map(picture_path), initial: self.initial() }
+    }
+
+    fn initial(&self) -> String {
         let letter =
             self.name.chars().chain(self.handle.chars()).find(|c| c.is_alphanumeric()).unwrap_or('?');
         letter.to_uppercase().to_string()
@@ -135,7 +144,12 @@ mod tests {
     use super::*;
 
     fn item(text: &str, url: Option<&str>) -> Item {
-        let author = Author { id: 5_u64.try_into().unwrap(), handle: "ada".into(), name: "Ada".into() };
+        let author = Author {
+            id: 5_u64.try_into().unwrap(),
+            handle: "ada".into(),
+            name: "Ada".into(),
+            avatar_url: None,
+        };
         Item {
             pictures: Vec::new(),
             id: 7_u64.try_into().unwrap(),

@@ -116,7 +116,7 @@ impl Service {
 
         let mut pager = Pager::new(post, &["has_comment"], after, limit);
         while let Some(entries) = pager.read(self, deadline).await? {
-            for (entry, comment) in self.hydrate_comments(reader, entries, deadline).await? {
+            for (entry, comment) in self.hydrate_comments(caller, reader, entries, deadline).await? {
                 pager.add(&entry, comment);
             }
         }
@@ -126,6 +126,7 @@ impl Service {
     /// Reads comments. Leaves out deleted ones, and those that `reader` may not see.
     async fn hydrate_comments(
         &self,
+        caller: Option<Id>,
         reader: Option<Id>,
         entries: Vec<ListEntry>,
         deadline: Deadline,
@@ -142,7 +143,7 @@ impl Service {
             .collect();
 
         let user_ids: Vec<Id> = comments.iter().map(|(_, comment)| comment.author).collect();
-        let authors = self.authors(&user_ids, deadline).await?;
+        let authors = self.authors_for(caller, &user_ids, deadline).await?;
         let standings = self.standings(reader, &user_ids, deadline).await?;
 
         let writers = authors.into_iter().zip(standings);
@@ -225,7 +226,7 @@ impl Service {
             found.iter().map(|notification| notification.from).chain(writers.values().copied()).collect();
         let standings = self.standings(Some(user), &involved, deadline).await?;
         let standings: HashMap<Id, Standing> = involved.iter().copied().zip(standings).collect();
-        let profiles = self.authors(&involved, deadline).await?.into_iter().flatten();
+        let profiles = self.authors_for(Some(user), &involved, deadline).await?.into_iter().flatten();
         let authors: HashMap<Id, Author> = profiles.map(|author| (author.id, author)).collect();
 
         let standing = |user: Id| standings.get(&user).copied().unwrap_or_default();
@@ -239,7 +240,8 @@ impl Service {
         });
 
         let muted = if found.is_empty() { Vec::new() } else { self.muted(user, deadline).await? };
-        let unknown_user = |id| Author { id, handle: String::new(), name: "Somebody".to_owned() };
+        let unknown_user =
+            |id| Author { id, handle: String::new(), name: "Somebody".to_owned(), avatar_url: None };
         let visible = found.into_iter().filter(|notification| !muted.contains(&notification.from));
         let notifications = visible.map(|notification| Notification {
             id: notification.id.to_string(),

@@ -31,7 +31,7 @@ impl Service {
             let name = profile.map(|profile| profile.name).unwrap_or_default();
             let deactivated_at = self.deps.storage.deactivated_at(id).await?.map(unix_seconds);
             items.push(Account {
-                user: Author { id, handle, name },
+                user: Author { id, handle, name, avatar_url: None },
                 deactivated_at,
                 suspended: self.is_suspended(id),
             });

@@ -5,11 +5,13 @@
 //! Retrying with the same idempotency key completes a request that was interrupted between the two. A post
 //! that reached only the graph still appears when a feed is next built.
 
+mod avatars;
 mod comments;
 mod credentials;
 mod deactivation;
 mod deletion;
 mod details;
+mod hidden;
 mod locks;
 mod mentions;
 mod moderation;
@@ -217,7 +219,11 @@ impl Service {
         Ok(self.objects(&[id], deadline).await?.pop().flatten())
     }
 
-    async fn objects(&self, ids: &[Id], deadline: Deadline) -> Result<Vec<Option<Object>>, FeedError> {
+    pub(crate) async fn objects(
+        &self,
+        ids: &[Id],
+        deadline: Deadline,
+    ) -> Result<Vec<Option<Object>>, FeedError> {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
@@ -226,19 +232,12 @@ impl Service {
         objects(&mut self.deps.graph.read(&pipeline, deadline).await?.values())
     }
 
-    /// Looks up the names of users, in input order.
+    /// Looks up the names and public avatars of users, in input order.
     pub(crate) async fn authors(
         &self,
         ids: &[Id],
         deadline: Deadline,
     ) -> Result<Vec<Option<Author>>, FeedError> {
-        let found = self.objects(ids, deadline).await?;
-        let authors = ids.iter().zip(found).map(|(id, object)| match object {
-            Some(Object::User(profile)) => {
-                Some(Author { id: *id, handle: profile.handle, name: profile.name })
-            }
-            _ => None,
-        });
-        Ok(authors.collect())
+        self.authors_for(None, ids, deadline).await
     }
 }

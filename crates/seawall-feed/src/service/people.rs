@@ -12,7 +12,7 @@ use crate::error::FeedError;
 use crate::graph::{Object, counts, edges, interaction_counts, objects, query};
 use crate::home::hydrate::Celebrities;
 use crate::id::Id;
-use crate::model::{Author, CachedItem, Relation, User};
+use crate::model::{CachedItem, Relation, User};
 use crate::text::search_words;
 
 /// Words of a handle and name that are indexed.
@@ -176,7 +176,7 @@ impl Service {
             let [followers, follows, posts] =
                 totals.each_ref().map(|all| all.get(index).copied().unwrap_or(0));
             let you = (*id != caller).then_some(Relation { follow, followed, block: false, mute, requested });
-            let author = Author { id: *id, handle: profile.handle, name: profile.name };
+            let author = crate::avatars::author(&self.deps.media, *id, &profile, follow || *id == caller);
             let is_listed = !is_apart && !self.is_suspended(*id);
             is_listed.then_some(User {
                 author,

@@ -117,7 +117,7 @@ impl Service {
             .ok_or_else(|| FeedError::HandleTaken(handle.to_owned()))?;
         match storage.claim_handle(handle, id, key, deadline).await? {
             ClaimResult::Claimed => {
-                let user = Author { id, handle: handle.to_owned(), name: name.to_owned() };
+                let user = Author { id, handle: handle.to_owned(), name: name.to_owned(), avatar_url: None };
                 Ok(NewAccount { user, token, is_replay: existing.is_some() })
             }
             // A concurrent sign-up claimed the handle first. Delete the orphaned user object.
@@ -196,7 +196,8 @@ impl Service {
             }),
             None => None,
         };
-        let author = Author { id, handle: stored.handle, name: stored.name };
+        let is_approved = caller == Some(id) || relation.is_some_and(|you| you.follow);
+        let author = crate::avatars::author(&self.deps.media, id, &stored, is_approved);
         Ok(User {
             author,
             about: stored.about,

@@ -99,7 +99,9 @@ impl Service {
     ) -> Result<bool, FeedError> {
         let author = match self.object(subject, deadline).await? {
             Some(Object::Post(post)) => post.author,
-            Some(Object::User(_)) => return Ok(!self.is_suspended(subject)),
+            Some(Object::User(_)) => {
+                return Ok(self.standing(viewer, subject, deadline).await?.shows_avatar());
+            }
             _ => return Ok(false),
         };
         if self.standing(viewer, author, deadline).await?.shows_posts() {

@@ -56,6 +56,11 @@ const LIST: Sql = Sql {
     text: "SELECT id, created_at, reporter_id, user_id, target_id, post_id, category, note, text, resolution, closed_by
            FROM feed_reports WHERE hk = $1 AND is_closed = $2 AND id < $3 AND user_id <> $4 ORDER BY id DESC LIMIT $5",
 };
+const LIST_BY: Sql = Sql {
+    name: "a page of a reporter's reports",
+    text: "SELECT id, created_at, reporter_id, user_id, target_id, post_id, category, note, text, resolution, closed_by
+           FROM feed_reports WHERE hk = $1 AND reporter_id = $2 AND id < $3 ORDER BY id DESC LIMIT $4",
+};
 const FIND: Sql = Sql {
     name: "the account of a report",
     text: "SELECT user_id FROM feed_reports WHERE hk = $1 AND id = $2",
@@ -182,6 +187,17 @@ impl Storage {
             max as i64,
         ];
         self.read(&LIST, hk(), args.map(Value::from).into()).await?.iter().map(parse).collect()
+    }
+
+    /// Lists the reports that a user has filed, newest first.
+    pub(crate) async fn reports_by(
+        &self,
+        reporter: Id,
+        before: Option<Id>,
+        max: usize,
+    ) -> Result<Vec<StoredReport>, StorageError> {
+        let args = [reporter.to_sql(), before.map_or(i64::MAX, Id::to_sql), max as i64];
+        self.read(&LIST_BY, hk(), args.map(Value::from).into()).await?.iter().map(parse).collect()
     }
 
     pub(crate) async fn reported_user(&self, report: Id) -> Result<Option<Id>, StorageError> {

@@ -118,7 +118,7 @@ fn try_prepare(bytes: Bytes, header: Header, purpose: Purpose) -> Option<Prepare
     let Header { format, width, height } = header;
     let needed_side = if purpose == Purpose::Picture { header.photo_side() } else { THUMBNAIL_SIDE };
     let decoded = decode::first_frame(&bytes, header, needed_side)?;
-    if purpose == Purpose::Avatar {
+    if matches!(purpose, Purpose::Avatar | Purpose::ProfilePicture) {
         let square = decoded.square(AVATAR_SIDE);
         return Some(Prepared { dimensions: square.size(), content: square.encode(false)?, thumbnail: None });
     }

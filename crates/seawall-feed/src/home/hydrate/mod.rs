@@ -36,7 +36,7 @@ use crate::graph::{
     Edge, Graph, Object, Post, Profile, RETRY_AFTER, Rounds, counts, edge_time, edges, objects, query,
 };
 use crate::id::Id;
-use crate::model::{Author, CachedItem, Item, Picture};
+use crate::model::{CachedItem, Item, Picture};
 use crate::pictures;
 use crate::time::Timestamp;
 use crate::user_flags::UserFlags;
@@ -425,7 +425,7 @@ impl Hydrator {
             return Ok(newer);
         }
         let mut pictures = self.pictures(&to_fetch, &found).await;
-        let items = build_items(&to_fetch, &user_ids, found);
+        let items = build_items(&self.media, &to_fetch, &user_ids, found);
         for ((nth, index), hydrated) in missing.into_iter().enumerate().zip(items) {
             if withdrawn[nth] != Ok(false) {
                 match withdrawn[nth] {
@@ -624,7 +624,12 @@ fn decode_is_withdrawn(replies: &mut Replies<'_>) -> Result<bool, FeedError> {
 }
 
 /// Joins post objects with their authors and sharers. Counts are left at zero.
-fn build_items(posts: &[Entry], user_ids: &[Id], found: Vec<Option<Object>>) -> Vec<Option<Item>> {
+fn build_items(
+    media: &Media,
+    posts: &[Entry],
+    user_ids: &[Id],
+    found: Vec<Option<Object>>,
+) -> Vec<Option<Item>> {
     let mut found = found.into_iter();
     let post_objects: Vec<Option<Object>> = found.by_ref().take(posts.len()).collect();
     let profiles: HashMap<Id, Profile> = (user_ids.iter().zip(found))
@@ -635,7 +640,8 @@ fn build_items(posts: &[Entry], user_ids: &[Id], found: Vec<Option<Object>>) -> 
         .collect();
     let author = |id: Id| {
         let profile = profiles.get(&id)?;
-        Some(Author { id, handle: profile.handle.clone(), name: profile.name.clone() })
+        // Only approved readers get a locked account's posts and shares.
+        Some(crate::avatars::author(media, id, profile, true))
     };
     let item = |(entry, object): (&Entry, Option<Object>)| {
         let Some(Object::Post(Post { author: author_id, text, url, edited, .. })) = object else {

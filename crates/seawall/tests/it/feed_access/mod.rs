@@ -4,6 +4,7 @@ mod blocks;
 mod credentials;
 mod model;
 mod moderation;
+mod own_data;
 mod privacy;
 mod rules;
 mod text;

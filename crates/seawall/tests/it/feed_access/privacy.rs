@@ -37,7 +37,7 @@ impl SecretPost {
                 fill(rule.route, |parameter| match parameter {
                     "who" | "user" => handle.to_owned(),
                     "id" => self.id.clone(),
-                    _ => parameter.strip_prefix("action=").unwrap_or("1").to_owned(),
+                    _ => parameter.split('=').nth(1).unwrap_or("1").to_owned(),
                 })
             }));
         }

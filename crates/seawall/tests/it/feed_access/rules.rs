@@ -53,12 +53,14 @@ pub(super) enum Act {
     RemovePost,
     RemoveComment,
     Suspend,
+    /// Has all the caller's posts and comments, and no others.
+    Export,
     NewToken,
     LogIn,
     Invite,
 }
 
-/// `{action=NAME}` is one case of a route with `{action}`.
+/// `{NAME=VALUE}` is one case of a route with `{NAME}`.
 const RULES: &[(Who, Act, &[&str])] = &[
     (
         Who::Anyone,
@@ -114,6 +116,11 @@ const RULES: &[(Who, Act, &[&str])] = &[
         Act::DeleteComment,
         &["DELETE /api/v1/posts/{id}/comments/{comment}", "POST /post/{id}/{action=uncomment}"],
     ),
+    (Who::User, Act::Plain, &["GET /api/v1/blocks", "GET /@{user=me}/{action=blocks}"]),
+    (Who::User, Act::Plain, &["GET /api/v1/hidden", "GET /@{user=me}/{action=hidden}"]),
+    (Who::User, Act::Plain, &["GET /me/export", "GET /me/delete", "DELETE /api/v1/users/me/avatar"]),
+    (Who::User, Act::Incomplete, &["PUT /api/v1/users/me/avatar", "POST /me/avatar", "POST /me/delete"]),
+    (Who::User, Act::Export, &["POST /api/v1/users/me/export", "POST /me/export"]),
     (Who::User, Act::NewToken, &["POST /api/v1/users/me/token"]),
     (Who::User, Act::LogIn, &["POST /login"]),
     (Who::User, Act::Invite, &["POST /account"]),

@@ -266,7 +266,7 @@ impl Walk {
             "who" | "user" => target.user.map_or_else(|| "nobody".to_owned(), handle),
             "id" => self.model.texts[target.post].id.clone(),
             "comment" => comment.to_owned(),
-            _ => parameter.strip_prefix("action=").unwrap_or("1").to_owned(),
+            _ => parameter.split('=').nth(1).unwrap_or("1").to_owned(),
         });
         let fields = match rule.act {
             _ if route.starts_with("GET") || route.starts_with("DELETE") => Value::Null,
@@ -290,6 +290,10 @@ impl Walk {
         let outcome = outcome(&route, &response);
         assert!(expected.contains(&outcome), "{context}: expected {expected:?}, got {response:?}");
 
+        if rule.act == Act::Export && outcome == Outcome::Done {
+            return self.check_export(caller, &response, &context);
+        }
+
         // A refused form shows the caller's own input again.
         let sent = marks(&fields.to_string());
         for text in marks(response.text()) {
@@ -303,6 +307,18 @@ impl Walk {
             self.check_list(caller, rule, target, &response, &context);
             self.apply_moderation(rule.act, target);
             self.apply(token, rule.act, target, &response);
+        }
+    }
+
+    fn check_export(&self, caller: Option<usize>, response: &Response, context: &str) {
+        let bytes = super::own_data::unzip(response).into_values().flatten().collect();
+        let exported = marks(&String::from_utf8(bytes).unwrap());
+        for (index, text) in self.model.texts.iter().enumerate() {
+            if caller != Some(text.author) || text.is_deleted {
+                assert!(!exported.contains(&index), "{context} exports {index}");
+            } else if self.model.can_read(caller, index) {
+                assert!(exported.contains(&index), "{context} lacks {index}");
+            }
         }
     }
 

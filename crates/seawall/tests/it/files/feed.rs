@@ -57,10 +57,19 @@ fn pictures_are_upright_anonymous_and_end_with_their_post_or_account() {
     assert_eq!((&post["pictures"][0]["alt"], &post["pictures"][1]), (&json!("a harbour"), &first));
     assert_eq!(send(&ada, "POST", "/posts", pictures).status, 400);
 
+    // Of two concurrent avatars, one stays.
+    std::thread::scope(|scope| {
+        for _ in 0..2 {
+            scope.spawn(|| assert_eq!(call(&bob, "PUT", "/users/me/avatar", PHOTO, &[]).status, 200));
+        }
+    });
+    let avatar = call(&bob, "GET", "/users/me", b"", &[]).json()["avatar_url"].take();
+
     drop(up);
     let_an_hour_pass(&site.dir.join("data/feed-0.db"));
     let (_up, directory) = (start(&site), site.dir.join("data/files/feed"));
-    eventually("the unused picture is deleted", || stored(&directory).len() == 4);
+    eventually("the unused picture is deleted", || stored(&directory).len() == 5);
+    assert_eq!(download(site.feed, &avatar).status, 200);
     let status = |picture: &Value| download(site.feed, &picture["thumbnail_url"]).status;
     assert_eq!([&first, &second, &unused].map(status), [200, 200, 404]);
 
