@@ -32,6 +32,9 @@ const BOTS: &[Pattern] = &[
     ("Bluesky", &["cardyb"]),
     ("headless browser", &["headless", "phantomjs", "lighthouse"]),
 ];
+/// The positions in [`BOTS`] of search engines and link previews.
+const CRAWLERS: std::ops::RangeInclusive<usize> = 5..=17;
+const CRAWLER_WORDS: &[&str] = &["bot/", "bot;", "bot)", "crawler", "spider", "preview"];
 /// Words of bots that pose as browsers. No browser has a URL in its name.
 const BOT_WORDS: &[&str] =
     &["bot", "crawl", "spider", "slurp", "preview", "scan", "monitor", "fetch", "http"];
@@ -75,8 +78,7 @@ impl Agent {
     /// Takes a few microseconds.
     pub(super) fn of(user_agent: &[u8]) -> Agent {
         let user_agent = &user_agent[..user_agent.len().min(LEN_MAX)];
-        // Cubot makes phones.
-        let text = String::from_utf8_lossy(user_agent).to_ascii_lowercase().replace("cubot", "");
+        let text = lower_case(user_agent);
         let has_any = |words: &[&str]| words.iter().any(|word| text.contains(word));
         let is_browser = (text.starts_with("mozilla/") || text.starts_with("opera/")) && !has_any(BOT_WORDS);
         let named = BOTS.iter().position(|(_, words)| has_any(words));
@@ -109,6 +111,20 @@ impl Agent {
     pub(super) fn form_factor(self) -> &'static str {
         name(FORM_FACTORS, self.0 & 15)
     }
+}
+
+/// Whether the client says that it fetches links for a preview or an index. Scripts and `curl` act for a person.
+pub(crate) fn is_crawler(user_agent: &[u8]) -> bool {
+    let text = lower_case(user_agent);
+    let named = BOTS[CRAWLERS].iter().flat_map(|(_, words)| words.iter());
+    named.chain(CRAWLER_WORDS).any(|word| text.contains(word))
+}
+
+fn lower_case(user_agent: &[u8]) -> String {
+    // Cubot makes phones.
+    String::from_utf8_lossy(&user_agent[..user_agent.len().min(LEN_MAX)])
+        .to_ascii_lowercase()
+        .replace("cubot", "")
 }
 
 /// A newer release may have stored a position that this one lacks.

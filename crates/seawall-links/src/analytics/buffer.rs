@@ -22,6 +22,7 @@ pub(super) struct Redirect<'a> {
     pub(super) code: &'a str,
     pub(super) domain: Option<&'a str>,
     pub(super) hour: u32,
+    pub(super) part: u16,
     pub(super) address: IpAddr,
     pub(super) user_agent: &'a [u8],
     pub(super) referrer: &'a [u8],
@@ -75,6 +76,7 @@ impl Buffers {
         }
         let click = Click {
             hour: redirect.hour,
+            part: redirect.part,
             agent: known.1,
             country: redirect.country.unwrap_or_default(),
             link: redirect.code.as_bytes(),
@@ -112,6 +114,7 @@ mod tests {
             code: "abc",
             domain: Some("s.example"),
             hour: 7,
+            part: 2,
             address: [192, 0, 2, 1].into(),
             user_agent: b"curl/8.5.0",
             referrer: b"https://Example.org/a",
@@ -122,7 +125,10 @@ mod tests {
         buffers.swap(0, &mut records);
         let (agent, link, referrer) = (Agent::of(b"curl/8.5.0"), b"abc@s.example", b"example.org");
         let clicks: Vec<_> = unsalted(&records).map(|(_, click)| click).collect();
-        assert_eq!(clicks, vec![Click { hour: 7, agent, country: *b"DE", link, referrer }; accepted]);
+        assert_eq!(
+            clicks,
+            vec![Click { hour: 7, part: 2, agent, country: *b"DE", link, referrer }; accepted]
+        );
         assert!((1..100).contains(&accepted) && buffers.push(&redirect));
     }
 }

@@ -9,12 +9,19 @@ use super::agent::Agent;
 use super::sketch::Observation;
 
 const HEADER_LEN: usize = 11;
+/// The minutes at which the parts of an hour start. In every time zone, days start at one of them.
+pub(super) const PART_MINUTES: [i64; 3] = [0, 15, 30];
+/// A record has the part in two bits that no [`Agent`] uses.
+pub(super) const PART_BITS: u16 = 3 << PART_SHIFT;
+const PART_SHIFT: u32 = 12;
 
 /// What is known of a click, apart from the visitor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Click<'a> {
     /// Since 1970.
     pub(super) hour: u32,
+    /// A position in [`PART_MINUTES`].
+    pub(super) part: u16,
     pub(super) agent: Agent,
     /// Zeros if unknown.
     pub(super) country: [u8; 2],
@@ -33,7 +40,8 @@ impl<'a> Click<'a> {
     /// Appends a record. `domain` is added to the link.
     pub(super) fn write(&self, visitor: &[u8], domain: Option<&str>, out: &mut Vec<u8>) {
         let link_len = self.link.len() + domain.map_or(0, |domain| domain.len() + 1);
-        let ([h0, h1, h2, h3], [a0, a1]) = (self.hour.to_le_bytes(), self.agent.0.to_le_bytes());
+        let [h0, h1, h2, h3] = self.hour.to_le_bytes();
+        let [a0, a1] = (self.agent.0 | self.part << PART_SHIFT).to_le_bytes();
         let ([c0, c1], [l0, l1]) = (self.country, (link_len as u16).to_le_bytes());
         out.extend_from_slice(visitor);
         out.extend_from_slice(&[h0, h1, h2, h3, a0, a1, c0, c1, l0, l1, self.referrer.len() as u8]);
@@ -53,8 +61,14 @@ impl<'a> Click<'a> {
         let (link, rest) = rest.split_at_checked(u16::from_le_bytes([l0, l1]).into())?;
         let (referrer, rest) = rest.split_at_checked(referrer_len.into())?;
         *bytes = rest;
-        let (hour, agent) = (u32::from_le_bytes([h0, h1, h2, h3]), Agent(u16::from_le_bytes([a0, a1])));
-        Some((*visitor, Click { hour, agent, country: [c0, c1], link, referrer }))
+
+        let hour = u32::from_le_bytes([h0, h1, h2, h3]);
+        let bits = u16::from_le_bytes([a0, a1]);
+        let part = (bits & PART_BITS) >> PART_SHIFT;
+        Some((
+            *visitor,
+            Click { hour, part, agent: Agent(bits & !PART_BITS), country: [c0, c1], link, referrer },
+        ))
     }
 
     /// Appends the record for the journal. The link's hash is part of the visitor's, so that nothing stored connects

@@ -5,7 +5,7 @@
 //!             per thread               per bucket        and a total per link
 //! ```
 //!
-//! A click is reduced to an hour, a class of user agent, a country and a referrer's host before it is buffered, and
+//! A click is reduced to a part of an hour, a class of user agent, a country and a referrer's host before it is buffered, and
 //! its visitor to 16 salted bits before it is stored. Updating a link's rows at every flush would cost more than the
 //! redirects, so a flush only appends (`journal`), and `fold` updates them later and in bulk.
 //!
@@ -57,6 +57,7 @@ use crate::link::LinkId;
 use crate::notifications::Notifications;
 use crate::visitor::{Geo, Visit};
 
+pub(crate) use agent::is_crawler;
 pub use config::Config;
 pub use schema::{SCHEMA, SET};
 pub use types::{Count, Interval, Point, Stats, StatsError, StatsQuery};
@@ -161,6 +162,7 @@ impl Analytics {
             code: visit.code,
             domain,
             hour: hour_of(at),
+            part: part_of(at),
             address: visit.address,
             user_agent: visit.user_agent(),
             referrer: visit.headers.get(REFERER).map_or(&[], HeaderValue::as_bytes),
@@ -268,6 +270,12 @@ async fn with_retries<T, F: Future<Output = Result<T, StoreError>>>(
 /// Hours since 1970.
 fn hour_of(time: Wall) -> u32 {
     (time.0 / HOUR_MS).try_into().unwrap_or(0)
+}
+
+/// A position in [`click::PART_MINUTES`].
+fn part_of(time: Wall) -> u16 {
+    let minute = time.0 % HOUR_MS / 60_000;
+    click::PART_MINUTES.iter().rposition(|start| *start <= minute).unwrap_or(0) as u16
 }
 
 /// Days since 1970, in UTC.

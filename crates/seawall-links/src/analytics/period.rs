@@ -72,7 +72,9 @@ impl Period {
     fn step(&self, time: Timestamp, count: i32) -> Option<Timestamp> {
         match self.interval {
             Interval::Hour => {
-                Timestamp::from_second((time.as_second().div_euclid(3600) + i64::from(count)) * 3600).ok()
+                let offset = i64::from(self.zone.to_offset(time).seconds());
+                let hour = (time.as_second() + offset).div_euclid(3600) + i64::from(count);
+                Timestamp::from_second(hour * 3600 - offset).ok()
             }
             Interval::Day => {
                 self.start_of(self.zone.to_datetime(time).date().checked_add(count.days()).ok()?)
@@ -84,9 +86,14 @@ impl Period {
         self.zone.to_timestamp(date.at(0, 0, 0, 0)).ok()
     }
 
-    /// The interval in which an hour since 1970 starts.
-    pub(super) fn index_of(&self, hour: i64) -> Option<usize> {
-        let after = self.bounds.partition_point(|bound| bound.as_second() <= hour * 3600);
+    /// Whether an interval starts within an hour of UTC.
+    pub(super) fn divides_hours(&self) -> bool {
+        self.bounds.iter().any(|bound| bound.as_second() % 3600 != 0)
+    }
+
+    /// The interval that has this second since 1970.
+    pub(super) fn index_of(&self, second: i64) -> Option<usize> {
+        let after = self.bounds.partition_point(|bound| bound.as_second() <= second);
         after.checked_sub(1).filter(|_| after < self.bounds.len())
     }
 
@@ -133,6 +140,7 @@ mod tests {
                 "2 2026-03-01T09:00:00Z 2026-03-01T11:00:00Z",
             ),
             ("2026-03-01,2026-03-02,+05:30", Day, "2 2026-03-01T00:00:00+05:30 2026-03-03T00:00:00+05:30"),
+            ("2026-03-01,2026-03-01,+05:45", Hour, "24 2026-03-01T00:00:00+05:45 2026-03-02T00:00:00+05:45"),
             ("yesterday", Day, "from: "),
             ("2026-03-01T10:00:00", Day, "from: "),
             ("2026-03-11", Day, "from: must be before"),

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use seawall_store::{Sql, Value};
 
 use super::agent::Agent;
+use super::click::PART_MINUTES;
 use super::day::{Day, Dimension, REFERRERS_MAX};
 use super::period::Period;
 use super::referrer::OTHER;
@@ -15,7 +16,7 @@ use super::{Count, Point, Stats};
 /// The number of links in [`TOTALS`].
 const TOTALS_LINKS: usize = 16;
 /// Days per read, which keeps the largest within the store's limit on results.
-const PAGE_DAYS: usize = 64;
+const PAGE_DAYS: usize = 48;
 
 const TOTALS: Sql = Sql {
     name: "read the totals of some links",
@@ -52,12 +53,15 @@ pub(super) async fn totals(tables: &Tables, links: &[String]) -> Result<Vec<Opti
 pub(super) async fn stats(tables: &Tables, link: &str, period: &Period) -> Result<Stats, StoreError> {
     let (hk, (first_day, last_day)) = (link_hk(link), period.days());
     let (mut sums, mut next) = (Sums::new(period), Some(first_day));
+    let needs_parts = period.divides_hours();
     while let Some(from) = next {
         let args = vec![hk.into(), link.into(), from.into(), last_day.into(), (PAGE_DAYS as i64).into()];
         let rows = tables.read(hk, &DAYS, args).await?;
         for row in &rows {
             let damaged = || StoreError::Failed(format!("the statistics of {link} are damaged"));
-            sums.add(row.int(0)?, &Day::decode(row.blob(1)?).ok_or_else(damaged)?);
+            let bytes = row.blob(1)?;
+            let day = if needs_parts { Day::decode(bytes) } else { Day::decode_hours(bytes) };
+            sums.add(row.int(0)?, &day.ok_or_else(damaged)?);
         }
         next = rows.get(PAGE_DAYS - 1).map(|row| row.int(0)).transpose()?.map(|day| day + 1);
     }
@@ -89,11 +93,15 @@ impl<'a> Sums<'a> {
     }
 
     fn add(&mut self, date: i64, day: &Day<'_>) {
-        let points: [_; 24] = std::array::from_fn(|hour| self.period.index_of(date * 24 + hour as i64));
-        let mut referrers = vec![0; day.referrers.len()];
-        for (hour, dimension, count) in day.counters() {
-            let Some(Some(point)) = points.get(hour as usize) else { continue };
-            let point = &mut self.series[*point];
+        let points: [[Option<usize>; 3]; 24] = std::array::from_fn(|hour| {
+            let start = (date * 24 + hour as i64) * 3600;
+            PART_MINUTES.map(|minute| self.period.index_of(start + minute * 60))
+        });
+
+        let mut referrers = vec![0_u64; day.referrers.len()];
+        let mut add = |point: Option<usize>, dimension: Dimension, count: u64| {
+            let Some(point) = point else { return };
+            let point = &mut self.series[point];
             match dimension {
                 Dimension::Visitors => point.visitors += count,
                 Dimension::Agent(agent) => {
@@ -105,13 +113,39 @@ impl<'a> Sums<'a> {
                     referrers.get_mut(usize::from(at)).into_iter().for_each(|sum| *sum += count)
                 }
             }
+        };
+
+        for (hour, dimension, count) in day.counters() {
+            let points = points[hour as usize];
+            if points[0] == points[2] {
+                add(points[0], dimension, count);
+                continue;
+            }
+            for (point, count) in points.into_iter().zip(day.parts(hour, dimension, count)) {
+                add(point, dimension, count);
+            }
         }
+
         for (host, count) in day.referrers.iter().zip(referrers).filter(|(_, count)| *count > 0) {
             *self.referrers.entry(host.to_vec()).or_default() += count;
         }
     }
 
-    fn finish(self) -> Stats {
+    /// Visitors are told apart within a day of UTC, so one who returns after local midnight is not counted again. A
+    /// local day with a click has had one nevertheless.
+    fn count_returning_visitors(&mut self) {
+        for day in self.series.chunk_by_mut(|a, b| a.start.split('T').next() == b.start.split('T').next()) {
+            if day.iter().all(|point| point.visitors == 0)
+                && let Some(first) = day.iter_mut().find(|point| point.clicks > 0)
+            {
+                first.visitors = 1;
+            }
+        }
+    }
+
+    fn finish(mut self) -> Stats {
+        self.count_returning_visitors();
+
         let used =
             |sums: Vec<u64>| (0..=u16::MAX).zip(sums).filter(|(_, count)| *count > 0).collect::<Vec<_>>();
         let agents = used(self.agents);

@@ -20,6 +20,7 @@ pub(super) fn push(buffers: &Buffers, code: &str) {
         code,
         domain: None,
         hour: 0,
+        part: 0,
         address,
         user_agent,
         referrer: b"",

@@ -38,7 +38,7 @@ use crate::metrics::{RedirectLabels, RedirectOutcome};
 use crate::resolution::Resolution;
 use crate::service::{LinkError, Resolved, Service};
 use crate::visitor::{self, Visit};
-use crate::{name, stack};
+use crate::{analytics, name, stack};
 
 pub(crate) use path::code_in;
 
@@ -110,8 +110,8 @@ impl Redirects {
         Next::Replied
     }
 
-    /// Decides on a visit that missed the fast path. `None` for a HEAD request that must not learn the target,
-    /// because it uses up no visit.
+    /// Decides on a visit that missed the fast path. `None` for a HEAD request or a preview that must not learn
+    /// the target, because it uses up no visit.
     async fn serve(
         &self,
         resolved: Resolved,
@@ -136,7 +136,11 @@ impl Redirects {
         if !(is_get(&head.method) || is_form || keeps_method) {
             return Err(problems::method_not_allowed());
         }
-        if head.method == Method::HEAD && target.max_visits.is_some() && !target.has_password {
+        let is_preview = || {
+            head.method == Method::HEAD
+                || head.method == Method::GET && analytics::is_crawler(visit.user_agent())
+        };
+        if target.max_visits.is_some() && !target.has_password && is_preview() {
             return Ok(None);
         }
         let form =

@@ -276,3 +276,41 @@ async fn check_deletion(server: Option<Server>) {
     assert_eq!([&stats["total_clicks"], &stats["clicks"]], [2, 1]);
     p.stop().await;
 }
+
+#[tokio::test]
+async fn days_begin_at_local_midnight_and_have_a_visitor_if_they_have_a_click() {
+    // 2025-01-01 at 18:00 UTC.
+    const HOUR_MS: i64 = 1_735_754_400_000;
+    let data = tempdir().unwrap();
+    let clock = TestClock::new();
+    clock.rewind_wall(Duration::from_millis((clock.wall().0 - HOUR_MS) as u64));
+    let host = Host { clock: clock.clone(), ..host() };
+    let service = seawall_links::open(&config(), &host, files(data.path(), &host.clock, 1)).await.unwrap();
+
+    let headers = HeaderMap::from_iter([(http::header::USER_AGENT, HeaderValue::from_static("Mozilla/5.0"))]);
+    let visit =
+        Visit { code: "tea", host: "", query: None, headers: &headers, address: Ipv4Addr::LOCALHOST.into() };
+    for minute in [14, 15, 29, 45, 70] {
+        service.analytics.record_at(&visit, None, Wall(HOUR_MS + minute * 60_000));
+    }
+    service.analytics.settle().await.unwrap();
+
+    let id = LinkId::parse("tea").unwrap();
+    for (zone, date, clicks) in [
+        ("+05:00", "2025-01-02", 1),
+        ("+05:30", "2025-01-01", 3),
+        ("+05:30", "2025-01-02", 2),
+        ("+05:45", "2025-01-02", 4),
+    ] {
+        for interval in [analytics::Interval::Day, analytics::Interval::Hour] {
+            let [from, to, time_zone] = [date, date, zone].map(|text| Some(text.to_owned()));
+            let query = StatsQuery { from, to, interval, time_zone };
+            let stats = service.analytics.stats(&id, &query, &Caller::default()).await.unwrap();
+            assert_eq!(
+                [stats.clicks, stats.referrers[0].clicks, stats.visitors],
+                [clicks, clicks, 1],
+                "{query:?}"
+            );
+        }
+    }
+}

@@ -185,3 +185,23 @@ async fn caches_keep_only_what_every_visitor_gets_and_never_past_expiry() {
     let seconds: u32 = header.strip_prefix("public, max-age=0, s-maxage=").unwrap().parse().unwrap();
     assert!(seconds <= 1800, "{header}");
 }
+
+#[tokio::test]
+async fn previews_neither_use_up_a_visit_nor_learn_the_target() {
+    let site = Site::sqlite().await;
+    site.create("once", json!({"max_visits": 1})).await;
+    site.create("always", json!({})).await;
+
+    for agent in
+        ["Slackbot-LinkExpanding 1.0", "WhatsApp/2.23.20.0", "Mozilla/5.0 (compatible; AhrefsBot/7.0)"]
+    {
+        let headers = format!("User-Agent: {agent}\r\n");
+        let preview = call(site.a, "GET", "/once", &headers, "").await;
+        assert_eq!((preview.status, preview.header("location")), (200, None), "{agent}");
+        assert!(preview.header("cache-control").unwrap().contains("no-store"));
+        assert_eq!(site.visit("/always", &headers).await, format!("302 {URL}"));
+    }
+
+    assert_eq!(site.visit("/once", "User-Agent: curl/8.5.0\r\n").await, format!("302 {URL}"));
+    assert_eq!(site.visit("/once", "").await, "410 link_expired");
+}
