@@ -305,6 +305,10 @@ impl Document<'_> {
         } else if key == "\"pagination\"" {
             let pages: serde_json::Value = serde_json::from_str(&value).unwrap_or_default();
             self.total = pages["total"].as_u64().or(pages["totalItems"].as_u64()).unwrap_or(0);
+        } else if key == "\"stats\"" {
+            // YOURLS writes a number or a string.
+            let stats: serde_json::Value = serde_json::from_str(&value).unwrap_or_default();
+            self.total = stats["total_links"].to_string().trim_matches('"').parse().unwrap_or(self.total);
         }
         Ok(value)
     }

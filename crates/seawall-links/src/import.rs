@@ -21,7 +21,7 @@ use seawall_policy::deadline::Deadline;
 use siphasher::sip::SipHasher24;
 
 use crate::abuse::REASON_LEN_MAX;
-use crate::api::import::{ImportLink, ImportStatus};
+use crate::api::import::{CLICKS_MAX, ImportLink, ImportStatus};
 use crate::caller::Caller;
 use crate::codes::{self, Codes};
 use crate::edit::{invalid, text};
@@ -61,6 +61,7 @@ pub(crate) async fn import(
 ) -> Result<Vec<ImportOutcome>, StorageError> {
     let mut results = BTreeMap::new();
     let mut pending = Vec::new();
+    let mut totals = Vec::new();
     for (index, link) in links.iter().enumerate() {
         match validate(service, index, link, caller).await {
             Ok(valid) => pending.push(valid),
@@ -77,6 +78,8 @@ pub(crate) async fn import(
             false => insert(service, shard, &batch, deadline).await?,
         };
         for (Pending { index, link, probe }, existing) in batch.into_iter().zip(existing) {
+            let total =
+                links[index].clicks.filter(|clicks| *clicks > 0).map(|clicks| (link.id.clone(), clicks));
             let result = match (existing, probe) {
                 (None, _) => {
                     if !dry_run {
@@ -101,6 +104,7 @@ pub(crate) async fn import(
                     Err(error) => Err(error),
                 },
             };
+            totals.extend(total.filter(|_| result.is_ok() && !dry_run));
             results.insert(index, result);
         }
     }
@@ -111,6 +115,9 @@ pub(crate) async fn import(
             Err(_) => CreateOutcome::Refused,
         });
     }
+
+    let counted = service.analytics.import_totals(&totals).await;
+    counted.map_err(|error| StorageError::Unavailable(error.to_string()))?;
     Ok(results.into_values().collect())
 }
 
@@ -121,6 +128,10 @@ async fn validate(
     caller: &Caller,
 ) -> Result<Pending, LinkError> {
     let url = service.rules.check(&given.url).map_err(LinkError::Url)?;
+    if given.clicks > Some(CLICKS_MAX) {
+        return Err(invalid("clicks", format!("use at most {CLICKS_MAX}")));
+    }
+
     let allows_reserved = caller.sees_all_links() || caller.is_local();
     let (code, probe) = match &given.code {
         Some(code) => (Name::imported(code, allows_reserved).map_err(LinkError::Alias)?, None),

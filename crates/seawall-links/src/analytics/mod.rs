@@ -20,6 +20,7 @@ mod config;
 mod csv;
 mod day;
 mod fold;
+mod imported;
 mod journal;
 mod period;
 mod referrer;

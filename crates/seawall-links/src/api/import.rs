@@ -20,6 +20,8 @@ use crate::link::Review;
 pub const LINKS_MAX: usize = 100;
 /// Largest request body, in bytes.
 pub const BODY_MAX: usize = 1 << 20;
+/// Largest click count. The sum over a billion links stays within 63 bits.
+pub const CLICKS_MAX: u64 = u32::MAX as u64;
 /// Accepted creation times: the years 1970 to 9999.
 pub const CREATED_AT_MS: RangeInclusive<i64> = TIMES_MS;
 
@@ -51,6 +53,9 @@ pub struct ImportLink {
     /// How many of `max_visits` are used up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub visits: Option<u32>,
+    /// Its clicks so far. The link's lifetime clicks are raised to this, also if it exists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clicks: Option<u64>,
     /// Keeps a held or blocked link closed. An approval cannot be imported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub review: Option<Review>,

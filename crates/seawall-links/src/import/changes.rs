@@ -18,6 +18,7 @@ pub(super) enum Change {
     Title,
     Tags,
     Setting,
+    Clicks,
 }
 
 /// For each change, the number of links and the number of the first one's line or item.
@@ -51,6 +52,7 @@ impl Changes {
                 Change::Approval => "approvals are not imported: checked for abuse again".to_owned(),
                 Change::Title => format!("title cut to one line of {TITLE_LEN_MAX} characters"),
                 Change::Tags => format!("tags cut to {TAGS_MAX} of {TAG_LEN_MAX} characters, without commas"),
+                Change::Clicks => "unreadable click count left out".to_owned(),
                 Change::Setting => "unknown redirect status, query forwarding or rules left out".to_owned(),
             };
             match count {

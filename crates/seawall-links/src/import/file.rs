@@ -255,6 +255,9 @@ impl<'a> LinkFile<'a> {
                 entries.push(Entry { line, item, link, rejection, unavailable_domain, changes });
             }
         }
+
+        // The count is the record's, not that of each of its short links.
+        entries.iter_mut().skip(1).for_each(|entry| entry.link.clicks = None);
         Ok(entries)
     }
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::changes::{Change, NEEDS_PASSWORD, WAS_RESTRICTED};
 use super::list::is_url;
-use crate::api::import::ImportLink;
+use crate::api::import::{CLICKS_MAX, ImportLink};
 use crate::edit::{LinkUpdate, TAG_LEN_MAX, TAGS_MAX, TITLE_LEN_MAX};
 use crate::link::{Review, Verdict};
 
@@ -86,7 +86,7 @@ pub(super) enum Property {
     ExpiresAt,
     MaxVisits,
     VisitsLeft,
-    /// Past clicks. They matter only to a visit limit.
+    /// Past clicks. They also count against a visit limit.
     Clicks,
     Disabled,
     Enabled,
@@ -173,7 +173,8 @@ impl Property {
             Property::VisitsLeft => "visits left",
             Property::Disabled | Property::Enabled | Property::State => "enabled or disabled",
             Property::Nested => "start date, expiry date and visit limit",
-            Property::Password | Property::Clicks | Property::Unsupported | Property::Visibility => {
+            Property::Clicks => "click count",
+            Property::Password | Property::Unsupported | Property::Visibility => {
                 return None;
             }
         })
@@ -361,8 +362,27 @@ impl<'a> Properties<'a> {
         Ok(self.count(total.as_ref().unwrap_or(cell), "a number of visits")?.min(max))
     }
 
+    /// Without bots, if the cell is Shlink's `visitsSummary`.
+    fn click_count(&self, cell: &str) -> Option<u64> {
+        if let Ok(Value::Object(summary)) = serde_json::from_str(cell) {
+            return summary.get("nonBots").or(summary.get("total"))?.as_u64();
+        }
+
+        // A count has no fraction, so `1,234` and `1.234` are not ambiguous.
+        let groups: Vec<&str> = cell.split([',', '.']).collect();
+        let grouped =
+            groups.concat().parse::<u64>().ok().filter(|_| groups[1..].iter().all(|group| group.len() == 3));
+        grouped.or_else(|| self.values.whole_number(self.line, cell).ok().flatten())
+    }
+
     /// Sets the properties of `link`, and returns how they differ from the file's.
     pub(super) fn apply(mut self, link: &mut ImportLink) -> Result<Vec<Change>, String> {
+        if let Some(cell) = &self.clicks {
+            let clicks = self.click_count(cell).filter(|clicks| *clicks <= CLICKS_MAX);
+            self.changes.extend(clicks.is_none().then_some(Change::Clicks));
+            link.clicks = clicks.filter(|clicks| *clicks > 0);
+        }
+
         link.visits = self.max_visits.map(|max| self.visits(max)).transpose()?.filter(|visits| *visits > 0);
         self.changes.extend(
             self.review.take_if(|review| review.verdict == Verdict::Approved).map(|_| Change::Approval),

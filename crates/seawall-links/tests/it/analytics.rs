@@ -314,3 +314,33 @@ async fn days_begin_at_local_midnight_and_have_a_visitor_if_they_have_a_click() 
         }
     }
 }
+
+async fn imported_clicks_count_once(site: crate::site::Site) {
+    for (url, clicks, dry_run, expected) in [
+        (URL, 40, false, 40),
+        (URL, 40, false, 40),
+        (URL, 7, false, 40),
+        (URL, 90, true, 40),
+        (URL, u64::MAX, false, 40),
+        ("https://example.org/another", 90, false, 40),
+        (URL, 41, false, 41),
+    ] {
+        let request = json!({"links": [{"url": url, "code": "old", "clicks": clicks}], "dry_run": dry_run});
+        assert_eq!(site.api("POST", "import", request).await.status, 200);
+        assert_eq!(stats_with(site.b, "old", 0).await["total_clicks"], expected, "{url} {clicks}");
+    }
+
+    click(site.a, "old", FIREFOX).await;
+    assert_eq!(stats_with(site.a, "old", 1).await["total_clicks"], 42);
+}
+
+#[tokio::test]
+async fn imported_clicks_count_once_on_sqlite() {
+    imported_clicks_count_once(crate::site::Site::sqlite().await).await;
+}
+
+#[tokio::test]
+async fn imported_clicks_count_once_on_postgresql() {
+    needs!(POSTGRES);
+    imported_clicks_count_once(crate::site::Site::postgres().await).await;
+}

@@ -37,16 +37,16 @@ fn exports_of_other_shorteners_keep_their_properties() {
         (
             "createdAt,domain,shortCode,shortUrl,longUrl,title,tags,visits\n\
              2023-05-02T10:30:00+02:00,go.example,a,https://go.example/a,https://a.org/,\"A, b\",x|y z,4\n",
-            json!([{"code": "a", "domain": "go.example", "title": "A, b", "tags": ["x", "y z"], "forward_query": true}]),
-            "not imported: \"visits\"\nquery forwarding is turned on",
+            json!([{"code": "a", "domain": "go.example", "title": "A, b", "tags": ["x", "y z"], "forward_query": true, "clicks": 4}]),
+            "query forwarding is turned on",
         ),
         (
             r#"{"shortUrls":{"data":[{"shortCode":"a","shortUrl":"https://go.example/a","longUrl":"https://a.org/","domain":null,
                "tags":["x"],"meta":{"validSince":"2020-01-01T00:00:00+01:00","validUntil":"2030-01-01T00:00:00Z","maxVisits":10},
                "visitsSummary":{"total":4,"nonBots":3,"bots":1},"title":null,"forwardQuery":true,"hasRedirectRules":true}]}}"#,
             json!([{"code": "a", "tags": ["x"], "not_before": "2019-12-31T23:00:00.000Z", "expires_at": "2030-01-01T00:00:00.000Z",
-                    "max_visits": 10, "visits": 4, "forward_query": true}]),
-            "not imported: \"visitsSummary\", \"hasRedirectRules\"",
+                    "max_visits": 10, "visits": 4, "clicks": 3, "forward_query": true}]),
+            "not imported: \"hasRedirectRules\"",
         ),
         (
             r#"[{"shortCode":"a","shortUrl":"a","longUrl":"https://a.org/","forwardQuery":false,"title":"A\nB"}]"#,
@@ -56,14 +56,27 @@ fn exports_of_other_shorteners_keep_their_properties() {
         // The table of YOURLS.
         (
             "keyword,url,title,timestamp,ip,clicks\ny,https://a.org/,\"Two\r\n\tlines\",2018-01-02 03:04:05,192.0.2.9,3\n",
-            json!([{"code": "y", "title": "Two lines"}]),
+            json!([{"code": "y", "title": "Two lines", "clicks": 3}]),
             "title cut to one line of 512 characters (1 link, line 2)",
+        ),
+        // Its API.
+        (
+            r#"{"links":{"link_1":{"shorturl":"https://sho.example/y","url":"https://a.org/","clicks":"12"}},
+               "stats":{"total_links":"2000","total_clicks":"9000"},"statusCode":200}"#,
+            json!([{"code": "y", "clicks": 12}]),
+            "it holds 1 of 2000 records",
+        ),
+        // A spreadsheet.
+        (
+            "url,code,custom_link,clicks\nhttps://a.org/,a,b,\"1,234\"\nhttps://a.org/,c,,many\n",
+            json!([{"code": "a", "clicks": 1234}, {"code": "b"}, {"code": "c"}]),
+            "unreadable click count left out (1 link, line 3)",
         ),
         // Kutt's API.
         (
             r#"{"data":[{"address":"k","target":"https://a.org/","description":"Notes","domain":"go.example","banned":false,
                "password":true,"expire_in":"2030-01-01 00:00:00","visit_count":7,"link":"https://go.example/k"}]}"#,
-            json!([{"code": "k", "domain": "go.example", "title": "Notes", "disabled": true, "tags": ["needs-password"],
+            json!([{"code": "k", "clicks": 7, "domain": "go.example", "title": "Notes", "disabled": true, "tags": ["needs-password"],
                     "expires_at": "2030-01-01T00:00:00.000Z"}]),
             "passwords cannot be imported",
         ),

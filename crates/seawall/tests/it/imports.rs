@@ -282,11 +282,11 @@ fn ambiguous_file_imports_nothing_and_explains_the_fix() {
 fn rejected_links_are_reported_and_others_imported() {
     let links = System::start("links");
     stdout_of(&links.import("url,code\nhttps://a.org/old,taken\n", &[]));
-    let file = "url,code,expires,clicks\nhttps://a.org/new,taken,,1\nftp://a.org/,ftp,,1\nhttps://a.org/s,secret,soon,1\n\
+    let file = "url,code,expires,rank\nhttps://a.org/new,taken,,1\nftp://a.org/,ftp,,1\nhttps://a.org/s,secret,soon,1\n\
                 https://a.org/,admin,,1\n,empty,,1\nhttps://a.org/ok,ok,false,1\n";
     let output = links.import(file, &[]);
     let lines = ["line 2: ", "alias_taken", "line 3: ", "line 4: ", "not an expiry", "line 5: ", "line 6: "];
-    assert_exit(&output, 1, &[&lines[..], &["not imported: \"clicks\""]].concat());
+    assert_exit(&output, 1, &[&lines[..], &["not imported: \"rank\""]].concat());
     assert_eq!(output.stdout, b"imported 1, rejected 5\n");
     assert_eq!(links.urls(), ["https://a.org/ok", "https://a.org/old"]);
     links.import(file, &["--ignore-restrictions"]);
