@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use percent_encoding::percent_decode_str;
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -56,7 +57,7 @@ pub struct StoredLink {
     pub deleted_at: Option<Wall>,
     pub title: Option<String>,
     pub tags: Vec<String>,
-    /// The id of the API key that created it.
+    /// The id of the API key that created it, or that it was transferred to.
     pub owner: Option<String>,
     pub settings: Settings,
     pub review: Option<Review>,
@@ -93,6 +94,13 @@ impl StoredLink {
         std::iter::once(self.url.as_str()).chain(self.settings.rules.iter().map(|rule| rule.url.as_str()))
     }
 
+    /// What a search looks in, in lower case. Stored signatures depend on it.
+    pub(crate) fn searched_text(&self) -> String {
+        let title = self.title.as_deref().unwrap_or_default();
+        let text = [self.id.code.as_str(), &self.url, &decoded(&self.url), title, &self.tags.join(" ")];
+        text.join(" ").to_lowercase()
+    }
+
     /// The state that does not depend on the time.
     #[must_use]
     pub fn stored_state(&self) -> LinkState {
@@ -109,6 +117,15 @@ impl StoredLink {
     #[must_use]
     pub fn state(&self, now: Wall) -> LinkState {
         self.settings.state_at(self.stored_state(), now)
+    }
+}
+
+/// A URL as people write it. Both encodings keep runs of ASCII letters whole, so the store's filter still finds it.
+fn decoded(url: &str) -> String {
+    let text = percent_decode_str(url).decode_utf8_lossy();
+    match url.split(['/', ':']).nth(3).filter(|host| host.contains("xn--")) {
+        Some(host) => text.replacen(host, &url::quirks::domain_to_unicode(host), 1),
+        None => text.into_owned(),
     }
 }
 

@@ -43,7 +43,9 @@ pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
     match path.strip_prefix("/api/v1/") {
         Some(rest) if rest.starts_with("webhooks") => Requirement::Level(Level::Admin),
         Some(rest) if rest.starts_with("keys") => Requirement::Operator(Level::Admin),
-        Some(rest) if rest.split('/').nth(2) == Some("review") => Requirement::Level(Level::Admin),
+        Some(rest) if matches!(rest.split('/').nth(2), Some("review" | "restore" | "owner")) => {
+            Requirement::Level(Level::Admin)
+        }
         Some(_) => Requirement::Level(if method.is_safe() { Level::Read } else { Level::Write }),
         None if method.is_safe() && !path.bytes().skip(1).any(|byte| byte == b'/') => Requirement::Public,
         None if redirect::code_in(path).is_some() || pages::serves(path) => Requirement::Public,

@@ -70,3 +70,13 @@ pub(super) async fn delete(
     api.service.delete(&id, &caller, deadline).await.map_err(problem)?;
     Ok(StatusCode::NO_CONTENT)
 }
+
+pub(super) async fn restore(
+    State(api): State<Arc<Api>>,
+    Extension(deadline): Extension<Deadline>,
+    caller: Caller,
+    id: LinkId,
+) -> Result<Json<Link>, Problem> {
+    let link = api.service.restore(&id, &caller, deadline).await.map_err(problem)?;
+    Ok(Json(Link::new(link, &api.service)))
+}

@@ -34,7 +34,7 @@ pub(super) struct ListQuery {
     q: Option<String>,
     tag: Option<String>,
     domain: Option<String>,
-    /// The id of the API key that created the links.
+    /// The id of the API key that owns the links.
     owner: Option<String>,
     #[param(inline)]
     state: Option<LinkState>,
@@ -59,9 +59,6 @@ pub(super) async fn list(
     let limit = limit.unwrap_or(LIMIT_DEFAULT);
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(bad_query(format!("limit: use 1 to {LIMIT_MAX}, not {limit}")));
-    }
-    if state == Some(LinkState::Deleted) {
-        return Err(bad_query("state: deleted links are not listed"));
     }
     if owner.as_deref().is_some_and(|id| !crate::keys::is_id(id)) {
         return Err(bad_query("owner: use the id of an API key"));

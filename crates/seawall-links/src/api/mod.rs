@@ -109,8 +109,12 @@ pub(crate) fn routes(creates: &RateLimitLayer) -> Routes<Arc<Api>> {
     routes.add(show.returns::<Link>(200, "The link."), links::show);
     let update = Operation::new("patch", one, "updateLink", "Change a link").query::<OnDomain>();
     routes.add(update.body::<LinkUpdate>().returns::<Link>(200, "The changed link."), links::update);
-    let delete = Operation::new("delete", one, "deleteLink", "Delete a link for good").query::<OnDomain>();
+    let delete = Operation::new("delete", one, "deleteLink", "Delete a link").query::<OnDomain>();
     routes.add(delete.returns_empty(204, "It is deleted, or was already."), links::delete);
+    let restore =
+        Operation::new("post", "/api/v1/links/{code}/restore", "restoreLink", "Restore a deleted link");
+    let restore = restore.description("Needs the admin level.").query::<OnDomain>();
+    routes.add(restore.returns::<Link>(200, "The link, also if it was not deleted."), links::restore);
     let bulk =
         Operation::new("post", "/api/v1/bulk", "bulk", "Create, change and delete many links").idempotent();
     let bulk = bulk.body::<bulk::BulkRequest>().returns::<bulk::BulkResponse>(200, "A result per operation.");
@@ -127,6 +131,7 @@ pub(crate) fn routes(creates: &RateLimitLayer) -> Routes<Arc<Api>> {
     routes.add(hot.returns::<HotLinks>(200, "Up to 20 links."), list::hot_links);
     crate::notifications::admin::routes(&mut routes);
     crate::keys::api::routes(&mut routes);
+    crate::keys::transfer::routes(&mut routes);
     crate::analytics::api::routes(&mut routes);
     crate::abuse::routes(&mut routes);
     qr::routes(&mut routes);

@@ -93,7 +93,7 @@ pub struct Link {
     pub redirect_status: u16,
     pub forward_query: bool,
     pub rules: Vec<Rule>,
-    /// The id of the API key that created it.
+    /// The id of the API key that owns it.
     pub owner: Option<String>,
     pub review: Option<Review>,
     /// Grows with every edit.

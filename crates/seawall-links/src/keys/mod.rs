@@ -5,6 +5,7 @@
 
 pub(crate) mod api;
 mod table;
+pub(crate) mod transfer;
 mod types;
 
 use std::borrow::Cow;
@@ -24,6 +25,7 @@ use crate::edit::{self, invalid};
 use crate::service::{LinkError, Service};
 use crate::storage::StorageError;
 
+pub use transfer::Transfer;
 pub use types::{CreateKey, IssuedKey, Key, KeyLevel, KeyList, KeyState, RotateKey};
 
 /// Keys that are not revoked. They fit in one response.

@@ -29,6 +29,7 @@ pub(super) fn of(before: Option<&StoredLink>, after: &StoredLink) -> impl Iterat
     let change = match before {
         None => EventType::Created,
         Some(_) if after.deleted_at.is_some() => EventType::Deleted,
+        Some(before) if before.deleted_at.is_some() => EventType::Created,
         Some(_) => EventType::Updated,
     };
     let verdict = |link: &StoredLink| link.review.as_ref().map(|review| review.verdict);

@@ -15,7 +15,7 @@ use super::fields::DEVICES;
 use super::stats::StatsSection;
 use super::view::{self, InPath, LinkView};
 use super::zone::Zone;
-use super::{HOME, Page, PageError, edit, list, shorten, stats};
+use super::{HOME, Page, PageError, administer, edit, list, shorten, stats};
 use crate::api::Api;
 use crate::api::qr::{self, Format};
 use crate::link::{LinkId, Rule, StoredLink, Verdict};
@@ -31,6 +31,7 @@ struct LinkPage {
     /// The key's id and name.
     owner: Option<(String, String)>,
     may_write: bool,
+    is_admin: bool,
     stats: StatsSection,
 }
 
@@ -45,6 +46,8 @@ pub(super) fn routes(creates: &RateLimitLayer) -> Router<Arc<Api>> {
         .route("/admin/links/{id}", get(show))
         .route("/admin/links/{id}/edit", get(edit::show).post(edit::save))
         .route("/admin/links/{id}/delete", get(edit::confirm_delete).post(edit::delete))
+        .route("/admin/links/{id}/restore", get(administer::confirm_restore).post(administer::restore))
+        .route("/admin/links/{id}/owner", get(administer::choose_owner).post(administer::set_owner))
         .route("/admin/links/{id}/qr.svg", get(|page, InPath(id)| qr_code(page, id, Format::Svg)))
         .route("/admin/links/{id}/qr.png", get(|page, InPath(id)| qr_code(page, id, Format::Png)))
         .route("/admin/links/{id}/stats.csv", get(stats::download))
@@ -57,6 +60,7 @@ async fn show(page: Page, zone: Zone, InPath(id): InPath) -> Result<Response, Pa
         facts: facts(&link, &zone),
         owner: link.owner.clone().zip(view::key_name(&page, link.owner.as_deref()).await),
         may_write: page.level >= Level::Write,
+        is_admin: page.level >= Level::Admin,
         stats: StatsSection::read(&page, &id, &zone).await,
     };
     Ok(page.render(content.link.name(), &content))

@@ -29,6 +29,7 @@ struct ListPage<'a> {
     shorten: Option<ShortenForm<'a>>,
     query: &'a Form,
     is_filtered: bool,
+    is_admin: bool,
     hides_links_of_keys: bool,
     /// The name of the key in the filter.
     owner: Option<String>,
@@ -68,6 +69,7 @@ pub(super) async fn show(page: Page, zone: Zone) -> Result<Response, PageError> 
             .then(|| ShortenForm::blank(&page, &blank, &zone))
             .transpose()?,
         query,
+        is_admin: page.level >= Level::Admin,
         is_filtered: filters.iter().any(|(_, value)| !value.is_empty()),
         hides_links_of_keys: view::hides_links_of_keys(&page).await,
         owner: view::key_name(&page, query.filled("owner")).await,
@@ -107,6 +109,7 @@ mod tests {
             shorten: None,
             query: &Form::parse(b"q=rare").unwrap(),
             is_filtered: true,
+            is_admin: false,
             hides_links_of_keys: false,
             owner: None,
             domains: Vec::new(),

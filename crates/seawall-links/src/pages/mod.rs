@@ -4,6 +4,7 @@
 //! returns becomes an error page. A page's images and downloads must be under `/admin` too, because the API does not
 //! accept the session cookie.
 
+mod administer;
 mod context;
 mod edit;
 mod fields;

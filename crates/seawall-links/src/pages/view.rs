@@ -15,13 +15,14 @@ use crate::service::{LinkError, Service};
 use crate::{keys, name};
 
 /// The states that a list can be filtered by, with their names in a query and their labels.
-pub(super) const STATES: [(LinkState, &str, &str); 6] = [
+pub(super) const STATES: [(LinkState, &str, &str); 7] = [
     (LinkState::Active, "active", "Active"),
     (LinkState::Scheduled, "scheduled", "Scheduled"),
     (LinkState::Expired, "expired", "Expired"),
     (LinkState::Disabled, "disabled", "Disabled"),
     (LinkState::Held, "held", "Held for review"),
     (LinkState::Blocked, "blocked", "Blocked"),
+    (LinkState::Deleted, "deleted", "Deleted"),
 ];
 
 pub(super) struct LinkView {
@@ -71,6 +72,10 @@ impl LinkView {
             LinkState::Blocked | LinkState::Deleted => "bad",
             _ => "warn",
         }
+    }
+
+    pub(super) fn is_deleted(&self) -> bool {
+        self.state == LinkState::Deleted
     }
 
     /// Whether the target may be harmful, so that a page must not link to it.

@@ -1,6 +1,5 @@
 //! Lists and searches links.
 
-use percent_encoding::percent_decode_str;
 use seawall_policy::deadline::Deadline;
 use url::Url;
 
@@ -85,12 +84,14 @@ impl Service {
     ) -> Result<Page, LinkError> {
         let stop_at = self.clock.now() + deadline.remaining(self.clock.now()) / 2;
         let sees_no_owner = caller.is_anonymous || caller.is_local();
-        if sees_no_owner && filter.owner.is_some() {
+        let wants_deleted = filter.state == Some(LinkState::Deleted);
+        if sees_no_owner && filter.owner.is_some() || caller.is_anonymous && wants_deleted {
             return Ok(Page { links: Vec::new(), next: None });
         }
 
         let owner = caller.key_id.as_ref().filter(|_| caller.own_links_only).or(filter.owner.as_ref());
         let index = match (owner, filter.state) {
+            _ if wants_deleted => Index::Deleted,
             (Some(owner), _) => Index::Owner(owner),
             (_, Some(LinkState::Held)) => Index::Review(Verdict::Held),
             (_, Some(LinkState::Blocked)) if !self.abuse.has_blocklist() => Index::Review(Verdict::Blocked),
@@ -98,10 +99,7 @@ impl Service {
         };
         let (text, tag) =
             (filter.text.to_lowercase(), filter.tag.as_deref().map(|tag| tag.trim().to_lowercase()));
-        // The databases agree on the case of ASCII only, and this needs no escaping.
-        let runs =
-            [&text].into_iter().chain(&tag).flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric()));
-        let word = runs.max_by_key(|run| run.len()).unwrap_or_default();
+        let words = format!("{text} {}", tag.as_deref().unwrap_or_default());
         let now = self.clock.wall();
         let matches = |link: &StoredLink| {
             caller.may_access(link, now)
@@ -114,8 +112,9 @@ impl Service {
             let links = self.storage.find_all(&code, None).await?.0.into_iter();
             let on_host = links.filter(|link| link.id.domain.as_ref().is_none_or(|own| *own == host));
             let served = on_host.max_by_key(|link| link.id.domain.is_some());
-            let found =
-                served.filter(|link| link.deleted_at.is_none()).map(|link| self.abuse.with_blocklist(link));
+            let found = served
+                .filter(|link| link.deleted_at.is_some() == wants_deleted)
+                .map(|link| self.abuse.with_blocklist(link));
             return Ok(Page { links: found.into_iter().filter(matches).collect(), next: None });
         }
         let matches = |link: &StoredLink| matches(link) && contains_words(link, &text);
@@ -124,7 +123,7 @@ impl Service {
         let mut examined = 0;
 
         loop {
-            let scan = self.storage.scan(index, word, after.as_ref(), rows).await?;
+            let scan = self.storage.scan(index, &words, after.as_ref(), rows).await?;
             examined += scan.examined;
             after = scan.next;
 
@@ -157,17 +156,6 @@ impl Service {
 }
 
 fn contains_words(link: &StoredLink, words: &str) -> bool {
-    let title = link.title.as_deref().unwrap_or_default();
-    let text = [link.id.code.as_str(), &link.url, &decoded(&link.url), title, &link.tags.join(" ")];
-    let text = text.join(" ").to_lowercase();
+    let text = link.searched_text();
     words.split_whitespace().all(|word| text.contains(word))
-}
-
-/// A URL as people write it. Both encodings keep runs of ASCII letters whole, so the store's filter still finds it.
-fn decoded(url: &str) -> String {
-    let text = percent_decode_str(url).decode_utf8_lossy();
-    match url.split(['/', ':']).nth(3).filter(|host| host.contains("xn--")) {
-        Some(host) => text.replacen(host, &url::quirks::domain_to_unicode(host), 1),
-        None => text.into_owned(),
-    }
 }

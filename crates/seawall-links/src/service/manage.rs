@@ -1,4 +1,4 @@
-//! Reads, edits and deletes one link.
+//! Reads, edits, deletes and restores one link.
 
 use seawall_policy::deadline::Deadline;
 
@@ -17,12 +17,19 @@ pub type Change<'a> = dyn Fn(&mut StoredLink) -> Result<(), LinkError> + Sync + 
 impl Service {
     /// Reads a link from the store, bypassing the cache.
     pub async fn get(&self, id: &LinkId, caller: &Caller) -> Result<StoredLink, LinkError> {
-        let link = self.storage.find(id).await?.map(|link| self.abuse.with_blocklist(link));
-        let link = link.filter(|link| caller.may_access(link, self.clock.wall()));
-        match link.ok_or(LinkError::NotFound)? {
+        match self.get_even_deleted(id, caller).await? {
             StoredLink { deleted_at: Some(_), .. } => Err(LinkError::Deleted),
             link => Ok(link),
         }
+    }
+
+    pub(crate) async fn get_even_deleted(
+        &self,
+        id: &LinkId,
+        caller: &Caller,
+    ) -> Result<StoredLink, LinkError> {
+        let link = self.storage.find(id).await?.map(|link| self.abuse.with_blocklist(link));
+        link.filter(|link| caller.may_access(link, self.clock.wall())).ok_or(LinkError::NotFound)
     }
 
     /// Applies an update. One that changes nothing succeeds whatever its `version`, so that it can be repeated.
@@ -63,8 +70,39 @@ impl Service {
         }
     }
 
-    /// Reads a link, changes it, and writes it back unless another edit came first; then it starts again.
+    /// Brings a deleted link back. Idempotent. The caller must have the admin level, because a delete may have been a
+    /// takedown.
+    pub async fn restore(
+        &self,
+        id: &LinkId,
+        caller: &Caller,
+        deadline: Deadline,
+    ) -> Result<StoredLink, LinkError> {
+        let change = |link: &mut StoredLink| {
+            link.deleted_at = None;
+            Ok(())
+        };
+        let link = self.rewrite(id, caller, deadline, &change).await?;
+        tracing::info!(link = %id, key = caller.key_id.as_deref(), "link restored");
+        Ok(link)
+    }
+
+    /// Changes a link that is not deleted.
     pub async fn modify(
+        &self,
+        id: &LinkId,
+        caller: &Caller,
+        deadline: Deadline,
+        change: &Change<'_>,
+    ) -> Result<StoredLink, LinkError> {
+        let unless_deleted = |link: &mut StoredLink| {
+            if link.deleted_at.is_some() { Err(LinkError::Deleted) } else { change(link) }
+        };
+        self.rewrite(id, caller, deadline, &unless_deleted).await
+    }
+
+    /// Reads a link, changes it, and writes it back unless another edit came first; then it starts again.
+    async fn rewrite(
         &self,
         id: &LinkId,
         caller: &Caller,
@@ -78,9 +116,6 @@ impl Service {
             let now = self.clock.wall();
             let before = links.into_iter().find(|link| link.id == *id && caller.may_access(link, now));
             let before = before.ok_or(LinkError::NotFound)?;
-            if before.deleted_at.is_some() {
-                return Err(LinkError::Deleted);
-            }
             let mut after = before.clone();
             change(&mut after)?;
             if after == before {
@@ -93,7 +128,7 @@ impl Service {
             }
             (after.version, after.updated_at) = (before.version + 1, Some(now));
             let also = self.notifications.on_change(self.storage.hk(&id.code), Some(&before), &after);
-            match self.storage.update(&after, also, deadline).await {
+            match self.storage.update(&after, before.deleted_at.is_some(), also, deadline).await {
                 Ok(written) => {
                     if has_new_targets {
                         self.abuse.record(&after, Some(&before), caller);

@@ -20,8 +20,8 @@ macro_rules! insert {
     ($visits:literal) => {
         concat!(
             "INSERT INTO links (hk, code, url, created_at, deleted_at, title, tags, owner, settings, review, review_reason,
-                                updated_at, version, follow_up_at, follow_up, visits)
-             VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, ",
+                                updated_at, version, follow_up_at, follow_up, text_version, text_0, text_1, text_2, text_3, visits)
+             VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $13, $16, $17, $18, $19, ",
             $visits,
             ")"
         )
@@ -31,16 +31,17 @@ macro_rules! insert {
 const INSERT: Sql = Sql { name: "insert a link", text: concat!(insert!("0"), " RETURNING ", columns!()) };
 const INSERT_IF_ABSENT: Sql = Sql {
     name: "insert a link unless its code is taken",
-    text: concat!(insert!("$16"), " ON CONFLICT (hk, code) DO NOTHING RETURNING code"),
+    text: concat!(insert!("$20"), " ON CONFLICT (hk, code) DO NOTHING RETURNING code"),
 };
-/// Visits go on meanwhile, so their count is kept unless `$16` says that the link has no limit.
+/// Visits go on meanwhile, so their count is kept unless `$20` says that the link has no limit.
 const UPDATE: Sql = Sql {
     name: "update a link",
     text: concat!(
         "UPDATE links SET url = $3, created_at = $4, deleted_at = $5, title = $6, tags = $7, owner = $8, settings = $9,
              review = $10, review_reason = $11, updated_at = $12, version = $13, follow_up_at = $14, follow_up = $15,
-             visits = CASE WHEN $16 THEN 0 ELSE visits END
-         WHERE hk = $1 AND code = $2 AND version + 1 = $13 AND deleted_at IS NULL RETURNING ",
+             text_version = $13, text_0 = $16, text_1 = $17, text_2 = $18, text_3 = $19,
+             visits = CASE WHEN $20 THEN 0 ELSE visits END
+         WHERE hk = $1 AND code = $2 AND version + 1 = $13 AND (deleted_at IS NOT NULL) = $21 RETURNING ",
         columns!()
     ),
 };
@@ -121,12 +122,14 @@ impl Storage {
     pub async fn update(
         &self,
         link: &StoredLink,
+        was_deleted: bool,
         also: Vec<Op>,
         deadline: Deadline,
     ) -> Result<Written, StorageError> {
         let (code, hk) = (&link.id.code, self.hk(&link.id.code));
         let mut args = row::values(hk, link);
         args.push(link.settings.max_visits.is_none().into());
+        args.push(was_deleted.into());
         let update = Op { sql: &UPDATE, args, expect: Expect::Rows(1) };
         let ops = [update, find_all(hk, code, Expect::Any)].into_iter().chain(also).collect();
         let tell = (!self.drops_events).then(|| change_event(code)).into_iter().collect();

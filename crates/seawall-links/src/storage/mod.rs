@@ -7,6 +7,7 @@ mod revocable;
 mod row;
 mod schema;
 mod search;
+mod signature;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,6 +5,7 @@ use seawall_store::{Row, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::signature::Signature;
 use super::{StorageError, follow_ups};
 use crate::link::{LinkId, Review, StoredLink, Verdict};
 
@@ -20,10 +21,10 @@ pub(super) use columns;
 /// The result of a create is kept with its idempotency key for a day, and may date from schema version 1.
 const VERSION_1_COLUMNS: usize = 4;
 
-/// `hk`, and then the columns except `visits`.
+/// `hk`, the columns except `visits`, and the signature.
 pub(super) fn values(hk: i64, link: &StoredLink) -> Vec<Value> {
     let review = link.review.as_ref();
-    vec![
+    let mut values: Vec<Value> = vec![
         hk.into(),
         link.id.to_string().into(),
         link.url.as_str().into(),
@@ -39,7 +40,9 @@ pub(super) fn values(hk: i64, link: &StoredLink) -> Vec<Value> {
         i64::from(link.version).into(),
         link.follow_up.map(|follow_up| follow_up.due_at.0).into(),
         link.follow_up.map(follow_ups::encode).into(),
-    ]
+    ];
+    values.extend(Signature::of(&link.searched_text()).values());
+    values
 }
 
 pub(super) fn parse(row: &Row) -> Result<StoredLink, StorageError> {

@@ -66,4 +66,5 @@ pub const SCHEMA: &[Migration] = &[
         CREATE INDEX links_keys_by_hash ON links_keys (hk, secret_hash);",
     },
     Migration { version: 3, sql: seawall_store::outbox::SCHEMA },
+    Migration { version: 4, sql: super::signature::MIGRATION },
 ];

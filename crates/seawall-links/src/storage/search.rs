@@ -1,6 +1,6 @@
 //! Reads of many links: in key order, or newest first with a text filter.
 //!
-//! There is no text index, which would slow every create. A search scans a bounded window of rows per statement, so
+//! A search walks an index that has each link's [`Signature`]. It takes a bounded window of rows per statement, so
 //! that no statement comes near the read timeout and opens the breaker that redirects depend on.
 
 use std::fmt;
@@ -10,10 +10,11 @@ use seawall_policy::priority::Priority;
 use seawall_store::{Sql, Value};
 
 use super::row::{self, columns};
+use super::signature::Signature;
 use super::{Storage, StorageError};
 use crate::link::{LinkId, StoredLink, Verdict};
 
-/// Rows that one statement examines, in about 20 ms.
+/// Rows that one statement examines, in about 20 ms if no signature rules any out.
 const WINDOW: i64 = 5000;
 
 const PAGE: Sql = Sql {
@@ -51,7 +52,11 @@ macro_rules! statements {
                     " FROM links WHERE ",
                     $prefix,
                     " AND (created_at, hk, code) < ($2, $3, $4) AND (created_at, hk, code) >= ($5, $6, $7)
-                     AND deleted_at IS NULL
+                     AND ((text_0 & $11) = $11 OR text_version <> version)
+                     AND ((text_1 & $12) = $12 OR text_version <> version)
+                     AND ((text_2 & $13) = $13 OR text_version <> version)
+                     AND ((text_3 & $14) = $14 OR text_version <> version)
+                     AND (deleted_at IS NOT NULL) = $10
                      AND (lower(code) LIKE $8 OR lower(url) LIKE $8 OR lower(title) LIKE $8 OR lower(tags) LIKE $8)
                      ORDER BY created_at DESC, hk DESC, code DESC LIMIT $9"
                 ),
@@ -61,6 +66,7 @@ macro_rules! statements {
 }
 
 static ALL: Statements = statements!("$1 = ''");
+static DELETED: Statements = statements!("$1 = '' AND deleted_at IS NOT NULL");
 static BY_OWNER: Statements = statements!("owner = $1");
 static BY_REVIEW: Statements = statements!("review = $1");
 
@@ -70,6 +76,8 @@ pub enum Index<'a> {
     All,
     Owner(&'a str),
     Review(Verdict),
+    /// The only one with deleted links.
+    Deleted,
 }
 
 /// A position in the order from newest to oldest. Displayed as `MILLISECONDS~ID`.
@@ -131,18 +139,18 @@ impl Storage {
         Ok(links)
     }
 
-    /// Scans one window of each shard for at most `max` links each that are older than `after` and contain `word`,
-    /// which is lower-case ASCII letters and digits.
+    /// Scans one window of each shard for at most `max` links each that are older than `after` and may contain
+    /// all of `words`, which are in lower case.
     pub async fn scan(
         &self,
         index: Index<'_>,
-        word: &str,
+        words: &str,
         after: Option<&Cursor>,
         max: usize,
     ) -> Result<Scan, StorageError> {
         let mut scans = Vec::new();
         for shard in 0..self.shards.len() {
-            scans.push(self.scan_shard(shard, index, word, after, max).await?);
+            scans.push(self.scan_shard(shard, index, words, after, max).await?);
         }
         // Rows that tie have the same hash, and so come from one shard and keep its order.
         let order = |created_at: Wall, id: &LinkId| (created_at, self.hk(&id.code));
@@ -163,12 +171,13 @@ impl Storage {
         &self,
         shard: u32,
         index: Index<'_>,
-        word: &str,
+        words: &str,
         after: Option<&Cursor>,
         max: usize,
     ) -> Result<Scan, StorageError> {
         let (statements, prefix) = match index {
             Index::All => (&ALL, ""),
+            Index::Deleted => (&DELETED, ""),
             Index::Owner(owner) => (&BY_OWNER, owner),
             Index::Review(verdict) => (&BY_REVIEW, verdict.as_str()),
         };
@@ -185,7 +194,13 @@ impl Storage {
             Some(row) => Some(Cursor { created_at: Wall(row.int(0)?), id: row::parse_id(row.text(1)?)? }),
             None => None,
         };
-        let filter = [format!("%{word}%").into(), Value::Int(max as i64)];
+
+        // The databases agree on the case of ASCII only, and this needs no escaping.
+        let word =
+            words.split(|c: char| !c.is_ascii_alphanumeric()).max_by_key(|run| run.len()).unwrap_or_default();
+        let filter: [Value; 3] =
+            [format!("%{word}%").into(), Value::Int(max as i64), matches!(index, Index::Deleted).into()];
+        let filter = filter.into_iter().chain(Signature::of(words).values());
         let args = start().chain(bound(end.as_ref(), i64::MIN)).chain(filter).collect();
         let links = row::parse_all(&self.read(Priority::P3, shard, &statements.matches, args).await?.rows)?;
         let examined = if end.is_some() && links.len() < max { WINDOW as usize } else { links.len() };

@@ -208,7 +208,9 @@ async fn every_api_route_checks_the_key_and_its_level() {
         for (path, operations) in document["paths"].as_object().unwrap() {
             let methods = operations.as_object().unwrap().keys().filter(|key| *key != "parameters");
             for method in methods.filter(|_| path.starts_with("/api/")).map(|method| method.to_uppercase()) {
-                let is_for_admins = ["/keys", "/review", "/webhooks"].iter().any(|part| path.contains(part));
+                let is_for_admins = ["/keys", "/review", "/restore", "/owner", "/webhooks"]
+                    .iter()
+                    .any(|part| path.contains(part));
                 let needed = if is_for_admins { 2 } else { usize::from(method != "GET") };
                 let path = path.replace(['{', '}'], "");
                 // These come from this machine, where a request without any key would be let in.

@@ -1,11 +1,15 @@
 //! Searching and filtering the list.
 
+use seawall_store::{Batch, Freshness, Op, Sql};
 use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
+use seawall_testkit::wait::{HANG, eventually};
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
+use crate::client::{create_code, get};
 use crate::site::{Site, URL, outcome};
+use crate::support::{config, open_service, start, start_fresh};
 
 /// The codes on all pages.
 async fn find(site: &Site, query: &str) -> Vec<String> {
@@ -69,19 +73,20 @@ async fn filters_find_links_newest_first(site: Site) {
         ("state=disabled", "gamma"),
         ("state=active&q=example", "beta Alpha"),
         ("state=held", ""),
+        ("state=deleted", "delta"),
+        ("state=deleted&q=sho.example/delta", "delta"),
+        ("q=prin", "Alpha"),
     ] {
         assert_eq!(find(&site, query).await.join(" "), expected, "{query}");
     }
     assert_eq!(find(&site, "limit=1").await.len(), 3);
-    for query in [
-        "state=asleep",
-        "state=deleted",
-        "sort=oldest",
-        "q=a&after=Alpha",
-        "after=1~Alpha",
-        "domain=a+b",
-        "owner=%00",
-    ] {
+
+    site.edit("beta", json!({"title": "Marzipan"})).await;
+    assert_eq!(find(&site, "q=marzipan").await, ["beta"]);
+
+    for query in
+        ["state=asleep", "sort=oldest", "q=a&after=Alpha", "after=1~Alpha", "domain=a+b", "owner=%00"]
+    {
         assert_eq!(
             outcome(&site.api("GET", &format!("links?{query}"), Value::Null).await),
             "400 bad_query",
@@ -128,4 +133,54 @@ async fn search_continues_beyond_one_window_of_rows() {
     )
     .await;
     assert_eq!(find(&site, "q=needle").await, ["c5099", "c100", "c99", "c0"]);
+}
+
+#[tokio::test]
+async fn pages_neither_skip_nor_repeat_while_links_change() {
+    for order in ["", "&sort=newest", "&q=example"] {
+        let site = Site::sqlite().await;
+        let expected: Vec<String> = (10..30).map(|n| format!("kept{n}")).collect();
+        import(&site, expected.iter().map(|code| json!({"code": code, "url": URL})).collect()).await;
+
+        let mut seen = Vec::new();
+        let mut after = String::new();
+        loop {
+            let page = site.api("GET", &format!("links?limit=3{order}{after}"), Value::Null).await.json();
+            let links = page["links"].as_array().unwrap();
+            seen.extend(links.iter().map(|link| link["code"].as_str().unwrap().to_owned()));
+            let Some(next) = page["next"].as_str() else { break };
+            after = format!("&after={next}");
+
+            site.api("DELETE", &format!("links/{}", seen[seen.len() - 1]), Value::Null).await;
+            site.edit(&seen[0], json!({"title": next})).await;
+            site.create(&format!("new{}", seen.len()), json!({})).await;
+        }
+
+        seen.retain(|code| code.starts_with("kept"));
+        seen.sort();
+        assert_eq!(seen, expected, "{order}");
+    }
+}
+
+#[tokio::test]
+async fn edit_by_an_earlier_release_is_found_before_and_after_it_is_indexed() {
+    const EDIT: Sql =
+        Sql { name: "edit", text: "UPDATE links SET title = 'Marzipan', version = version + 1" };
+    const SIGNED: Sql = Sql { name: "signed", text: "SELECT code FROM links WHERE text_version = version" };
+
+    let (data, first) = start_fresh(config()).await;
+    let code = create_code(first.addr, URL).await;
+    let found = async || get(first.addr, "/api/v1/links?q=marzipan").await.json()["links"][0]["code"].take();
+
+    let service = open_service(&config(), data.path()).await;
+    let shard = service.storage.shards().get(0);
+    let edit = Batch::new(shard.hk_min(), vec![Op::any(&EDIT, Vec::new())]);
+    shard.commit(edit, service.clock.now() + HANG).await.unwrap();
+    assert_eq!(found().await, code);
+
+    let _second = start(data.path()).await;
+    let is_signed =
+        async || shard.read(Freshness::Primary, &SIGNED, Vec::new()).await.unwrap().rows.len() == 1;
+    eventually("the link is indexed", is_signed).await;
+    assert_eq!(found().await, code);
 }

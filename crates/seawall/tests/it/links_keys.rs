@@ -30,6 +30,14 @@ fn keys_are_created_used_rotated_and_revoked() {
     assert_exit(&run("--token-file first.key ls"), 1, &["not known"]);
     assert_contains(&stdout_of(&run("--token-file second.key ls")), &["sale"]);
 
+    stdout_of(&run("shorten https://example.org/ --alias été/2027"));
+    stdout_of(&run("rm été/2027 --yes"));
+    assert_contains(&stdout_of(&run("ls --state deleted")), &["été/2027"]);
+    stdout_of(&run("restore été/2027"));
+    assert_exit(&run("transfer été/2027"), 2, &["--to"]);
+    stdout_of(&run("transfer été/2027 --to shop"));
+    assert_contains(&stdout_of(&run("--token-file second.key ls")), &["été/2027"]);
+
     assert_exit(&run("keys revoke shop"), 2, &["--yes"]);
     assert_exit(&run("keys revoke absent --yes"), 1, &["no key has this name"]);
     assert_exit(&run("keys revoke shop --yes"), 0, &["revoked"]);

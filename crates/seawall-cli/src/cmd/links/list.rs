@@ -30,11 +30,11 @@ pub(super) struct Filter {
     /// Only links on this domain
     #[arg(long, value_name = "HOST")]
     domain: Option<String>,
-    /// Only links created with the API key that has this name or id
+    /// Only links owned by the API key that has this name or id
     #[arg(long, value_name = "KEY")]
     owner: Option<String>,
     /// Only links in this state
-    #[arg(long, value_parser = ["active", "scheduled", "expired", "disabled", "held", "blocked"])]
+    #[arg(long, value_parser = ["active", "scheduled", "expired", "disabled", "held", "blocked", "deleted"])]
     state: Option<String>,
     /// Newest first, which any filter implies; otherwise the order is arbitrary
     #[arg(long)]

@@ -1,5 +1,6 @@
 //! `seawall links …`: a client of the links API.
 
+mod administer;
 mod client;
 mod edit;
 mod import;
@@ -61,7 +62,7 @@ enum Verb {
     /// Stop links from redirecting until they are enabled
     #[command(after_help = "  seawall links ls --tag spring --all | seawall links disable -")]
     Disable(Selection),
-    /// Delete links; their codes can never be used again
+    /// Delete links and their statistics; no other link can have their codes
     #[command(alias = "delete")]
     Rm {
         #[command(flatten)]
@@ -69,6 +70,15 @@ enum Verb {
         #[command(flatten)]
         confirm: Confirm,
     },
+    /// Bring deleted links back; needs the admin level
+    #[command(
+        alias = "undelete",
+        after_help = "  seawall links ls --state deleted --tag sale --all | seawall links restore -"
+    )]
+    Restore(name::Names),
+    /// Change the owner of links; needs the admin level
+    #[command(after_help = "  seawall links ls --owner ada --all | seawall links transfer - --to grace")]
+    Transfer(administer::TransferArgs),
     /// List or search links
     #[command(
         after_help = "  seawall links ls --newest --long\n  seawall links ls spring sale --state active"
@@ -118,6 +128,8 @@ pub(crate) fn run(args: LinksArgs) -> Result<ExitCode, Failure> {
             Verb::Enable(selection) => edit::set_disabled(&links, &selection, false).await,
             Verb::Disable(selection) => edit::set_disabled(&links, &selection, true).await,
             Verb::Rm { names, confirm } => edit::delete(&links, &names, &confirm).await,
+            Verb::Restore(names) => administer::restore(&links, &names).await,
+            Verb::Transfer(args) => administer::transfer(&links, &args).await,
             Verb::Ls(args) => list::ls(&links, &args).await,
             Verb::Stats(args) => stats::run(&links, &args).await,
             Verb::Qr(args) => qr::run(&links, &args).await,

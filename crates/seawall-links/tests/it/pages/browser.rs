@@ -370,6 +370,23 @@ impl Tour<'_> {
         self.open("/admin?q=winter");
         self.expect(".empty", "No link matches");
         check(&self.window, "list-no-match");
+
+        self.open("/admin?q=winter&state=deleted");
+        check(&self.window, "list-deleted");
+        self.window.click("[href$=restore]");
+        check(&self.window, "restore");
+        self.window.click("#restore button");
+        self.expect("[role=status]", "The link is restored");
+
+        self.window.click("[href$=owner]");
+        check(&self.window, "owner");
+        self.window.click("#owner option[value=none]");
+        self.window.click("#owner button");
+        self.expect("[role=status]", "The owner is changed");
+
+        self.window.click("[href$=delete]");
+        self.window.click("#delete button");
+        self.expect("[role=status]", "is deleted");
         self.open("/admin/links/old");
         check(&self.window, "error");
     }

@@ -176,7 +176,7 @@ async fn bad_parameters_get_an_error_page() {
     let (_data, process) = start_fresh(config()).await;
     api(process.addr, "POST", "links", json!({"url": "https://example.org/", "alias": "menu"})).await;
     for (path, status, expected) in [
-        ("?state=deleted", 400, "State: choose one"),
+        ("?state=asleep", 400, "State: choose one"),
         ("?domain=a+b", 400, "Domain: not a host name"),
         ("?after=x", 400, "No such page"),
         ("?after=0~menu", 200, "There are no more links"),
