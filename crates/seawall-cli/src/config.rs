@@ -106,6 +106,9 @@ pub(crate) struct Origin {
     /// The same for any key in `[operator]`. A configuration without one may be older than the operator, and must not
     /// fail because of it.
     pub(crate) sets_operator: bool,
+    /// The same for `links.public_url`.
+    #[cfg(feature = "links")]
+    sets_public_url: bool,
     /// The systems that set `files.url`, including those that this build leaves out.
     pub(crate) with_files_url: Vec<System>,
     /// Whether `seawall backup open` has built it. See [`seawall_net::node::Node::is_isolated`].
@@ -154,6 +157,17 @@ impl Config {
             self.warnings.push(warning.to_owned());
         }
         self
+    }
+
+    /// The default of `links.public_url` has the balancer's port. Without a balancer, this gives it that of links. The
+    /// host stays, because API keys and purges may name it.
+    #[cfg(feature = "links")]
+    pub(crate) fn default_public_url(&mut self, systems: &[System]) {
+        let port = self.links.listener.listen.port();
+        if !self.origin.sets_public_url && !systems.contains(&System::Balancer) && port != 0 {
+            let scheme = if self.tls.files().is_some() { "https" } else { "http" };
+            self.links.public_url = format!("{scheme}://links.localhost:{port}");
+        }
     }
 
     pub(crate) fn ignores_config_dir(&self, systems: &[System]) -> bool {
@@ -300,8 +314,16 @@ impl Config {
         let sets_operator = table.contains_key("operator") || !config.app.is_empty();
         let with_files_url = sharded::with_files_url(&table);
         let apps = app::apply(&mut config, &table);
-        config.origin =
-            Origin { file, sets_registry, sets_operator, with_files_url, is_isolated: false, apps };
+        config.origin = Origin {
+            #[cfg(feature = "links")]
+            sets_public_url: table.get("links").is_some_and(|section| section.get("public_url").is_some()),
+            file,
+            sets_registry,
+            sets_operator,
+            with_files_url,
+            is_isolated: false,
+            apps,
+        };
         Ok(config)
     }
 

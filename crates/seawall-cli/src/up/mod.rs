@@ -413,6 +413,8 @@ impl Up {
         }
 
         let mut config = Config::load_for(self.source.file.as_deref(), &self.source.set, systems)?;
+        #[cfg(feature = "links")]
+        config.default_public_url(systems);
         if self.foreground.is_some() {
             // They lead to systems that `seawall run` does not start.
             let default_routes = seawall_balancer::Config::default().route;

@@ -22,7 +22,8 @@ fn keys_are_created_used_rotated_and_revoked() {
     save("keys create audit --level read --all-links", "audit.key");
     assert_exit(&run("keys create shop"), 1, &["another key has this name"]);
     assert_exit(&run("keys create x --level root"), 2, &["read, write or admin"]);
-    stdout_of(&run("--token-file first.key shorten https://example.org/ --alias sale"));
+    let short_url = stdout_of(&run("--token-file first.key shorten https://example.org/ --alias sale"));
+    assert_eq!(short_url.trim(), format!("http://links.localhost:{}/sale", site.links.port()));
     assert_contains(&stdout_of(&run("--token-file audit.key ls")), &["sale"]);
     assert_exit(&run("--token-file first.key keys ls"), 1, &["admin level"]);
 
