@@ -54,7 +54,8 @@ pub(super) fn register(table: &mut RouteTable) {
         (post, CALLBACK, Bucket::Changes, Action::Callback),
         (post, WEBHOOK, Bucket::Messages, Action::Send),
         (post, "/webhooks/{webhook_id}/{token}/slack", Bucket::Messages, Action::SendSlack),
-        (post, "/webhooks/{webhook_id}/{token}/github", Bucket::Messages, Action::SendGithub),
+        // GitHub sends bursts of events, most of which post nothing, and does not retry after a 429.
+        (post, "/webhooks/{webhook_id}/{token}/github", Bucket::Reads, Action::SendGithub),
         (get, MESSAGE, Bucket::Reads, Action::GetMessage),
         (patch, MESSAGE, Bucket::Edits, Action::EditMessage),
         (delete, MESSAGE, Bucket::Deletes, Action::DeleteMessage),
