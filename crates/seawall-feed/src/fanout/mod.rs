@@ -346,8 +346,8 @@ impl Worker {
         let fields = [("day", Some(&*day)), ("week", Some(&*week)), ("month", Some(&*month))];
         let key = RequestKey::from_parts(job_id.cast_unsigned(), 0);
         match self.graph.link(from, "interacted", to, &fields, key, deadline).await {
-            // `KeyReused`: an earlier attempt already counted it.
-            Ok(_) | Err(FeedError::KeyReused) => Ok(()),
+            // `KeyReused`: an earlier attempt already counted it. `NotFound`: one of the users was erased.
+            Ok(_) | Err(FeedError::KeyReused | FeedError::NotFound(_)) => Ok(()),
             Err(error) => Err(error),
         }
     }

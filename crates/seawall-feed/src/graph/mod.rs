@@ -386,6 +386,8 @@ fn parse_error(message: &[u8]) -> FeedError {
             FeedError::Unavailable { retry_after: parse_retry_after(message).unwrap_or(RETRY_AFTER) }
         }
         b"LOADING" | b"NOAUTH" | b"NOPERM" => FeedError::Unavailable { retry_after: RETRY_AFTER },
+        // An association whose other end has been erased meanwhile.
+        b"NOTFOUND" => FeedError::NotFound("user or post"),
         b"LATE" => FeedError::DeadlineExceeded,
         b"UNKNOWN" => FeedError::OutcomeUnknown,
         b"ERR" if is_missing_from_schema(message) => {

@@ -258,7 +258,7 @@ fn feed_account_is_erased(database: &Database) {
 
     assert_eq!(database.tables_with(&site, MARKER), [""; 0]);
     // The graph keeps the ids of deleted objects and of empty lists.
-    database.wait_for_tables(&site, &id, &["feed_deletions", "graph_lists", "graph_objects"]);
+    database.wait_for_tables(&site, &id, &["feed_deletions", "graph_lists", "graph_objects", "graph_purges"]);
     let (profile, post) = (f.get(&ada, "/users/me"), f.get(&ada, &format!("/posts/{kept}")));
     assert_eq!([&profile["followers"], &profile["follows"], &profile["posts"]], [0, 0, 1]);
     assert_eq!([&post["reactions"], &post["comments"], &post["shares"]], [1, 0, 0]);
@@ -293,7 +293,7 @@ fn deleted_post_leaves_only_tombstones(database: &Database) {
         f.site.start(&[&["registry", "graph", "feed", "--set", "feed.shed.steps=[{}]"], &args[..]].concat());
 
     for post in [queued, unqueued] {
-        database.wait_for_tables(&f.site, &post, &["graph_lists", "graph_objects"]);
+        database.wait_for_tables(&f.site, &post, &["graph_lists", "graph_objects", "graph_purges"]);
     }
     assert_eq!(database.tables_with(&f.site, MARKER), [""; 0]);
     let post = f.get(&ada, &format!("/posts/{kept}"));
