@@ -33,7 +33,6 @@ const TRANSIENT: &[&str] = &[
     "graph_intents",
     "graph_locks",
     "graph_transactions",
-    "graph_purges",
     // Running processes and their sessions, which a restore does not bring back.
     "chat_interactions",
     "chat_interrupted",
@@ -101,6 +100,7 @@ impl Fixture {
         assert_eq!(request(self.site.links, "GET", "/Spring", "localhost", &[browser], b"").status, 301);
 
         self.fill_unique_index();
+        ok(request(self.site.graph, "DELETE", "/v1/objects/900?cascade=true", "localhost", &[], b""));
 
         let chat = |method, path: &str, user: &str, body| ok(call(self.site.chat, method, path, user, &body));
         let token = field(&chat("POST", "/api/admin/users", "", json!({"username": "author"})), "token");
