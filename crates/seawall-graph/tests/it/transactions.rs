@@ -92,6 +92,14 @@ async fn run_script(engine: Engine<'_>) {
     assert!(first.ends_with(", :1, :1, :1]"), "{first}");
     assert_eq!(exec(&mut client, create).await, first);
 
+    let large = format!("OBJ.ADD post NEAR @b FIELDS text {};", "x".repeat(2000)).repeat(300);
+    let ids = exec(&mut client, &large).await + &exec(&mut client, &large).await;
+    let ids = ids.split(|c: char| !c.is_ascii_digit()).filter(|id| !id.is_empty());
+    let updates: String = ids.map(|id| format!("OBJ.INCRBY {id} created 1;")).collect();
+    let too_large = exec(&mut client, &format!("OBJ.DELETE @a;{updates}")).await;
+    assert!(too_large.contains("too large"), "{too_large}");
+    assert_eq!(exec(&mut client, "OBJ.INCRBY @a created 0").await, "[:70]");
+
     // More rows than fit one batch.
     let many: String = (1..=200).map(|id| format!("ASSOC.ADD {id} follows 999;")).collect();
     assert!(exec(&mut client, &many).await.starts_with("[:1, :1"));

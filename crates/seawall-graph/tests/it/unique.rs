@@ -151,6 +151,29 @@ async fn existing_objects_are_indexed_on_postgresql() {
 }
 
 #[tokio::test]
+async fn duplicates_beyond_those_listed_are_found_after_a_restart() {
+    let dir = tempdir().unwrap();
+    let process = Process::start(config(2), dir.path()).await;
+    apply(&process, &UNIQUE.replace(", unique = true", "")).await;
+    import(&process, (1..=103).map(|n| user_line(n, "same"))).await;
+    apply(&process, UNIQUE).await;
+    process.stop().await;
+
+    let process = Process::start(config(2), dir.path()).await;
+    eventually("the index is ready", async || {
+        let index = process.request("GET", "/v1/schema/indexes", "").await.1["indexes"][0].clone();
+        for pair in index["duplicates"].as_array().unwrap() {
+            process.redis(&format!("OBJ.DELETE {}", pair[0].as_str().unwrap())).await;
+        }
+        index["state"] == "ready"
+    })
+    .await;
+    let (_, page) = process.request("GET", "/v1/objects?type=user", "").await;
+    assert_eq!(page["objects"].as_array().unwrap().len(), 1);
+    assert_eq!(page["objects"][0]["id"], find(&process, "same").await);
+}
+
+#[tokio::test]
 async fn index_is_repaired_after_lost_commits() {
     static LOSSES: [Sql; 3] = [
         Sql { name: "lose an object", text: "DELETE FROM graph_objects WHERE id = 1" },

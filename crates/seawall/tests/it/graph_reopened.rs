@@ -1,5 +1,7 @@
 //! The graph after a shard split, its rollback, a restore, and a promotion that lost commits.
 
+mod transactions;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

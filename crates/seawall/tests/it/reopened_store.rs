@@ -48,6 +48,13 @@ impl Backup {
     }
 }
 
+/// Runs statements on a shard such as `graph-0`, which may be in use.
+pub(crate) fn execute(site: &Site, shard: &str, sql: &str) {
+    let script = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=60).executescript(sys.argv[2])";
+    let file = site.dir.join(format!("data/{shard}.db"));
+    stdout_of(&needs::command("python3").args(["-c", script]).arg(file).arg(sql).output().unwrap());
+}
+
 fn copy_database(from: &Path, to: &Path, then_run: &str) {
     let script = "import sqlite3, sys; a, b = (sqlite3.connect(path, timeout=60) for path in sys.argv[1:3]); \
                   a.backup(b); b.executescript(sys.argv[3])";
