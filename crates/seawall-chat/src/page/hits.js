@@ -7,7 +7,7 @@ const UNSPACED = "[\\p{sc=Han}\\p{sc=Hiragana}\\p{sc=Katakana}\\p{sc=Thai}]";
 const WORD = new RegExp(`(${UNSPACED}\\p{M}*|(?:(?!${UNSPACED})[\\p{L}\\p{N}\\p{M}])+)`, "gu");
 
 /** Ignores case and accents. @param {string} word */
-const fold = (word) => word.normalize("NFKD").replace(/\p{M}/gu, "").toUpperCase();
+export const fold = (word) => word.normalize("NFKD").replace(/\p{M}/gu, "").toUpperCase();
 
 /** @param {Element} element @param {string} query */
 export function markHits(element, query) {

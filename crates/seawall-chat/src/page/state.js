@@ -9,6 +9,7 @@ import { Timeline } from "./timeline.js";
 /** Channel types in which people write: text in a guild, direct message. */
 const TEXT = 0;
 const DIRECT = 1;
+const GROUP = 3;
 /** Whoever began to type is shown for so long, or until they have said it. */
 const TYPING_MS = 10_000;
 /** Channels whose messages are kept; the one looked at longest ago goes first. */
@@ -100,7 +101,7 @@ export class State {
 
   label(channel) {
     if (!channel) return "an archived thread";
-    return channel.type === DIRECT ? this.directName(channel) : `${channel.type === TEXT ? "#" : ""}${channel.name}`;
+    return [DIRECT, GROUP].includes(channel.type) ? this.directName(channel) : `${channel.type === TEXT ? "#" : ""}${channel.name}`;
   }
 
   usersIn(channel) {
@@ -120,9 +121,11 @@ export class State {
       .sort((a, b) => byId(b.last_message_id ?? b.id, a.last_message_id ?? a.id));
   }
 
-  /** What a direct message is called: the other's name. */
+  /** What a direct message is called: its name, or the others' names. */
   directName(channel) {
-    return channel.recipients?.filter((user) => user.id !== this.me.id).map(nameOf).join(", ") || "direct message";
+    const others = channel.recipients?.filter((user) => user.id !== this.me.id).map(nameOf).join(", ");
+    // A group of two must not pass for their DM: others can be added to it.
+    return channel.type === GROUP ? `${channel.name || others || "Only you"} (group)` : others || "direct message";
   }
 
   /** The messages kept of a channel; made when it is looked at first. */
@@ -189,7 +192,7 @@ export class State {
     this.#typing.clear();
     const stay = this.loading = new Set(d.guilds.map((guild) => guild.id));
     for (const id of this.guilds.keys()) if (!stay.has(id)) this.guilds.delete(id);
-    this.directs = new Map((d.private_channels ?? []).filter((c) => c.type === DIRECT).map((c) => [c.id, c]));
+    this.directs = new Map((d.private_channels ?? []).map((c) => [c.id, c]));
     this.#all();
   }
 
@@ -299,7 +302,7 @@ export class State {
       if (byId(channel.last_message_id ?? "0", d.id) < 0) channel.last_message_id = d.id;
       const isNew = byId(this.readUpTo(channel.id), d.id) < 0;
       if (d.author.id === this.me.id) this.markRead(channel.id);
-      else if (isNew && (channel.type === DIRECT || this.mentionsMe(d))) this.reads.of(channel.id).mentions.add(d.id);
+      else if (isNew && ([DIRECT, GROUP].includes(channel.type) || this.mentionsMe(d))) this.reads.of(channel.id).mentions.add(d.id);
     }
     if (this.#typing.get(d.channel_id)?.delete(d.author.id)) this.#changed("typing");
     this.#touch(d.channel_id, (timeline) => timeline.add([d]));
