@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use super::context::{GuildAccess, HandlerResult, Reply, RequestContext};
 use super::dispatch::RouteTable;
+use super::profiles::Profiles;
 use super::rate::Bucket;
 use super::read_states::{can_read, membership};
 use crate::error::ApiError;
@@ -26,6 +27,7 @@ async fn list(ctx: RequestContext) -> HandlerResult {
         let location = ChannelLocation::Guild(guild);
         messages.extend(ctx.api.storage.message(location, channel, message, ctx.me.id).await?);
     }
+    Profiles::of(&mut messages).look_up(&ctx).await;
     Reply::json(&messages)
 }
 

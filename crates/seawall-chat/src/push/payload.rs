@@ -47,7 +47,9 @@ impl Notification {
         if (message.is_none() && count == 1) || storage.active_user(user_id).await?.is_none() {
             return Ok(None);
         }
-        let (mut guild_name, mut channel_name, mut roles) = (None, None, Vec::new());
+        let mut guild_name = None;
+        let mut roles = Vec::new();
+        let channel_name;
         if let Some(guild) = guild_id {
             let Some(state) = replica.guild(guild).await? else { return Ok(None) };
             let state = state.read();
@@ -58,6 +60,12 @@ impl Notification {
             channel_name = state.channel_or_thread(channel_id).and_then(|channel| channel.name.clone());
             let mentioned = message.iter().flat_map(|message| &message.mention_roles);
             roles.extend(mentioned.filter_map(|id| Some((*id, state.roles.get(id)?.name.clone()))));
+        } else {
+            let direct = storage.direct(channel_id).await?;
+            let Some(direct) = direct.filter(|direct| direct.recipient(user_id).is_some()) else {
+                return Ok(None);
+            };
+            channel_name = direct.name;
         }
         let message = message.map(|message| {
             let author = json!({ "id": message.author.id, "name": display_name(&message.author) });
