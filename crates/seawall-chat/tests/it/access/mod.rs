@@ -3,6 +3,7 @@
 mod administration;
 mod audit;
 pub(crate) mod browser;
+mod groups;
 mod model;
 mod removal;
 mod rules;

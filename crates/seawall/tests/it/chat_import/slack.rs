@@ -56,6 +56,8 @@ fn workspace() -> Files {
         ("secret/2023-11-14.json", said("U2", "hidden tide")),
         ("D1/2023-11-14.json", said("U3", "psst")),
         ("D2/2023-11-14.json", said("U5", "farewell")),
+        ("mpims.json", json!([{"id": "G2", "name": "mpdm-1", "members": ["U1", "U2", "U4"]}]).to_string()),
+        ("mpdm-1/2023-11-14.json", said("U2", "lunch?")),
         ("unlisted/2023-11-14.json", said("U2", "whose?")),
         ("__uploads/F1/marée.txt", "low at six".to_owned()),
     ]
@@ -96,6 +98,11 @@ fn assert_access(chat: &ChatServer, totals: &Value) {
     assert_eq!(carol.history(&bob.channel("secret"))["code"], 50001);
     assert_exit(&chat.run(None, &["user", "token", "gone"]), 1, &["deactivated"]);
 
+    let group = guest.get("/users/@me/channels")[0].take();
+    assert_eq!(column(&group["recipients"], "username").len(), 2);
+    assert_eq!(column(&guest.history(&group), "content"), ["lunch?"]);
+    assert_eq!(carol.history(&group)["code"], 10003);
+
     eventually("the messages are indexed", || bob.hits("tide") == 3);
     assert_eq!(carol.hits("tide"), 2);
     assert_eq!(bob.get("/users/@me/read-states")[0]["mention_count"], 0);
@@ -110,7 +117,7 @@ fn workspace_survives_an_import_an_export_and_an_import_into_postgres() {
     assert!(chat.json(None, &["user", "list"]).is_empty());
 
     let totals = import(&chat, &archive, &[]);
-    for (field, count) in [("messages", 8), ("files", 1), ("channels", 5), ("accounts", 5)] {
+    for (field, count) in [("messages", 9), ("files", 1), ("channels", 6), ("accounts", 5)] {
         assert!(totals[field] == count && planned[field] == count, "{field}: {totals} {planned}");
     }
     assert_eq!(planned["skipped"], totals["skipped"]);

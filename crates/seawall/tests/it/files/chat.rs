@@ -76,6 +76,20 @@ impl Member<'_> {
 }
 
 #[test]
+fn photo_with_too_many_pixels_is_a_download_without_its_metadata() {
+    let chat = ChatServer::start(&["--set", "chat.files.pixels_max=1000"]);
+    let alice = Member::new(&chat, &chat.user("alice"));
+    let channel = chat.guild("crew", "alice").1;
+
+    let file = alice.send(&channel, &json!({}), &[("large.jpg", PHOTO)]).json()["attachments"][0].take();
+    assert_eq!(file["width"], Value::Null);
+    let response = download(chat.addr, &file["url"]);
+    assert!(response.header("content-disposition").unwrap().starts_with("attachment;"));
+    assert!(is_photo(&response.body));
+    assert_eq!(file["size"], response.body.len());
+}
+
+#[test]
 fn files_are_checked_served_safely_and_survive_a_crash_and_a_restore() {
     needs!(PYTHON);
     let chat = ChatServer::start(&[&UNLIMITED[..], &["--set", "chat.files.size_max=1MiB"]].concat());

@@ -122,6 +122,9 @@ impl Fixture {
                 json!({"muted": true}),
             );
         }
+        let group =
+            field(&chat("POST", "/api/v10/users/@me/channels", &token, json!({"recipients": []})), "id");
+        chat("PUT", &format!("/api/v10/channels/{group}/recipients/{member}"), &token, json!({}));
         chat("POST", "/api/v10/applications", &token, json!({"name": "assistant"}));
         chat("PATCH", &format!("/api/admin/users/{member}"), "", json!({"administrator": true}));
         chat("POST", &format!("/api/admin/users/{member}/deactivate"), "", json!({}));
