@@ -8,6 +8,7 @@ import { install as following } from "./following.js";
 import { install as notificationSettings } from "./notification-settings.js";
 import { install as inbox } from "./inbox.js";
 import { install as notifications } from "./notifications.js";
+import { install as groups } from "./groups.js";
 
 /** @type {((app: import("./types.js").App) => unknown)[]} */
 export const FEATURES = [
@@ -19,4 +20,5 @@ export const FEATURES = [
   notificationSettings,
   inbox,
   notifications,
+  groups,
 ];
