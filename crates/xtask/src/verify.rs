@@ -43,6 +43,7 @@ const CHECKS: &[Check] = &[
     check!("linters", lint::negative_control),
     check!("features", features::verify),
     check!("consul", consul),
+    check!("discord", discord),
     check!("deploy", deploy::verify),
     check!("scenarios", scenarios),
     check!("restores", restores),
@@ -104,6 +105,21 @@ fn consul() -> Result<(), Failure> {
         run::command("python3")
             .args(["-B", "crates/seawall/tests/registry_clients/run.py"])
             .env("SEAWALL_BINARY", run::build_release()?)
+            .env("PATH", setup::search_path()),
+    )
+}
+
+/// Runs Go and Java bots and Slack's clients against chat, and validates it against Discord's OpenAPI document.
+fn discord() -> Result<(), Failure> {
+    use catalog::{ALERTMANAGER, DISCORD_PY, GO, JSONSCHEMA, MAVEN, SLACK_SDK};
+
+    setup::require(&[ALERTMANAGER, DISCORD_PY, GO, JSONSCHEMA, MAVEN, SLACK_SDK])?;
+    let libraries = [DISCORD_PY, JSONSCHEMA, SLACK_SDK].map(|need| need.dir().display().to_string());
+    run::checked(
+        run::command("python3")
+            .args(["-B", "-m", "discord_clients.run"])
+            .env("SEAWALL_BINARY", run::build_release()?)
+            .env("PYTHONPATH", format!("crates/seawall/tests:{}", libraries.join(":")))
             .env("PATH", setup::search_path()),
     )
 }
