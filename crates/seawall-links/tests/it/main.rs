@@ -4,9 +4,11 @@
 
 mod abuse;
 mod access;
+mod administer;
 mod analytics;
 mod analytics_store;
 mod client;
+mod codes;
 mod edge;
 mod editing;
 mod fast_path;
