@@ -216,7 +216,7 @@ pub(super) enum Op {
         edge: Edge,
         stamp: u32,
     },
-    /// Several writes sent together.
+    /// Several writes in one transaction.
     WriteBatch(Vec<Op>),
 }
 

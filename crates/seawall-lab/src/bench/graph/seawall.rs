@@ -41,10 +41,7 @@ impl GraphClient {
     /// Runs one operation of a mix.
     pub(super) async fn call(&mut self, op: &Op) -> Result<(), LabError> {
         let count = match op {
-            Op::WriteBatch(writes) => {
-                writes.iter().for_each(|op| encode_write(&mut self.transport.out, op));
-                writes.len()
-            }
+            Op::WriteBatch(writes) => return self.transact(writes).await,
             Op::MultiGet { objects, edges } => {
                 if !objects.is_empty() {
                     encode_multi_get(&mut self.transport.out, objects.iter().copied());
@@ -70,6 +67,23 @@ impl GraphClient {
             if !response.starts_with(b"-NOTFOUND") {
                 check_resp(SIDE, "an operation of a mix", response)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Any error fails the benchmark, because an aborted transaction would count without its work.
+    async fn transact(&mut self, writes: &[Op]) -> Result<(), LabError> {
+        encode_command(&mut self.transport.out, &[b"MULTI"]);
+        writes.iter().for_each(|op| encode_write(&mut self.transport.out, op));
+        encode_command(&mut self.transport.out, &[b"EXEC"]);
+        self.transport.send().await?;
+
+        for _ in 0..=writes.len() {
+            check_resp(SIDE, "a queued write", self.transport.read_response(resp_end).await?)?;
+        }
+        let response = self.transport.read_response(resp_end).await?;
+        if !response.starts_with(format!("*{}\r\n", writes.len()).as_bytes()) {
+            return Err(wrong_response(SIDE, "EXEC", response, "a result for each write"));
         }
         Ok(())
     }
