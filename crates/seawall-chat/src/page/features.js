@@ -9,6 +9,12 @@ import { install as notificationSettings } from "./notification-settings.js";
 import { install as inbox } from "./inbox.js";
 import { install as notifications } from "./notifications.js";
 import { install as groups } from "./groups.js";
+import { install as guildSettings } from "./guild-settings.js";
+import { install as pins } from "./pins.js";
+import { install as channels } from "./channels.js";
+import { install as members } from "./members.js";
+import { install as bots } from "./bots.js";
+import { install as server } from "./server.js";
 
 /** @type {((app: import("./types.js").App) => unknown)[]} */
 export const FEATURES = [
@@ -21,4 +27,10 @@ export const FEATURES = [
   inbox,
   notifications,
   groups,
+  guildSettings,
+  pins,
+  channels,
+  members,
+  bots,
+  server,
 ];

@@ -121,7 +121,8 @@ export class Navigation {
     if (first && !isWaiting) return this.#show(first, { channel: first.id, isStep: false });
 
     state.open = null;
-    $("hint").textContent = isWaiting ? "Loading…" : "You have no guild yet. Create one, or join one with an invite.";
+    const advice = $("create").hidden ? "Join one with an invite." : "Create one, or join one with an invite.";
+    $("hint").textContent = isWaiting ? "Loading…" : `You have no guild yet. ${advice}`;
     this.#main.talk.draw();
   }
 }

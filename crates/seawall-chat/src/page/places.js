@@ -2,7 +2,7 @@
 
 import { CATEGORY, categoryRow, isListed, openChannelMenu, outline, signOf, standsOut } from "./categories.js";
 import { $, Kept, arrange, el, write } from "./dom.js";
-import { invite as invitePeople } from "./guilds.js";
+import { inviteChannel, invitePeople } from "./invites.js";
 import { atPointer, openMenu } from "./menus.js";
 import { isPrivate } from "./permissions.js";
 
@@ -58,6 +58,7 @@ export class Places {
       textContent: "Invite",
       onclick: () => invitePeople(this.#app, current()),
     }));
+    invite.hidden = !inviteChannel(this.#state, guild);
     invite.setAttribute("aria-label", `Invite people to ${guild.name}`);
     return this.#section(`guild ${guild.id}`, guild.name, rows, invite, more);
   }

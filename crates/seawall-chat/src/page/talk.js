@@ -2,6 +2,7 @@
 
 import { $, Kept, arrange, avatar, byId, el, write } from "./dom.js";
 import { body, context } from "./message.js";
+import { showComposerOrReason } from "./read-only.js";
 import { limitTabStops } from "./tab-order.js";
 import { Unread } from "./unread.js";
 import { toast } from "./widgets.js";
@@ -110,7 +111,7 @@ export class Talk {
   draw() {
     const state = this.#state;
     const channel = state.channel(this.#pane.channel);
-    this.#pane.part("composer").hidden = !channel || !state.can(channel, "send");
+    showComposerOrReason(this.#app, this.#pane.part("composer"), channel);
     if (this.#pane.isMain) {
       $("channel-menu").hidden = !channel;
       write($("channel-name"), channel ? state.label(channel) : "Seawall chat");
@@ -240,14 +241,14 @@ export class Talk {
       && Date.parse(message.timestamp) - Date.parse(before.timestamp) < TOGETHER_MS;
     const name = this.#state.nameIn(message.channel_id, message.author);
     const author = this.#state.current(message.channel_id, message.author);
-    const key = JSON.stringify([message, name, author.avatar, follows]);
+    const key = JSON.stringify([message, name, author.avatar, follows, this.#state.can(this.#state.channel(message.channel_id), "moderate")]);
     return this.#kept.get(key, () => {
       const at = new Date(message.timestamp);
       const time = el("time", { dateTime: message.timestamp, textContent: TIME.format(at), title: FULL.format(at) });
       const head = follows ? el("p", { className: "head unseen" }, name, time)
         : el("p", { className: "head" }, el("span", { className: "author", textContent: name }),
           message.author.bot ? el("span", { className: "badge", textContent: "bot" }) : null, time);
-      const className = `message${follows ? " follows" : ""}${this.#state.mentionsMe(message) ? " mentioned" : ""}`;
+      const className = `message${follows ? " follows" : ""}${this.#state.mentionsMe(message) ? " mentioned" : ""}${message.pinned ? " pinned" : ""}`;
       return limitTabStops(el("article", { className, tabIndex: -1, data: { id: message.id } },
         context(this.#app, message), follows ? null : avatar(author), head, ...body(this.#app, message)));
     });
