@@ -2,6 +2,7 @@
 
 import { el } from "./dom.js";
 import { findEmoji } from "./emoji.js";
+import { fold } from "./hits.js";
 import { lacksMembers, loadMembers, mentionable } from "./mentions.js";
 import { toast } from "./widgets.js";
 
@@ -49,7 +50,7 @@ export class Completion {
     if (!isCommand) this.#commands = null;
     else if (!this.#commands) this.#loadCommands().catch(toast);
     const matches = (/** @type {Entry} */ { name, hint }) =>
-      name.toLowerCase().startsWith(word) || (!isCommand && `${name[0]}${hint ?? ""}`.toLowerCase().startsWith(word));
+      fold(name).startsWith(fold(word)) || (!isCommand && fold(`${name[0]}${hint ?? ""}`).startsWith(fold(word)));
     const entries = () => word.startsWith(":")
       ? findEmoji(word.slice(1)).map(({ emoji, code }) => ({ name: emoji, hint: `:${code}:` }))
       : (this.#commands ?? mentionable(this.#app.state, this.#channel)).filter(matches);
