@@ -84,7 +84,8 @@ pub(crate) fn restrict(router: Router, config: &Config) -> Router {
 }
 
 async fn refuse_management(request: Request, next: Next) -> Response {
-    if !matches!(request.uri().path().split('/').nth(1), Some("api" | "admin")) {
+    let path = request.uri().path();
+    if !matches!(path.split('/').nth(1), Some("api" | "admin")) && !crate::compat::serves(path) {
         return next.run(request).await;
     }
     // Not 404, which a client would take for a link that does not exist.

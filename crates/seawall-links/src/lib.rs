@@ -24,6 +24,7 @@ pub mod analytics;
 pub mod api;
 pub mod caller;
 pub mod codes;
+mod compat;
 mod config;
 pub mod degradation;
 mod descriptor;
@@ -47,6 +48,7 @@ pub mod safety;
 pub mod service;
 mod stack;
 pub mod storage;
+mod summary;
 pub mod visitor;
 
 use std::net::SocketAddr;
@@ -193,6 +195,7 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
         domains,
         cursors: Cursors::new(&secret),
         passwords: Passwords::new(host),
+        summaries: summary::Summaries::new(host.tasks.clone()),
         geo,
         abuse: abuse::Abuse::open(&config.abuse, host).await?,
         analytics: analytics::Analytics::start(&edge::analytics(config, storage.shards()), parts, host)

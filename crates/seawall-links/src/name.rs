@@ -64,7 +64,8 @@ pub const RESERVED: &[&str] = &[
 ];
 
 /// Paths that the port serves, and files that browsers and crawlers request unasked. No link has one of these names.
-const OWN_PATHS: &[&str] = &["admin", "api", "metrics", "openapi.json", "favicon.ico", "robots.txt"];
+const OWN_PATHS: &[&str] =
+    &["admin", "api", "metrics", "openapi.json", "favicon.ico", "robots.txt", "yourls-api.php"];
 
 /// The port serves everything below these.
 const OWN_DIRECTORIES: &[&str] = &["admin", "api", "rest", "static", "-"];

@@ -22,17 +22,17 @@ use seawall_policy::priority::Priority;
 use crate::api::{self, Api, problems};
 use crate::caller::{self, Authenticator};
 use crate::config::Config;
-use crate::pages;
 use crate::redirect::{self, Redirects};
 use crate::service::Service;
+use crate::{compat, pages};
 
 /// A request's shedding priority. A redirect has a user waiting with no alternative, a create can be retried,
 /// and a list is only informational.
 pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     match (path.strip_prefix("/api/"), method) {
-        (None, _) if path.starts_with("/admin/") || path == "/admin" => Priority::P1,
+        (None, _) if path.starts_with("/admin/") || path == "/admin" || compat::serves(path) => Priority::P1,
         (None, _) => Priority::P0,
-        (Some("v1/links" | "v1/hot-links"), &Method::GET | &Method::HEAD) => Priority::P3,
+        (Some("v1/links" | "v1/hot-links" | "v1/overview"), &Method::GET | &Method::HEAD) => Priority::P3,
         (Some(_), _) => Priority::P1,
     }
 }
@@ -48,7 +48,9 @@ pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
         }
         Some(_) => Requirement::Level(if method.is_safe() { Level::Read } else { Level::Write }),
         None if method.is_safe() && !path.bytes().skip(1).any(|byte| byte == b'/') => Requirement::Public,
-        None if redirect::code_in(path).is_some() || pages::serves(path) => Requirement::Public,
+        None if redirect::code_in(path).is_some() || pages::serves(path) || compat::serves(path) => {
+            Requirement::Public
+        }
         None => Requirement::Unlisted,
     }
 }
@@ -57,7 +59,11 @@ pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
 pub fn router(redirects: Arc<Redirects>, service: &Arc<Service>, config: &Config, host: &Host) -> Router {
     let creates = RateLimitLayer::new("creates", &config.create_rate, host);
     let authenticator = Authenticator::new(service, config, host);
-    let api = Arc::new(Api { service: service.clone(), body_max: config.body_max });
+    let api = Arc::new(Api {
+        service: service.clone(),
+        body_max: config.body_max,
+        is_read_only: host.node().is_isolated,
+    });
     let mut home = Router::new();
     if config.root_url.is_empty() {
         let root = redirect::slow_path.layer(from_fn_with_state(authenticator.clone(), pages::offer_home));
@@ -67,6 +73,7 @@ pub fn router(redirects: Arc<Redirects>, service: &Arc<Service>, config: &Config
         .router()
         .route_layer(from_fn_with_state(authenticator.clone(), caller::identify))
         .with_state(api.clone())
+        .merge(compat::router(api.clone(), &creates))
         .merge(pages::router(api, authenticator, &creates, host))
         .merge(home)
         .fallback_service(redirect::slow_path.with_state(redirects))

@@ -22,6 +22,7 @@ mod day;
 mod fold;
 mod imported;
 mod journal;
+mod many;
 mod period;
 mod referrer;
 mod report;
@@ -31,6 +32,7 @@ mod store;
 #[cfg(test)]
 mod testing;
 mod types;
+mod visits;
 mod worker;
 
 use std::sync::Arc;
@@ -49,7 +51,6 @@ use tokio::time::timeout;
 use self::buffer::{Buffers, Redirect};
 use self::fold::Folder;
 use self::journal::Journal;
-use self::period::Period;
 use self::store::{Store, StoreError};
 use self::worker::Worker;
 use crate::caller::Caller;
@@ -60,8 +61,11 @@ use crate::visitor::{Geo, Visit};
 
 pub(crate) use agent::is_crawler;
 pub use config::Config;
+pub(crate) use period::Period;
+pub(crate) use report::Sums;
 pub use schema::{SCHEMA, SET};
 pub use types::{Count, Interval, Point, Stats, StatsError, StatsQuery};
+pub(crate) use visits::{CountedVisit, Visits};
 
 const HOUR_MS: i64 = 3600 * 1000;
 /// A list is shown without its clicks after this long.

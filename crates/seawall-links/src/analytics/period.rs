@@ -13,7 +13,7 @@ const INTERVALS_MAX: usize = 10_000;
 const DEFAULT_DAYS: i32 = 30;
 const DEFAULT_HOURS: i32 = 48;
 
-pub(super) struct Period {
+pub(crate) struct Period {
     pub(super) interval: Interval,
     zone: TimeZone,
     /// The start of each interval, and the end of the last.
@@ -21,7 +21,7 @@ pub(super) struct Period {
 }
 
 impl Period {
-    pub(super) fn of(query: &StatsQuery, now: Wall) -> Result<Period, StatsError> {
+    pub(crate) fn of(query: &StatsQuery, now: Wall) -> Result<Period, StatsError> {
         let bad = |message: &str| StatsError::BadQuery(message.to_owned());
         // A `+` that was not escaped in the URL arrives as a space.
         let text = |given: &Option<String>| given.as_ref().map(|text| text.replace(' ', "+"));

@@ -16,7 +16,9 @@ use super::{Count, Point, Stats};
 /// The number of links in [`TOTALS`].
 const TOTALS_LINKS: usize = 16;
 /// Days per read, which keeps the largest within the store's limit on results.
-const PAGE_DAYS: usize = 48;
+pub(super) const PAGE_DAYS: usize = 48;
+/// Referrers that a sum over many links tells apart.
+const SUMMED_REFERRERS_MAX: usize = 50_000;
 
 const TOTALS: Sql = Sql {
     name: "read the totals of some links",
@@ -70,8 +72,8 @@ pub(super) async fn stats(tables: &Tables, link: &str, period: &Period) -> Resul
     Ok(Stats { total_clicks, ..sums.finish() })
 }
 
-struct Sums<'a> {
-    period: &'a Period,
+pub(crate) struct Sums<'a> {
+    pub(super) period: &'a Period,
     series: Vec<Point>,
     /// Indexed by their 16-bit codes: a busy link's year has a million counters, too many to hash.
     agents: Vec<u64>,
@@ -80,7 +82,7 @@ struct Sums<'a> {
 }
 
 impl<'a> Sums<'a> {
-    fn new(period: &'a Period) -> Sums<'a> {
+    pub(crate) fn new(period: &'a Period) -> Sums<'a> {
         let point = |bounds: &[_]| Point { start: period.format(bounds[0]), ..Point::default() };
         let series = period.bounds.windows(2).map(point).collect();
         Sums {
@@ -92,7 +94,8 @@ impl<'a> Sums<'a> {
         }
     }
 
-    fn add(&mut self, date: i64, day: &Day<'_>) {
+    /// Returns the day's clicks within the period.
+    pub(super) fn add(&mut self, date: i64, day: &Day<'_>) -> u64 {
         let points: [[Option<usize>; 3]; 24] = std::array::from_fn(|hour| {
             let start = (date * 24 + hour as i64) * 3600;
             PART_MINUTES.map(|minute| self.period.index_of(start + minute * 60))
@@ -126,9 +129,24 @@ impl<'a> Sums<'a> {
             }
         }
 
+        let clicks: u64 = referrers.iter().sum();
         for (host, count) in day.referrers.iter().zip(referrers).filter(|(_, count)| *count > 0) {
             *self.referrers.entry(host.to_vec()).or_default() += count;
         }
+        clicks
+    }
+
+    /// If there are too many referrers, counts the smaller half as [`OTHER`].
+    pub(super) fn bound_referrers(&mut self) {
+        if self.referrers.len() <= SUMMED_REFERRERS_MAX {
+            return;
+        }
+
+        let mut all: Vec<_> = self.referrers.drain().collect();
+        all.sort_unstable_by_key(|(_, count)| *count);
+        let rest: u64 = all.drain(..SUMMED_REFERRERS_MAX / 2).map(|(_, count)| count).sum();
+        self.referrers.extend(all);
+        *self.referrers.entry(OTHER.as_bytes().to_vec()).or_default() += rest;
     }
 
     /// Visitors are told apart within a day of UTC, so one who returns after local midnight is not counted again. A
@@ -143,7 +161,7 @@ impl<'a> Sums<'a> {
         }
     }
 
-    fn finish(mut self) -> Stats {
+    pub(crate) fn finish(mut self) -> Stats {
         self.count_returning_visitors();
 
         let used =

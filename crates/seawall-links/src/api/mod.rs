@@ -5,6 +5,7 @@ pub mod bulk;
 pub mod import;
 mod links;
 mod list;
+pub(crate) mod overview;
 pub mod problems;
 pub(crate) mod qr;
 mod types;
@@ -29,6 +30,7 @@ use crate::link::{LinkId, StoredLink};
 use crate::service::Service;
 
 pub use list::{LIMIT_DEFAULT, LIMIT_MAX};
+pub(crate) use overview::Group;
 pub(crate) use problems::problem;
 pub use types::{CreateLink, DomainList, HotLink, HotLinks, ItemError, Link, ListPage};
 
@@ -36,6 +38,8 @@ pub use types::{CreateLink, DomainList, HotLink, HotLinks, ItemError, Link, List
 pub struct Api {
     pub(crate) service: Arc<Service>,
     pub(crate) body_max: usize,
+    /// Whether this is a copy of a backup.
+    pub(crate) is_read_only: bool,
 }
 
 impl Link {
@@ -134,6 +138,7 @@ pub(crate) fn routes(creates: &RateLimitLayer) -> Routes<Arc<Api>> {
     crate::keys::transfer::routes(&mut routes);
     crate::analytics::api::routes(&mut routes);
     crate::abuse::routes(&mut routes);
+    overview::routes(&mut routes);
     qr::routes(&mut routes);
 
     let document = Document::new("Seawall links", "A link shortener.")

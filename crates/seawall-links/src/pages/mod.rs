@@ -14,6 +14,7 @@ mod keys;
 mod link;
 mod list;
 mod login;
+mod overview;
 mod review;
 mod shorten;
 mod stats;
@@ -42,8 +43,9 @@ const HOME: &str = "/admin";
 pub(crate) const SITE: Site = Site::new("Seawall links", HOME);
 
 /// Each entry's label and path, and the level from which it is shown.
-const NAVIGATION: [(&str, &str, Level); 4] = [
+const NAVIGATION: [(&str, &str, Level); 5] = [
     ("Links", HOME, Level::Read),
+    ("Overview", overview::PATH, Level::Read),
     ("Import", "/admin/import", Level::Write),
     ("Review", "/admin/review", Level::Admin),
     ("Keys", "/admin/keys", Level::Admin),
@@ -65,6 +67,7 @@ pub(crate) fn router(
         .merge(link::routes(creates))
         .merge(keys::routes())
         .merge(login::routes(host))
+        .merge(overview::routes())
         .merge(review::routes())
         .route("/admin/", get(async || page::redirect(HOME)))
         .route("/admin/{*unknown}", any(async || Problem::not_found("there is no such page")))

@@ -1,4 +1,4 @@
-//! The statistics on a link's page, and their download.
+//! The statistics on a link's page and in the overview, and their download.
 
 use askama::Template;
 use axum::response::{IntoResponse, Response};
@@ -32,13 +32,23 @@ const RANKS_MAX: usize = 8;
 #[template(path = "stats.html")]
 pub(super) struct StatsSection {
     path: String,
+    /// The overview's other parameters, which a change of the period keeps.
+    pub(super) parameters: Vec<(&'static str, String)>,
+    is_one_link: bool,
     /// Empty if the user chose dates.
     period: String,
     from: String,
     to: String,
     zone: String,
     /// The rest of the page works without them.
-    stats: Result<Stats, String>,
+    pub(super) stats: Result<Stats, String>,
+}
+
+/// Clicks by referrer, country and so on.
+#[derive(Template)]
+#[template(path = "breakdown.html")]
+pub(super) struct Breakdown {
+    rankings: Vec<Ranking>,
 }
 
 struct Ranking {
@@ -49,6 +59,17 @@ struct Ranking {
 
 impl StatsSection {
     pub(super) async fn read(page: &Page, id: &LinkId, zone: &Zone) -> StatsSection {
+        let section = StatsSection::new(page, view::path(id), zone);
+        let stats = read(page, id, &section.from, &section.to, zone).await;
+        StatsSection {
+            is_one_link: true,
+            stats: stats.map_err(|error| sentence(&error.to_string())),
+            ..section
+        }
+    }
+
+    /// With the period that the user chose, and no clicks yet.
+    pub(super) fn new(page: &Page, path: String, zone: &Zone) -> StatsSection {
         let (mut from, mut to) = (page.query.text("from").to_owned(), page.query.text("to").to_owned());
         let has_dates = !from.is_empty() || !to.is_empty();
         let period = if has_dates { "" } else { page.query.filled("period").unwrap_or(PERIOD_DEFAULT) };
@@ -56,9 +77,31 @@ impl StatsSection {
             let today = zone.day(page.service.clock.wall().0);
             (from, to) = (today.saturating_sub((days - 1).days()).to_string(), today.to_string());
         }
-        let stats = read(page, id, &from, &to, zone).await.map_err(|error| sentence(&error.to_string()));
-        let (path, period, zone) = (view::path(id), period.to_owned(), zone.name.clone());
-        StatsSection { path, period, from, to, zone, stats }
+
+        StatsSection {
+            path,
+            parameters: Vec::new(),
+            is_one_link: false,
+            period: period.to_owned(),
+            from,
+            to,
+            zone: zone.name.clone(),
+            stats: Ok(Stats::default()),
+        }
+    }
+
+    pub(super) fn query(&self, zone: &Zone) -> Result<StatsQuery, StatsError> {
+        query(&self.from, &self.to, zone)
+    }
+
+    pub(super) fn breakdown(&self) -> Breakdown {
+        Breakdown { rankings: self.stats.as_ref().map(rankings).unwrap_or_default() }
+    }
+
+    fn period_path(&self, period: &str) -> String {
+        let mut parameters = vec![("period", period)];
+        parameters.extend(self.parameters.iter().map(|(name, value)| (*name, value.as_str())));
+        view::with_query(&self.path, &parameters)
     }
 
     fn download_path(&self) -> String {
@@ -80,16 +123,19 @@ pub(super) async fn download(page: Page, zone: Zone, InPath(id): InPath) -> Resu
 }
 
 async fn read(page: &Page, id: &LinkId, from: &str, to: &str, zone: &Zone) -> Result<Stats, StatsError> {
+    page.service.analytics.stats(id, &query(from, to, zone)?, &page.caller).await
+}
+
+fn query(from: &str, to: &str, zone: &Zone) -> Result<StatsQuery, StatsError> {
     let dates = from.parse::<Date>().ok().zip(to.parse::<Date>().ok()).filter(|(from, to)| from <= to);
     let (from, to) =
         dates.ok_or_else(|| StatsError::BadQuery("choose two dates, the earlier one first".to_owned()))?;
-    let query = StatsQuery {
+    Ok(StatsQuery {
         from: Some(from.to_string()),
         to: Some(to.to_string()),
         interval: if (to - from).get_days() < HOURLY_DAYS_MAX { Interval::Hour } else { Interval::Day },
         time_zone: Some(zone.name.clone()).filter(|name| name != "UTC"),
-    };
-    page.service.analytics.stats(id, &query, &page.caller).await
+    })
 }
 
 /// The titles and charts of clicks and visitors over time.

@@ -145,7 +145,7 @@ impl Service {
     }
 
     /// The host and the code, if `text` is a URL on one of this service's domains. It needs no scheme.
-    fn parse_short_url(&self, text: &str) -> Option<(String, Name)> {
+    pub(crate) fn parse_short_url(&self, text: &str) -> Option<(String, Name)> {
         let text = text.trim();
         let url = Url::parse(text).ok().filter(Url::has_host);
         let url = url.or_else(|| Url::parse(&format!("http://{text}")).ok())?;

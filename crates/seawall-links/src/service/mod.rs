@@ -27,6 +27,7 @@ use crate::password::Passwords;
 use crate::resolution::Resolution;
 use crate::safety::{UrlError, UrlRules};
 use crate::storage::{Storage, StorageError};
+use crate::summary::Summaries;
 use crate::visitor::Geo;
 
 pub use create::{ShortenRequest, Shortened};
@@ -100,6 +101,7 @@ pub struct Service {
     pub geo: Geo,
     pub abuse: Abuse,
     pub analytics: Analytics,
+    pub summaries: Summaries,
     pub notifications: Notifications,
     pub degradation: Degradation,
     /// Present in redirect-only mode.

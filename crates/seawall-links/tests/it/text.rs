@@ -262,6 +262,7 @@ async fn api_parameters(site: &Site, queries: &HashSet<(String, String)>, text: 
 async fn page_parameters(browser: &mut Browser, text: &str) {
     for (path, names) in [
         ("/admin", &["q", "tag", "domain", "state", "owner", "after", "created"][..]),
+        ("/admin/overview", &["tag", "domain", "sort"]),
         ("/admin/review", &["state", "after"]),
         ("/admin/links/known", &["from", "to", "period"]),
         ("/admin/login", &["next"]),

@@ -143,6 +143,11 @@ impl Model {
         }
     }
 
+    /// Shlink's and YOURLS's APIs.
+    pub(super) fn by_key(&self, secret: &str, action: Action) -> Option<Scope> {
+        self.granted(secret, action).filter(|_| secret.starts_with("links_"))
+    }
+
     fn granted(&self, secret: &str, action: Action) -> Option<Scope> {
         self.grants.get(secret).filter(|grant| grant.level >= action.level()).map(|grant| grant.scope.clone())
     }

@@ -109,6 +109,7 @@ impl Probe<'_> {
         let Principal { secret, has_signed_in, .. } = self.principal;
         match rule.action {
             Action::Public => None,
+            action if rule.takes_only_keys() => self.model.by_key(secret, action),
             action if rule.route.contains(" /api/") => self.model.api(secret, self.origin, action),
             action => self.model.page(has_signed_in.then_some(secret), self.origin, action),
         }
@@ -128,6 +129,9 @@ impl Probe<'_> {
             ("{secret}", &self.principal.secret),
             ("{shown}", BLANK_FIELDS),
             ("{*unknown}", "unknown"),
+            ("{*slug}", link.code.as_str()),
+            ("{version}", "3"),
+            ("{tag}", "none"),
         ];
         let fill =
             |text: &str| values.iter().fold(text.to_owned(), |text, (name, value)| text.replace(name, value));
@@ -161,7 +165,7 @@ impl Probe<'_> {
             head += &format!("X-Forwarded-For: 2001:db8:{:x}::1\r\n", self.client);
         }
         if !self.principal.secret.is_empty() {
-            head += &format!("Authorization: Bearer {}\r\n", self.principal.secret);
+            head += &format!("Authorization: Bearer {0}\r\nX-Api-Key: {0}\r\n", self.principal.secret);
         }
         for (name, value) in &self.principal.browser.cookies {
             head += &format!("Cookie: {name}={value}\r\n");

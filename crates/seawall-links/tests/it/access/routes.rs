@@ -91,11 +91,38 @@ pub(super) const RULES: &[Rule] = &[
     rule("POST /admin/keys", Keys, "level=read", &[400]),
     rule("POST /admin/keys/rotate", Keys, "", &[404]),
     rule("POST /admin/keys/revoke", Keys, "", &[404]),
+    rule("GET /api/v1/overview", Statistics, "", &[200]),
+    rule("GET /admin/overview", Statistics, "", &[200]),
+    rule("GET /rest/health", Public, "", &[200]),
+    rule("GET /rest/{*unknown}", Public, "", &[404]),
+    rule("GET /rest/v{version}/health", Public, "", &[200]),
+    rule("POST /rest/v{version}/short-urls", Create, "", &[400]),
+    rule("GET /rest/v{version}/short-urls/shorten", Create, "longUrl=none", &[400]),
+    rule("GET /rest/v{version}/short-urls", Read, "itemsPerPage=-1", &[200]),
+    rule("GET /rest/v{version}/short-urls/{*slug}", Read, "domain={host}", &[200]),
+    rule("GET /rest/v{version}/domains", Read, "", &[200]),
+    rule("GET /rest/v{version}/domains/{host}/visits", Statistics, "", &[200, 404]),
+    rule("GET /rest/v{version}/tags", Read, "", &[200]),
+    rule("GET /rest/v{version}/tags/stats", Statistics, "", &[200]),
+    rule("GET /rest/v{version}/tags/{tag}/visits", Statistics, "", &[404]),
+    rule("GET /rest/v{version}/visits", Statistics, "", &[200]),
+    rule("GET /rest/v{version}/visits/non-orphan", Statistics, "", &[200]),
+    rule(
+        "GET /yourls-api.php",
+        Read,
+        "signature={secret}&action=expand&shorturl=http://{host}/{code}",
+        &[200],
+    ),
+    rule("POST /yourls-api.php", Create, "signature={secret}&action=shorturl&url=none", &[400]),
 ];
 
 impl Rule {
     pub(super) fn names_a_link(&self) -> bool {
-        self.route.contains("/links/{") || self.input.contains("{code}")
+        self.route.contains("/links/{") || self.route.contains("{*slug}") || self.input.contains("{code}")
+    }
+
+    pub(super) fn takes_only_keys(&self) -> bool {
+        self.route.contains(" /rest/") || self.route.ends_with(" /yourls-api.php")
     }
 
     pub(super) fn deletes_a_link(&self) -> bool {

@@ -34,7 +34,7 @@ struct Tour<'a> {
 // The browser's calls block this thread, and the server runs on the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_page_works_in_a_browser() {
-    needs!(CHROMIUM, TZDATA, ZBAR);
+    needs!(CHROMIUM, AXE, TZDATA, ZBAR);
     let (data, process) = start_with_token().await;
     let driver = Driver::start(data.path());
     let tour = Tour { window: driver.open(1280, 800), addr: process.addr, data: data.path() };
@@ -44,6 +44,7 @@ async fn every_page_works_in_a_browser() {
     tour.add_links().await;
     tour.search();
     tour.statistics().await;
+    tour.overview();
     tour.edit().await;
     tour.stale_edit().await;
     tour.users_text().await;
@@ -270,6 +271,21 @@ impl Tour<'_> {
         self.open("/admin/links/spring@brand.example");
         window.set_color_scheme("dark");
         assert_eq!(qr::decode(&window.screenshot()), "https://brand.example/spring");
+    }
+
+    fn overview(&self) {
+        let window = &self.window;
+        self.open("/admin/overview");
+        self.expect("#top li", "go.example/spring");
+        self.expect("#by-domain th", "brand.example");
+        check(window, "overview");
+        window.assert_accessible();
+
+        window.click("#by-tag [href$='tag=newsletter']");
+        window.click("#stats [href*='period=7d']");
+        self.expect("#count", "22 links");
+        assert_eq!(window.texts("#clicks"), ["0"]);
+        check(window, "overview-tag");
     }
 
     async fn edit(&self) {

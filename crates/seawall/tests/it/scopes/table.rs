@@ -175,6 +175,7 @@ fn is_expected(
         "public" => is_served,
         "open" => needs(&own("read")).filter(|_| !secret.is_empty()).map_or(is_served, is_refused),
         "ready" => is_served && body.contains("restarts") == (is_direct || needs(&own("metrics")).is_none()),
+        "key" => matches!(status, 401 | 403) && body.contains("API key"),
         "user" => wants_user,
         // A token in `Authorization` must be a user's.
         "optional" => {

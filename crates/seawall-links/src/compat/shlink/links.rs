@@ -1,0 +1,113 @@
+//! Looks up and lists short URLs and domains.
+
+use axum::Json;
+use axum::extract::Path;
+use seawall_net::problem::Problem;
+use seawall_policy::Wall;
+use serde_json::{Value, json};
+
+use super::parameters::Paging;
+use super::{Call, date, statistics, visits_summary};
+use crate::api::problems::bad_query;
+use crate::compat::Client;
+use crate::link::StoredLink;
+use crate::summary::{Order, Query, RANKED_MAX, Selection, SortKey};
+
+const PAGE_DEFAULT: usize = 10;
+
+pub(super) fn short_url(link: &StoredLink, clicks: u64, client: &Client) -> Value {
+    let settings = &link.settings;
+    json!({
+        "shortCode": link.id.code.as_str(),
+        "shortUrl": client.service.domains.short_url(&link.id),
+        "longUrl": link.url,
+        "dateCreated": date(link.created_at),
+        "domain": link.id.domain,
+        "title": link.title,
+        "tags": link.tags,
+        "meta": {
+            "validSince": settings.not_before_ms.map(Wall).map(date),
+            "validUntil": settings.expires_at_ms.map(Wall).map(date),
+            "maxVisits": settings.max_visits,
+        },
+        "crawlable": false,
+        "forwardQuery": settings.forward_query,
+        "hasRedirectRules": !settings.rules.is_empty(),
+        "visitsSummary": visits_summary(clicks),
+        // For clients of Shlink 3.
+        "visitsCount": clicks,
+    })
+}
+
+/// Also serves `CODE/visits`, because clients do not escape the slashes in a code.
+pub(super) async fn show(
+    call: Call,
+    Path((_, slug)): Path<(String, String)>,
+) -> Result<Json<Value>, Problem> {
+    let visited = slug.strip_suffix("/visits");
+    let link = call.client.find(visited.unwrap_or(&slug), call.domain()?.as_deref()).await?;
+    if visited.is_some() {
+        return statistics::link_visits(&call, link.id).await;
+    }
+
+    let entry = call.client.with_clicks(link).await?;
+    Ok(Json(short_url(&entry.link, entry.total_clicks, &call.client)))
+}
+
+pub(super) async fn list(call: Call) -> Result<Json<Value>, Problem> {
+    let paging = Paging::of(&call.query, Some(PAGE_DEFAULT))?;
+    let ranked = paging.end().min(RANKED_MAX);
+    let query = Query { selection: selection(&call)?, order: order(&call)?, ranked, ..Query::default() };
+    let summary = call.client.summary(query).await?;
+
+    let total = summary.all.links as usize;
+    if paging.end().min(total) > RANKED_MAX {
+        let message =
+            format!("page: the list ends after {RANKED_MAX} links; filter it, or use /api/v1/links");
+        return Err(bad_query(message));
+    }
+
+    let entries = summary.ranked.iter().skip(paging.start());
+    let page =
+        paging.wrap(entries.map(|entry| short_url(&entry.link, entry.total_clicks, &call.client)), total)?;
+    Ok(Json(json!({"shortUrls": page})))
+}
+
+fn selection(call: &Call) -> Result<Selection, Problem> {
+    call.refuse(&["excludeTags", "apiKeyName"])?;
+    Ok(Selection {
+        text: call.query.text("searchTerm").to_owned(),
+        tags: call.list("tags").iter().map(|tag| tag.to_lowercase()).collect(),
+        needs_all_tags: call.choice("tagsMode", ["any", "all"])?,
+        domain: call.domain()?,
+        created: Some(call.times()?),
+        needs_visits_left: call.choice("excludeMaxVisitsReached", ["false", "true"])?,
+        needs_time_left: call.choice("excludePastValidUntil", ["false", "true"])?,
+    })
+}
+
+fn order(call: &Call) -> Result<Order, Problem> {
+    let (field, is_ascending) = call.order("dateCreated-DESC");
+    let key = match field {
+        "dateCreated" => SortKey::Created,
+        "shortCode" => SortKey::Code,
+        "longUrl" => SortKey::Url,
+        "title" => SortKey::Title,
+        "visits" | "nonBotVisits" => SortKey::TotalClicks,
+        _ => return Err(bad_query("orderBy: use dateCreated, shortCode, longUrl, title or visits")),
+    };
+    Ok(Order { key, is_ascending })
+}
+
+pub(super) async fn domains(call: Call) -> Json<Value> {
+    let Client { service, caller, .. } = &call.client;
+    let redirects =
+        json!({"baseUrlRedirect": null, "regular404Redirect": null, "invalidShortUrlRedirect": null});
+
+    let all = service.domains.all().enumerate();
+    let allowed = all.filter(|(_, domain)| caller.domain.as_deref().is_none_or(|only| only == *domain));
+    let data: Value = allowed
+        .map(|(at, domain)| json!({"domain": domain, "isDefault": at == 0, "redirects": redirects}))
+        .collect();
+    Json(json!({"domains": {"data": data, "defaultRedirects": redirects}}))
+}
