@@ -1,7 +1,8 @@
 //! Accounts that log in by single sign-on.
 //!
-//! Such an account has no password: its identity is stored in place of the hash. Whatever ends, sets aside or restores
-//! a password therefore does the same to the identity, also in a release that knows nothing of it.
+//! Such an account has no password: its identity is stored in place of the hash, and so is restored and erased like one.
+//! What revokes a password only locks an identity, with a leading `!` as in `/etc/shadow`. If it were deleted, its
+//! holder could sign up again.
 //!
 //! An identity is found by an index on every shard. If a person creates two accounts at the same instant, the one with
 //! the lower id is theirs.
@@ -9,10 +10,11 @@
 use http::StatusCode;
 use seawall_net::problem::Problem;
 use seawall_oidc::Person;
-use seawall_store::Sql;
+use seawall_store::{Op, Sql};
 
 use crate::logins::{Caller, Purpose};
 use crate::passwords::REQUIRE;
+use crate::storage::{RECORDS_DELETE, UserRows};
 use crate::{Accounts, UserId, internal};
 
 /// No Argon2 hash starts with it.
@@ -23,21 +25,32 @@ const CONNECT: Sql = Sql {
     text: "UPDATE account_passwords SET hash = $3, reset_hash = NULL, reset_expires_at = NULL
            WHERE hk = $1 AND user_id = $2 AND hash = $4",
 };
+const FIND: Sql = Sql {
+    name: "the account of an identity",
+    text: "SELECT user_id FROM account_passwords WHERE hash IN ($1, $2)",
+};
+const LOCK: Sql = Sql {
+    name: "lock an identity",
+    text: "UPDATE account_passwords SET hash = '!' || ltrim(hash, '!'), reset_hash = NULL, reset_expires_at = NULL
+           WHERE hk = $1 AND user_id = $2",
+};
+const DELETE_PASSWORD: Sql = Sql {
+    name: "delete a password that is no identity",
+    text: "DELETE FROM account_passwords WHERE hk = $1 AND user_id = $2 AND ltrim(hash, '!') NOT LIKE $3",
+};
 
-/// A migration for the system's schema: the indexes that find an identity. `$deactivations` is as for
-/// [`statements!`](crate::statements).
-#[macro_export]
-macro_rules! identity_schema {
-    ($deactivations:literal) => {
-        concat!(
-            "CREATE INDEX account_passwords_hash ON account_passwords (hash);\n",
-            "CREATE INDEX ",
-            $deactivations,
-            "_password ON ",
-            $deactivations,
-            " (password_hash);"
-        )
-    };
+/// A migration for the system's schema.
+pub const IDENTITY_SCHEMA: &str = "CREATE INDEX account_passwords_hash ON account_passwords (hash);";
+
+/// Ends a user's password or identity, reset link and token records. `hk` is the user's shard-key hash.
+#[must_use]
+pub fn revoke_rows(hk: i64, user: UserId) -> [Op; 3] {
+    let rows = UserRows { hk, user };
+    [
+        rows.any(&DELETE_PASSWORD, [format!("{PREFIX}%").into()]),
+        rows.any(&LOCK, []),
+        rows.any(&RECORDS_DELETE, []),
+    ]
 }
 
 /// What a user will log in with. Not `Debug`.
@@ -57,11 +70,21 @@ impl<'a> LoginMethod<'a> {
 }
 
 pub(crate) fn is_identity(hash: &str) -> bool {
-    hash.starts_with(PREFIX)
+    hash.trim_start_matches('!').starts_with(PREFIX)
+}
+
+pub(crate) fn is_locked(hash: &str) -> bool {
+    hash.starts_with('!')
 }
 
 fn stored(person: &Person) -> String {
     format!("{PREFIX}{}", person.id)
+}
+
+fn locked_out() -> Problem {
+    let message =
+        "your account is deactivated or suspended, or needs a reset link; ask the server's operator";
+    Problem::new(StatusCode::FORBIDDEN, "deactivated", message)
 }
 
 impl Accounts {
@@ -94,19 +117,25 @@ impl Accounts {
             LoginMethod::Identity(person) => person,
         };
 
-        if self.account_of(person).await?.is_some_and(|holder| Some(holder) != user) {
-            let message = format!("another account already logs in as {}", person.label);
-            return Err(Problem::new(StatusCode::CONFLICT, "identity_taken", message));
-        }
-        Ok(stored(person))
+        let Some(holder) = self.account_of(person).await?.filter(|holder| Some(*holder) != user) else {
+            return Ok(stored(person));
+        };
+
+        let other = self.directory.name(holder).await?.ok_or_else(locked_out)?;
+        let message = format!(
+            "the account {other} already logs in as {}; to connect this one instead, have {other} deleted first",
+            person.label
+        );
+        Err(Problem::new(StatusCode::CONFLICT, "identity_taken", message))
     }
 
     /// `None` if the person has no account.
     pub(crate) async fn log_in_as(&self, person: &Person) -> Result<Option<Caller>, Problem> {
         let Some(user) = self.account_of(person).await? else { return Ok(None) };
-        if self.password_hash(user).await?.is_none() {
-            let message = "your account is deactivated; ask the server's operator";
-            return Err(Problem::new(StatusCode::FORBIDDEN, "deactivated", message));
+        // A restore can bring back a deactivation and keep the later, unlocked identity.
+        let is_active = self.directory.name(user).await?.is_some();
+        if !is_active || self.password_hash(user).await?.as_deref().is_none_or(is_locked) {
+            return Err(locked_out());
         }
 
         let proof = self.rows_of(user).one(&REQUIRE, [stored(person).into()]);
@@ -130,10 +159,10 @@ impl Accounts {
         Ok(Caller { user, token })
     }
 
-    /// Also finds a deactivated account, whose holder must not get a new one.
+    /// Also finds a locked identity.
     async fn account_of(&self, person: &Person) -> Result<Option<UserId>, Problem> {
-        let rows =
-            self.store.read_all(&self.system.statements.identity_find, vec![stored(person).into()]).await?;
+        let forms = vec![stored(person).into(), format!("!{}", stored(person)).into()];
+        let rows = self.store.read_all(&FIND, forms).await?;
         let users: Result<Vec<UserId>, _> = rows.iter().map(|row| row.int(0)).collect();
         Ok(users.map_err(internal)?.into_iter().min())
     }

@@ -48,6 +48,7 @@ use tokio::sync::{OnceCell, Semaphore};
 pub use async_trait::async_trait;
 pub use deletion::{Deletion, Deletions};
 pub use directory::{Directory, GroupInvite, NewUser, Revoked, System, UserId};
+pub use identities::{IDENTITY_SCHEMA, revoke_rows};
 pub use page::{clear_storage, is_page, login_token, set_login_cookie};
 pub use seawall_store::Sql;
 pub use storage::{SCHEMA, Statements, delete_rows};

@@ -69,7 +69,7 @@ pub(crate) const RECORDS_DELETE: Sql = Sql {
     text: "DELETE FROM account_tokens WHERE hk = $1 AND user_id = $2",
 };
 
-/// Statements on the system's own tables. All but the last two begin with `hk` and the user.
+/// Statements on the system's own tables. All but `any_user` begin with `hk` and the user.
 #[derive(Debug)]
 pub struct Statements {
     pub token_insert: Sql,
@@ -78,14 +78,13 @@ pub struct Statements {
     pub tokens_delete: Sql,
     pub require_not_deleted: Sql,
     pub any_user: Sql,
-    pub identity_find: Sql,
 }
 
 /// The [`Statements`] for the tables `PREFIX_tokens` and `PREFIX_deletions`. `$users` is what follows `FROM` in a query
-/// for the people who have an account. The table `$deactivations` keeps a deactivated user's `password_hash`.
+/// for the people who have an account.
 #[macro_export]
 macro_rules! statements {
-    ($prefix:literal, $users:literal, $deactivations:literal) => {
+    ($prefix:literal, $users:literal) => {
         &$crate::Statements {
             token_insert: $crate::Sql {
                 name: "add a login's token",
@@ -124,14 +123,6 @@ macro_rules! statements {
                 ),
             },
             any_user: $crate::Sql { name: "any user", text: concat!("SELECT hk FROM ", $users, " LIMIT 1") },
-            identity_find: $crate::Sql {
-                name: "the account of an identity",
-                text: concat!(
-                    "SELECT user_id FROM account_passwords WHERE hash = $1 UNION ALL SELECT user_id FROM ",
-                    $deactivations,
-                    " WHERE password_hash = $1"
-                ),
-            },
         }
     };
 }

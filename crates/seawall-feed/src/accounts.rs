@@ -26,7 +26,7 @@ pub(crate) static SYSTEM: System = System {
     name_label: "Handle",
     name_hint: "2 to 30 letters, digits or _, starting with a letter. You log in with it, and it cannot be changed.",
     has_groups: false,
-    statements: seawall_accounts::statements!("feed", "feed_handles", "feed_revocations"),
+    statements: seawall_accounts::statements!("feed", "feed_handles"),
 };
 
 pub(crate) fn open(

@@ -15,7 +15,7 @@ use super::cookie::{is_https, set_login_cookie};
 use super::sso::Choices;
 use super::visit::{Visit, caller, message, require_same_origin};
 use crate::attempts::Limit;
-use crate::identities::is_identity;
+use crate::identities::{is_identity, is_locked};
 use crate::logins::{Caller, Purpose};
 use crate::{Accounts, SignUp, System};
 
@@ -28,6 +28,8 @@ struct SettingsPage<'a> {
     name: &'a str,
     has_password: bool,
     has_identity: bool,
+    /// Whether the user can log in without a token.
+    can_log_in: bool,
     can_invite: bool,
     pages: Vec<(&'a str, &'a str)>,
     new_invite: Option<String>,
@@ -68,6 +70,7 @@ pub(super) async fn serve(visit: &Visit<'_>, body: Option<Body>) -> Result<Respo
         name: &name,
         has_password: hash.is_some() && !has_identity,
         has_identity,
+        can_log_in: hash.as_deref().is_some_and(|hash| !is_locked(hash)),
         can_invite: !visit.system.has_groups && accounts.sign_up != SignUp::Closed,
         pages: accounts.directory.pages().to_vec(),
         new_invite: None,
@@ -99,7 +102,7 @@ async fn apply(
             return change_password(visit, caller, page.name, form).await.map(Some);
         }
         // Otherwise the user could never log in again.
-        "logout-everywhere" if page.has_password || page.has_identity => {
+        "logout-everywhere" if page.can_log_in => {
             accounts.log_out_everywhere(caller).await?;
             return visit.switch_user("", "/login").map(Some);
         }

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use axum::response::Response;
-use seawall_net::page::{Form, Session};
+use seawall_net::page::{Form, Session, redirect};
 use seawall_net::problem::Problem;
 use seawall_oidc::{Person, Sso, Step};
 
-use super::visit::{Visit, is_code};
+use super::visit::{Visit, caller, is_code};
 use crate::Accounts;
 use crate::identities::LoginMethod;
 
@@ -51,9 +51,16 @@ pub(super) async fn serve(visit: &Visit<'_>) -> Result<Response, Problem> {
 
     let is_invite = next.strip_prefix("/invite/").is_some_and(is_code);
     let connects = next == "/login" || next.strip_prefix("/reset/").is_some_and(is_code);
-    if !connects && let Some(caller) = accounts.log_in_as(&person).await? {
-        accounts.directory.logged_in(caller.user).await;
-        return visit.switch_user(&caller.token, if is_invite { &next } else { visit.system.home });
+    if !connects {
+        let path = if is_invite { next.as_str() } else { visit.system.home };
+        // Any site can link here, and a new login would clear the browser's drafts.
+        if caller(accounts, visit.head).await?.is_some() {
+            return Ok(redirect(path));
+        }
+        if let Some(login) = accounts.log_in_as(&person).await? {
+            accounts.directory.logged_in(login.user).await;
+            return visit.switch_user(&login.token, path);
+        }
     }
 
     let form = if is_invite || connects {

@@ -33,7 +33,7 @@ static SYSTEM: System = System {
     name_label: "Username",
     name_hint: "2 to 32 characters. You log in with it, and others mention you by it.",
     has_groups: true,
-    statements: seawall_accounts::statements!("chat", "chat_users WHERE NOT bot", "chat_deactivations"),
+    statements: seawall_accounts::statements!("chat", "chat_users WHERE NOT bot"),
 };
 
 pub(crate) fn open(service: &Service, config: &Config, listen: SocketAddr, host: &Host) -> Arc<Accounts> {

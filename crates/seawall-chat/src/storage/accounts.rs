@@ -58,7 +58,8 @@ const RESTORE_PASSWORD: Sql = Sql {
     name: "restore a deactivated account's password",
     text: "INSERT INTO account_passwords (hk, user_id, hash)
            SELECT hk, user_id, password_hash FROM chat_deactivations
-           WHERE hk = $1 AND user_id = $2 AND password_hash <> '' ON CONFLICT (hk, user_id) DO NOTHING",
+           WHERE hk = $1 AND user_id = $2 AND password_hash <> ''
+           ON CONFLICT (hk, user_id) DO UPDATE SET hash = excluded.hash WHERE account_passwords.hash = '!' || excluded.hash",
 };
 const DELETE: Sql = Sql {
     name: "delete a deactivation",

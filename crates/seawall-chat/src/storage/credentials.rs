@@ -34,7 +34,7 @@ const BOT_TOKEN: Sql = Sql {
 /// set a password and created the others. Shard key: the user.
 pub(crate) fn revoke_all(user: Id) -> Vec<Op> {
     let mut statements = vec![ops::tokens_revoke(user), push::subscriptions_delete(user)];
-    statements.extend(seawall_accounts::delete_rows(hk_user(user), user.to_sql()));
+    statements.extend(seawall_accounts::revoke_rows(hk_user(user), user.to_sql()));
     statements
 }
 

@@ -295,7 +295,7 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 19, sql: super::mentions::SCHEMA },
     Migration { version: 20, sql: super::audit::SCHEMA },
     Migration { version: 21, sql: super::administration::SCHEMA },
-    Migration { version: 22, sql: seawall_accounts::identity_schema!("chat_deactivations") },
+    Migration { version: 22, sql: seawall_accounts::IDENTITY_SCHEMA },
     Migration { version: 23, sql: super::import::SCHEMA },
     Migration { version: 24, sql: super::groups::SCHEMA },
 ];

@@ -57,14 +57,16 @@ impl Storage {
         let mut ops = vec![
             user_op(&RECORD_REVOCATION, user, []),
             user_op(&DEACTIVATE, user, [self.clock.wall().0.into()]),
+            user_op(&DELETE_TOKENS, user, []),
         ];
-        ops.extend(delete_credentials(user));
+        ops.extend(seawall_accounts::revoke_rows(hk_user(user), user.to_sql()));
         self.write(Batch::new(hk_user(user), ops), deadline).await.map(drop)
     }
 
     /// Reactivates a user with their password and no other credential. Leaves an active user as they are.
     pub(crate) async fn reactivate(&self, user: Id, deadline: Deadline) -> Result<(), StorageError> {
-        let mut ops = Vec::from_iter(delete_credentials(user));
+        let mut ops = Vec::from(seawall_accounts::delete_rows(hk_user(user), user.to_sql()));
+        ops.push(user_op(&DELETE_TOKENS, user, []));
         ops.push(user_op(&RESTORE_PASSWORD, user, []));
         ops.push(user_condition(&REACTIVATE, user, []));
         match self.write(Batch::new(hk_user(user), ops), deadline).await {
@@ -83,12 +85,4 @@ impl Storage {
         }
         Ok(())
     }
-}
-
-fn delete_credentials(user: Id) -> impl Iterator<Item = Op> {
-    seawall_accounts::delete_rows(hk_user(user), user.to_sql()).into_iter().chain([user_op(
-        &DELETE_TOKENS,
-        user,
-        [],
-    )])
 }

@@ -150,7 +150,7 @@ pub const SCHEMA: &[Migration] = &[Migration {
             attempts BIGINT NOT NULL,
             PRIMARY KEY (hk, user_id, post_id)
         );" },
-    Migration { version: 12, sql: seawall_accounts::identity_schema!("feed_revocations") },
+    Migration { version: 12, sql: seawall_accounts::IDENTITY_SCHEMA },
     Migration { version: 13, sql: super::user_flags::SCHEMA },
     Migration { version: 14, sql: super::reports::SCHEMA },
     Migration { version: 15, sql: super::reserved_handles::SCHEMA },

@@ -121,7 +121,10 @@ fn without_passwords_and_sign_up_only_links_give_an_account() {
         assert_page(&response, 403, "has no passwords");
     }
     provider.sign_in(&mut ada, &reset, "ada");
-    assert_page(&confirm(&mut ada, &reset, &[]), 409, "already logs in");
+    assert_page(&confirm(&mut ada, &reset, &[]), 409, "account imported already logs in");
+
+    stdout_of(&site.run(&["chat", "user", "token", "bob"]));
+    assert_page(&provider.sign_in(&mut visitor(), "/login", "bob"), 403, "reset link");
 
     let scripted = Visitor::new(site.feed, REMOTE).send("POST", "/signup", &[], &[("handle", "eve")]);
     assert_page(&scripted, 403, "invite link");
