@@ -91,6 +91,11 @@ pub trait Directory: Send + Sync {
         &[]
     }
 
+    /// Whether the user may, right now, reset the passwords of others.
+    async fn is_administrator(&self, _user: UserId) -> Result<bool, Problem> {
+        Ok(false)
+    }
+
     /// Runs after a login.
     async fn logged_in(&self, _user: UserId) {}
 

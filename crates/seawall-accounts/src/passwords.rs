@@ -184,7 +184,17 @@ impl Accounts {
     /// # Errors
     /// 404 if there is no such user, or the store is unavailable.
     pub async fn reset_link(&self, user: UserId) -> Result<Link, Problem> {
-        let (rows, code) = (self.rows_of(user), format!("{user}-{}", random_code()?));
+        self.put_reset_link(user, format!("{user}-{}", random_code()?)).await
+    }
+
+    /// As [`Accounts::reset_link`], but the link works only while `administrator` is one.
+    pub async fn reset_link_from(&self, administrator: UserId, user: UserId) -> Result<Link, Problem> {
+        // The stored hash covers the whole code, so the administrator's id cannot be removed from it.
+        self.put_reset_link(user, format!("{user}-{}-{administrator}", random_code()?)).await
+    }
+
+    async fn put_reset_link(&self, user: UserId, code: String) -> Result<Link, Problem> {
+        let rows = self.rows_of(user);
         let ops = vec![
             rows.one(&self.system.statements.require_not_deleted, []),
             rows.any(&RESET_PUT, [sha256(&code).into(), self.time(RESET_LIFETIME).into()]),
@@ -201,7 +211,13 @@ impl Accounts {
         let user = code.split_once('-').and_then(|(user, _)| user.parse::<UserId>().ok());
         let Some(user) = user.filter(|user| *user > 0) else { return Ok(None) };
         let args = vec![user.into(), sha256(code).into(), self.time(Duration::ZERO).into()];
-        Ok(self.store.read(&RESET_FIND, self.directory.hk(user), args).await?.first().map(|_| user))
+        if self.store.read(&RESET_FIND, self.directory.hk(user), args).await?.is_empty() {
+            return Ok(None);
+        }
+
+        let Some(issuer) = code.split('-').nth(2) else { return Ok(Some(user)) };
+        let issuer = issuer.parse::<UserId>().map_err(internal)?;
+        Ok(self.directory.is_administrator(issuer).await?.then_some(user))
     }
 
     /// Uses a reset link: replaces the password, revokes all tokens, and returns a new login's.

@@ -21,7 +21,7 @@ use crate::{Accounts, System};
 /// Two passwords of the greatest length, percent-encoded.
 pub(super) const BODY_MAX: usize = 8 << 10;
 /// Longer codes are not looked up.
-const CODE_LEN_MAX: usize = 64;
+const CODE_LEN_MAX: usize = 80;
 
 pub(super) struct Visit<'a> {
     pub(super) accounts: &'a Arc<Accounts>,

@@ -134,7 +134,7 @@ async fn reset_password(ctx: RequestContext) -> HandlerResult {
     let pages = ctx.api.accounts.as_ref().ok_or(ApiError::NotFound)?;
 
     let user = accounts::person(&ctx.api.storage, ctx.param("user_id")).await?;
-    let reply = accounts::link_reply(pages.reset_link(user.to_sql()).await)?;
+    let reply = accounts::link_reply(pages.reset_link_from(ctx.me.id.to_sql(), user.to_sql()).await)?;
     tracing::info!(%user, by = ctx.me.id.0, "password reset link given to a server administrator");
     Ok(reply)
 }

@@ -132,6 +132,10 @@ impl Directory for Users {
         Ok(true)
     }
 
+    async fn is_administrator(&self, user: UserId) -> Result<bool, Problem> {
+        self.storage.is_administrator(id(user)).await.map_err(problem)
+    }
+
     async fn set_up(&self, user: UserId, is_open: bool) {
         crate::api::server::appoint_first(&self.storage, id(user), is_open).await;
     }

@@ -85,6 +85,23 @@ async fn run_steps(world: &World, callers: &[(&str, &TestUser)]) {
     }
 }
 
+async fn reset_link_ends_with_the_role(world: &World, root: &TestUser, user: &TestUser) {
+    let link = world.ok(&root.token, "POST", &format!("/server/users/{}/password-reset", user.id), "").await;
+    let path = text(&link["path"]);
+
+    for (method, action, body, status) in [
+        ("PATCH", "", r#"{"administrator":false}"#, 404),
+        ("PATCH", "", r#"{"administrator":true}"#, 200),
+        ("POST", "/deactivate", "", 404),
+    ] {
+        world.as_operator(method, &format!("/users/{}{action}", root.id), body).await;
+        assert_eq!(world.send("", "GET", &path, "").await.status, status, "{action}{body}");
+    }
+
+    let (without_issuer, _) = path.rsplit_once('-').unwrap();
+    assert_eq!(world.send("", "GET", without_issuer, "").await.status, 404);
+}
+
 async fn check(world: &World) {
     let root = world.account("root", false).await;
     let ann = world.account("ann", false).await;
@@ -104,6 +121,8 @@ async fn check(world: &World) {
     let link = world.ok(&root.token, "POST", &format!("/server/users/{}/password-reset", ann.id), "").await;
     Browser::new(world.addr()).submit(&text(&link["path"]), &[("password", PASSWORD)]).await;
     assert!(log_in(world.addr(), "ann", PASSWORD).await.is_some());
+
+    reset_link_ends_with_the_role(world, &root, &ann).await;
 
     world.ok(&ben.token, "POST", "/users/@me/delete", "").await;
     eventually("the deleted user's bot has no owner", async || {
