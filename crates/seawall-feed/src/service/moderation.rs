@@ -118,7 +118,6 @@ impl Service {
             (UserFlag::Moderator, true) => "moderator added",
             (UserFlag::Moderator, false) => "moderator removed",
         };
-        // After a restore, this line may be the only record of it.
         tracing::info!(%user, moderator = by.0.map(Id::get), "{change}");
 
         broadcast::send(self, Message::SetFlag { flag, user, is_set })

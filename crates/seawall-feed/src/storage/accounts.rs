@@ -8,6 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::people::user_at;
 use super::revocations::{RECORD_REVOCATION, REQUIRE_NO_REVOCATION};
+use super::user_flags::ADD_UNSUSPENDED;
 use super::{Storage, StorageError, hk_user, user_condition, user_op};
 use crate::graph::RequestKey;
 use crate::id::Id;
@@ -168,8 +169,11 @@ impl Storage {
         token: &str,
         deadline: Deadline,
     ) -> Result<bool, StorageError> {
-        let ops =
-            vec![user_condition(&REQUIRE_NO_REVOCATION, user, []), self.insert_token(user, token, false)];
+        let ops = vec![
+            user_condition(&REQUIRE_NO_REVOCATION, user, []),
+            self.insert_token(user, token, false),
+            user_op(&ADD_UNSUSPENDED, user, []),
+        ];
         self.commit_token(user, token, ops, deadline).await
     }
 

@@ -18,6 +18,10 @@ pub const CREDENTIALS: &[Credential] = &[
         ..Credential::new("feed_tokens", &["hk", "user_id", "hash"], Some(USER))
     },
     Credential::new("feed_moderators", &["hk", "user_id"], Some(USER)),
+    Credential {
+        tombstones: Some("feed_suspensions"),
+        ..Credential::new("feed_unsuspended", &["hk", "user_id"], Some(USER))
+    },
     revocable::passwords(USER),
     revocable::tokens(USER),
     revocable::INVITES,

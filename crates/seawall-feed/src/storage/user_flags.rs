@@ -9,7 +9,6 @@ use super::{Storage, StorageError, hk_user, user_op};
 use crate::id::Id;
 
 pub(super) const SCHEMA: &str = "
-    -- Two tables, because a restore repeats the later deletions from only the first.
     CREATE TABLE feed_moderators (
         hk BIGINT NOT NULL,
         user_id BIGINT NOT NULL,
@@ -20,7 +19,28 @@ pub(super) const SCHEMA: &str = "
         user_id BIGINT NOT NULL,
         PRIMARY KEY (hk, user_id)
     );
-    CREATE INDEX feed_suspensions_user ON feed_suspensions (user_id);";
+    CREATE INDEX feed_suspensions_user ON feed_suspensions (user_id);
+    -- A restore repeats only later deletions, so a suspension also deletes a row here.
+    CREATE TABLE feed_unsuspended (
+        hk BIGINT NOT NULL,
+        user_id BIGINT NOT NULL,
+        PRIMARY KEY (hk, user_id)
+    );
+    INSERT INTO feed_unsuspended (hk, user_id)
+        SELECT hk, user_id FROM feed_tokens
+        UNION SELECT hk, user_id FROM account_passwords
+        UNION SELECT hk, user_id FROM feed_revocations;";
+
+pub(super) const ADD_UNSUSPENDED: Sql = Sql {
+    name: "record that a user is not suspended",
+    text: "INSERT INTO feed_unsuspended (hk, user_id) SELECT CAST($1 AS BIGINT), CAST($2 AS BIGINT)
+           WHERE NOT EXISTS (SELECT 1 FROM feed_suspensions WHERE hk = $1 AND user_id = $2)
+           ON CONFLICT (hk, user_id) DO NOTHING",
+};
+const REMOVE_UNSUSPENDED: Sql = Sql {
+    name: "record a suspension for restores",
+    text: "DELETE FROM feed_unsuspended WHERE hk = $1 AND user_id = $2",
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -88,7 +108,11 @@ impl Storage {
         deadline: Deadline,
     ) -> Result<(), StorageError> {
         let sql = if is_set { &flag.statements().add } else { &flag.statements().remove };
-        self.write(Batch::new(hk_user(user), vec![user_op(sql, user, [])]), deadline).await.map(drop)
+        let mut ops = vec![user_op(sql, user, [])];
+        if flag == UserFlag::Suspended {
+            ops.push(user_op(if is_set { &REMOVE_UNSUSPENDED } else { &ADD_UNSUSPENDED }, user, []));
+        }
+        self.write(Batch::new(hk_user(user), ops), deadline).await.map(drop)
     }
 
     pub(crate) async fn has_flag(&self, flag: UserFlag, user: Id) -> Result<bool, StorageError> {

@@ -13,6 +13,7 @@ pub(super) const USER_TABLES: UserTables = UserTables {
         user_rows!("feed_revocations", "user_id"),
         user_rows!("feed_moderators", "user_id"),
         user_rows!("feed_suspensions", "user_id"),
+        user_rows!("feed_unsuspended", "user_id"),
     ],
     elsewhere: &[
         // Deleted in the batch that records the deletion.
