@@ -13,7 +13,7 @@ use crate::model::Timeline;
 use crate::storage::StoredDeletion;
 
 pub(super) async fn delete_own(Path(user_ref): Path<String>, call: ApiCall) -> Result<Response, Problem> {
-    let user = call.require_user().await?;
+    let user = call.service().token_owner(call.token()).await?;
     if call.service().resolve_user(&user_ref, Some(user)).await? != user {
         return Err(FeedError::NotAuthor.into());
     }

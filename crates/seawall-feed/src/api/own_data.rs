@@ -77,6 +77,6 @@ async fn remove_avatar(call: ApiCall) -> Result<StatusCode, Problem> {
 }
 
 async fn download(call: ApiCall) -> Result<Response, Problem> {
-    let user = call.require_user().await?;
+    let user = call.service().token_owner(call.token()).await?;
     export::respond(&call, user, call.token()).await
 }

@@ -75,7 +75,7 @@ impl Contents {
 
     /// Checks that the user still has access, and returns the step's deadline.
     async fn begin_step(&self) -> Result<Deadline, FeedError> {
-        self.service.authenticate(&self.token).await?;
+        self.service.token_owner(&self.token).await?;
         Ok(Deadline::after(self.service.deps().clock.now(), STEP_TIMEOUT))
     }
 

@@ -38,6 +38,8 @@ const HTML: &str = "text/html; charset=utf-8";
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
+const OPEN_TO_SUSPENDED: [&str; 2] = ["/me/export", "/me/delete"];
+
 /// The longest wait for something that a page can do without.
 const OPTIONAL_WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -157,7 +159,10 @@ impl FromRequest<Arc<Api>> for PageContext {
         let call = ApiCall::from_request(request, api).await?;
         let viewer = match session::token(call.headers()) {
             None => None,
-            Some(token) => match call.service().authenticate(token).await {
+            Some(token) => match call.service().token_owner(token).await {
+                Ok(user) if call.service().is_suspended(user) && !OPEN_TO_SUSPENDED.contains(&uri.path()) => {
+                    return Err(FeedError::Suspended.into());
+                }
                 Ok(user) => Some(user),
                 // The token was revoked: treat the viewer as logged out.
                 Err(FeedError::Unauthenticated) => None,

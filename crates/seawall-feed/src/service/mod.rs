@@ -132,6 +132,12 @@ impl Service {
 
     /// Returns the user that owns a token, unless that user is suspended.
     pub async fn authenticate(&self, token: &str) -> Result<Id, FeedError> {
+        let user = self.token_owner(token).await?;
+        if self.is_suspended(user) { Err(FeedError::Suspended) } else { Ok(user) }
+    }
+
+    /// Also returns a suspended user, who may still export their data and delete their account.
+    pub(crate) async fn token_owner(&self, token: &str) -> Result<Id, FeedError> {
         // Reject malformed tokens before caching: they can be as long as a request body.
         if token_user(token).is_none() {
             return Err(FeedError::Unauthenticated);
@@ -142,16 +148,11 @@ impl Service {
             && now < until
             && cached_generation == generation
         {
-            return self.admit(user);
+            return user.ok_or(FeedError::Unauthenticated);
         }
         let user = self.deps.storage.verify_token(token).await?;
         self.tokens.insert(token.to_owned(), (user, now + TOKEN_TTL, generation));
-        self.admit(user)
-    }
-
-    fn admit(&self, token_owner: Option<Id>) -> Result<Id, FeedError> {
-        let user = token_owner.ok_or(FeedError::Unauthenticated)?;
-        if self.is_suspended(user) { Err(FeedError::Suspended) } else { Ok(user) }
+        user.ok_or(FeedError::Unauthenticated)
     }
 
     /// Invalidates all cached token lookups.

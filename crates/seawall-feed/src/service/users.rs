@@ -157,7 +157,7 @@ impl Service {
     }
 
     pub async fn profile(&self, id: Id, caller: Option<Id>, deadline: Deadline) -> Result<User, FeedError> {
-        if self.is_suspended(id) {
+        if self.is_suspended(id) && caller != Some(id) {
             return Err(FeedError::UserNotFound);
         }
 

@@ -132,6 +132,25 @@ fn lists_and_export_have_the_users_data_and_no_locked_post() {
 }
 
 #[test]
+fn suspended_user_can_export_and_delete() {
+    let server = Server::start(&[]);
+    for (handle, export, delete, fields) in [
+        ("ada", "POST /api/v1/users/me/export", "DELETE /api/v1/users/me", Value::Null),
+        ("bob", "POST /me/export", "POST /me/delete", json!({"confirmation": "bob"})),
+    ] {
+        let token = server.sign_up(handle);
+        post(&server, &token, "mine");
+        put(&server, OPERATOR, &format!("/operator/suspensions/{handle}"));
+        assert_eq!(server.call(&token, "POST /me/avatar", &json!({"do": "remove"})).status, 403);
+
+        assert!(String::from_utf8_lossy(&unzip(&server.send(&token, export))["posts.json"]).contains("mine"));
+        server.call(&token, delete, &fields);
+        assert_eq!(server.send(&token, "GET /api/v1/users/me").status, 401);
+        assert_eq!(server.try_sign_up(handle).status, 409);
+    }
+}
+
+#[test]
 fn deletion_needs_the_password_or_else_the_handle() {
     let server = Server::start(&[]);
     let [ada, bob] = ["ada", "bob"].map(|handle| server.sign_up(handle));
