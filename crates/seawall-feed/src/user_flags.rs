@@ -98,7 +98,10 @@ impl UserFlags {
 
         // A broadcast that arrived meanwhile may be newer than what was read.
         let mut state = self.0.write();
-        if state.generation == generation && state.flagged != flagged {
+        if state.generation != generation {
+            return Err(StorageError::Busy);
+        }
+        if state.flagged != flagged {
             *state = State { flagged, generation: generation + 1 };
         }
         Ok(())

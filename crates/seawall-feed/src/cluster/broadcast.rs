@@ -94,7 +94,11 @@ pub(super) async fn receive(
 
     let deadline = Deadline::after(service.deps().clock.now(), CALL_TIMEOUT);
     match message {
-        Message::WithdrawPosts(_) => service.deps().graph.sync(deadline).await?,
+        Message::WithdrawPosts(author) => {
+            service.deps().graph.sync(deadline).await?;
+            // Again, for the pages that were served until the graph follower caught up.
+            service.deps().home_feeds.remove_from_fallbacks(author);
+        }
         Message::Announce(entry) => service.deps().home_feeds.announce(entry, deadline).await?,
         _ => {}
     }

@@ -380,7 +380,9 @@ impl HomeFeeds {
     }
 
     fn fallback_page(&self, reader: Id, after: Option<&Cursor>) -> FeedPage {
-        let last = self.last_pages.get(&reader).filter(|_| after.is_none());
+        // This process may have missed the broadcast of a suspension.
+        let is_shown = |item: &CachedItem| !self.deps.flags.is_suspended(item.author.id);
+        let last = self.last_pages.get(&reader).filter(|last| after.is_none() && last.iter().all(is_shown));
         let source = if last.is_some() { FeedSource::Stale } else { FeedSource::Unavailable };
         self.deps.metrics.record_home_request(source);
         let notice = match last {

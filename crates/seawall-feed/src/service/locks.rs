@@ -66,11 +66,21 @@ impl Service {
     /// Rejects `other`'s request to follow `user`, or ends their following. They are not told.
     pub async fn remove_follower(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
+        self.check_rate(&self.follow_limiter, user)?;
         self.deps.graph.unlink(other, REQUESTED, user, deadline).await?;
         if after_write(self.deps.graph.unlink(other, FOLLOWS, user, deadline).await)? {
             // The first also drops their fallback page.
             self.update_feed(other, Update::RemoveAuthor(user), deadline).await?;
             self.update_feed(other, Update::Invalidate, deadline).await?;
+        }
+        self.confirm_removal(user, deadline).await
+    }
+
+    /// Waits until every process knows that a locked account has removed a follower. Its next post could otherwise
+    /// overtake the removal, which is on another shard.
+    pub(super) async fn confirm_removal(&self, user: Id, deadline: Deadline) -> Result<(), FeedError> {
+        if after_write(self.standing(None, user, deadline).await)?.is_locked {
+            self.withdraw_posts(user).await?;
         }
         Ok(())
     }

@@ -338,7 +338,8 @@ impl Service {
         graph.transact(&writes, Some(self.random_key()), deadline).await?;
 
         self.deps.home_feeds.remove_author(user, other);
-        self.update_feed(other, Update::RemoveAuthor(user), deadline).await
+        self.update_feed(other, Update::RemoveAuthor(user), deadline).await?;
+        self.confirm_removal(user, deadline).await
     }
 
     /// Changes another user's cached feed. If its owner is not reached, a job discards that feed later.
