@@ -68,6 +68,9 @@ pub(super) fn add_routes(routes: &mut Routes<Arc<Api>>) {
     {
         routes.add(op, remove_comment);
     }
+    for op in for_both!(action, "delete", "/users/{who}/avatar", "removeAnyAvatar", "Remove any avatar") {
+        routes.add(op, remove_avatar);
+    }
 
     let users = |op: Operation| op.query::<PageParams>().returns::<Timeline<Author>>(200, "A page, by id.");
     for op in for_both!(Operation::new, "get", "/suspensions", "getSuspensions", "List suspended accounts") {
@@ -151,6 +154,13 @@ async fn remove_comment(
 ) -> Result<StatusCode, Problem> {
     let by = moderator(&call).await?;
     call.service().remove(by, parse_segment(&post)?, Some(parse_segment(&comment)?), call.deadline).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn remove_avatar(Path(user_ref): Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    let by = moderator(&call).await?;
+    let user = deletions::resolve(&call, &user_ref).await?;
+    call.service().remove_any_avatar(by, user, call.deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -29,8 +29,9 @@ struct ReportPage {
 struct ConfirmPage {
     is_logged_in: bool,
     target: Target,
-    /// The account to suspend; `None` for a removal.
+    /// `None` for a post or comment.
     account: Option<Author>,
+    is_suspension: bool,
 }
 
 #[derive(Template)]
@@ -148,11 +149,18 @@ pub(super) async fn confirm(Path(action): Path<String>, ctx: PageContext) -> Res
     let reported = linked_target(&ctx)?;
 
     let account = match (action.as_str(), reported) {
-        ("suspend", Reported::User(user)) => Some(service.author(user, ctx.call.deadline).await?),
+        ("suspend" | "remove-avatar", Reported::User(user)) => {
+            Some(service.author(user, ctx.call.deadline).await?)
+        }
         ("remove", Reported::Post(_) | Reported::Comment { .. }) => None,
         _ => return Err(not_found().await.into()),
     };
-    ctx.render(&ConfirmPage { is_logged_in: true, target: reported.into(), account })
+    ctx.render(&ConfirmPage {
+        is_logged_in: true,
+        target: reported.into(),
+        account,
+        is_suspension: action == "suspend",
+    })
 }
 
 pub(super) async fn apply_action(Path(action): Path<String>, form: Form) -> Result<Response, PageError> {
@@ -169,6 +177,7 @@ pub(super) async fn apply_action(Path(action): Path<String>, form: Form) -> Resu
                 service.remove(by, post, Some(comment), deadline).await
             }
             ("suspend", Reported::User(user)) => service.set_suspended(by, user, true, deadline).await,
+            ("remove-avatar", Reported::User(user)) => service.remove_any_avatar(by, user, deadline).await,
             ("unsuspend", Reported::User(user)) => service.set_suspended(by, user, false, deadline).await,
             _ => return Err(not_found().await.into()),
         }

@@ -41,7 +41,12 @@ impl Service {
         self.replace_avatar(user, None, deadline).await
     }
 
-    async fn replace_avatar(&self, user: Id, new: Option<&Key>, deadline: Deadline) -> Result<(), FeedError> {
+    pub(super) async fn replace_avatar(
+        &self,
+        user: Id,
+        new: Option<&Key>,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
         let old = self.avatar(user, deadline).await?;
         if old.as_ref() == new {
             return Ok(());

@@ -1,4 +1,4 @@
-//! What moderators and the operator do: remove posts and comments, and suspend accounts.
+//! What moderators and the operator do: remove posts, comments and avatars, and suspend accounts.
 
 use seawall_policy::deadline::Deadline;
 
@@ -61,6 +61,19 @@ impl Service {
 
         tracing::info!(%post, comment = comment.map(Id::get), moderator = by.0.map(Id::get), "content removed");
         self.close_reports(by, Resolution::Removed, target, deadline).await
+    }
+
+    /// The account's reports stay open, because they may be about more than its avatar.
+    pub(crate) async fn remove_any_avatar(
+        &self,
+        by: Moderator,
+        user: Id,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
+        self.require_account(user).await?;
+        self.replace_avatar(user, None, deadline).await?;
+        tracing::info!(%user, moderator = by.0.map(Id::get), "avatar removed");
+        Ok(())
     }
 
     /// Suspends an account and closes its reports, or lifts its suspension. It needs no graph. Repeating it succeeds.

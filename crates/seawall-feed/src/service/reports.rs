@@ -134,7 +134,16 @@ impl Service {
             } else {
                 Vec::new()
             };
-            items.extend(to_model(report, pictures, &names));
+            let Some(mut item) = to_model(report, pictures, &names) else { continue };
+
+            // A reported account's avatar is shown despite its lock.
+            if post.is_none()
+                && !are_closed
+                && let Some(Object::User(profile)) = self.object(user, deadline).await?
+            {
+                item.user = crate::avatars::author(&self.deps.media, user, &profile, true);
+            }
+            items.push(item);
         }
         Ok(Timeline { items, next })
     }

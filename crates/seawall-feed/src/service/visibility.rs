@@ -90,21 +90,19 @@ impl Service {
         Ok(self.visible_post(caller, post, deadline).await?.0.author)
     }
 
-    /// Whether a viewer may read the files of a post or a profile. Moderators may read those of a reported post.
+    /// Whether a viewer may read the files of a post or a profile. Moderators may read those of a reported one.
     pub(crate) async fn shows_files_of(
         &self,
         viewer: Option<Id>,
         subject: Id,
         deadline: Deadline,
     ) -> Result<bool, FeedError> {
-        let author = match self.object(subject, deadline).await? {
-            Some(Object::Post(post)) => post.author,
-            Some(Object::User(_)) => {
-                return Ok(self.standing(viewer, subject, deadline).await?.shows_avatar());
-            }
+        let is_shown = match self.object(subject, deadline).await? {
+            Some(Object::Post(post)) => self.standing(viewer, post.author, deadline).await?.shows_posts(),
+            Some(Object::User(_)) => self.standing(viewer, subject, deadline).await?.shows_avatar(),
             _ => return Ok(false),
         };
-        if self.standing(viewer, author, deadline).await?.shows_posts() {
+        if is_shown {
             return Ok(true);
         }
 

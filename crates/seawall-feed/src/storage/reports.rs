@@ -67,7 +67,8 @@ const FIND: Sql = Sql {
 };
 const FIND_OPEN: Sql = Sql {
     name: "an open report of a target",
-    text: "SELECT id FROM feed_reports WHERE hk = $1 AND target_id = $2 AND post_id = $3 AND is_closed = 0 LIMIT 1",
+    text: "SELECT id FROM feed_reports
+           WHERE hk = $1 AND target_id = $2 AND COALESCE(post_id, target_id) = $3 AND is_closed = 0 LIMIT 1",
 };
 const CLOSE: Sql = Sql {
     name: "close a report",
@@ -205,7 +206,7 @@ impl Storage {
         rows.first().map(|row| id_at(row, 0)).transpose()
     }
 
-    /// Whether a post, or one of its comments, has an open report.
+    /// Whether a post, or one of its comments, has an open report. `post` may also be an account.
     pub(crate) async fn is_reported(&self, post: Id, comment: Option<Id>) -> Result<bool, StorageError> {
         let args = vec![comment.unwrap_or(post).to_sql().into(), post.to_sql().into()];
         Ok(!self.read(&FIND_OPEN, hk(), args).await?.is_empty())

@@ -106,6 +106,12 @@ pub(super) async fn remove(feed: &FeedClient, args: &RemoveArgs) -> Result<(), F
     feed.api.print(&json!({"removed": args.comment.unwrap_or(post)}), || format!("{what} is removed"))
 }
 
+pub(super) async fn remove_avatar(feed: &FeedClient, user: &str) -> Result<(), Failure> {
+    let path = format!("/operator/users/{}/avatar", encode_segment(user));
+    feed.execute(Auth::Operator, Method::DELETE, &path).await?;
+    feed.api.print(&json!({"who": user, "avatar": false}), || format!("{} now has no avatar", escape(user)))
+}
+
 pub(super) async fn set_suspended(feed: &FeedClient, user: &str, is_suspended: bool) -> Result<(), Failure> {
     set_listed(feed, "suspensions", user, is_suspended).await?;
     let state = if is_suspended { "suspended" } else { "not suspended" };

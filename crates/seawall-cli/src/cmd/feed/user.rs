@@ -54,6 +54,11 @@ pub(super) enum UserVerb {
         /// Handle or id
         user: String,
     },
+    /// Delete a user's avatar (operator)
+    RemoveAvatar {
+        /// Handle or id
+        user: String,
+    },
     /// Show a profile
     Show {
         /// Handle or id; `me` is the authenticated user
@@ -87,6 +92,7 @@ pub(super) async fn run(feed: &FeedClient, verb: UserVerb) -> Result<(), Failure
         UserVerb::Reactivate { user } => accounts::reactivate(feed, &user).await,
         UserVerb::Suspend { user } => moderation::set_suspended(feed, &user, true).await,
         UserVerb::Unsuspend { user } => moderation::set_suspended(feed, &user, false).await,
+        UserVerb::RemoveAvatar { user } => moderation::remove_avatar(feed, &user).await,
         UserVerb::Delete(args) => deletion::delete(feed, &args).await,
         UserVerb::Show { user: target } => {
             let user: User =

@@ -70,6 +70,15 @@ fn avatar_is_as_public_as_its_account() {
         assert_eq!([is_named(&eve), is_named(&bob), is_named(&ada)], [false, true, true], "{path}");
     }
 
+    put(&server, OPERATOR, "/operator/moderators/eve");
+    assert_eq!(statuses(&server, &avatar), [404, 404, 200]);
+    server.ok(&bob, "POST /api/v1/users/ada/report", &Value::Null);
+    assert_eq!(server.get(&eve, "/moderation/reports")["items"][0]["user"]["avatar_url"], avatar);
+    assert_eq!(statuses(&server, &avatar), [404, 200, 200]);
+    server.ok(&eve, "DELETE /api/v1/moderation/users/ada/avatar", &Value::Null);
+    assert_eq!(statuses(&server, &avatar), [404; 3]);
+
+    let avatar = new_avatar(&server, &ada);
     server.ok(OPERATOR, "PUT /api/v1/operator/suspensions/ada", &Value::Null);
     assert_eq!(statuses(&server, &avatar), [404; 3]);
 

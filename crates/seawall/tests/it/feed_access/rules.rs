@@ -166,6 +166,7 @@ const RULES: &[(Who, Act, &[&str])] = &[
     (Who::Moderator, Act::Reports, &["GET /api/v1/moderation/reports", "GET /moderation"]),
     (Who::Moderator, Act::RemovePost, &["DELETE /api/v1/moderation/posts/{id}"]),
     (Who::Moderator, Act::RemoveComment, &["DELETE /api/v1/moderation/posts/{id}/comments/{comment}"]),
+    (Who::Moderator, Act::OnUser, &["DELETE /api/v1/moderation/users/{who}/avatar"]),
     (Who::Moderator, Act::Suspend, &["PUT /api/v1/moderation/suspensions/{who}"]),
     (
         Who::Moderator,
@@ -181,6 +182,7 @@ const RULES: &[(Who, Act, &[&str])] = &[
     (Who::Operator, Act::Reports, &["GET /api/v1/operator/reports"]),
     (Who::Operator, Act::RemovePost, &["DELETE /api/v1/operator/posts/{id}"]),
     (Who::Operator, Act::RemoveComment, &["DELETE /api/v1/operator/posts/{id}/comments/{comment}"]),
+    (Who::Operator, Act::OnUser, &["DELETE /api/v1/operator/users/{who}/avatar"]),
     (Who::Operator, Act::Suspend, &["PUT /api/v1/operator/suspensions/{who}"]),
     (
         Who::Operator,
