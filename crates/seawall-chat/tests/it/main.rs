@@ -43,6 +43,7 @@ mod rest_golden;
 mod rest_history;
 mod rest_messages;
 mod rest_moderation;
+mod rest_profiles;
 mod rest_rates;
 mod rest_rates_cluster;
 mod rest_read_states;

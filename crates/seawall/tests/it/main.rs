@@ -33,6 +33,7 @@ mod chat_import;
 mod chat_notifications;
 mod chat_page;
 mod chat_page_bots;
+mod chat_page_groups;
 mod chat_page_reading;
 mod chat_page_writing;
 mod chat_reopened;
