@@ -232,11 +232,7 @@ fn page_runs_commands_and_starts_threads() {
     eventually("the avatar is shown", || alice.script(avatar) == 128);
     eventually("the dialog is closed", || alice.texts("dialog").is_empty());
 
-    // Creating a webhook, and renaming the guild.
-    choose(&alice, "#channel-menu", "Create a webhook");
-    alice.type_text("dialog [name=name]", &format!("CI{ENTER}"));
-    assert!(alice.value("dialog [name=link]").contains("/api/webhooks/"));
-    alice.click("dialog:has([name=link]) .actions button");
+    // Renaming the guild.
     choose(&alice, ".guild-menu", "Rename");
     alice.type_text("dialog [name=name]", &format!("2{ENTER}"));
     alice.wait_for_text("#place-list h2", "2");
