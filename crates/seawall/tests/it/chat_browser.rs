@@ -29,6 +29,7 @@ impl Fixture {
         let chat = ChatServer::start(&[
             "--set=chat.rates.global.burst=1000",
             "--set=chat.rates.messages.burst=1000",
+            "--set=chat.rates.changes.burst=1000",
         ]);
         let alice = chat.user("alice");
         let bob = chat.user("bob");
