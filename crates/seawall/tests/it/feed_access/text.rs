@@ -195,6 +195,7 @@ impl Writer {
     }
 
     fn check_paths(&self) {
+        self.server.ok(OPERATOR, "PUT /api/v1/operator/moderators/ada", &Value::Null);
         for template in self.server.routes() {
             for parameter in template.split(['{', '}']).skip(1).step_by(2) {
                 for sample in samples(seed(), 30) {
@@ -213,7 +214,8 @@ impl Writer {
         });
         let names: &[&str] = match parameter {
             "who" | "user" => &["user"],
-            "id" | "comment" => &["an id"],
+            "id" | "comment" | "report" => &["an id"],
+            "action" if template.contains("/moderation/") => &["name one account"],
             "code" => &["link", "invite"],
             _ => &["page", "file"],
         };
