@@ -6,12 +6,14 @@ use seawall_testkit::needs;
 use crate::harness::{assert_contains, assert_exit, seawall, stdout_of};
 
 /// The measures that do not depend on the machine's speed.
-const SAFETY: [&str; 7] = [
+const SAFETY: [&str; 9] = [
     "lost writes",
     "doubled writes",
     "resurrected items",
     "messages out of order",
     "keys not linearizable",
+    "changed sums",
+    "races without one winner",
     "revoked credentials accepted",
     "differences after the restore",
 ];

@@ -22,6 +22,7 @@ controls! {
     "backups-by-clock" breaks Restore,
     "stop-on-disk-error" breaks Untouched,
     "keep-comments" breaks Resurrected,
+    "no-validation" breaks Sum | Unique,
     "bootstrap-after-restore" breaks SingleRegistry | Restore,
     "no-backup-handover" breaks StatusGreen | Action,
 }

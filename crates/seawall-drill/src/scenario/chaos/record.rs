@@ -125,6 +125,8 @@ pub(super) enum Check {
     ChatOrder,
     StaleRead,
     Linearizable,
+    Sum,
+    Unique,
     Revoked,
     SinglePrimary,
     SingleRegistry,
@@ -137,13 +139,15 @@ pub(super) enum Check {
 }
 
 impl Check {
-    pub(super) const ALL: [Check; 15] = [
+    pub(super) const ALL: [Check; 17] = [
         Check::Lost,
         Check::Doubled,
         Check::Resurrected,
         Check::ChatOrder,
         Check::StaleRead,
         Check::Linearizable,
+        Check::Sum,
+        Check::Unique,
         Check::Revoked,
         Check::SinglePrimary,
         Check::SingleRegistry,
@@ -172,6 +176,8 @@ impl Check {
             Check::ChatOrder => ("messages out of order", "all readers see a channel in one order"),
             Check::StaleRead => ("unmarked stale reads", "a stale response is marked"),
             Check::Linearizable => ("keys not linearizable", "the registry is linearizable"),
+            Check::Sum => ("changed sums", "transfers between objects keep their sum"),
+            Check::Unique => ("races without one winner", "one writer gets a unique value"),
             Check::Revoked => ("revoked credentials accepted", "a revoked credential stays invalid"),
             Check::SinglePrimary => ("second primaries", "one database server takes writes"),
             Check::SingleRegistry => ("second registries", "the hosts form one registry"),

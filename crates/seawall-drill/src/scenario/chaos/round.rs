@@ -42,6 +42,7 @@ impl Player<'_> {
             for (number, round) in (1..).zip(rounds) {
                 self.note(&format!("round {number} of {}", rounds.len()));
                 self.play_round(round, record).await?;
+                self.workload.start_transactions(self.site).await?;
             }
 
             // A short schedule leaves the clients little time between its faults.

@@ -119,11 +119,11 @@ async fn audit(
 ) -> Result<(), DrillError> {
     progress("reading everything back without caches");
     site.restart_without_caches().await?;
-    workload.audit(Audit::Final).await;
+    workload.audit(site, Audit::Final).await;
 
     progress("restoring a backup on empty disks");
     match actions::perform(site, Action::Restore, &[]).await {
-        Ok(()) => workload.audit(Audit::Restored).await,
+        Ok(()) => workload.audit(site, Audit::Restored).await,
         Err(error) => {
             let description = format!("the restore failed: {}", chain(&error));
             findings.violations.push(Violation { check: Check::Restore, at: ctx.clock.now(), description });

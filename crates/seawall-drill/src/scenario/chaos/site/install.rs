@@ -22,6 +22,9 @@ use crate::scenario::hosts::regions::resolver::Resolver;
 use crate::scenario::hosts::setup::{DOMAIN, Setup};
 use crate::scenario::{DrillError, RunContext};
 
+/// With the default of one shard, every transaction would be a single commit.
+const GRAPH_SHARDS: i64 = 2;
+
 /// What providers run. Each exists if the network has its host.
 pub(super) struct Services {
     pub(super) redis: Option<Arc<Mutex<Redis>>>,
@@ -35,7 +38,14 @@ impl<'a> Site<'a> {
         network: &'a Network,
         schedule: &Schedule,
     ) -> Result<Site<'a>, DrillError> {
-        Site::init(ctx, network, schedule.topology, schedule.regions)?.start("").await
+        let site = Site::init(ctx, network, schedule.topology, schedule.regions)?;
+        append(&site.dir.join("settings.toml"), &format!("\n[graph]\nshards = {GRAPH_SHARDS}\n"))?;
+        if ctx.options.upgrade_from.is_some() {
+            for name in site.members() {
+                site.set_graph_shards(&name).map_err(DrillError::setup("edit a host's files"))?;
+            }
+        }
+        site.start("").await
     }
 
     /// For maintenance without faults. `settings` are sections of `settings.toml`.
@@ -150,6 +160,16 @@ impl<'a> Site<'a> {
             fs::write(self.config(name), config.to_string())?;
         }
         Ok(())
+    }
+
+    /// For an earlier release, which does not read `settings.toml`.
+    fn set_graph_shards(&self, name: &str) -> io::Result<()> {
+        let mut config: toml::Table =
+            fs::read_to_string(self.config(name))?.parse().map_err(io::Error::other)?;
+        let graph = config.get_mut("graph").and_then(toml::Value::as_table_mut);
+        let graph = graph.ok_or_else(|| io::Error::other("the section [graph] is missing"))?;
+        graph.insert("shards".to_owned(), GRAPH_SHARDS.into());
+        fs::write(self.config(name), config.to_string())
     }
 
     /// Boots a machine that has the packages and nothing else. One that exists loses its disk.

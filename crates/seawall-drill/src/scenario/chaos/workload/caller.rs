@@ -55,7 +55,16 @@ impl Caller {
 
     /// An ordinary client that sends the administrator's token unless a request has another.
     pub(super) fn admin(clock: &Arc<dyn Clock>, access: &Arc<Access>, system: System) -> Caller {
-        let endpoint = access.balanced(system.service()).with_token(&access.setup.admin_token);
+        Caller::with_token(clock, access, system, &access.setup.admin_token)
+    }
+
+    pub(super) fn with_token(
+        clock: &Arc<dyn Clock>,
+        access: &Arc<Access>,
+        system: System,
+        token: &str,
+    ) -> Caller {
+        let endpoint = access.balanced(system.service()).with_token(token);
         Caller::new(clock, access, system, None, endpoint.with_attempt_timeout(TIMEOUT))
     }
 
@@ -87,7 +96,7 @@ impl Caller {
         request
     }
 
-    fn describe(&self, failure: &Failure) -> String {
+    pub(super) fn describe(&self, failure: &Failure) -> String {
         format!("{} [{}]", failure.kind(), self.client.describe_attempts())
     }
 

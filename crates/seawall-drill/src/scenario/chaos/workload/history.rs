@@ -7,6 +7,7 @@ use std::time::Duration;
 use seawall_policy::Mono;
 use serde::{Deserialize, Serialize};
 
+use super::transactions::log::Log;
 use crate::check::linearizable::{self, key};
 use crate::scenario::chaos::record::{Span, seconds};
 
@@ -198,6 +199,8 @@ pub(crate) struct History {
     pub(super) other_requests: Vec<Request>,
     pub(super) registry: Vec<RegistryCall>,
     pub(super) sessions: Vec<Session>,
+    #[serde(default)]
+    pub(super) transactions: Log,
     /// Read without caches after the load had stopped.
     pub(super) final_state: Option<ReadBack>,
     pub(super) restored_state: Option<ReadBack>,

@@ -2,7 +2,7 @@
 //!
 //! [`clients`] create, repeat, read and delete [`items`] in every system and through every host, and the actions end
 //! [`credentials`]. They only record a [`History`]. The [`checks`] judge it afterwards, when it is known which writes
-//! a failover or a restore was allowed to lose.
+//! a failover or a restore was allowed to lose. The graph also gets [`transactions`].
 
 mod audit;
 mod caller;
@@ -13,6 +13,7 @@ mod history;
 mod items;
 mod pool;
 mod roles;
+mod transactions;
 mod users;
 
 use std::sync::Arc;
@@ -65,7 +66,7 @@ impl Shared {
         self.pools[system as usize].lock()
     }
 
-    /// A number for a credential or a registry value.
+    /// A number for a credential, a registry value or a turn of transactions.
     fn next_number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
@@ -132,10 +133,16 @@ impl Workload {
         for &system in Purpose::Erase.systems() {
             retry(async || credentials::prepare(&shared, site, system, Purpose::Erase).await).await?;
         }
+        transactions::set_up(&shared, site).await?;
 
         let mut supervisor = JoinSet::new();
         supervisor.spawn(supervise(shared.clone(), Rng::new(ctx.seed)));
         Ok(Workload { shared, supervisor: Mutex::new(supervisor) })
+    }
+
+    /// Starts the graph's transactions if the last round has installed the first release that has them.
+    pub(super) async fn start_transactions(&self, site: &Site<'_>) -> Result<(), DrillError> {
+        transactions::set_up(&self.shared, site).await
     }
 
     /// `None` once every client has succeeded lately and after `since`, and none has failed lately.
@@ -146,6 +153,9 @@ impl Workload {
         let recent = history.requests.iter().rev().take_while(|request| now.since(request.end) < STEADY);
         if let Some(error) = recent.clone().find_map(|request| succeeded(request.clone()).err()) {
             return Some(error.to_string());
+        }
+        if let Some(problem) = history.transactions.not_serving(since) {
+            return Some(problem);
         }
 
         let successes: Vec<&Request> = recent.filter(|request| request.start >= since).collect();
@@ -182,8 +192,12 @@ impl Workload {
     }
 
     /// Adds what the systems have now to the history. Call it after [`Workload::stop`].
-    pub(super) async fn audit(&self, audit: Audit) {
+    pub(super) async fn audit(&self, site: &Site<'_>, audit: Audit) {
         let mut found = audit::read_back(&self.shared).await;
+        if found.error.is_none() {
+            found.error =
+                transactions::audit(&self.shared, site, audit).await.err().map(|error| error.to_string());
+        }
         if audit == Audit::Final {
             self.shared.history.lock().final_state = Some(found);
             return;
@@ -210,6 +224,7 @@ async fn supervise(shared: Arc<Shared>, mut rng: Rng) -> Result<(), JoinError> {
             let rng = Rng::new(rng.next_u64());
             clients.spawn(clients::run(shared.clone(), access.clone(), role, rng, running.subscribe()));
         }
+        clients.spawn(transactions::load::run(shared.clone(), access, running.subscribe()));
         tokio::select! {
             Ok(()) = changes.changed() => {}
             () = shared.stop.notified() => break,

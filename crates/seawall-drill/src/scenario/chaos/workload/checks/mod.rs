@@ -6,6 +6,7 @@ mod registry;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use super::history::{History, Operation, Outcome, Request, State, Subject, System};
 use crate::scenario::chaos::record::{Check, Findings, Record, Span};
@@ -24,6 +25,7 @@ pub(in crate::scenario::chaos) fn check(record: &Record) -> Findings {
     findings.violations.extend(reads::check(record));
     findings.violations.extend(stored::doubled(record));
     findings.violations.extend(chat::out_of_order(record));
+    transactions::check(record, &mut findings);
 
     let history = &record.history;
     match &history.final_state {
@@ -48,6 +50,8 @@ pub(in crate::scenario::chaos) fn check(record: &Record) -> Findings {
 }
 
 pub(super) fn require_enough_operations(history: &History, findings: &mut Findings) {
+    transactions::require_enough_turns(&history.transactions, findings);
+
     let mut require = |checks: &[Check], count: usize, min: usize, what: &str| {
         for &check in checks.iter().filter(|_| count < min) {
             findings.not_measured(check, format!("only {count} {what} could be checked"));
