@@ -71,10 +71,14 @@ fn redis_py_works_unmodified() {
     let _up = site.start(&GRAPH_NO_SHEDDING);
     let output = python::run("redis_py.py", needs::REDIS_PY, &[&site.graph_resp.port().to_string()]);
     assert_eq!(output, "all is as a Redis client expects");
+
+    let output =
+        python::run("redis_py_transactions.py", needs::REDIS_PY, &[&site.graph_resp.port().to_string()]);
+    assert_eq!(output, "transactions are atomic");
 }
 
 #[test]
-fn javascript_clients_get_exact_ids_and_transactions_write_nothing() {
+fn javascript_clients_get_exact_ids_and_run_transactions() {
     needs!(IOREDIS_5, REDIS_JS);
     let site = Site::temporary();
     let _up = site.start(&GRAPH_NO_SHEDDING);
