@@ -56,11 +56,11 @@ async fn search(ctx: RequestContext) -> HandlerResult {
             ctx.api.storage.message(ChannelLocation::Guild(guild.id), hit.channel, hit.message, ctx.me.id);
         // The index may lag slightly: skip messages that were deleted since.
         if let Some(message) = read.await? {
-            messages.push([extended(&message, json!({ "hit": true }))]);
+            messages.push(message);
         }
     }
-    let profiles = Profiles::of(messages.as_flattened_mut());
-    profiles.in_guild(&guild).look_up(&ctx).await;
+    Profiles::of(&mut messages).in_guild(&guild).look_up(&ctx).await;
+    let messages = Vec::from_iter(messages.iter().map(|message| [extended(message, json!({ "hit": true }))]));
 
     Ok(Reply::Json(json!({
         "total_results": hits.total,
