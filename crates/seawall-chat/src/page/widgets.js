@@ -9,6 +9,8 @@ import { $, el } from "./dom.js";
 const SVG = "http://www.w3.org/2000/svg";
 const TOAST_MS = 8_000;
 let toastTimer = 0;
+/** Where the focus was before each dialog opened. @type {WeakMap<Element, Element | null>} */
+const openers = new WeakMap();
 
 /** @param {unknown} error */
 export const messageOf = (error) => error instanceof Error ? error.message : String(error);
@@ -88,9 +90,16 @@ export function dialog(title, body, verb, submit) {
 export function showModal(box) {
   // A message's toolbar is hidden once it loses the focus, so the focus could not return there.
   document.activeElement?.closest(".toolbar")?.parentElement?.focus({ preventScroll: true });
+  openers.set(box, document.activeElement);
 
   box.addEventListener("close", () => {
+    // A form that shows its result in another dialog closes beneath it, and hands on where the focus came from.
+    const opener = openers.get(box) ?? null;
+    const above = box.nextElementSibling;
+    if (above) openers.set(above, opener);
     box.remove();
+    if (document.activeElement === document.body && opener instanceof HTMLElement) opener.focus({ preventScroll: true });
+
     // Chromium returns the focus to a text field but leaves the caret in the dialog, and then drops every key.
     const focused = document.activeElement;
     if (focused instanceof HTMLTextAreaElement || focused instanceof HTMLInputElement) {
