@@ -222,10 +222,10 @@ impl Leader {
     }
 
     async fn fence_and_scan(&self, new: &Schema, old: &Schema) -> Result<Vec<IndexState>, GraphError> {
-        let epochs = self.storage.claim().await.map_err(|_| GraphError::Busy)?;
+        self.storage.claim().await.map_err(|_| GraphError::Busy)?;
         self.end_terms();
         // The scan must see the rows of a transaction that has committed.
-        self.storage.settle_transactions(&epochs).await.map_err(|_| GraphError::Busy)?;
+        self.storage.settle_transactions().await.map_err(|_| GraphError::Busy)?;
         let losses = losses(&self.storage, new, old).await;
         if !losses.is_empty() {
             return Err(GraphError::Invalid(losses.join("; ")));

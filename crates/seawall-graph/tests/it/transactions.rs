@@ -92,17 +92,9 @@ async fn run_script(engine: Engine<'_>) {
     assert!(first.ends_with(", :1, :1, :1]"), "{first}");
     assert_eq!(exec(&mut client, create).await, first);
 
-    let large = format!("OBJ.ADD post NEAR @b FIELDS text {};", "x".repeat(2000)).repeat(300);
-    let ids = exec(&mut client, &large).await + &exec(&mut client, &large).await;
-    let ids = ids.split(|c: char| !c.is_ascii_digit()).filter(|id| !id.is_empty());
-    let updates: String = ids.map(|id| format!("OBJ.INCRBY {id} created 1;")).collect();
-    let too_large = exec(&mut client, &format!("OBJ.DELETE @a;{updates}")).await;
-    assert!(too_large.contains("too large"), "{too_large}");
-    assert_eq!(exec(&mut client, "OBJ.INCRBY @a created 0").await, "[:70]");
-
     // More rows than fit one batch.
-    let many: String = (1..=200).map(|id| format!("ASSOC.ADD {id} follows 999;")).collect();
-    assert!(exec(&mut client, &many).await.starts_with("[:1, :1"));
+    let many: String = (1..=200).map(|id| format!("ASSOC.ADD {id} follows 999 KEY many;")).collect();
+    assert!(retried(&mut client, &many).await.starts_with("[:1, :1"));
     client.assert_reply("ASSOC.COUNT 999 followed_by", ":200").await;
     let too_many = exec(&mut client, &format!("OBJ.MGET{}", " 1".repeat(1001))).await;
     assert!(too_many.contains("at most 1000 operations"), "{too_many}");
@@ -118,6 +110,28 @@ async fn commands_take_effect_together_or_not_at_all_on_postgres() {
     needs!(POSTGRES);
     let postgres = Cluster::start_new(&[]).await.unwrap();
     run_script(Engine::Postgres(&postgres.url())).await;
+}
+
+#[tokio::test]
+async fn transaction_that_is_too_large_writes_nothing() {
+    let dir = tempdir().unwrap();
+    let process = start(false, Engine::Sqlite, dir.path(), host()).await;
+    let schema = "[object.page]\nnumber = 1\ndata_max = '512KiB'\n\
+                  fields = { body = { number = 1, type = 'text' }, views = { number = 2, type = 'int' } }";
+    assert_eq!(process.request("PUT", "/v1/schema", schema).await.0, 204);
+    for id in 1..=3 {
+        let page = json!({"type": "page", "id": id, "fields": {"body": "x".repeat(400_000)}});
+        assert_eq!(process.request("POST", "/v1/objects", &page.to_string()).await.1["version"], 1);
+    }
+
+    let mut client = Client::connect(&process).await;
+    let two = "OBJ.INCRBY 1 views 1; OBJ.INCRBY 2 views 1";
+    // The pages are in the deciding batch once, and locked once.
+    for home in ["@a", "@b"] {
+        let reply = exec(&mut client, &format!("OBJ.DELETE {home}; {two}; OBJ.INCRBY 3 views 1")).await;
+        assert!(reply.contains("too large"), "{reply}");
+    }
+    assert_eq!(exec(&mut client, two).await, "[:1, :1]");
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use seawall_store::limits::ROWS_MAX;
-use seawall_store::{Committed, Op, Row, Sql, Value};
+use seawall_store::{Committed, Epoch, Op, Row, Sql, Value};
 
 use super::draft::Draft;
 use super::{decode, encode, locks};
@@ -84,15 +84,17 @@ impl IntentId {
 }
 
 impl Storage {
-    /// Completes or aborts every transaction in progress.
+    /// Completes or aborts every transaction in progress. It needs no fence, which any leader's next term would end.
     ///
     /// # Errors
     /// See [`StorageError`]. It is safe to retry.
-    pub async fn settle_transactions(&self, fence: &dyn Fence) -> Result<(), StorageError> {
+    pub async fn settle_transactions(&self) -> Result<(), StorageError> {
+        let unfenced = Storage { skips_fencing: true, ..self.clone() };
+        let no_epochs: Vec<Epoch> = Vec::new();
         for shard in 0..self.shards() {
             let ids = self.transactions(shard, Wall(i64::MAX)).await?;
             for id in &ids {
-                self.settle(fence, *id, true).await.map_err(|failed| failed.error)?;
+                unfenced.settle(&no_epochs, *id, true).await.map_err(|failed| failed.error)?;
             }
             if ids.len() == ROWS_MAX {
                 return Err(StorageError::Busy);

@@ -54,7 +54,7 @@ async fn interrupted_transaction_is_settled_entirely_or_not_at_all() {
         interrupt(&fixture, &commit, step).await;
         assert_eq!(storage.is_current(&Row::Object(new, ObjectState::default())).await, Ok(false));
 
-        storage.settle_transactions(&fixture.epochs).await.unwrap();
+        storage.settle_transactions().await.unwrap();
         let is_committed = step >= 3;
         let version = Version(is_committed.into());
         assert_eq!(fixture.time(home, A, new, B).await, is_committed.then_some(7));
@@ -78,7 +78,7 @@ async fn plain_write_settles_the_transaction_that_blocks_it() {
 
         if writes_edge {
             assert_eq!(fixture.write(&add(home, new, 9), None).await.result, WriteResult::AssocAdded(false));
-            fixture.storage.settle_transactions(&fixture.epochs).await.unwrap();
+            fixture.storage.settle_transactions().await.unwrap();
             assert_eq!(fixture.time(home, A, new, B).await, Some(9));
         } else {
             let deleted = fixture.write(&PlannedWrite::ObjectDelete { id: new }, None).await;
