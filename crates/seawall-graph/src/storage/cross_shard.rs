@@ -39,7 +39,7 @@ const LOW_STEP: u8 = 3;
 
 /// One statement with its conditions, because `resharded` recognises an intent by that. For a change of type, `$17` is
 /// the type of the edge on the low side, which must still have the time and data that are copied. `$18` is the lower
-/// id if the write adds to one of its lists.
+/// id if the write adds to one of its lists, else 0: with NULL, PostgreSQL would plan each execution anew.
 pub(super) const INTENT_ADD: Sql = Sql {
     name: "record an intent",
     text: "INSERT INTO graph_intents (hk, low, high, number, fingerprint, at, what, id1, atype, id2, inverse,
@@ -391,7 +391,7 @@ fn intent_values(intent: &Intent) -> Vec<Value> {
         micros,
         data.into(),
         low_type.filter(|_| kind == CHANGE_TYPE).into(),
-        if puts(intent).iter().any(|edge| edge.id1 == low) { low.into() } else { Value::Null },
+        if puts(intent).iter().any(|edge| edge.id1 == low) { low.into() } else { Value::Int(0) },
     ]
 }
 

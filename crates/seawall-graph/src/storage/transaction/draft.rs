@@ -21,7 +21,7 @@ const OBJECT_CONFLICT: Sql = Sql {
            OR EXISTS (SELECT 1 FROM graph_locks WHERE hk = $1 AND id1 = $2 AND id2 = 0)",
 };
 /// A negative time stands for an absent edge. The intent of a plain cross-shard write counts as a lock. `$8` is `id1` if
-/// the transaction puts the edge.
+/// the transaction puts the edge, else 0.
 const EDGE_CONFLICT: Sql = Sql {
     name: "check that an association is unchanged and unlocked",
     text: "SELECT CAST(1 AS BIGINT)
@@ -62,7 +62,7 @@ pub(super) fn guards(row: &Row, put: Option<EdgeKey>) -> Vec<Op> {
                 }
                 None => args.extend([Value::Int(-1), Value::Int(0), Value::Blob(Vec::new())]),
             }
-            args.push(put.map_or(Value::Null, |edge| edge.id1.into()));
+            args.push(put.map_or(Value::Int(0), |edge| edge.id1.into()));
             vec![expect_none(&EDGE_CONFLICT, args)]
         }
         // The lock comes first: as separate reads, the other order could miss a write between them.
