@@ -32,7 +32,8 @@ async function interact(provider, request, response) {
 }
 
 async function main() {
-  console.info = console.error;
+  // Its advice for production.
+  console.info = console.warn = () => {};
   const { default: Provider } = await import(require.resolve("oidc-provider"));
   const server = http.createServer().listen(0, "127.0.0.1");
   await once(server, "listening");

@@ -7,7 +7,7 @@ use seawall_testkit::servers::postgres::Cluster;
 
 use super::{Provider, REMOTE, location};
 use crate::accounts::{PASSWORD, Visitor, assert_page, between, link};
-use crate::harness::{Site, eventually, http_get, stdout_of};
+use crate::harness::{Site, eventually, http_get, json_of, stdout_of};
 
 /// Submits the form at `path` as the person whom it shows.
 #[track_caller]
@@ -128,4 +128,42 @@ fn without_passwords_and_sign_up_only_links_give_an_account() {
 
     let scripted = Visitor::new(site.feed, REMOTE).send("POST", "/signup", &[], &[("handle", "eve")]);
     assert_page(&scripted, 403, "invite link");
+}
+
+#[test]
+fn restore_gives_a_deactivated_person_no_new_account() {
+    needs!(OIDC_PROVIDER);
+    let provider = Provider::start();
+    let site = Site::temporary();
+    let backups = format!("--set=backup.url={}", site.dir.join("backups").display());
+    let data = format!("--data={}", site.dir.join("data").display());
+    let args =
+        ["registry", "chat", "graph", "feed", &backups, "--set=backup.verify_every=0s", "--set=up.drain=1s"];
+    let systems = [("chat", site.chat), ("feed", site.feed)];
+
+    let mut up = provider.up(&site, &args);
+    for (_, addr) in systems {
+        let mut ada = Visitor::new(addr, None);
+        provider.sign_in(&mut ada, "/join", "ada");
+        assert_page(&confirm(&mut ada, "/join", &[("name", "ada")]), 303, "");
+    }
+    let snapshot = json_of(&site.run(&["backup", "run", "--json", &backups, &data]));
+    for (system, _) in systems {
+        stdout_of(&site.run(&[system, "user", "deactivate", "ada"]));
+    }
+    up.process.terminate().unwrap();
+    up.wait_exit();
+
+    let id = snapshot["id"].as_str().unwrap();
+    stdout_of(&site.run(&["restore", "--snapshot", id, "--only=chat,feed,graph", &backups, &data]));
+    let _restored = provider.up(&site, &args);
+
+    for (system, addr) in systems {
+        let mut ada = Visitor::new(addr, REMOTE);
+        assert_page(&provider.sign_in(&mut ada, "/login", "ada"), 403, "reset link");
+
+        let reset = link(&site, &[system, "user", "reset-password", "ada"]);
+        provider.sign_in(&mut ada, &reset, "ada");
+        assert_page(&confirm(&mut ada, &reset, &[]), 303, "");
+    }
 }

@@ -53,6 +53,7 @@ impl Provider {
              issuer = 'http://{}'
              client_id = 'seawall'
              client_secret_file = '{}'
+             name = 'the identity service of Example Organisation'
              allow = ['domain:example.org']
              grants = {{ 'group:ops' = ['all:admin'], 'group:readers' = ['all:read'] }}",
             self.addr,
