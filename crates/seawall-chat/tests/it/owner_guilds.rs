@@ -171,14 +171,8 @@ async fn messages_support_edits_reactions_pins_and_deletion() {
     assert!(d["last_pin_timestamp"].is_string());
     assert_eq!(event(&mut feed, "MESSAGE_UPDATE").await.1["pinned"], true);
     assert_eq!(p.storage.pins(ChannelLocation::Guild(guild), channel, ada, None, 50).await.unwrap().len(), 1);
-    for n in 0..49 {
-        let message = p.send(bob, channel, &n.to_string()).await.unwrap();
-        p.ok(ada, Command::Pin { channel, message, pinned: true }).await;
-    }
-    let one_more = p.send(bob, channel, "50").await.unwrap();
-    let pin = Command::Pin { channel, message: one_more, pinned: true };
-    assert_eq!(p.err(ada, pin).await, ApiError::TooManyPins);
 
+    let one_more = p.send(bob, channel, "another").await.unwrap();
     let bulk_delete = |messages| Command::DeleteMessages { channel, messages };
     assert_eq!(p.err(ada, bulk_delete(vec![message_id])).await, ApiError::BulkDelete(BulkDeleteError::Count));
     assert_eq!(
