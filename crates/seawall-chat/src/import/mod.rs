@@ -11,10 +11,15 @@ pub use self::entry::{Author, Entry, FILES_MAX, Omission, ThreadRef, message_id}
 use crate::command::{ChannelFields, RoleFields};
 use crate::id::Id;
 use crate::model::{Channel, Guild, Member, Message, Role, User};
+use crate::owner::decide::threads;
 use crate::permissions::Permissions;
 
 /// Messages in one request.
 pub const BATCH_MAX: usize = 200;
+/// An import fills a guild up to this many threads, so that users can still start new ones.
+pub const GUILD_THREADS_MAX: usize = threads::IN_GUILD_MAX / 5 * 4;
+/// The same for a channel.
+pub const CHANNEL_THREADS_MAX: usize = threads::IN_CHANNEL_MAX / 5 * 4;
 /// The scope of the keys that belong to no guild.
 pub const GLOBAL: Id = Id(0);
 

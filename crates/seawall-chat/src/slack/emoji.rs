@@ -15,6 +15,31 @@ const ALIASES: &[(&str, &str)] = &[
     ("white_frowning_face", "☹️"),
     ("face_with_cowboy_hat", "🤠"),
     ("i_love_you_hand_sign", "🤟"),
+    ("first_place_medal", "🥇"),
+    ("second_place_medal", "🥈"),
+    ("third_place_medal", "🥉"),
+    ("medal", "🎖️"),
+    ("smiling_face_with_3_hearts", "🥰"),
+    ("drum_with_drumsticks", "🥁"),
+    ("ladybug", "🐞"),
+    ("rain_cloud", "🌧️"),
+    ("snow_cloud", "🌨️"),
+    ("lightning", "🌩️"),
+    ("mostly_sunny", "🌤️"),
+    ("knife_fork_plate", "🍽️"),
+    ("weight_lifter", "🏋️"),
+    ("table_tennis_paddle_and_ball", "🏓"),
+    ("waving_white_flag", "🏳️"),
+    ("dove_of_peace", "🕊️"),
+    ("sleuth_or_spy", "🕵️"),
+    ("frame_with_picture", "🖼️"),
+    ("spiral_note_pad", "🗒️"),
+    ("spiral_calendar_pad", "🗓️"),
+    ("speaking_head_in_silhouette", "🗣️"),
+    ("octagonal_sign", "🛑"),
+    ("shopping_trolley", "🛒"),
+    ("double_vertical_bar", "⏸️"),
+    ("scales", "⚖️"),
 ];
 
 static BY_NAME: LazyLock<HashMap<String, &'static Emoji>> = LazyLock::new(|| {
@@ -39,7 +64,9 @@ fn find(name: &str) -> Option<&'static Emoji> {
     }
 
     let words = name.replace('-', "_");
-    let spellings = [name, words.as_str(), words.trim_start_matches("large_").trim_end_matches("_face")];
+    let person = words.replace("female_", "woman_").replace("male_", "man_");
+    let spellings =
+        [name, words.as_str(), person.as_str(), words.trim_start_matches("large_").trim_end_matches("_face")];
     spellings
         .into_iter()
         .find_map(|name| emojis::get_by_shortcode(name).or_else(|| BY_NAME.get(name).copied()))

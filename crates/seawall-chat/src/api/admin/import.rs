@@ -114,12 +114,22 @@ async fn record(ctx: &AdminRequest, key: &str, id: Id) -> HandlerResult {
     Reply::json(&Created { id })
 }
 
-/// The account's token is discarded, so it has no usable credential.
 async fn create_user(ctx: &AdminRequest, key: &str, user: NewUser) -> HandlerResult {
-    if let Some(id) = ctx.api.storage.imported(GLOBAL, key).await? {
-        return Reply::json(&Created { id });
-    }
+    let is_active = user.is_active;
+    let id = match ctx.api.storage.imported(GLOBAL, key).await? {
+        Some(id) => id,
+        None => create_account(ctx, key, user).await?,
+    };
 
+    // Last, because the creation of a deactivated account cannot be repeated.
+    if !is_active {
+        ctx.api.storage.deactivate(id).await?;
+    }
+    Reply::json(&Created { id })
+}
+
+/// The account's token is discarded, so it has no usable credential.
+async fn create_account(ctx: &AdminRequest, key: &str, user: NewUser) -> Result<Id, ApiError> {
     let mut form = Form::new(json!({ "username": user.username }))?;
     let username = users::parse_username(&mut form, None).unwrap_or_default();
     form.finish()?;
@@ -127,12 +137,8 @@ async fn create_user(ctx: &AdminRequest, key: &str, user: NewUser) -> HandlerRes
     let command =
         Command::CreateUser { username, global_name: display_name(user.display_name), bot: user.is_bot };
     let id = id_of(&create(ctx, key, command).await?["user"])?;
-    // First, because the creation of a deactivated account cannot be repeated.
-    let reply = record(ctx, key, id).await?;
-    if !user.is_active {
-        ctx.api.storage.deactivate(id).await?;
-    }
-    Ok(reply)
+    ctx.api.storage.record_import(key, id).await?;
+    Ok(id)
 }
 
 async fn create_guild(

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use seawall_policy::Wall;
 
 use super::members::{self, Joiner, member_json};
-use super::threads::{IN_CHANNEL_MAX, IN_GUILD_MAX};
 use super::{Context, LookupRow, Plan, PlanResult, RowChange, channels, event, raw};
 use crate::command::ChannelFields;
 use crate::error::ApiError;
 use crate::event::{Audience, EventKind};
 use crate::id::Id;
-use crate::import::{Created, Omission, Outcome, Prepared, ThreadRef};
+use crate::import::{
+    CHANNEL_THREADS_MAX, Created, GUILD_THREADS_MAX, Omission, Outcome, Prepared, ThreadRef,
+};
 use crate::model::{Channel, Message, MessageReference, Overwrite, iso};
 use crate::owner::limits::Limits;
 use crate::patch::Patch;
@@ -21,8 +22,6 @@ use crate::storage::ThreadRow;
 use crate::storage::import::{IdKind, ImportRow};
 use crate::thread::{Thread, ThreadMetadata};
 
-/// How much of the limits on threads an import may use, so that users can still start new ones.
-const THREADS_PERCENT: usize = 80;
 const AUTO_ARCHIVE_MINUTES: u32 = 1440;
 
 /// Adds a member with its roles in one commit, because a role may hide channels.
@@ -109,8 +108,8 @@ pub(crate) fn messages(
 }
 
 fn threads_left(state: &GuildState, channel: Id) -> usize {
-    let left = |max: usize, used| (max * THREADS_PERCENT / 100).saturating_sub(used);
-    left(IN_GUILD_MAX, state.threads.len()).min(left(IN_CHANNEL_MAX, state.threads_in(channel).count()))
+    let in_guild = GUILD_THREADS_MAX.saturating_sub(state.threads.len());
+    in_guild.min(CHANNEL_THREADS_MAX.saturating_sub(state.threads_in(channel).count()))
 }
 
 struct Batch<'a> {

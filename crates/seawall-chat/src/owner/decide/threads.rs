@@ -20,9 +20,9 @@ use crate::thread::{Thread, ThreadMetadata};
 const ACTIVE_MAX: usize = 1000;
 const MEMBERS_MAX: usize = 1000;
 /// Threads of a guild, archived ones included. All of them are in memory.
-pub(super) const IN_GUILD_MAX: usize = 20_000;
+pub(crate) const IN_GUILD_MAX: usize = 20_000;
 /// Threads of a channel. Their ids must fit in the channel's CHANNEL_DELETE.
-pub(super) const IN_CHANNEL_MAX: usize = 5000;
+pub(crate) const IN_CHANNEL_MAX: usize = 5000;
 
 /// The settings of a new thread.
 pub struct NewThread {

@@ -12,7 +12,7 @@ use crate::harness::{assert_exit, eventually};
 
 const NAMES: [&str; 3] = ["alice", "bob", "carol"];
 
-fn user(index: usize) -> Value {
+pub(super) fn user(index: usize) -> Value {
     let name = NAMES[index];
     json!({"id": (index + 1).to_string(), "name": name, "nickname": name.to_uppercase(), "discriminator": "0000"})
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::discord::{general, message};
+use super::discord::{general, message, user};
 use super::import;
 use crate::chat_server::ChatServer;
 use crate::harness::json_of;
@@ -28,6 +28,14 @@ fn memory_mib(pid: u32) -> u64 {
     kib.map_or(0, |kib| kib.parse::<u64>().unwrap() >> 10)
 }
 
+fn extras(number: u64) -> Value {
+    match number % 10 {
+        0 => json!({"reactions": [{"emoji": {"name": "⚓"}, "users": [user(0), user(1)]}]}),
+        1 => json!({"content": "@BOB", "mentions": [user(1)]}),
+        _ => Value::Null,
+    }
+}
+
 /// All messages are in one file and one channel, which is the worst case for both processes.
 fn measure(count: u64) -> Cost {
     let chat = ChatServer::start(&[]);
@@ -36,7 +44,7 @@ fn measure(count: u64) -> Cost {
     write!(file, "{}", general(&[]).strip_suffix("]}").unwrap()).unwrap();
     for number in 1..=count {
         let end = if number == count { "]}" } else { "," };
-        write!(file, "{}{end}", message(number, number as usize % 3, Value::Null)).unwrap();
+        write!(file, "{}{end}", message(number, number as usize % 3, extras(number))).unwrap();
     }
     file.flush().unwrap();
 

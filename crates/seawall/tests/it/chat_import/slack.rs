@@ -25,7 +25,7 @@ fn workspace() -> Files {
         {"id": "U4", "name": "guest", "is_restricted": true},
         {"id": "U5", "name": "gone", "deleted": true},
     ]);
-    let channels = json!([{"id": "C1", "name": "general", "members": null}, {"id": "C2", "name": "café", "members": ["U4"]}]);
+    let channels = json!([{"id": "C1", "name": "general", "members": null, "pins": [{"id": "1700000000.000300"}]}, {"id": "C2", "name": "café", "members": ["U4"]}]);
     let day = json!([
         {"user": "U2", "ts": "1700000000.000100", "subtype": "channel_join", "text": "joined"},
         {"user": "U2", "ts": ROOT, "thread_ts": ROOT, "text": "*tide* <@U3> :tada:", "pinned_to": ["C1"],
@@ -33,7 +33,8 @@ fn workspace() -> Files {
          "reactions": [{"name": "+1", "users": ["U1", "U3"], "count": 2}, {"name": "ours", "users": ["U1"], "count": 1}]},
         {"user": "U5", "ts": "1700000000.000300", "text": "chart\0",
          "files": [{"id": "F1", "name": "marée.txt"}, {"id": "F2", "mode": "tombstone"}]},
-        {"username": "CI", "ts": "1700000002.000100", "subtype": "bot_message", "attachments": [{"title": "Built"}]},
+        {"username": "CI", "ts": "1700000002.000100", "subtype": "bot_message",
+         "attachments": [{"title": "Built", "text": "log ".repeat(2000), "fields": [{"value": "<@U3> :female-pilot:"}]}]},
         {"user": "U2", "ts": "soon", "text": "no time"},
         {"user": "U2", "ts": "3400000000.000000", "text": "not yet"},
     ]);
@@ -77,6 +78,9 @@ fn assert_history(chat: &ChatServer, totals: &Value) {
         ("/0/reactions/0/count", json!(2)),
         ("/0/thread/message_count", json!(1)),
         ("/1/attachments/0/filename", json!("marée.txt")),
+        ("/1/pinned", json!(true)),
+        ("/2/embeds/0/fields/0/value", json!(format!("<@{}> 👩‍✈️", carol.id()))),
+        ("/2/embeds/0/description", json!(format!("{:.4095}…", "log ".repeat(2000)))),
         ("/2/author/username", json!("CI")),
         ("/2/embeds/0/title", json!("Built")),
         ("/2/id", general["last_message_id"].clone()),
@@ -140,6 +144,9 @@ fn workspace_survives_an_import_an_export_and_an_import_into_postgres() {
         &["export", &string(&totals["guild_id"]), directory.to_str().unwrap(), "--direct-messages"],
     );
 
+    let onto_itself = import(&chat, &directory, &["--match-names", "--dry-run"]);
+    assert_eq!(onto_itself["skipped"], json!({"DM that was exported from this server": 2}));
+
     let postgres = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let other = ChatServer::start(&["--set", &format!("store.url={}", postgres.url())]);
     let copied = import(&other, &directory, &[]);
@@ -194,6 +201,7 @@ fn existing_account_gets_an_authors_history_only_on_request() {
     let chat = ChatServer::start(&[]);
     chat.user("alice");
     chat.user("bob");
+    chat.run_ok(None, &["bot", "create", "carol"]);
     let directory = write_directory(&chat, "slack", &workspace());
     assert_exit(
         &chat.run(None, &["import", &directory, "--owner", "alice"]),
@@ -201,7 +209,14 @@ fn existing_account_gets_an_authors_history_only_on_request() {
         &["alice (U1), bob (U2)", "--match-names"],
     );
 
-    let totals = import(&chat, &directory, &["--match-names", "--user", "bob=robert"]);
+    assert_exit(&chat.run(None, &["import", &directory, "--match-names"]), 1, &["exist: carol (U3)"]);
+
+    let options = ["--match-names", "--user", "bob=robert", "--user", "U3=caroline"];
+    let for_former_member = ["import", &directory, "--owner", "gone"];
+    let refused = chat.run(None, &[for_former_member.as_slice(), options.as_slice()].concat());
+    assert_exit(&refused, 2, &["deactivated"]);
+
+    let totals = import(&chat, &directory, &options);
     assert_eq!(totals["accounts"], 4);
     assert_eq!(Member::new(&chat, "bob", &totals).get("/users/@me/guilds"), json!([]));
     assert_eq!(Member::new(&chat, "robert", &totals).channel_names(), ["café", "general", "secret"]);

@@ -41,12 +41,16 @@ impl Accounts {
         for (key, person) in people {
             let given = given.get(key);
             let name = given.cloned().unwrap_or_else(|| unique_name(&person.name, &mut taken));
-            let may_link = given.is_some() || (import.args.match_names && name == person.name);
+            // Any member can create a bot under a colleague's name.
+            let may_match = import.args.match_names && name == person.name && !person.is_bot;
+            let may_link = |user: &User| given.is_some() || (may_match && !user.bot);
 
             let recorded = import.api.find(GLOBAL, &import.source.key("user", key))?;
             let choice = match (recorded, user_named(import.api, &name)?) {
                 (Some(found), _) if found.is_deleted => continue,
-                (Some(found), named) if given.is_some() && named != Some(found.id) => {
+                (Some(found), named)
+                    if given.is_some() && named.as_ref().is_none_or(|user| user.id != found.id) =>
+                {
                     return Err(Failure::Usage(format!(
                         "--user: {} already has the account {}",
                         escape(key),
@@ -55,7 +59,7 @@ impl Accounts {
                 }
                 (Some(found), _) => Choice::Recorded(found.id),
                 (None, None) => Choice::New(name),
-                (None, Some(id)) if may_link => Choice::Existing(id),
+                (None, Some(user)) if may_link(&user) => Choice::Existing(user.id),
                 (None, Some(_)) => {
                     conflicts.push(format!("{name} ({})", escape(key)));
                     continue;
@@ -67,7 +71,7 @@ impl Accounts {
         if !conflicts.is_empty() {
             return Err(Failure::Failed(format!(
                 "nothing was imported, because accounts with these authors' names exist: {}\n\
-                 pass --match-names if they are the same people, or --user AUTHOR=NAME for each",
+                 pass --match-names if they are the same people and not bots, or --user AUTHOR=NAME for each",
                 conflicts.join(", ")
             )));
         }
@@ -79,14 +83,17 @@ impl Accounts {
         let missing = || Failure::Usage("the new guild needs an owner: pass --owner NAME".to_owned());
         let owner = import.args.owner.as_deref().ok_or_else(missing)?;
 
-        let is_new = self
-            .0
-            .values()
-            .any(|choice| matches!(choice, Choice::New(name) if name.eq_ignore_ascii_case(owner)));
-        if !is_new && user_named(import.api, owner)?.is_none() {
-            return Err(Failure::Usage(format!("--owner: no account and no author is named {owner}")));
+        let is_named =
+            |choice: &Choice| matches!(choice, Choice::New(name) if name.eq_ignore_ascii_case(owner));
+        match self.0.iter().find(|&(_, choice)| is_named(choice)) {
+            Some((key, _)) if !import.outline.people[key].is_active => Err(Failure::Usage(format!(
+                "--owner: {owner} would get a deactivated account; choose another"
+            ))),
+            None if user_named(import.api, owner)?.is_none() => {
+                Err(Failure::Usage(format!("--owner: no account and no author is named {owner}")))
+            }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Returns each author's account.
@@ -122,9 +129,9 @@ impl Accounts {
     }
 }
 
-pub(super) fn user_named(api: &Api, name: &str) -> Result<Option<Id>, Failure> {
+pub(super) fn user_named(api: &Api, name: &str) -> Result<Option<User>, Failure> {
     let found: Vec<User> = api.get(&format!("/users?username={}", encode_segment(name)))?;
-    Ok(found.first().map(|user| user.id))
+    Ok(found.into_iter().next())
 }
 
 /// The names from `--user`, by the author's key.

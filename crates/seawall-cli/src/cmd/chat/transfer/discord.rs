@@ -111,7 +111,9 @@ fn add_file(channels: &mut BTreeMap<Id, Channel>, header: ChannelHeader, path: S
         find_or_add(channels, category, Kind::Category, parent_name);
     }
 
-    let channel = find_or_add(channels, id, own_kind, name);
+    let channel = find_or_add(channels, id, own_kind, String::new());
+    // A thread's file may have another name for it, from before it was renamed.
+    channel.name = name;
     channel.topic = topic;
     channel.category = category.map(|id| id.to_string());
     channel.is_private = is_private;

@@ -125,7 +125,15 @@ impl Export<'_> {
                 directs.extend(page.into_iter().map(|direct| (direct.id, describe(direct))));
             }
         }
-        directs.retain(|_, direct| direct.people.iter().all(|key| is_member(key.as_str())));
+
+        directs.retain(|id, direct| {
+            let is_kept = direct.people.iter().all(|key| is_member(key.as_str()));
+            if !is_kept {
+                self.progress
+                    .suspend(|| eprintln!("skipped: {id}: DM with a person who is not in the guild"));
+            }
+            is_kept
+        });
 
         for (id, direct) in directs {
             let parts = vec![self.write_part(id, None)?];

@@ -6,6 +6,7 @@ use seawall_chat::id::Id;
 use seawall_chat::import::{Author, BATCH_MAX, Entry, Omission, Outcome, Request, ThreadRef, message_id};
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
+use serde_json::Value;
 
 use super::files::Files;
 use super::import::{Import, PLANNED};
@@ -32,7 +33,7 @@ pub(super) fn send<'a>(
 
     let mut sender =
         Sender { import, ids, files, channel: id, clock: SystemClock::new(), batch: Batch::default() };
-    import.source.read(&channel.parts, &mut |item| sender.push(item))?;
+    import.source.read(&channel.parts, &mut |item| sender.push(channel, item))?;
     sender.flush()?;
 
     if channel.kind == Kind::Text && channel.messages > 0 && !import.args.dry_run {
@@ -64,12 +65,20 @@ struct Sender<'a, 'b> {
 }
 
 impl Sender<'_, '_> {
-    fn push(&mut self, Item { label, record, skipped, .. }: Item) -> Result<(), Failure> {
+    fn push(&mut self, channel: &Channel, Item { label, record, skipped, .. }: Item) -> Result<(), Failure> {
         let report = &self.import.report;
         report.advance(1);
         skipped.into_iter().for_each(|reason| report.skip(&label, reason));
 
         let Some(mut record) = record else { return Ok(()) };
+        record.is_pinned |= channel.pins.contains(&record.id);
+        if channel.kind == Kind::Text
+            && let Some(thread) = record.thread.take_if(|thread| !channel.threads.contains(&thread.id))
+        {
+            record.reply_to = record.reply_to.or((thread.id != record.id).then_some(thread.id));
+            report.skip(&label, Omission::Thread);
+        }
+
         let files = std::mem::take(&mut record.files);
         let Ok(entry) = self.translate(record, &label).inspect_err(|reason| report.skip(&label, reason))
         else {
@@ -115,6 +124,9 @@ impl Sender<'_, '_> {
             reactions,
             ..Entry::new(here(record.id), author, translate_mentions(&record.content, self.ids))
         };
+        for part in entry.embeds.iter_mut().chain(&mut entry.components) {
+            translate_texts(part, self.ids);
+        }
         for omission in entry.clean(self.clock.wall())? {
             self.import.report.skip(label, omission);
         }
@@ -161,7 +173,16 @@ impl Sender<'_, '_> {
     }
 }
 
-fn translate_mentions(text: &str, ids: &Ids) -> String {
+fn translate_texts(part: &mut Value, ids: &Ids) {
+    match part {
+        Value::String(text) => *text = translate_mentions(text, ids),
+        Value::Array(list) => list.iter_mut().for_each(|part| translate_texts(part, ids)),
+        Value::Object(fields) => fields.values_mut().for_each(|part| translate_texts(part, ids)),
+        _ => {}
+    }
+}
+
+pub(super) fn translate_mentions(text: &str, ids: &Ids) -> String {
     let mut parts = text.split('<');
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {

@@ -20,6 +20,7 @@ mod slack;
 mod slack_message;
 mod source;
 mod structure;
+mod threads;
 
 pub(super) use self::api::Api;
 pub(super) use self::export::{ExportArgs, export};

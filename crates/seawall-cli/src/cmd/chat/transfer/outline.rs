@@ -77,6 +77,12 @@ pub(super) struct Channel {
     /// Counted by the first pass.
     #[serde(skip)]
     pub(super) messages: u64,
+    /// The threads that the guild has room for, chosen by the first pass.
+    #[serde(skip)]
+    pub(super) threads: BTreeSet<Id>,
+    /// Pinned messages that may not say so themselves.
+    #[serde(skip)]
+    pub(super) pins: BTreeSet<Id>,
 }
 
 /// A file of messages.

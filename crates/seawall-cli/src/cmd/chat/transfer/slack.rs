@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::json::{self, items, text};
 use super::outline::{Channel, Guild, Kind, Outline, Part, Person, Subject};
 use super::report::Report;
+use super::slack_message::snowflake_of;
 use super::source::{Source, check_count};
 use crate::exit::Failure;
 
@@ -128,6 +129,7 @@ fn channel(source: &Source, key: String, kind: Kind, conversation: &Value) -> Ch
         name: if kind == Kind::Text { name } else { String::new() },
         topic: (!about.is_empty()).then(|| markdown(&about.join("\n"))),
         people: items(&conversation["members"]).filter_map(text).collect(),
+        pins: items(&conversation["pins"]).filter_map(|pin| snowflake_of(&pin["id"])).collect(),
         parts: parts.unwrap_or_default(),
         ..Channel::default()
     }

@@ -47,6 +47,10 @@ impl Timestamp {
     }
 }
 
+pub(super) fn snowflake_of(ts: &Value) -> Option<Id> {
+    Timestamp::parse(ts).map(Timestamp::snowflake)
+}
+
 /// `directory` is that of the message's file.
 pub(super) fn parse(
     source: &Source,
@@ -71,7 +75,7 @@ pub(super) fn parse(
     record.embeds = items(&message["attachments"]).map(slack::embed).collect();
     record.reactions = reactions(message, item);
 
-    for file in items(&message["files"]).chain(message.get("file").filter(|file| file.is_object())) {
+    for file in items(&message["files"]).chain(shared_file(message)) {
         match file["mode"].as_str() {
             Some("tombstone" | "hidden_by_limit") => {
                 item.skipped.push("file that Slack has deleted or withholds")
@@ -90,6 +94,11 @@ pub(super) fn parse(
         item.skipped.push("buttons, menus or icons of a Slack app");
     }
     Ok(record)
+}
+
+/// Old exports have one `file`, which holds the message's reactions. A comment on a file repeats it.
+fn shared_file(message: &Value) -> Option<&Value> {
+    message.get("file").filter(|file| file.is_object() && message["subtype"] != "file_comment")
 }
 
 fn check_subtype(subtype: &str) -> Result<(), &'static str> {
@@ -117,7 +126,8 @@ fn author(message: &Value, item: &mut Item) -> Author<String> {
 
 fn reactions(message: &Value, item: &mut Item) -> Vec<(String, String)> {
     let mut all = Vec::new();
-    for reaction in items(&message["reactions"]) {
+    let targets = [message, &message["comment"]].into_iter().chain(shared_file(message));
+    for reaction in targets.flat_map(|target| items(&target["reactions"])) {
         let emoji = reaction["name"].as_str().and_then(slack::emoji).unwrap_or_default();
         all.extend(items(&reaction["users"]).filter_map(text).map(|user| (emoji.clone(), user)));
         item.check_reactors(reaction);

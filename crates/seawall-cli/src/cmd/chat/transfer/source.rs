@@ -8,8 +8,9 @@ use serde_json::Value;
 
 use super::archive::Archive;
 use super::import::ImportArgs;
-use super::outline::{Channel, MANIFEST, Manifest, Outline, Part, Person, Record, VERSION};
+use super::outline::{Channel, Kind, MANIFEST, Manifest, Outline, Part, Person, Record, VERSION};
 use super::report::Report;
+use super::threads::NewestThreads;
 use super::{discord, discord_message, json, slack, slack_message};
 use crate::cmd::terminal::escape;
 use crate::exit::Failure;
@@ -114,7 +115,7 @@ impl Source {
         Ok(outline)
     }
 
-    /// Reads all messages, to count them and to find their people.
+    /// Reads all messages, to count them and to find their people and threads.
     fn survey(&self, outline: &mut Outline) -> Result<(), Failure> {
         let mut paths = HashSet::new();
         for part in outline.channels.iter().flat_map(|channel| &channel.parts) {
@@ -127,12 +128,17 @@ impl Source {
         }
 
         let progress = progress_bar(None, "checking: {human_pos} messages");
-        for Channel { parts, people, messages, .. } in &mut outline.channels {
+        let mut threads = NewestThreads::default();
+        for (index, Channel { kind, parts, people, messages, .. }) in outline.channels.iter_mut().enumerate()
+        {
             self.read(parts, &mut |item| {
                 progress.inc(1);
                 *messages += 1;
                 for (key, person) in item.people {
                     outline.people.entry(key).or_insert(person);
+                }
+                if let (Kind::Text, Some(Record { thread: Some(thread), .. })) = (*kind, &item.record) {
+                    threads.add(thread.id);
                 }
                 if let Some(record) = item.record.filter(|_| self.format == Format::Discord) {
                     discord::check_attachments(&record, &paths)?;
@@ -140,7 +146,10 @@ impl Source {
                 }
                 check_count("people", outline.people.len())
             })?;
+            threads.end_channel(index);
         }
+
+        threads.assign(&mut outline.channels);
         Ok(())
     }
 

@@ -11,10 +11,12 @@ use seawall_chat::permissions::Permissions;
 use super::accounts::user_named;
 use super::api::CallError;
 use super::import::{Import, PLANNED};
+use super::messages::translate_mentions;
 use super::outline::{Channel, Kind, Subject};
 use crate::exit::Failure;
 
 const DELETED: &str = "channel that was deleted after an earlier import";
+const OWN_DIRECT: &str = "DM that was exported from this server";
 
 /// The ids that the source's keys have here.
 #[derive(Default)]
@@ -55,7 +57,7 @@ fn create_guild(import: &Import<'_>) -> Result<Id, Failure> {
     Ok(import.create(&Request::Guild {
         key: import.source.key("guild", &guild.key),
         name: import.args.name.as_ref().unwrap_or(&guild.name).clone(),
-        owner: user_named(import.api, owner)?.unwrap_or(PLANNED),
+        owner: user_named(import.api, owner)?.map_or(PLANNED, |user| user.id),
         everyone: guild.everyone,
     })?)
 }
@@ -129,7 +131,7 @@ impl Builder<'_> {
     fn direct(&self, channel: &Channel) -> Result<Id, CallError> {
         let [one, other] = self.users(channel)[..] else { return rejected("DM without two known people") };
         match self.import.api.call::<Option<Id>>(&Request::FindDirect(one, other))? {
-            Some(id) if id.to_string() == channel.key => rejected("DM that was exported from this server"),
+            Some(id) if id.to_string() == channel.key => rejected(OWN_DIRECT),
             Some(id) => Ok(id),
             None => self.create(&Request::Direct(one, other)),
         }
@@ -140,10 +142,25 @@ impl Builder<'_> {
         match self.import.api.find(GLOBAL, &key)? {
             Some(Found { is_deleted: true, .. }) => rejected(DELETED),
             Some(found) => Ok(found.id),
+            None if self.is_own_group(channel)? => rejected(OWN_DIRECT),
             None => {
                 self.create(&Request::Group { key, name: channel.name.clone(), users: self.users(channel) })
             }
         }
+    }
+
+    /// Whether one of its people is in the original.
+    fn is_own_group(&self, channel: &Channel) -> Result<bool, CallError> {
+        let Ok(id) = channel.key.parse::<Id>() else { return Ok(false) };
+        let is_same_account = |user: &Id| channel.people.contains(&user.to_string());
+        for user in self.users(channel).into_iter().filter(is_same_account) {
+            let path = format!("/export/users/{user}/directs?after={}", id.0.saturating_sub(1));
+            let page: Vec<model::Channel> = self.import.api.get(&path)?;
+            if page.first().is_some_and(|group| group.id == id) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn guild_channel(&mut self, channel: &Channel, kind: u8) -> Result<Id, CallError> {
@@ -169,7 +186,7 @@ impl Builder<'_> {
     fn settings(&self, channel: &Channel, kind: u8) -> Box<model::Channel> {
         Box::new(model::Channel {
             name: Some(channel.name.clone()),
-            topic: channel.topic.clone(),
+            topic: channel.topic.as_deref().map(|topic| translate_mentions(topic, &self.ids)),
             parent_id: channel.category.as_ref().and_then(|key| self.ids.channels.get(key)).copied(),
             nsfw: channel.nsfw,
             rate_limit_per_user: channel.slow_seconds,
