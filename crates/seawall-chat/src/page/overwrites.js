@@ -117,7 +117,7 @@ export class PermissionsDialog {
       id: overwrite.id,
       title,
       badges: [overwrite.type === ROLE && "role"],
-      details: [allowed && `Allowed: ${allowed}`, denied && `Denied: ${denied}`, !allowed && !denied && "As in the rest of the guild"],
+      details: [allowed && `Allowed: ${allowed}`, denied && `Denied: ${denied}`, !allowed && !denied && "Nothing allowed or denied here"],
       button: rowMenu(title, [
         { label: "Edit", action: () => this.#edit(overwrite) },
         overwrite.id !== this.#guild.id && { label: "Remove", action: remove, isDestructive: true },
@@ -125,14 +125,21 @@ export class PermissionsDialog {
     };
   }
 
+  /** Those already added keep their rows, or a double click would also admit the next in the list. @param {string} query */
+  async #candidates(query) {
+    const overwrites = await this.#read();
+    const isLocked = isPrivate(this.#guild, this.#channel);
+    const added = new Set(overwrites.filter(({ allow }) => !isLocked || has(allow, "view")).map(({ id }) => id));
+
+    const roles = [...this.#guild.roles.values()].sort(byRank)
+      .filter(({ id, name }) => id !== this.#guild.id && name.toLowerCase().includes(query.toLowerCase()));
+    const members = await findMembers(this.#app, this.#guild, query);
+    const rows = [...roles.map(({ id, name }) => ({ id, title: name, badges: ["role"] })), ...members.map(userRow)];
+    return rows.map((row) => added.has(row.id) ? { ...row, badges: [...row.badges ?? [], "added"], button: undefined } : row);
+  }
+
   #add() {
-    const find = async (/** @type {string} */ query) => {
-      const listed = new Set([this.#guild.id, ...(await this.#read()).map(({ id }) => id)]);
-      const roles = [...this.#guild.roles.values()].sort(byRank).filter(({ name }) => name.toLowerCase().includes(query.toLowerCase()));
-      const members = await findMembers(this.#app, this.#guild, query);
-      return [...roles.map(({ id, name }) => ({ id, title: name, badges: ["role"] })), ...members.map(userRow)].filter(({ id }) => !listed.has(id));
-    };
-    pick(`Add to ${this.#label}`, "Add", find, ({ id }) => {
+    pick(`Add to ${this.#label}`, "Add", (query) => this.#candidates(query), ({ id }) => {
       // In a public channel, an allowance would go unnoticed until the channel is made private.
       const setting = isPrivate(this.#guild, this.#channel) ? "allow" : "default";
       return this.#set({ id, type: this.#guild.roles.has(id) ? ROLE : MEMBER }, [["view", setting]]);

@@ -43,7 +43,7 @@ export function pick(title, verb, find, choose) {
   /** @type {Listing<Row>} */
   const list = new Listing({
     load: (_, query) => find(query),
-    row: (row) => ({ ...row, button: { label: verb, action: () => choose(row, box) } }),
+    row: (row) => ({ button: { label: verb, action: () => choose(row, box) }, ...row }),
     empty: "No matches. Type the start of a name.",
   });
   const box = listDialog(title, [tools(list.searchField("Search for more by name")), list.node]);

@@ -143,7 +143,7 @@ function changeOwner(app, bot) {
   };
   pick(`New owner of ${bot.username}`, "Choose", find, ({ id, title }, box) => {
     box.close();
-    dialog(`Give ${bot.username} to ${title}?`, ["Its present token works until it is reset."], "Transfer",
+    dialog(`Give ${bot.username} to ${title}?`, ["A transfer does not reset its token."], "Transfer",
       () => change(app, "PATCH", pathOf(bot), { owner_id: id }));
   });
 }

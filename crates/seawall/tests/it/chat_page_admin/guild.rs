@@ -37,7 +37,8 @@ fn owner_makes_a_private_channel_gives_a_role_bans_and_reads_the_audit_log() {
 
         run(w, &[GUILD, Press("Create a channel"), Fill("Name", "plans"), Tick("Private")]);
         run(w, &[Dialog("Create a channel"), Press("Create"), Press("Add roles"), Dialog("Add to #plans")]);
-        run(w, &[Press("Add <b>crew"), Gone("crew"), Press("Close"), Dialog("Permissions"), Finish("Close")]);
+        run(w, &[Press("Add <b>crew"), See("crew role added"), Press("Close")]);
+        run(w, &[Dialog("Permissions"), Finish("Close")]);
         assert_eq!(channels_of_bob(&f), ["general"]);
 
         run(w, &[Open(".place"), BOB, Dialog("@bob"), Press("Roles"), Tick("<b>crew")]);
@@ -143,7 +144,8 @@ fn invites_webhooks_and_pins_are_managed() {
     run(w, &[Press("Close"), Finish("Close"), CHANNEL, Press("Webhooks"), Dialog("Webhooks of")]);
     run(w, &[Press("Manage CI"), Press("Edit"), Fill("Name", "Builds"), Dialog("Edit CI"), Press("Save")]);
     run(w, &[Press("Manage Builds"), Press("Delete"), Dialog("Delete the webhook"), Press("Delete")]);
-    run(w, &[See("No webhooks"), Finish("Close")]);
+    run(w, &[See("No webhooks"), Finish("Close"), GUILD, Press("Show the guild"), Finish("Close")]);
+    run(w, &[BOB, Press("Roles"), See("no roles yet"), Finish("Close")]);
 
     run(w, &[Open(".message .content"), Press("More actions"), Finish("Pin"), CHANNEL, Finish("Pinned")]);
     w.wait_for_text("#panel .preview", "house rules");
