@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::rich::EMBED_TEXT_MAX;
 
 /// Shortens the texts of embeds to Discord's limits. The senders do not know them, and a refusal would lose an alert.
-fn fit(embeds: &mut [Value]) {
+pub(crate) fn fit(embeds: &mut [Value]) {
     let mut texts = Vec::new();
     for (key, value) in embeds.iter_mut().filter_map(Value::as_object_mut).flatten() {
         collect_texts(key, value, &mut texts);
