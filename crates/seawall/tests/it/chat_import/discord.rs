@@ -75,6 +75,25 @@ fn channels_are_private_unless_named() {
 }
 
 #[test]
+fn forum_posts_and_notices_lead_to_their_threads() {
+    let chat = ChatServer::start(&[]);
+    let notice = json!({"type": "ThreadCreated", "reference": {"channelId": snowflake(20)}});
+    let by_bob = |number| message(number, 1, Value::Null);
+    let files = [
+        ("general.json", general(&[message(20, 0, notice)])),
+        ("plans.json", channel(20, "GuildPublicThread", "plans", 1, &[by_bob(21)])),
+        ("post.json", channel(30, "GuildPublicThread", "Leak", 1, &[by_bob(30), by_bob(31)])),
+    ];
+    let totals = import(&chat, write_directory(&chat, "discord", &files), &[]);
+
+    let bob = Member::new(&chat, "bob", &totals);
+    let history = bob.history(&bob.channel("general"));
+    assert_eq!(column(&history, "content"), ["note 20", "**Leak**\nnote 30"]);
+    assert_eq!(column(&bob.history(&history[0]["thread"]), "content"), ["note 21"]);
+    assert_eq!(column(&bob.history(&history[1]["thread"]), "content"), ["note 31"]);
+}
+
+#[test]
 fn killed_import_continues_and_downloads_only_from_allowed_origins() {
     let chat = ChatServer::start(&[]);
     let allowed = Receiver::start();

@@ -16,7 +16,9 @@ const MENTIONS_MAX: usize = 100;
 
 /// `directory` is that of the message's file.
 pub(super) fn parse(directory: &str, message: &Value, item: &mut Item) -> Result<Record, &'static str> {
-    if !TYPES.contains(&message["type"].as_str().ok_or(MALFORMED)?) {
+    // A thread that was not started from a message has the id of its notice.
+    let starts_thread = message["reference"]["channelId"] == message["id"];
+    if !TYPES.contains(&message["type"].as_str().ok_or(MALFORMED)?) && !starts_thread {
         return Err(NOTICE);
     }
 

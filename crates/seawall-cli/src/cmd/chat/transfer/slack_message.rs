@@ -87,6 +87,12 @@ pub(super) fn parse(
         }
     }
 
+    // A huddle has no text, and without it no message would lead to its thread.
+    let has_replies = message["reply_count"].as_u64() > Some(0);
+    if has_replies && record.content.is_empty() && record.files.is_empty() && record.embeds.is_empty() {
+        record.content.push_str("Started a thread.");
+    }
+
     let is_control = |block: &Value| {
         block["type"] == "actions" || block["type"] == "input" || block["accessory"].is_object()
     };

@@ -192,7 +192,15 @@ impl Source {
         if record.content.trim().is_empty() && !has_parts {
             return Err("message without text or files, such as a poll or a call");
         }
-        record.thread = part.thread.clone().or(record.thread);
+
+        match &part.thread {
+            // A forum's post. The web client reaches an archived thread through the message that it starts from.
+            Some(thread) if thread.id == record.id => {
+                record.content.insert_str(0, &format!("**{}**\n", thread.name))
+            }
+            Some(thread) => record.thread = Some(thread.clone()),
+            None => {}
+        }
         Ok(record)
     }
 }
