@@ -7,6 +7,7 @@ use seawall_policy::placement::hash;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::bots::formats;
 use crate::form::Form;
 use crate::id::Id;
 use crate::model::{Emoji, Message};
@@ -85,7 +86,7 @@ pub enum Omission {
     CustomEmoji,
     #[error("reactions beyond 900, or beyond 20 emoji")]
     Reactions,
-    #[error("invalid part of an embed or component")]
+    #[error("invalid or excess part of an embed or component")]
     RichPart,
     #[error("pin beyond the channel's limit")]
     Pin,
@@ -158,9 +159,13 @@ impl Entry {
             return None;
         }
 
-        let mut form = Form::new(json!({ "embeds": self.embeds, "components": self.components })).ok()?;
+        let mut embeds = self.embeds.clone();
+        formats::fit(&mut embeds);
+        let is_shortened = embeds != self.embeds;
+
+        let mut form = Form::new(json!({ "embeds": embeds, "components": self.components })).ok()?;
         self.embeds = rich::embeds(&mut form).unwrap_or_default();
         self.components = rich::components(&mut form).unwrap_or_default();
-        form.finish().is_err().then_some(Omission::RichPart)
+        (is_shortened || form.finish().is_err()).then_some(Omission::RichPart)
     }
 }
