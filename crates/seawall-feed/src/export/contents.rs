@@ -14,7 +14,7 @@ use super::archive::Archive;
 use super::{ExportError, SILENCE_MAX};
 use crate::error::FeedError;
 use crate::graph::pages::{Authored, FIRST_CURSOR, ListItem};
-use crate::graph::{Object, edges, query};
+use crate::graph::{Object, RETRY_AFTER, edges, query};
 use crate::id::Id;
 use crate::model::User;
 use crate::service::{REQUESTED, REQUESTED_BY, Service};
@@ -25,6 +25,9 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// After each page of comments the export pauses for as long as the page took, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 const REPORTS_PER_READ: usize = 100;
+/// Each is usually a read from the graph's store, and all must fit in one timeout.
+const COMMENTS_PER_READ: usize = 50;
+const RETRIES_MAX: usize = 10;
 
 /// What a list leads to.
 #[derive(Clone, Copy)]
@@ -75,7 +78,7 @@ impl Contents {
 
     /// Checks that the user still has access, and returns the step's deadline.
     async fn begin_step(&self) -> Result<Deadline, FeedError> {
-        self.service.token_owner(&self.token).await?;
+        with_retries(|| self.service.token_owner(&self.token)).await?;
         Ok(Deadline::after(self.service.deps().clock.now(), STEP_TIMEOUT))
     }
 
@@ -89,10 +92,12 @@ impl Contents {
         let mut next = Some(FIRST_CURSOR.to_owned());
         while let Some(cursor) = next {
             let deadline = self.begin_step().await?;
-            let page = self.service.deps().graph.list_page(self.user, list, &cursor, deadline).await?;
+            let page =
+                with_retries(|| self.service.deps().graph.list_page(self.user, list, &cursor, deadline))
+                    .await?;
             let items = match target {
                 Target::OwnPost => self.own_posts(&page.items, files, deadline).await?,
-                Target::User => self.users(&page.items, deadline).await?,
+                Target::User => with_retries(|| self.users(&page.items, deadline)).await?,
                 Target::Post => page.items.iter().map(post_reference).collect(),
             };
 
@@ -111,7 +116,8 @@ impl Contents {
         files: &mut Files,
         deadline: Deadline,
     ) -> Result<Vec<Value>, FeedError> {
-        let found = self.service.objects(&ids(listed), deadline).await?;
+        let post_ids = ids(listed);
+        let found = with_retries(|| self.service.objects(&post_ids, deadline)).await?;
         let mut posts = Vec::new();
         for (item, object) in listed.iter().zip(found) {
             let Some(Object::Post(post)) = object else { continue };
@@ -160,12 +166,15 @@ impl Contents {
         while let Some(cursor) = next {
             let started = deps.clock.now();
             let deadline = self.begin_step().await?;
-            let mut page = deps.graph.authored_page("comment", &cursor, deadline).await?;
+            let mut page = with_retries(|| deps.graph.authored_page("comment", &cursor, deadline)).await?;
             sleep(deps.clock.now().since(started).min(PAUSE_MAX)).await;
 
             page.items.retain(|comment| comment.author == self.user);
-            for item in self.comments(page.items, deadline).await? {
-                archive.add_item(item).await?;
+            for own in page.items.chunks(COMMENTS_PER_READ) {
+                let deadline = self.begin_step().await?;
+                for item in with_retries(|| self.comments(own, deadline)).await? {
+                    archive.add_item(item).await?;
+                }
             }
             archive.flush_list().await?;
             next = page.next;
@@ -174,13 +183,9 @@ impl Contents {
     }
 
     /// Adds the post and the time to each comment. One that has none was never published, or is being deleted.
-    async fn comments(&self, own: Vec<Authored>, deadline: Deadline) -> Result<Vec<Value>, FeedError> {
-        if own.is_empty() {
-            return Ok(Vec::new());
-        }
-
+    async fn comments(&self, own: &[Authored], deadline: Deadline) -> Result<Vec<Value>, FeedError> {
         let mut pipeline = Pipeline::new();
-        for comment in &own {
+        for comment in own {
             query::range(&mut pipeline, comment.id, "commented_on", 0, 1);
         }
         let response = self.service.deps().graph.read_bulk(&pipeline, deadline).await?;
@@ -243,6 +248,21 @@ impl Contents {
         }
         Ok(())
     }
+}
+
+/// A download cannot be resumed, so it waits out a failover or a short overload.
+async fn with_retries<T, F>(read: impl Fn() -> F) -> Result<T, FeedError>
+where
+    F: Future<Output = Result<T, FeedError>>,
+{
+    for _ in 0..RETRIES_MAX {
+        match read().await {
+            Err(FeedError::Unavailable { .. } | FeedError::Overloaded) => {}
+            result => return result,
+        }
+        sleep(RETRY_AFTER).await;
+    }
+    read().await
 }
 
 fn ids(listed: &[ListItem]) -> Vec<Id> {
