@@ -104,6 +104,7 @@ impl Accounts {
             let person = &import.outline.people[&author];
             let id = match choice {
                 Choice::Recorded(id) => id,
+                Choice::Existing(user) if import.args.dry_run => user,
                 Choice::Existing(user) => import.create(&Request::Link { key, user })?,
                 Choice::New(username) => {
                     if username != person.name {
