@@ -101,6 +101,7 @@ async fn deactivate_and_reactivate(world: World) {
     assert!(deactivated["deactivated_at"].is_string());
     assert_eq!(world.as_operator("POST", &action("deactivate"), "").await, deactivated);
     assert_eq!(deactivated.as_object_mut().unwrap().remove("webhooks"), Some(json!([])));
+    assert_eq!(deactivated.as_object_mut().unwrap().remove("bots"), Some(json!([])));
     assert_eq!(world.as_operator("GET", "/users", "").await[4], deactivated);
     assert_eq!(world.as_operator("GET", "/users?after={outsider_id}", "").await, json!([deactivated]));
     assert_eq!(session.wait_closed().await, 4004);
