@@ -24,9 +24,11 @@ const HELP_AFTER: Duration = Duration::from_millis(200);
 /// When it aborts an undecided one, whose coordinator starts again if it is alive. Below the timeout of a write.
 const ABORT_AFTER: Duration = Duration::from_secs(1);
 
+/// Conflicts by its row count, because PostgreSQL would log a violated key as an error.
 const LOCK: Sql = Sql {
     name: "lock a row",
-    text: "INSERT INTO graph_locks (hk, id1, id2, atype, home, uid) VALUES ($1, $2, $3, $4, $5, $6)",
+    text: "INSERT INTO graph_locks (hk, id1, id2, atype, home, uid) VALUES ($1, $2, $3, $4, $5, $6)
+           ON CONFLICT DO NOTHING",
 };
 const UNLOCK: Sql = Sql {
     name: "unlock a row",
