@@ -215,7 +215,12 @@ async fn send_batch(
         let delay = backoff.next_delay();
         let is_shed = response.status() == StatusCode::SERVICE_UNAVAILABLE && delay.is_some();
         if !is_shed {
+            let sent = pending.len();
             pending = record_results(&pending, decode(&response)?, totals, delay.is_some(), progress);
+            // A slow store needs several deadlines for a batch, so only attempts without progress count.
+            if pending.len() < sent {
+                backoff = RetryBackoff::new(pending.first().map_or(0, |(line, _)| *line));
+            }
         }
         let Some(delay) = delay.filter(|_| !pending.is_empty()) else { break };
         tokio::time::sleep(delay).await;

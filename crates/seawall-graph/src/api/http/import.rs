@@ -37,6 +37,8 @@ const IN_FLIGHT_MAX: usize = 128;
 /// Maximum problems reported in detail; all are counted. Our own clients send at most this many lines per
 /// request.
 const PROBLEMS_MAX: usize = 2000;
+/// Bytes read while lines wait their turn, because a body cannot be read after the deadline. Twice our clients' batch.
+const READ_AHEAD_MAX: usize = 2 << 20;
 
 pub(super) async fn import(
     State(api): State<Arc<Api>>,
@@ -83,7 +85,15 @@ pub(super) async fn import(
             Line::Next(_) | Line::End(_) => continue,
         };
         while in_flight.len() >= IN_FLIGHT_MAX || busy_keys.contains(&key) {
-            let Some(result) = in_flight.next().await else { break };
+            let result = tokio::select! {
+                biased;
+                read = lines.read_frame(), if !lines.has_ended && lines.buffer.len() < READ_AHEAD_MAX => {
+                    read?;
+                    continue;
+                }
+                result = in_flight.next() => result,
+            };
+            let Some(result) = result else { break };
             record_result(&mut summary, &mut busy_keys, result);
         }
         busy_keys.insert(key);
@@ -293,7 +303,7 @@ impl Lines {
             }
             Some(Err(error)) => {
                 tracing::debug!(%error, "import body ended early");
-                let message = "the body ended early; the lines before that were imported, and it is safe to \
+                let message = "the body ended early; some lines may have been imported, and it is safe to \
                          resend all of them";
                 return Err(bad_request("incomplete_body", message));
             }
