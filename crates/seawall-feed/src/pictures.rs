@@ -39,6 +39,7 @@ pub(crate) const UPLOAD_PATH: &str = "/api/v1/pictures";
 pub(crate) const AFTER_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// When the clean-up checks that a post exists, in milliseconds: long after any request to create or delete it has ended.
 const CHECK_AFTER_MS: i64 = 3_600_000;
+const GRAPH_WAIT_MAX: Duration = Duration::from_secs(30);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn open(
@@ -75,6 +76,10 @@ pub(crate) fn start_cleanup(service: &Arc<Service>) {
     let exists: seawall_media::SubjectExists = Box::new(move |author, subject, key| {
         let service = service.clone();
         Box::pin(async move {
+            // The first pass runs at the start, and a failed check is repeated only after a minute.
+            let mut has_graph = service.deps().graph.has_been_usable();
+            drop(tokio::time::timeout(GRAPH_WAIT_MAX, has_graph.wait_for(|has| *has)).await);
+
             let id = |id: i64| Id::try_from(id.cast_unsigned()).ok();
             let deadline = Deadline::after(service.deps().clock.now(), CHECK_TIMEOUT);
             if subject == author {
