@@ -228,7 +228,8 @@ fn user_manages_their_data_in_the_browser() {
     assert_eq!(server.get(&ada, "/hidden"), json!({"items": []}));
 
     open("export", "Export");
-    window.click(".sheet button");
+    // `click` would wait for a new page.
+    window.script("document.querySelector('.sheet button').click()");
     eventually("the export is saved", || site.dir.join("feed-ada.zip").exists());
 
     open("delete", "Delete");
