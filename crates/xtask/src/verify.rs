@@ -44,6 +44,7 @@ const CHECKS: &[Check] = &[
     check!("features", features::verify),
     check!("consul", consul),
     check!("discord", discord),
+    check!("graph", graph),
     check!("deploy", deploy::verify),
     check!("scenarios", scenarios),
     check!("restores", restores),
@@ -120,6 +121,20 @@ fn discord() -> Result<(), Failure> {
             .args(["-B", "-m", "discord_clients.run"])
             .env("SEAWALL_BINARY", run::build_release()?)
             .env("PYTHONPATH", format!("crates/seawall/tests:{}", libraries.join(":")))
+            .env("PATH", setup::search_path()),
+    )
+}
+
+/// Runs go-redis and Jedis against the graph, and judges look-ups and a cascading delete on large data.
+fn graph() -> Result<(), Failure> {
+    use catalog::{GO, MAVEN, REDIS_PY};
+
+    setup::require(&[GO, MAVEN, REDIS_PY])?;
+    run::checked(
+        run::command("python3")
+            .args(["-B", "-m", "graph_checks.run"])
+            .env("SEAWALL_BINARY", run::build_release()?)
+            .env("PYTHONPATH", format!("crates/seawall/tests:{}", REDIS_PY.dir().display()))
             .env("PATH", setup::search_path()),
     )
 }
