@@ -32,6 +32,7 @@ mod chat_hosts;
 mod chat_import;
 mod chat_notifications;
 mod chat_page;
+mod chat_page_admin;
 mod chat_page_bots;
 mod chat_page_groups;
 mod chat_page_reading;
