@@ -10,6 +10,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::{Api, ApiCall, PageParams, limit, ok};
+use crate::error::FeedError;
 use crate::model::{Author, Timeline, User};
 
 #[derive(Deserialize, IntoParams)]
@@ -22,11 +23,16 @@ struct PeopleParams {
     /// The maximum number of items.
     #[param(minimum = 1, maximum = 100, default = 20)]
     limit: Option<usize>,
+    /// The `next` of the previous page of a search.
+    after: Option<String>,
 }
 
 pub(super) fn add_routes(routes: &mut Routes<Arc<Api>>) {
     let op = Operation::new("get", "/api/v1/people", "getPeople", "Search people, or suggest some to follow");
-    routes.add(op.query::<PeopleParams>().returns::<Timeline<User>>(200, "One page, best first."), people);
+    routes.add(
+        op.query::<PeopleParams>().returns::<Timeline<User>>(200, "A page. The first has the best matches."),
+        people,
+    );
 
     let op = Operation::new("get", "/api/v1/mutes", "getMutes", "List the users that the caller mutes");
     routes.add(op.query::<PageParams>().returns::<Timeline<Author>>(200, "A page, newest first."), mutes);
@@ -35,10 +41,15 @@ pub(super) fn add_routes(routes: &mut Routes<Arc<Api>>) {
 async fn people(mut call: ApiCall) -> Result<Response, Problem> {
     let params: PeopleParams = call.query().await?;
     let (user, limit) = (call.require_user().await?, limit(params.limit)?);
-    let items = match &params.q {
-        Some(text) => call.service().search_people(user, text, limit, call.deadline).await?,
-        None => call.service().suggest_people(user, limit, call.deadline).await?,
-    };
+    let after = params.after.as_deref();
+    if let Some(text) = &params.q {
+        return Ok(ok(call.service().search_people(user, text, after, limit, call.deadline).await?));
+    }
+
+    if after.is_some() {
+        return Err(FeedError::Invalid("after: pass the same `q` as for the previous page".to_owned()).into());
+    }
+    let items = call.service().suggest_people(user, limit, call.deadline).await?;
     Ok(ok(Timeline { items, next: None }))
 }
 

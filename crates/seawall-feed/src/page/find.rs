@@ -2,6 +2,7 @@
 
 use askama::Template;
 use axum::response::Response;
+use url::form_urlencoded::byte_serialize;
 
 use super::context::{PageContext, PageError, redirect};
 use super::view::{Card, cards};
@@ -16,6 +17,7 @@ struct FindPage<'a> {
     query: &'a str,
     people: Vec<User>,
     recent: Vec<Card<'a>>,
+    next_url: Option<String>,
 }
 
 pub(super) async fn find(ctx: PageContext) -> Result<Response, PageError> {
@@ -27,17 +29,23 @@ pub(super) async fn find(ctx: PageContext) -> Result<Response, PageError> {
     }
     let (user, service, deadline) = (ctx.require_user()?, ctx.call.service(), ctx.call.deadline);
     let query = ctx.query_param("q").unwrap_or_default();
+    let mut next_url = None;
     let (people, recent) = if query.trim().is_empty() {
         let people = service.suggest_people(user, PAGE_SIZE / 2, deadline).await?;
         let recent = service.recent_posts(user, &people, deadline).await?;
         (people, recent)
     } else {
-        (service.search_people(user, &query, PAGE_SIZE, deadline).await?, Vec::new())
+        let after = ctx.query_param("after");
+        let found = service.search_people(user, &query, after.as_deref(), PAGE_SIZE, deadline).await?;
+        let encoded: String = byte_serialize(query.as_bytes()).collect();
+        next_url = found.next.map(|next| format!("/find?q={encoded}&after={next}"));
+        (found.items, Vec::new())
     };
     ctx.render(&FindPage {
         is_logged_in: true,
         query: query.trim(),
         people,
+        next_url,
         recent: cards(&ctx, &recent).await,
     })
 }

@@ -20,6 +20,7 @@ mod paging;
 mod people;
 mod posts;
 mod reports;
+mod search;
 mod users;
 mod visibility;
 
@@ -55,9 +56,9 @@ pub(crate) use locks::{REQUESTED, REQUESTED_BY};
 pub(crate) use moderation::Moderator;
 pub(crate) use mutes::MUTES_MAX;
 pub use paging::ListCursor;
-pub(crate) use people::index_words;
 pub use posts::{NewPost, TEXT_MAX, URL_MAX};
 pub(crate) use reports::Reported;
+pub(crate) use search::index_words;
 pub use users::{HANDLE_LEN, NAME_MAX, NewAccount, check_handle};
 
 /// How long a token lookup is cached. A process that misses a revocation accepts the token for this long.

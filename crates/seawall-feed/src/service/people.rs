@@ -1,4 +1,4 @@
-//! Finding people: search and suggestions.
+//! Suggestions of people to follow, and their profiles.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -6,19 +6,15 @@ use std::collections::HashMap;
 use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 
-use super::{NAME_MAX, REQUESTED, Service};
+use super::{REQUESTED, Service};
 use crate::cache::message::Entry;
 use crate::error::FeedError;
 use crate::graph::{Object, counts, edges, interaction_counts, objects, query};
 use crate::home::hydrate::Celebrities;
 use crate::id::Id;
 use crate::model::{CachedItem, Relation, User};
-use crate::text::search_words;
 
-/// Words of a handle and name that are indexed.
-const WORDS_MAX: usize = 16;
-/// Matches read from each shard, and ranked in all.
-const MATCHES_PER_SHARD: u32 = 100;
+/// Users that are ranked.
 const CANDIDATES_MAX: usize = 200;
 /// Users whose follows are suggested, and follows read of each.
 const SEEDS: u64 = 25;
@@ -27,55 +23,7 @@ const SAMPLE_SIZE: usize = 50;
 /// Recent posts read per suggested user.
 const POSTS_PER_USER: u64 = 3;
 
-/// The words under which a user is found.
-pub(crate) fn index_words(handle: &str, name: &str) -> Vec<String> {
-    let mut words = search_words(&format!("{handle} {name}"));
-    words.truncate(WORDS_MAX);
-    words
-}
-
 impl Service {
-    /// Finds the users with a word that starts with each word of `text`: an exact handle first, then those that the
-    /// caller follows, then by followers.
-    pub async fn search_people(
-        &self,
-        caller: Id,
-        text: &str,
-        limit: usize,
-        deadline: Deadline,
-    ) -> Result<Vec<User>, FeedError> {
-        if text.chars().count() > NAME_MAX {
-            return Err(FeedError::Invalid(format!("q: use at most {NAME_MAX} characters")));
-        }
-        let mut words = search_words(text);
-        words.sort_by_key(|word| Reverse(word.len()));
-        let Some(longest) = words.first() else { return Ok(Vec::new()) };
-        let storage = &self.deps.storage;
-        // The index lags behind a sign-up; the handle does not.
-        let handle = text.trim().trim_start_matches('@').to_lowercase();
-        let exact = match super::check_handle(&handle) {
-            Ok(()) => storage.account(&handle).await?.map(|account| account.id),
-            Err(_) => None,
-        };
-        let mut ids = Vec::from_iter(exact);
-        for id in storage.search_users(longest, words.get(1).unwrap_or(longest), MATCHES_PER_SHARD).await? {
-            if ids.len() < CANDIDATES_MAX && !ids.contains(&id) {
-                ids.push(id);
-            }
-        }
-        let mut users = self.profiles(caller, &ids, deadline).await?;
-        // The index may still hold an earlier name.
-        users.retain(|user| {
-            let own = index_words(&user.author.handle, &user.author.name);
-            words.iter().all(|word| own.iter().any(|own| own.starts_with(word.as_str())))
-        });
-        users.sort_by_key(|user| {
-            Reverse((Some(user.author.id) == exact, user.you.is_some_and(|you| you.follow), user.followers))
-        });
-        users.truncate(limit);
-        Ok(users)
-    }
-
     /// Suggests users to follow: the caller's followers and the users that those they follow follow, then popular users.
     /// These are found by following a sample's follows, which reaches the most followed users of any server.
     pub async fn suggest_people(
@@ -147,7 +95,12 @@ impl Service {
     }
 
     /// Reads profiles in one round trip, in input order. Leaves out missing and suspended users, and blocks in either direction.
-    async fn profiles(&self, caller: Id, ids: &[Id], deadline: Deadline) -> Result<Vec<User>, FeedError> {
+    pub(super) async fn profiles(
+        &self,
+        caller: Id,
+        ids: &[Id],
+        deadline: Deadline,
+    ) -> Result<Vec<User>, FeedError> {
         if ids.is_empty() {
             return Ok(Vec::new());
         }

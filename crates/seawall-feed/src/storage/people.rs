@@ -4,7 +4,7 @@
 //! each shard.
 
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Batch, Op, Row, Sql, hk};
+use seawall_store::{Batch, Op, Row, Sql, Value, hk};
 
 use super::{Storage, StorageError, hk_user, read_shard};
 use crate::id::Id;
@@ -19,7 +19,7 @@ const ADD: Sql = Sql {
     text: "INSERT INTO feed_people (hk, user_id, word, all_words) SELECT $1, $2, $3, $4
            WHERE NOT EXISTS (SELECT 1 FROM feed_deletions WHERE hk = $1 AND user_id = $2)
            ON CONFLICT (hk, user_id, word) DO UPDATE SET all_words = feed_people.all_words || excluded.all_words
-           WHERE feed_people.all_words <> excluded.all_words",
+           WHERE feed_people.all_words NOT LIKE '%' || excluded.all_words",
 };
 const DELETE_WORDS: Sql = Sql {
     name: "delete the indexed words of a user",
@@ -31,6 +31,11 @@ const SEARCH: Sql = Sql {
     text: "SELECT user_id FROM (
                SELECT word, user_id, all_words FROM feed_people WHERE word >= $1 AND word < $2 ORDER BY word LIMIT 5000
            ) AS found WHERE all_words LIKE $3 ORDER BY word LIMIT $4",
+};
+const SEARCH_AFTER: Sql = Sql {
+    name: "search people in the order of their ids",
+    text: "SELECT DISTINCT user_id FROM feed_people
+           WHERE word >= $1 AND word < $2 AND all_words LIKE $3 AND user_id > $4 ORDER BY user_id LIMIT $5",
 };
 const UNINDEXED: Sql = Sql {
     name: "handles that are not indexed",
@@ -47,6 +52,12 @@ const SAMPLE: Sql = Sql {
 
 pub(super) fn user_at(row: &Row, column: usize) -> Result<Id, StorageError> {
     Id::try_from(row.int(column)?).map_err(|e| StorageError::Failed(format!("a user's row is corrupt: {e}")))
+}
+
+fn search_args(prefix: &str, other: &str, last: i64) -> Vec<Value> {
+    let end = format!("{prefix}{}", char::MAX);
+    let pattern = format!("% {other}%");
+    vec![prefix.into(), end.as_str().into(), pattern.as_str().into(), last.into()]
 }
 
 impl Storage {
@@ -76,16 +87,26 @@ impl Storage {
         other: &str,
         max: u32,
     ) -> Result<Vec<Id>, StorageError> {
-        let (end, pattern) = (format!("{prefix}{}", char::MAX), format!("% {other}%"));
         let mut users = Vec::new();
         for shard in self.shards.iter() {
-            let args =
-                vec![prefix.into(), end.as_str().into(), pattern.as_str().into(), i64::from(max).into()];
+            let args = search_args(prefix, other, i64::from(max));
             for row in &read_shard(shard, &SEARCH, args).await? {
                 users.push(user_at(row, 0)?);
             }
         }
         Ok(users)
+    }
+
+    /// The `max` such users with the lowest ids above `after`. It reads the whole range of `prefix`.
+    pub(crate) async fn search_users_after(
+        &self,
+        prefix: &str,
+        other: &str,
+        after: Option<Id>,
+        max: usize,
+    ) -> Result<Vec<Id>, StorageError> {
+        let args = search_args(prefix, other, after.map_or(0, Id::to_sql));
+        self.merged(&SEARCH_AFTER, args, max).await?.iter().map(|row| user_at(row, 0)).collect()
     }
 
     /// Up to `max` users that are not indexed by the current rules, with their handles.

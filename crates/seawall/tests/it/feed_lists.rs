@@ -125,6 +125,33 @@ fn entries_of_one_time_are_listed_once_while_others_are_deleted_or_repeated() {
 }
 
 #[test]
+fn search_lists_everyone_once_while_ranks_and_names_change() {
+    let fixture = FeedFixture::start(&[NO_SHEDDING, "--set=feed.shards=2"]);
+    let ada = fixture.create_user("ada");
+    let users: Vec<User> = (0..7).map(|n| fixture.create_user(&format!("user_{n}"))).collect();
+    eventually("all are indexed", || read_all(&fixture, &ada, "/people?q=us", "id", |_| {}).len() == 7);
+    fixture.follow(&ada, &users[5]);
+
+    let listed = read_all(&fixture, &ada, "/people?q=us&limit=2", "id", |seen| {
+        for user in &users {
+            let (method, name) = if seen.contains(&user.id) { ("DELETE", "Usz") } else { ("PUT", "Usa") };
+            fixture.request_ok(&ada, method, &format!("/users/{}/follow", user.id), &Value::Null);
+            fixture.request_ok(user, "PATCH", "/users/me", &json!({"name": name}));
+        }
+    });
+    assert_eq!(listed[0], users[5].id);
+    assert!(listed.len() == 7 && users.iter().all(|user| listed.contains(&user.id)), "{listed:?}");
+
+    for query in ["q=us&after=x", "q=us&after=AAAA", "q=us&after=__________8", "after=AAAAAAAAAAA"] {
+        assert_eq!(
+            fixture.request(Some(&ada), "GET", &format!("/people?{query}"), &Value::Null).status,
+            400,
+            "{query}"
+        );
+    }
+}
+
+#[test]
 fn retry_completes_a_post_that_an_earlier_release_began() {
     let fixture = FeedFixture::start(&[NO_SHEDDING]);
     let ada = fixture.create_user("ada");
