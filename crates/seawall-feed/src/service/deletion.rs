@@ -60,8 +60,12 @@ impl Service {
         deletion: &StoredDeletion,
         deadline: Deadline,
     ) -> Result<(), FeedError> {
-        self.deps.storage.delete_account_rows(deletion).await?;
-        let deleted = self.deps.graph.delete(deletion.user, deadline).await;
+        // The profile goes first: one of the rows may be the suspension that hides it.
+        let deleted = match self.deps.graph.delete(deletion.user, deadline).await {
+            Ok(_) => self.deps.storage.delete_account_rows(deletion).await.map_err(FeedError::from),
+            Err(error) => Err(error),
+        };
+
         // The sessions end even if the graph is unavailable.
         let forgotten = broadcast::send(self, Message::ForgetUser(deletion.user)).await;
         deleted?;
