@@ -33,7 +33,7 @@ const USER_LISTS: [&str; 11] = [
     "interacted_by",
 ];
 /// The lists of a post or comment.
-const CONTENT_LISTS: [&str; 4] = ["liked_by", "shared_by", "authored_by", "commented_on"];
+const CONTENT_LISTS: [&str; 5] = ["liked_by", "shared_by", "has_comment", "authored_by", "commented_on"];
 /// Associations per read.
 const PAGE_SIZE: u64 = 100;
 /// Deletions in flight: a quarter of the feed's write connections.
@@ -89,6 +89,15 @@ impl Lists<'_> {
             }
             self.0.graph.transact(&writes, None, self.deadline()).await?;
         }
+    }
+
+    /// Erases a missing post or comment only if it has associations. A cascade uses up its id, and the graph may lack
+    /// the object only because an import has not reached it.
+    pub(super) async fn erase_leftovers(self, id: Id) -> Result<(), FeedError> {
+        if self.count(id, &CONTENT_LISTS).await? > 0 {
+            self.erase_content(id).await?;
+        }
+        Ok(())
     }
 
     /// Returns once `lists` are empty.

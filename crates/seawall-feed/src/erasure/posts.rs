@@ -73,23 +73,20 @@ async fn erase_queued(deps: &ServiceDeps, settle: Duration) -> Result<bool, Feed
 
     tokio::time::sleep(settle).await;
     for post in &queued {
-        erase_if_deleted(deps, post.id).await?;
+        if is_deleted(deps, post.id).await? {
+            Lists(deps).erase_content(post.id).await?;
+        }
         deps.storage.dequeue_deleted_post(post).await?;
     }
     Ok(true)
 }
 
 /// Returns whether the database, not a cache, says that the post or comment is gone.
-async fn erase_if_deleted(deps: &ServiceDeps, id: Id) -> Result<bool, FeedError> {
+async fn is_deleted(deps: &ServiceDeps, id: Id) -> Result<bool, FeedError> {
     let mut pipeline = Pipeline::new();
     pipeline.command(3).arg("OBJ.GET").number(id.get()).arg("CRITICAL");
     let response = deps.graph.read_bulk(&pipeline, Lists(deps).deadline()).await?;
-
-    let is_deleted = object(&mut response.values())?.is_none();
-    if is_deleted {
-        Lists(deps).erase_content(id).await?;
-    }
-    Ok(is_deleted)
+    Ok(object(&mut response.values())?.is_none())
 }
 
 /// Examines one page of notifications. Returns false if no pass is due.
@@ -135,7 +132,8 @@ async fn erase_deleted_among(deps: &ServiceDeps, ids: BTreeSet<Id>) -> Result<BT
         let found = objects(&mut response.values())?;
 
         for (id, cached) in chunk.iter().zip(found) {
-            if cached.is_none() && erase_if_deleted(deps, *id).await? {
+            if cached.is_none() && is_deleted(deps, *id).await? {
+                Lists(deps).erase_leftovers(*id).await?;
                 deleted.insert(*id);
             }
         }

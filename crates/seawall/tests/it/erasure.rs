@@ -281,8 +281,11 @@ fn deleted_post_leaves_only_tombstones(database: &Database) {
         f.request_ok(user, "POST", &format!("/posts/{post}/comments"), &json!({"text": text}));
         f.request_ok(user, "PUT", &format!("/posts/{post}/reaction"), &json!({"reaction": "like"}));
     }
-    eventually("ada is notified", || f.get(&ada, "/notifications")["items"].as_array().unwrap().len() == 4);
+    let comment = f.request_ok(&bob, "POST", &format!("/posts/{kept}/comments"), &json!({"text": MARKER}));
+    let comment = string(&comment["id"]);
+    eventually("ada is notified", || f.get(&ada, "/notifications")["items"].as_array().unwrap().len() == 5);
 
+    f.delete(&bob, &format!("/posts/{kept}/comments/{comment}"));
     f.delete(&ada, &format!("/posts/{queued}"));
     // As release 0.2.0 deletes it.
     request(f.site.graph, "DELETE", &format!("/v1/objects/{unqueued}"), "localhost", &[], b"");
@@ -295,6 +298,8 @@ fn deleted_post_leaves_only_tombstones(database: &Database) {
     for post in [queued, unqueued] {
         database.wait_for_tables(&f.site, &post, &["graph_lists", "graph_objects", "graph_purges"]);
     }
+    // An id without associations gets no cascade.
+    database.wait_for_tables(&f.site, &comment, &["graph_lists", "graph_objects"]);
     assert_eq!(database.tables_with(&f.site, MARKER), [""; 0]);
     let post = f.get(&ada, &format!("/posts/{kept}"));
     assert_eq!([&post["reactions"], &post["comments"]], [1, 1]);
