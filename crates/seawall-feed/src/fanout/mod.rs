@@ -58,6 +58,8 @@ const FOLLOWER_PAGE_SIZE: u64 = 6_000;
 const CELEBRITY_MARGIN: f64 = 1.1;
 /// How long after a post its announcement is retried, in milliseconds. A process of an earlier release never confirms it.
 const ANNOUNCE_RETRY_MS: u64 = 60_000;
+/// The queue's other jobs wait this long for a process that does not answer an announcement.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const JOB_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the queue is read again after a failure. Otherwise only a commit or a move wakes the worker.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -274,10 +276,11 @@ impl Worker {
 
     async fn announce(&self, entry: Entry, at_ms: i64, deadline: Deadline) -> Result<JobOutcome, FeedError> {
         let local = self.home_feeds.announce(entry, deadline).await;
-        let remote = broadcast::send_to_others(&self.ownership, Message::Announce(entry)).await;
+        let sending = broadcast::send_to_others(&self.ownership, Message::Announce(entry));
+        let remote = tokio::time::timeout(ANNOUNCE_TIMEOUT, sending).await;
 
         let has_expired = self.clock.wall().0.abs_diff(at_ms) >= ANNOUNCE_RETRY_MS;
-        if has_expired || (local.is_ok() && remote.is_ok()) {
+        if has_expired || (local.is_ok() && matches!(remote, Ok(Ok(())))) {
             Ok(JobOutcome::Completed)
         } else {
             Err(UNREACHED)
