@@ -55,7 +55,7 @@ impl Service {
         }
 
         // The request goes last, so that a retry completes the other steps.
-        graph.link(other, FOLLOWS, user, &[], self.random_key(), deadline).await?;
+        graph.link_once(other, FOLLOWS, user, &[], self.random_key(), deadline).await?;
         self.update_feed(other, Update::Invalidate, deadline).await?;
         after_write(
             self.notify(user, other, NotificationKind::FollowApproved, self.random_key(), deadline).await,
