@@ -99,7 +99,9 @@ async fn of_guild(ctx: RequestContext) -> HandlerResult {
         }
         states.push(positions.state(channel, &mentions));
     }
-    states.extend(of_archived_threads(&ctx, &guild, &member, &positions).await?);
+    if ctx.query_flag("with_archived")? {
+        states.extend(of_archived_threads(&ctx, &guild, &member, &positions).await?);
+    }
     Ok(Reply::Json(states.into()))
 }
 

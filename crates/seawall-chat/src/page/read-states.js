@@ -43,7 +43,8 @@ export class ReadStates {
   /** Requests a guild's read states, or those of DMs; one request at a time. @param {string} [guild] */
   load(guild) {
     this.#loading = this.#loading.then(async () => {
-      for (const found of await this.#api.call("GET", `/users/@me${guild ? `/guilds/${guild}` : ""}/read-states`)) {
+      const path = guild ? `/guilds/${guild}/read-states?with_archived=true` : "/read-states";
+      for (const found of await this.#api.call("GET", `/users/@me${path}`)) {
         if (found.thread) this.onArchivedThread(found.thread);
         for (const id of found.mention_ids) this.of(found.id).mentions.add(id);
         this.advance(found.id, found.last_message_id);

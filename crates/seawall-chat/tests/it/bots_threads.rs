@@ -86,7 +86,6 @@ async fn threads_are_archived_when_idle_and_reopened_by_a_message_unless_locked(
         Vec::from_iter(archived["threads"].as_array().unwrap().iter().map(|t| text(&t["id"]))),
         [&*idle]
     );
-    chat.post(&format!("/channels/{idle}/messages/{message}/ack"), &g.person.token, json!({})).await.ok();
     let states = chat.get(&format!("/users/@me/guilds/{}/read-states", f.guild), &g.person.token).await.ok();
     let has_state = |id: &str| states.as_array().unwrap().iter().any(|state| state["id"] == id);
     assert_eq!([has_state(&busy), has_state(&idle)], [true, false]);

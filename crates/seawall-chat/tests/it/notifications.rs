@@ -138,7 +138,7 @@ async fn check_inbox(chat: &Process, ann: &TestUser, ben: &TestUser, guild: &Tes
     for query in [format!("before={new}"), format!("guild_id={}", guild.id), "everyone=false".to_owned()] {
         assert_eq!(inbox(&query).await, [&*old], "{query}");
     }
-    let states = format!("guilds/{}/read-states", guild.id);
+    let states = format!("guilds/{}/read-states?with_archived=true", guild.id);
     let archived = get(&states).await[1].clone();
     assert_eq!(archived["mention_ids"], json!([old]));
     assert_eq!(archived["thread"]["name"], "answers");
