@@ -19,12 +19,14 @@ export function install(app) {
 
   function update() {
     const wasAway = state.isAway;
-    state.isAway = isIdle || document.visibilityState === "hidden";
+    const afk = isIdle || document.visibilityState === "hidden";
+    // A window behind others may still count as visible. It reads nothing, but its desktop notifications make push needless.
+    state.isAway = afk || !document.hasFocus();
     if (wasAway && !state.isAway) app.redraw();
 
     const status = isIdle ? "idle" : "online";
-    if (reportTimer || (reported?.status === status && reported.afk === state.isAway)) return;
-    reported = { status, afk: state.isAway };
+    if (reportTimer || (reported?.status === status && reported.afk === afk)) return;
+    reported = { status, afk };
     app.gateway.setPresence({ ...reported, since: null, activities: [] });
     reportTimer = setTimeout(() => {
       reportTimer = 0;
@@ -46,6 +48,7 @@ export function install(app) {
     addEventListener(type, onInput, { capture: true, passive: true });
   }
   addEventListener("focus", onInput);
+  addEventListener("blur", update);
   document.addEventListener("visibilitychange", () => (document.hidden ? update() : onInput()));
   for (const type of ["READY", "RESUMED"]) {
     app.on(type, () => {

@@ -54,18 +54,22 @@ export class Composer {
     this.#text.onkeydown = (event) => { if (this.#key(event)) event.preventDefault(); };
     this.#text.oninput = () => this.#typed();
     this.#acceptFiles();
+
+    app.saved.onChangeInOtherTab((key) => {
+      if (key !== `draft/${this.#channel}`) return;
+      this.#draft = { ...this.#savedDraft(), fileNames: this.#draft.fileNames };
+      this.#draw();
+    });
   }
 
   /** @param {string} channel */
   open(channel) {
-    const { state, saved } = this.#app;
     this.#channel = channel;
-    this.#draft = /** @type {Draft | null} */ (saved.get(`draft/${channel}`)) ?? { text: "", fileNames: [] };
+    this.#draft = this.#savedDraft();
     this.#files = this.#filesByChannel.get(channel) ?? [];
     this.#filesByChannel.set(channel, this.#files);
     this.#reportLostFiles(this.#draft);
 
-    this.#text.placeholder = `Message ${state.label(state.channel(channel))}`;
     this.#typedAt = 0;
     this.#completion.open(channel);
     this.#changed();
@@ -197,6 +201,10 @@ export class Composer {
     this.#app.api.typing(this.#channel).catch(() => {});
   }
 
+  #savedDraft() {
+    return /** @type {Draft | null} */ (this.#app.saved.get(`draft/${this.#channel}`)) ?? { text: "", fileNames: [] };
+  }
+
   /** @param {string} channel @param {Draft} draft */
   #save(channel, draft) {
     if (draft.text || draft.reply || draft.edit || draft.fileNames.length > 0) this.#app.saved.set(`draft/${channel}`, draft);
@@ -206,7 +214,10 @@ export class Composer {
   #changed() {
     this.#draft.fileNames = this.#files.map((file) => file.name);
     this.#save(this.#channel, this.#draft);
+    this.#draw();
+  }
 
+  #draw() {
     const { text } = this.#draft.edit ?? this.#draft;
     if (this.#text.value !== text) this.#text.value = text;
     this.#pane.part("draft").replaceChildren(...this.#chips(), ...this.#lengthWarning());

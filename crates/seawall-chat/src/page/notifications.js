@@ -87,8 +87,7 @@ async function notify(app, message) {
   const { state } = app;
   const channel = state.channel(message.channel_id);
   if (!channel || message.author.id === state.me.id || message.flags & SILENT || !isOn(app)) return;
-  if (app.isReading(channel.id) && document.hasFocus()) return;
-  if (!(await isWanted(app, channel, message))) return;
+  if (app.isReading(channel.id) || !(await isWanted(app, channel, message))) return;
 
   if (state.isAway) {
     await new Promise((done) => { setTimeout(done, ACK_WAIT_MS); });

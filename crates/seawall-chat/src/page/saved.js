@@ -26,6 +26,13 @@ export class Saved {
     return stored.map((key) => key.slice(this.#prefix.length));
   }
 
+  /** @param {(key: string) => void} listener */
+  onChangeInOtherTab(listener) {
+    addEventListener("storage", ({ key }) => {
+      if (this.#state.me && key?.startsWith(this.#prefix)) listener(key.slice(this.#prefix.length));
+    });
+  }
+
   /** @param {string} key @returns {unknown} null if it is absent or damaged */
   get(key) {
     try {

@@ -119,6 +119,7 @@ export class Talk {
       $("hint").hidden = Boolean(channel);
     }
     if (!channel) return arrange(this.#box, []);
+    this.#pane.part("text").placeholder = `Message ${state.label(channel)}`;
     const timeline = state.timeline(channel.id);
     if (this.#following) timeline.trim();
     const anchor = this.#anchor();

@@ -2,9 +2,9 @@
 
 use seawall_testkit::needs;
 use seawall_testkit::webdriver::Window;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::chat_browser::{Fixture, api, choose, log_in, wait_until};
+use crate::chat_browser::{Fixture, MESSAGES, api, choose, log_in, wait_until};
 use crate::harness::eventually;
 
 const SHOWN: &str = "return navigator.serviceWorker.getRegistration('/app/')
@@ -57,5 +57,14 @@ fn a_background_tab_notifies_unless_muted_and_the_inbox_keeps_mentions() {
     bob.wait_for_text("#mentions .preview:nth-child(3)", "high water");
     bob.assert_accessible();
     bob.click("#mentions .jump");
-    eventually("reading closes the notification", || bob.script(SHOWN) == Value::Array(Vec::new()));
+    eventually("reading closes the notification", || bob.script(SHOWN) == json!([]));
+
+    // A window behind another one notifies of the open channel too, and leaves it unread.
+    bob.script("document.hasFocus = () => false; dispatchEvent(new Event('blur'))");
+    fixture.say(&ops, "@everyone behind");
+    eventually("the open channel notifies", || bob.script(SHOWN) == json!(["@everyone behind"]));
+    bob.wait_for_text(MESSAGES, "behind");
+    assert_eq!(bob.texts(&format!("[data-channel='{ops}'] .mark")), ["1"]);
+    bob.script("delete document.hasFocus; dispatchEvent(new Event('focus'))");
+    eventually("coming back reads it", || bob.script(SHOWN) == json!([]));
 }

@@ -4,7 +4,7 @@ use seawall_testkit::needs;
 use seawall_testkit::webdriver::ENTER;
 use serde_json::json;
 
-use crate::chat_browser::{Fixture, MESSAGES, act_on_newest, log_in, send_message, wait_until};
+use crate::chat_browser::{Fixture, MESSAGES, act_on_newest, api, log_in, send_message, wait_until};
 use crate::chat_server::string;
 use crate::harness::{eventually, request};
 
@@ -38,6 +38,16 @@ fn drafts_and_unsent_messages_outlast_a_reload() {
     window.click(".failed .again");
     window.wait_for_text(".context", "bob: arrived");
     assert_eq!(window.texts(MESSAGES), ["question", "arrived", "unsent"]);
+
+    api(&f.chat, &f.alice, &format!("PATCH /channels/{}", f.general), json!({"name": "lobby"}));
+    wait_until(&window, "text.placeholder === 'Message #lobby'");
+
+    // A second tab gets the draft, and the first gets its changes.
+    window.script("window.other = open(location.href)");
+    wait_until(&window, "other.text?.value === 'draft'");
+    window.script("other.text.value += ' two'; other.text.dispatchEvent(new Event('input'))");
+    wait_until(&window, "text.value === 'draft two'");
+    window.script("other.close()");
 
     window.click("#log-out");
     window.wait_for_text("h1", "Log in");
