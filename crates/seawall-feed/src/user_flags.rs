@@ -10,6 +10,8 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use quick_cache::DefaultHashBuilder;
 use seawall_net::host::{Fault, Host};
+use seawall_policy::retry::{ATTEMPTS_MAX, Next, Policy};
+use seawall_policy::{Outcome, Rng};
 
 use crate::id::Id;
 use crate::storage::{Storage, StorageError, UserFlag};
@@ -17,9 +19,6 @@ use crate::storage::{Storage, StorageError, UserFlag};
 /// As long as a token's lookup is cached.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 const USERS_PER_READ: usize = 5_000;
-/// Retries of the first load, without which the process does not start.
-const START_RETRIES_MAX: u32 = 10;
-const START_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 type Flagged = HashSet<(UserFlag, Id), DefaultHashBuilder>;
 
@@ -62,13 +61,9 @@ impl UserFlags {
 
     /// Loads the flags, and keeps reloading them. Call it before the process serves requests.
     pub(crate) async fn start(self: Arc<Self>, storage: Storage, host: &Host) -> Result<(), Fault> {
-        let mut retries = 0;
-        while let Err(error) = self.reload(&storage).await {
-            retries += 1;
-            if retries > START_RETRIES_MAX || !host.tasks.sleep(START_RETRY_DELAY).await {
-                return Err(Fault::because("cannot read the feed's suspensions", error));
-            }
-        }
+        self.load(&storage, host)
+            .await
+            .map_err(|error| Fault::because("cannot read the feed's suspensions", error))?;
 
         let tasks = host.tasks.clone();
         host.tasks.critical("feed-user-flags", async move {
@@ -78,6 +73,24 @@ impl UserFlags {
                 }
             }
         });
+        Ok(())
+    }
+
+    /// The first load, without which the process does not start. Its retries wait about 10 s in all.
+    async fn load(&self, storage: &Storage, host: &Host) -> Result<(), StorageError> {
+        let policy = Policy { attempts: ATTEMPTS_MAX, ..Policy::default() };
+        let mut rng = Rng::new(host.seed);
+
+        let mut attempt = 0;
+        while let Err(error) = self.reload(storage).await {
+            attempt += 1;
+            let next =
+                policy.next(attempt, Outcome::Unreachable, true, Duration::ZERO, Duration::MAX, &mut rng);
+            let (Next::Again { after, .. } | Next::Elsewhere { after, .. }) = next else { return Err(error) };
+            if !host.tasks.sleep(after).await {
+                return Err(error);
+            }
+        }
         Ok(())
     }
 
