@@ -119,6 +119,8 @@ pub struct GraphTargets {
     pub multi_get: Target,
     /// A durable edge with its inverse and counts.
     pub add: Target,
+    /// Each mixed workload, against cache-aside.
+    pub mix: Target,
     /// Our stale reads across all mixed workloads.
     pub stale: CountTarget,
     /// Mixed workloads in which our p99 latency exceeds that of cache-aside.
@@ -303,7 +305,7 @@ mod tests {
             instances,
         } = registry;
         assert!(watchers.at_most <= 200_000_000 && instances.at_most <= 1 << 30);
-        let GraphTargets { get, range, range_data, multi_get, add, stale, slow_mixes } = graph;
+        let GraphTargets { get, range, range_data, multi_get, add, mix, stale, slow_mixes } = graph;
         for (target, measure, threshold) in [
             (links.redirects.clone(), Measure::RelativePerCpuSecond, 0.85),
             (geodns, Measure::RelativePerCpuSecond, 0.8),
@@ -322,6 +324,7 @@ mod tests {
             (range_data, Measure::RelativePerCpuSecond, 3.0),
             (multi_get, Measure::RelativePerCpuSecond, 1.0),
             (add, Measure::RelativePerCpuSecond, 1.0),
+            (mix, Measure::RelativePerCpuSecond, 1.5),
             (feed.hit, Measure::AbsolutePerCpuSecond, 20_000.0),
             (feed.miss, Measure::AbsolutePerCpuSecond, 1_000.0),
         ] {

@@ -19,7 +19,7 @@
 //!
 //! A microbenchmark repeats one operation, served from memory except for the durable write, and has a target.
 //! A mix is a realistic workload with caches too small for the dataset. Its targets are that none of our
-//! reads is stale, and that our p99 latency is no worse than that of cache-aside.
+//! reads is stale, and that we take less CPU time than cache-aside and have no worse p99 latency.
 //!
 //! # Validating the benchmark
 //!

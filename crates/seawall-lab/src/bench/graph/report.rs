@@ -143,9 +143,6 @@ pub(super) fn record_mix(results: &MixResults, sides: &[Side], options: &Options
         figures.plain(&format!("{id}/stale"), "reads", [*stale as f64]);
     }
 
-    let ratio = |pair: RoundPair| pair.ours.per_cpu_second() / pair.baseline.per_cpu_second();
-    let ratios = pairs(&results.sides[0], &results.sides[1]).into_iter().map(ratio);
-    figures.plain(mix, "× rate per CPU-second", ratios);
     let p99 = p99_ratio(results);
     figures.limited(&format!("{mix}/p99"), "× time", &[p99], 1.0, Verdict::of(p99 <= 1.0, options.full));
 }
@@ -185,6 +182,22 @@ fn p99_ratio(mix: &MixResults) -> f64 {
     p99(0) / p99(1)
 }
 
+/// Prints and records each mix's rate against that of cache-aside, and returns the verdicts.
+fn mix_rates(target: &Target, mixes: &[MixResults], options: &Options, print: Print<'_>) -> Vec<Verdict> {
+    let mut cells = Vec::new();
+    let mut verdicts = Vec::new();
+    for MixResults { mix, sides, .. } in mixes {
+        let evaluation = evaluation::evaluate(target, &pairs(&sides[0], &sides[1]), options.full);
+        options.figures.evaluated(mix.name(), None, target, &evaluation);
+        cells.push(format!("{} {:.2} ×", mix.name(), evaluation.ratio));
+        verdicts.push(evaluation.verdict);
+    }
+
+    let limit = target.limit;
+    print(&format!("  rate against Redis + PostgreSQL, target ≥ {limit:.2}: {}", cells.join(", ")));
+    verdicts
+}
+
 /// Prints the summary line and returns the overall verdict.
 pub(super) fn summary(
     targets: &GraphTargets,
@@ -193,7 +206,9 @@ pub(super) fn summary(
     options: &Options,
     print: Print<'_>,
 ) -> Verdict {
-    let verdicts = || microbenches.iter().map(|(_, evaluation)| evaluation.verdict);
+    let of_mixes = mix_rates(&targets.mix, mixes, options, print);
+    let verdicts =
+        || microbenches.iter().map(|(_, evaluation)| evaluation.verdict).chain(of_mixes.iter().copied());
     let met = verdicts().filter(|verdict| *verdict == Verdict::Met).count();
     let missed = verdicts().filter(|verdict| *verdict == Verdict::Missed).count();
     let inconclusive = verdicts().find(|verdict| matches!(verdict, Verdict::Inconclusive(_)));
@@ -227,7 +242,7 @@ pub(super) fn summary(
     print(&format!(
         "graph: {label}: {met} of {} targets met, {missed} missed; {}; stale reads {stale} of \
              {checked}, target ≤ {}",
-        microbenches.len(),
+        verdicts().count(),
         ratios.join(", "),
         targets.stale.at_most
     ));
@@ -250,7 +265,7 @@ mod tests {
         };
         let mixes = [MixResults {
             mix: Mix::LinkBench,
-            sides: vec![vec![Outcome::for_test(1)]; 2],
+            sides: vec![vec![Outcome::for_test(2); 3], vec![Outcome::for_test(1); 3]],
             checks: vec![(100, stale), (100, 7), (100, 0), (100, 0)],
         }];
         let mut lines = Vec::new();
@@ -267,7 +282,7 @@ mod tests {
         assert_eq!(verdict, Verdict::Met);
         assert_eq!(
             lines.last().unwrap(),
-            "graph: met: 1 of 1 targets met, 0 missed; OBJ.GET 1.00 ×; stale reads 0 of 100, target ≤ 0"
+            "graph: met: 2 of 2 targets met, 0 missed; OBJ.GET 1.00 ×; stale reads 0 of 100, target ≤ 0"
         );
         assert!(lines.iter().any(|line| line.contains("Redis + PostgreSQL 7 of 100")), "{lines:?}");
         assert_eq!(render([99_000; 3], 0, true).0, Verdict::Missed);
@@ -276,19 +291,25 @@ mod tests {
     }
 
     #[test]
-    fn mix_with_a_worse_p99_than_cache_aside_is_a_miss() {
-        let slow = Outcome { latencies: vec![1_100_000], ..Outcome::for_test(1) };
-        let sides = vec![vec![slow], vec![Outcome::for_test(1)]];
-        let mixes = [MixResults { mix: Mix::LinkBench, sides, checks: vec![(1, 0)] }];
+    fn mix_with_a_low_rate_or_a_worse_p99_is_a_miss() {
         let targets = Targets::read().unwrap().graph;
-        assert_eq!(summary(&targets, &[], &mixes, &Options::for_test(true), &mut |_| {}), Verdict::Missed);
+        for (operations, p99, expected) in [
+            (160, 1_000_000, Verdict::Met),
+            (140, 1_000_000, Verdict::Missed),
+            (160, 1_100_000, Verdict::Missed),
+        ] {
+            let ours = Outcome { latencies: vec![p99], ..Outcome::for_test(operations) };
+            let sides = vec![vec![ours; 3], vec![Outcome::for_test(100); 3]];
+            let mixes = [MixResults { mix: Mix::LinkBench, sides, checks: vec![(1, 0)] }];
+            assert_eq!(summary(&targets, &[], &mixes, &Options::for_test(true), &mut |_| {}), expected);
+        }
     }
 
     #[test]
     fn noisy_rounds_and_smoke_runs_give_no_verdict() {
         let (verdict, lines) = render([100_000, 120_000, 150_000], 0, true);
         assert_eq!(verdict, Verdict::Inconclusive(InconclusiveReason::Spread));
-        assert!(lines.last().unwrap().starts_with("graph: INCONCLUSIVE: 0 of 1"), "{lines:?}");
+        assert!(lines.last().unwrap().starts_with("graph: INCONCLUSIVE: 1 of 2"), "{lines:?}");
         let (verdict, lines) = render([50_000; 3], 0, false);
         assert_eq!(verdict, Verdict::NotEvaluated);
         assert!(lines.last().unwrap().starts_with("graph: not evaluated (smoke): "), "{lines:?}");
