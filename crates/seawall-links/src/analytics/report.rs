@@ -96,10 +96,13 @@ impl<'a> Sums<'a> {
 
     /// Returns the day's clicks within the period.
     pub(super) fn add(&mut self, date: i64, day: &Day<'_>) -> u64 {
-        let points: [[Option<usize>; 3]; 24] = std::array::from_fn(|hour| {
-            let start = (date * 24 + hour as i64) * 3600;
-            PART_MINUTES.map(|minute| self.period.index_of(start + minute * 60))
-        });
+        // Looked up on demand, because most links have clicks in few hours of a day.
+        let mut points: [Option<[Option<usize>; 3]>; 24] = [None; 24];
+        let period = self.period;
+        let points_of = |hour: u32| {
+            let start = (date * 24 + i64::from(hour)) * 3600;
+            PART_MINUTES.map(|minute| period.index_of(start + minute * 60))
+        };
 
         let mut referrers = vec![0_u64; day.referrers.len()];
         let mut add = |point: Option<usize>, dimension: Dimension, count: u64| {
@@ -119,7 +122,7 @@ impl<'a> Sums<'a> {
         };
 
         for (hour, dimension, count) in day.counters() {
-            let points = points[hour as usize];
+            let points = *points[hour as usize].get_or_insert_with(|| points_of(hour));
             if points[0] == points[2] {
                 add(points[0], dimension, count);
                 continue;

@@ -72,6 +72,7 @@ pub(super) async fn list(
             crate::safety::canonical(&text).ok_or_else(|| bad_query("domain: not a host name"))
         };
         let filter = Filter {
+            url: String::new(),
             text: q.unwrap_or_default(),
             tag,
             domain: domain.map(canonical).transpose()?,

@@ -125,6 +125,21 @@ impl Client {
         Ok(self.service.shorten(request, self.deadline).await.map_err(problem)?.link)
     }
 
+    /// Also returns whether the link is new.
+    async fn find_or_create(&self, new: &CreateLink) -> Result<(StoredLink, bool), Problem> {
+        if let Some(link) = self.find_equal(new).await.map_err(problem)? {
+            return Ok((link, false));
+        }
+
+        match self.create(new).await {
+            // A second copy of this request, such as a balancer's hedge, may have come first.
+            Err(taken) if taken.code == "alias_taken" => {
+                Ok((self.find_equal(new).await.map_err(problem)?.ok_or(taken)?, false))
+            }
+            created => Ok((created?, true)),
+        }
+    }
+
     /// The newest link that can stand in for `new`.
     async fn find_equal(&self, new: &CreateLink) -> Result<Option<StoredLink>, LinkError> {
         let Client { service, caller, deadline, .. } = self;
@@ -139,7 +154,7 @@ impl Client {
             };
         }
 
-        let filter = Filter { text: wanted.url.clone(), ..Filter::default() };
+        let filter = Filter { url: wanted.url.clone(), ..Filter::default() };
         let mut after = None;
         while !deadline.is_past(service.clock.now()) {
             let page = service.search(&filter, after, SEARCH_PAGE, caller, *deadline).await?;

@@ -90,6 +90,7 @@ fn filter(query: &Form) -> Result<Filter, PageError> {
     let owner =
         |id: &str| keys::is_id(id).then(|| id.to_owned()).ok_or_else(|| bad_query("owner: no such key"));
     Ok(Filter {
+        url: String::new(),
         text: query.text("q").to_owned(),
         tag: query.filled("tag").map(str::to_owned),
         domain: query.filled("domain").map(domain).transpose()?,

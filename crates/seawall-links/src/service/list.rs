@@ -21,6 +21,8 @@ const EXAMINED_MIN: usize = 5000;
 pub struct Filter {
     /// Words that each occur in the code, the URL, the title or a tag; or one short URL.
     pub text: String,
+    /// The exact target, as it is stored.
+    pub url: String,
     pub tag: Option<String>,
     /// A canonical host name.
     pub domain: Option<String>,
@@ -99,7 +101,7 @@ impl Service {
         };
         let (text, tag) =
             (filter.text.to_lowercase(), filter.tag.as_deref().map(|tag| tag.trim().to_lowercase()));
-        let words = format!("{text} {}", tag.as_deref().unwrap_or_default());
+        let words = format!("{text} {} {}", tag.as_deref().unwrap_or_default(), filter.url.to_lowercase());
         let now = self.clock.wall();
         let matches = |link: &StoredLink| {
             caller.may_access(link, now)
@@ -123,7 +125,7 @@ impl Service {
         let mut examined = 0;
 
         loop {
-            let scan = self.storage.scan(index, &words, after.as_ref(), rows).await?;
+            let scan = self.storage.scan(index, &words, &filter.url, after.as_ref(), rows).await?;
             examined += scan.examined;
             after = scan.next;
 
@@ -156,6 +158,10 @@ impl Service {
 }
 
 fn contains_words(link: &StoredLink, words: &str) -> bool {
+    if words.is_empty() {
+        return true;
+    }
+
     let text = link.searched_text();
     words.split_whitespace().all(|word| text.contains(word))
 }

@@ -7,7 +7,7 @@ use std::fmt;
 
 use seawall_policy::Wall;
 use seawall_policy::priority::Priority;
-use seawall_store::{Sql, Value};
+use seawall_store::{Shard, Sql, Value};
 
 use super::row::{self, columns};
 use super::signature::Signature;
@@ -26,10 +26,11 @@ const PAGE: Sql = Sql {
     ),
 };
 
-/// The two statements of a scan over one index.
+/// The statements of a scan over one index.
 struct Statements {
     window_end: Sql,
     matches: Sql,
+    count: Sql,
 }
 
 macro_rules! statements {
@@ -44,6 +45,18 @@ macro_rules! statements {
                      ORDER BY created_at DESC, hk DESC, code DESC LIMIT 1 OFFSET $5"
                 ),
             },
+            // A difference, so that indexes alone can answer it.
+            count: Sql {
+                name: "count the links in a search window",
+                text: concat!(
+                    "SELECT (SELECT COUNT(*) FROM links WHERE ",
+                    $prefix,
+                    " AND (created_at, hk, code) < ($2, $3, $4) AND (created_at, hk, code) >= ($5, $6, $7))
+                     - (SELECT COUNT(*) FROM links WHERE deleted_at IS NOT NULL AND ",
+                    $prefix,
+                    " AND (created_at, hk, code) < ($2, $3, $4) AND (created_at, hk, code) >= ($5, $6, $7))"
+                ),
+            },
             matches: Sql {
                 name: "search links",
                 text: concat!(
@@ -56,7 +69,7 @@ macro_rules! statements {
                      AND ((text_1 & $12) = $12 OR text_version <> version)
                      AND ((text_2 & $13) = $13 OR text_version <> version)
                      AND ((text_3 & $14) = $14 OR text_version <> version)
-                     AND (deleted_at IS NOT NULL) = $10
+                     AND (deleted_at IS NOT NULL) = $10 AND ($15 = '' OR url = $15)
                      AND (lower(code) LIKE $8 OR lower(url) LIKE $8 OR lower(title) LIKE $8 OR lower(tags) LIKE $8)
                      ORDER BY created_at DESC, hk DESC, code DESC LIMIT $9"
                 ),
@@ -78,6 +91,26 @@ pub enum Index<'a> {
     Review(Verdict),
     /// The only one with deleted links.
     Deleted,
+}
+
+impl<'a> Index<'a> {
+    /// With their first argument.
+    fn statements(self) -> (&'static Statements, &'a str) {
+        match self {
+            Index::All => (&ALL, ""),
+            Index::Deleted => (&DELETED, ""),
+            Index::Owner(owner) => (&BY_OWNER, owner),
+            Index::Review(verdict) => (&BY_REVIEW, verdict.as_str()),
+        }
+    }
+}
+
+/// Up to [`WINDOW`] consecutive entries of an index.
+struct Window {
+    /// `$1` to `$7` of a statement.
+    args: Vec<Value>,
+    /// `None` in the last window.
+    end: Option<Cursor>,
 }
 
 /// A position in the order from newest to oldest. Displayed as `MILLISECONDS~ID`.
@@ -140,17 +173,18 @@ impl Storage {
     }
 
     /// Scans one window of each shard for at most `max` links each that are older than `after` and may contain
-    /// all of `words`, which are in lower case.
+    /// all of `words`, which are in lower case. `url` is their exact target, unless it is empty.
     pub async fn scan(
         &self,
         index: Index<'_>,
         words: &str,
+        url: &str,
         after: Option<&Cursor>,
         max: usize,
     ) -> Result<Scan, StorageError> {
         let mut scans = Vec::new();
         for shard in 0..self.shards.len() {
-            scans.push(self.scan_shard(shard, index, words, after, max).await?);
+            scans.push(self.scan_shard(shard, index, words, url, after, max).await?);
         }
         // Rows that tie have the same hash, and so come from one shard and keep its order.
         let order = |created_at: Wall, id: &LinkId| (created_at, self.hk(&id.code));
@@ -172,39 +206,70 @@ impl Storage {
         shard: u32,
         index: Index<'_>,
         words: &str,
+        url: &str,
         after: Option<&Cursor>,
         max: usize,
     ) -> Result<Scan, StorageError> {
-        let (statements, prefix) = match index {
-            Index::All => (&ALL, ""),
-            Index::Deleted => (&DELETED, ""),
-            Index::Owner(owner) => (&BY_OWNER, owner),
-            Index::Review(verdict) => (&BY_REVIEW, verdict.as_str()),
-        };
+        let shard = self.shards.get(shard);
+        let (statements, _) = index.statements();
+        let Window { mut args, end } = self.window(shard, index, after).await?;
+
+        // The databases agree on the case of ASCII only, and this needs no escaping.
+        let word =
+            words.split(|c: char| !c.is_ascii_alphanumeric()).max_by_key(|run| run.len()).unwrap_or_default();
+        args.push(format!("%{word}%").into());
+        args.push(Value::Int(max as i64));
+        args.push(matches!(index, Index::Deleted).into());
+        args.extend(Signature::of(words).values());
+        args.push(url.into());
+
+        let links = row::parse_all(&self.read(Priority::P3, shard, &statements.matches, args).await?.rows)?;
+        let examined = if end.is_some() && links.len() < max { WINDOW as usize } else { links.len() };
+        let next = links.last().filter(|_| links.len() == max).map(Cursor::from).or(end);
+        Ok(Scan { links, next, examined })
+    }
+
+    /// The number of links in `index`, without deleted ones.
+    pub(crate) async fn count_links(&self, index: Index<'_>) -> Result<usize, StorageError> {
+        let (statements, _) = index.statements();
+        let mut count = 0;
+        for shard in 0..self.shards.len() {
+            let shard = self.shards.get(shard);
+            let mut after = None;
+            loop {
+                let Window { args, end } = self.window(shard, index, after.as_ref()).await?;
+                let found = self.read(Priority::P3, shard, &statements.count, args).await?;
+                count += found.rows.first().map_or(Ok(0), |row| row.int(0))? as usize;
+
+                after = end;
+                if after.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(count)
+    }
+
+    async fn window(
+        &self,
+        shard: &Shard,
+        index: Index<'_>,
+        after: Option<&Cursor>,
+    ) -> Result<Window, StorageError> {
+        let (statements, prefix) = index.statements();
         let bound = |cursor: Option<&Cursor>, open: i64| -> [Value; 3] {
             match cursor {
                 Some(at) => [at.created_at.0.into(), self.hk(&at.id.code).into(), at.id.to_string().into()],
                 None => [open.into(), open.into(), "".into()],
             }
         };
-        let shard = self.shards.get(shard);
         let start = || std::iter::once(prefix.into()).chain(bound(after, i64::MAX));
+
         let args = start().chain([Value::Int(WINDOW - 1)]).collect();
         let end = match self.read(Priority::P3, shard, &statements.window_end, args).await?.rows.first() {
             Some(row) => Some(Cursor { created_at: Wall(row.int(0)?), id: row::parse_id(row.text(1)?)? }),
             None => None,
         };
-
-        // The databases agree on the case of ASCII only, and this needs no escaping.
-        let word =
-            words.split(|c: char| !c.is_ascii_alphanumeric()).max_by_key(|run| run.len()).unwrap_or_default();
-        let filter: [Value; 3] =
-            [format!("%{word}%").into(), Value::Int(max as i64), matches!(index, Index::Deleted).into()];
-        let filter = filter.into_iter().chain(Signature::of(words).values());
-        let args = start().chain(bound(end.as_ref(), i64::MIN)).chain(filter).collect();
-        let links = row::parse_all(&self.read(Priority::P3, shard, &statements.matches, args).await?.rows)?;
-        let examined = if end.is_some() && links.len() < max { WINDOW as usize } else { links.len() };
-        let next = links.last().filter(|_| links.len() == max).map(Cursor::from).or(end);
-        Ok(Scan { links, next, examined })
+        Ok(Window { args: start().chain(bound(end.as_ref(), i64::MIN)).collect(), end })
     }
 }

@@ -60,6 +60,17 @@ impl Summary {
         }
         self.ranked.push(entry);
     }
+
+    /// Sorts only the links that are kept, which are usually few.
+    fn keep_first(&mut self, query: &Query, shuffle: &RandomState) {
+        let compare = |a: &Entry, b: &Entry| query.order.compare(a, b, shuffle);
+        if (1..self.ranked.len()).contains(&query.ranked) {
+            self.ranked.select_nth_unstable_by(query.ranked, compare);
+        }
+
+        self.ranked.truncate(query.ranked);
+        self.ranked.sort_unstable_by(compare);
+    }
 }
 
 pub(super) async fn run(service: &Service, query: &Query, caller: &Caller) -> Result<Summary, Problem> {
@@ -94,8 +105,7 @@ pub(super) async fn run(service: &Service, query: &Query, caller: &Caller) -> Re
             summary.add(Entry { link, clicks, total_clicks: total_clicks.max(clicks) }, domain);
         }
         if next.is_none() || summary.ranked.len() > 2 * query.ranked {
-            summary.ranked.sort_by(|a, b| query.order.compare(a, b, &shuffle));
-            summary.ranked.truncate(query.ranked);
+            summary.keep_first(query, &shuffle);
         }
 
         if next.is_none() {

@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 use super::Call;
 use super::links::short_url;
 use super::parameters::{unsupported, with_time};
-use crate::api::{Api, CreateLink, problem};
+use crate::api::{Api, CreateLink};
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -84,11 +84,14 @@ pub(super) async fn create(
     let reuses = new.find_if_exists == Some(true);
     let new = new.into_link(&call)?;
 
-    if reuses && let Some(link) = client.find_equal(&new).await.map_err(problem)? {
-        let entry = client.with_clicks(link).await?;
-        return Ok(Json(short_url(&entry.link, entry.total_clicks, client)));
+    let (link, is_new) =
+        if reuses { client.find_or_create(&new).await? } else { (client.create(&new).await?, true) };
+    if is_new {
+        return Ok(Json(short_url(&link, 0, client)));
     }
-    Ok(Json(short_url(&client.create(&new).await?, 0, client)))
+
+    let entry = client.with_clicks(link).await?;
+    Ok(Json(short_url(&entry.link, entry.total_clicks, client)))
 }
 
 /// For programs that can only fill in a URL template.

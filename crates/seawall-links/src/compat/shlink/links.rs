@@ -9,8 +9,11 @@ use serde_json::{Value, json};
 use super::parameters::Paging;
 use super::{Call, date, statistics, visits_summary};
 use crate::api::problems::bad_query;
+use crate::api::{LIMIT_MAX, problem};
 use crate::compat::Client;
-use crate::link::StoredLink;
+use crate::link::{LinkId, StoredLink};
+use crate::service::Filter;
+use crate::storage::{Cursor, Index};
 use crate::summary::{Order, Query, RANKED_MAX, Selection, SortKey};
 
 const PAGE_DEFAULT: usize = 10;
@@ -58,12 +61,17 @@ pub(super) async fn list(call: Call) -> Result<Json<Value>, Problem> {
     let paging = Paging::of(&call.query, Some(PAGE_DEFAULT))?;
     let ranked = paging.end().min(RANKED_MAX);
     let query = Query { selection: selection(&call)?, order: order(&call)?, ranked, ..Query::default() };
+    let is_unfiltered = query.selection == Selection::default() && call.client.caller.domain.is_none();
+    if is_unfiltered && query.order == Order::default() {
+        return Ok(Json(json!({"shortUrls": newest(&call.client, &paging).await?})));
+    }
+
     let summary = call.client.summary(query).await?;
 
     let total = summary.all.links as usize;
     if paging.end().min(total) > RANKED_MAX {
         let message =
-            format!("page: the list ends after {RANKED_MAX} links; filter it, or use /api/v1/links");
+            format!("page: this list ends after {RANKED_MAX} links; narrow it, or use /api/v1/links");
         return Err(bad_query(message));
     }
 
@@ -73,14 +81,46 @@ pub(super) async fn list(call: Call) -> Result<Json<Value>, Problem> {
     Ok(Json(json!({"shortUrls": page})))
 }
 
+/// The list that apps open with. It reads no link after the page, which a summary would.
+async fn newest(client: &Client, paging: &Paging) -> Result<Value, Problem> {
+    let Client { service, caller, deadline, .. } = client;
+    let index = caller.key_id.as_deref().filter(|_| caller.own_links_only).map_or(Index::All, Index::Owner);
+    let total = service.storage.count_links(index).await.map_err(|error| problem(error.into()))?;
+    let wanted = paging.count(total)?;
+
+    let mut links: Vec<StoredLink> = Vec::new();
+    let mut skipped = paging.start();
+    let mut after = None;
+    while links.len() < wanted {
+        let limit = (skipped + wanted - links.len()).min(LIMIT_MAX);
+        let page =
+            service.search(&Filter::default(), after, limit, caller, *deadline).await.map_err(problem)?;
+        let passed = skipped.min(page.links.len());
+        skipped -= passed;
+        links.extend(page.links.into_iter().skip(passed));
+
+        after = page.next.and_then(|next| service.cursors.parse(&next, Cursor::parse));
+        if after.is_none() {
+            break;
+        }
+    }
+
+    let ids: Vec<LinkId> = links.iter().map(|link| link.id.clone()).collect();
+    let clicks = service.analytics.lifetime_clicks(&ids, caller).await?;
+    paging.wrap(links.iter().zip(clicks).map(|(link, clicks)| short_url(link, clicks, client)), total)
+}
+
 fn selection(call: &Call) -> Result<Selection, Problem> {
     call.refuse(&["excludeTags", "apiKeyName"])?;
+    let tags: Vec<String> = call.list("tags").iter().map(|tag| tag.to_lowercase()).collect();
+    let has_dates = call.query.filled("startDate").or(call.query.filled("endDate")).is_some();
+
     Ok(Selection {
         text: call.query.text("searchTerm").to_owned(),
-        tags: call.list("tags").iter().map(|tag| tag.to_lowercase()).collect(),
-        needs_all_tags: call.choice("tagsMode", ["any", "all"])?,
+        needs_all_tags: call.choice("tagsMode", ["any", "all"])? && !tags.is_empty(),
+        tags,
         domain: call.domain()?,
-        created: Some(call.times()?),
+        created: has_dates.then_some(call.times()?),
         needs_visits_left: call.choice("excludeMaxVisitsReached", ["false", "true"])?,
         needs_time_left: call.choice("excludePastValidUntil", ["false", "true"])?,
     })

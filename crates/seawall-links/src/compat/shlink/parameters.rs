@@ -45,15 +45,20 @@ impl Paging {
         self.size.unwrap_or(usize::MAX).saturating_mul(self.page)
     }
 
-    /// `items` begin at [`Paging::start`].
-    pub(super) fn wrap(&self, items: impl Iterator<Item = Value>, total: usize) -> Result<Value, Problem> {
+    /// The number of items on this page.
+    pub(super) fn count(&self, total: usize) -> Result<usize, Problem> {
         let count = self.end().min(total).saturating_sub(self.start());
         if count > ITEMS_MAX {
             return Err(bad_query(format!(
                 "itemsPerPage: there are {total} items; ask for at most {ITEMS_MAX}"
             )));
         }
+        Ok(count)
+    }
 
+    /// `items` begin at [`Paging::start`].
+    pub(super) fn wrap(&self, items: impl Iterator<Item = Value>, total: usize) -> Result<Value, Problem> {
+        let count = self.count(total)?;
         let size = self.size.unwrap_or(total.max(1));
         let mut page = json!({"pagination": {
             "currentPage": self.page,

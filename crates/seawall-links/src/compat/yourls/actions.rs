@@ -24,10 +24,8 @@ pub(super) async fn shorten(client: &Client, form: &Form) -> Result<Reply, Probl
         title: form.filled("title").map(str::to_owned),
         ..CreateLink::default()
     };
-    let (link, outcome) = match client.find_equal(&new).await.map_err(problem)? {
-        Some(link) => (link, "already exists in database"),
-        None => (client.create(&new).await?, "added to database"),
-    };
+    let (link, is_new) = client.find_or_create(&new).await?;
+    let outcome = if is_new { "added to database" } else { "already exists in database" };
 
     let short_url = client.service.domains.short_url(&link.id);
     let fields = json!({

@@ -7,6 +7,7 @@ use seawall_net::host::Host;
 use seawall_net::listeners::{Exposure, Listeners};
 use seawall_net::node::Node;
 use seawall_testkit::needs;
+use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
 use crate::client::{call, get};
@@ -100,5 +101,60 @@ async fn creates_by_get_share_the_rate_limit_and_fail_on_a_read_only_copy() {
     for path in CREATES {
         let response = get(copy.addr, &format!("{path}{key}")).await;
         assert!(response.status == 403 && response.text().contains("read-only"), "{response:?}");
+    }
+}
+
+async fn newest_links_are_paged_and_counted(database: Option<&Cluster>) {
+    let fixture = Fixture::start(database).await;
+    let addr = fixture.process.addr;
+    let (_, all) =
+        Client::new(addr, "").issue(json!({"name": "all", "level": "write", "all_links": true})).await;
+    assert_eq!(
+        Client::bearer(addr, &all).send("DELETE", "/api/v1/links/winter", Value::Null).await.status,
+        204
+    );
+
+    for (key, expected) in [(&fixture.key, "autumn=2 spring=3"), (&all, "autumn=2 hidden=1 spring=3")] {
+        let client = Client::new(addr, &format!("X-Api-Key: {key}\r\n"));
+        let mut found = Vec::new();
+        for page in 1..=4 {
+            let list = client.get(&format!("/rest/v3/short-urls?itemsPerPage=1&page={page}")).await.json();
+            assert_eq!(list["shortUrls"]["pagination"]["totalItems"], expected.split(' ').count());
+
+            let links = list["shortUrls"]["data"].as_array().unwrap().iter();
+            found.extend(
+                links.map(|link| format!("{}={}", link["shortCode"].as_str().unwrap(), link["visitsCount"])),
+            );
+        }
+
+        found.sort();
+        assert_eq!(found.join(" "), expected);
+    }
+
+    let again = format!(
+        "/yourls-api.php?action=shorturl&format=simple&url=https://example.org/hidden&signature={all}"
+    );
+    assert_eq!(get(addr, &again).await.text(), "https://go.example/hidden");
+}
+
+#[tokio::test]
+async fn newest_links_are_paged_and_counted_on_sqlite() {
+    newest_links_are_paged_and_counted(None).await;
+}
+
+#[tokio::test]
+async fn newest_links_are_paged_and_counted_on_postgres() {
+    needs!(POSTGRES);
+    newest_links_are_paged_and_counted(Some(&Cluster::start_new(&[]).await.unwrap())).await;
+}
+
+#[tokio::test]
+async fn concurrent_copies_of_a_create_with_a_keyword_all_get_the_link() {
+    let (_data, process) = start_fresh(config()).await;
+    let (_, key) = Client::new(process.addr, "").issue(json!({"name": "app", "level": "write"})).await;
+
+    let path = format!("{}{key}&keyword=once", CREATES[1]);
+    for response in futures_util::future::join_all((0..8).map(|_| get(process.addr, &path))).await {
+        assert_eq!(response.status, 200, "{response:?}");
     }
 }
