@@ -7,6 +7,7 @@ use seawall_store::{Op, Sql};
 use super::schema::link_hk;
 use super::store::{StoreError, Tables};
 use super::{Analytics, StatsError, with_retries};
+use crate::api::import::ImportLink;
 use crate::link::LinkId;
 
 /// Not a sum: an import may be repeated, or read this installation's own export.
@@ -17,6 +18,13 @@ const RAISE_TOTAL: Sql = Sql {
 };
 
 impl Analytics {
+    /// What to tell the user if `links` have click counts that cannot be kept.
+    pub(crate) fn import_note<'a>(&self, mut links: impl Iterator<Item = &'a ImportLink>) -> Option<String> {
+        let note =
+            "click counts left out, because analytics are off: set links.analytics.enabled and import again";
+        (self.pipeline.is_none() && links.any(|link| link.clicks > Some(0))).then(|| note.to_owned())
+    }
+
     /// Raises each link's lifetime clicks to at least its count. With analytics off, links have no counts.
     pub(crate) async fn import_totals(&self, totals: &[(LinkId, u64)]) -> Result<(), StatsError> {
         let Some(pipeline) = self.pipeline.as_deref().filter(|_| !totals.is_empty()) else { return Ok(()) };

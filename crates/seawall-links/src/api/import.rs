@@ -65,6 +65,9 @@ pub struct ImportLink {
 pub struct ImportResponse {
     /// One per link, in the order of the request.
     pub results: Vec<ImportResult>,
+    /// What this server cannot keep of the links.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
 }
 
 /// What happened to one link.
@@ -117,5 +120,6 @@ pub(crate) async fn import(
             ImportResult { status: ImportStatus::Rejected, code: None, error: Some(problem(error).into()) }
         }
     });
-    Ok(Json(ImportResponse { results: results.collect() }))
+    let note = api.service.analytics.import_note(links.iter());
+    Ok(Json(ImportResponse { results: results.collect(), note }))
 }

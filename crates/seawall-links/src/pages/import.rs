@@ -26,7 +26,7 @@ use seawall_net::page::{Session, sentence};
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
 
-use super::{Page, PageError, Unverified};
+use super::{Page, PageError, Unverified, view};
 use crate::api::import::{ImportStatus, LINKS_MAX as BATCH_MAX};
 use crate::api::{Api, problem};
 use crate::import::{self, ColumnChoice, Entry, LinkFile, ReadOptions, Survey};
@@ -253,10 +253,12 @@ async fn submit(
         "continue-import" => (false, true),
         _ => return Err(Problem::bad_request("the form names no step").into()),
     };
-    let (survey, notes, entries) = match read(&page, &upload, &tasks).await {
+    let (mut survey, notes, entries) = match read(&page, &upload, &tasks).await {
         Ok(read) => read,
         Err(problem) => return Ok(form(&page, &upload, Some(problem))),
     };
+    survey.changes.extend(page.service.analytics.import_note(entries.iter().map(|entry| &entry.link)));
+
     let group = |name| Group { count: if continues { upload.count(name) } else { 0 }, rows: Vec::new() };
     let (created, existing, rejected) = (group("created"), group("existing"), group("rejected"));
     let kept = STANDARD.encode(upload.file()?);
@@ -341,7 +343,7 @@ impl ReportPage<'_> {
                             domain: domain.and_then(|domain| service.domains.configured(domain).ok()?),
                         };
                         let (short_url, title) = (
-                            service.domains.short_url(&id),
+                            view::readable_url(service, &id),
                             link.properties.as_ref().and_then(|set| set.title.clone()?),
                         );
                         // A preview stores nothing, so it does not find a link that the file repeats.

@@ -344,3 +344,17 @@ async fn imported_clicks_count_once_on_postgresql() {
     needs!(POSTGRES);
     imported_clicks_count_once(crate::site::Site::postgres().await).await;
 }
+
+#[tokio::test]
+async fn imported_clicks_are_reported_as_left_out_without_analytics() {
+    for (enabled, clicks, has_note) in [(false, 3, true), (false, 0, false), (true, 3, false)] {
+        let mut config = crate::support::config();
+        config.analytics.enabled = enabled;
+        let (_data, process) = crate::support::start_fresh(config).await;
+
+        let request = json!({"links": [{"url": URL, "clicks": clicks}]});
+        let response =
+            crate::keys::Client::new(process.addr, "").send("POST", "/api/v1/import", request).await;
+        assert_eq!(response.json()["note"].is_string(), has_note, "{response:?}");
+    }
+}

@@ -98,7 +98,7 @@ pub(super) async fn run(links: &ApiClient, args: &ImportArgs) -> Result<ExitCode
         links_max: None,
     };
     let mut file = LinkFile::open(&source, &options).map_err(read_error)?;
-    let Survey { links: total, changes, .. } = file.check().map_err(read_error)?;
+    let Survey { links: total, mut changes, .. } = file.check().map_err(read_error)?;
     source.progress().finish_and_clear();
     let notes = source.print_notes();
 
@@ -108,6 +108,7 @@ pub(super) async fn run(links: &ApiClient, args: &ImportArgs) -> Result<ExitCode
         imported: 0,
         existing: 0,
         rejected: 0,
+        server_note: None,
     };
     if let Err(failure) = send_all(links, &source, &file, args.dry_run, &mut report).await {
         let done = report.progress.position();
@@ -115,6 +116,8 @@ pub(super) async fn run(links: &ApiClient, args: &ImportArgs) -> Result<ExitCode
             "{failure}\nstopped after {done} of {total} links; it is safe to run the command again"
         )));
     }
+
+    changes.extend(report.server_note.take());
     report.finish(links.json, args.dry_run, &notes, &changes)
 }
 
@@ -139,7 +142,7 @@ async fn send_all(
         if window.is_empty() {
             return Ok(());
         }
-        let results = send_window(links, &window, dry_run, &report.progress).await?;
+        let results = send_window(links, &window, dry_run, report).await?;
         report.add(&window, results)?;
     }
 }
@@ -159,11 +162,11 @@ async fn send_window(
     links: &ApiClient,
     window: &[Entry],
     dry_run: bool,
-    progress: &ProgressBar,
+    report: &mut Report,
 ) -> Result<Vec<ImportResult>, Failure> {
     let mut accepted: Vec<_> =
         window.iter().enumerate().filter(|(_, entry)| entry.rejection.is_none()).collect();
-    progress.inc((window.len() - accepted.len()) as u64);
+    report.progress.inc((window.len() - accepted.len()) as u64);
     accepted.sort_by_cached_key(|(_, entry)| entry.link.code.as_ref().map(|code| hash::hk(code.as_bytes())));
     let (mut unsent, mut in_flight) = (accepted.iter(), FuturesOrdered::new());
     let mut results = Vec::with_capacity(accepted.len());
@@ -184,8 +187,9 @@ async fn send_window(
             }
         }
         let Some(sent) = in_flight.next().await.transpose()? else { break };
-        progress.inc(sent.len() as u64);
-        results.extend(sent);
+        report.progress.inc(sent.results.len() as u64);
+        report.server_note = report.server_note.take().or(sent.note);
+        results.extend(sent.results);
     }
     let mut results: Vec<_> = accepted.iter().map(|(position, _)| position).zip(results).collect();
     results.sort_by_cached_key(|(position, _)| **position);
@@ -193,13 +197,13 @@ async fn send_window(
 }
 
 /// Sends one batch; one result per link.
-async fn send(links: &ApiClient, request: ImportRequest) -> Result<Vec<ImportResult>, Failure> {
+async fn send(links: &ApiClient, request: ImportRequest) -> Result<ImportResponse, Failure> {
     let response = Call::new(Method::POST, "/api/v1/import").json(&request)?.send(links).await?;
-    let results = decode::<ImportResponse>(&response)?.results;
-    if results.len() != request.links.len() {
+    let response = decode::<ImportResponse>(&response)?;
+    if response.results.len() != request.links.len() {
         return Err(Failure::Failed("the response does not have one result per link".to_owned()));
     }
-    Ok(results)
+    Ok(response)
 }
 
 fn create_map(map: &Path, input: &Path) -> Result<BufWriter<File>, Failure> {
@@ -221,6 +225,7 @@ struct Report {
     /// Links that already existed.
     existing: u64,
     rejected: u64,
+    server_note: Option<String>,
 }
 
 impl Report {
