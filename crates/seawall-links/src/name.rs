@@ -20,6 +20,8 @@ pub const BYTES_MAX: usize = 256;
 
 /// Persian words and emoji contain these invisible characters.
 const JOINERS: [char; 2] = ['\u{200c}', '\u{200d}'];
+/// Makes an emoji of the digit before it.
+const KEYCAP: &str = "\u{fe0f}\u{20e3}";
 const SEGMENT: &AsciiSet = &CONTROLS.add(b'/');
 
 /// Names that visitors would take for the service's own pages, so only an operator's import may use them. Compared
@@ -113,11 +115,13 @@ impl Name {
 
     /// Validates a user-chosen alias.
     pub fn alias(text: &str) -> Result<Name, AliasError> {
-        if is_in_own_directory(text) || is_reserved(first_segment(&composed(text))) {
+        if is_in_own_directory(text) || looks_reserved(text) {
             return Err(AliasError::Reserved);
         }
         let fits = |name: &Name| name.0.len() >= LEN_MIN && name.0.chars().count() <= LEN_MAX;
-        Name::parse(text).filter(fits).ok_or(AliasError::Invalid)
+        Name::parse(text)
+            .filter(|name| fits(name) && !hides_a_character(name.as_str()))
+            .ok_or(AliasError::Invalid)
     }
 
     /// Validates the code of an imported link.
@@ -125,7 +129,7 @@ impl Name {
         if is_own_path(text) || is_in_own_directory(text) {
             return Err(AliasError::OwnPath);
         }
-        if !allows_reserved && is_reserved(first_segment(&composed(text))) {
+        if !allows_reserved && looks_reserved(text) {
             return Err(AliasError::ReservedImported);
         }
         Name::parse(text).ok_or(AliasError::InvalidImported)
@@ -225,8 +229,23 @@ fn composed(text: &str) -> Cow<'_, str> {
     if text.is_ascii() { Cow::Borrowed(text) } else { Cow::Owned(text.nfc().collect()) }
 }
 
-fn first_segment(text: &str) -> &str {
-    text.split_once('/').map_or(text, |(first, _)| first)
+/// Whether the first segment is a reserved name, also in full-width or styled letters, or with invisible characters.
+fn looks_reserved(text: &str) -> bool {
+    let first = text.chars().take(BYTES_MAX).take_while(|c| *c != '/');
+    is_reserved(&first.filter(|c| !is_invisible(*c)).nfkc().collect::<String>())
+}
+
+/// Whether an invisible character follows an ASCII one, where it only makes a second name that looks the same.
+fn hides_a_character(name: &str) -> bool {
+    let name = name.replace(KEYCAP, "");
+    name.chars().zip(name.chars().skip(1)).any(|(before, c)| before.is_ascii() && is_invisible(c))
+}
+
+/// Unicode's default ignorable code points, as far as [`is_allowed`] has them.
+fn is_invisible(c: char) -> bool {
+    JOINERS.contains(&c)
+        || matches!(c, '\u{34f}' | '\u{17b4}' | '\u{17b5}' | '\u{180b}'..='\u{180f}')
+        || matches!(c, '\u{fe00}'..='\u{fe0f}' | '\u{e0100}'..='\u{e01ef}')
 }
 
 pub(crate) fn is_in_own_directory(text: &str) -> bool {
@@ -251,9 +270,21 @@ mod tests {
     #[test]
     fn alias_needs_three_to_sixty_four_visible_characters() {
         let longest = "x".repeat(64);
-        for good in
-            ["abc", "Launch-2026", "a_b", "---", "a.b", "a/b", "straße", "日本語", "हिन्दी", "❤️", &longest]
-        {
+        for good in [
+            "abc",
+            "Launch-2026",
+            "a_b",
+            "---",
+            "a.b",
+            "a/b",
+            "straße",
+            "日本語",
+            "हिन्दी",
+            "❤️",
+            "1\u{fe0f}\u{20e3}",
+            "👩\u{200d}💻",
+            &longest,
+        ] {
             assert_eq!(Name::alias(good).unwrap().as_str(), good);
         }
         let too_long = "x".repeat(65);
@@ -274,6 +305,8 @@ mod tests {
             "ab\u{200d}",
             "abc\n",
             "ab\u{3164}",
+            "sale\u{fe0f}",
+            "sa\u{200d}le",
             "a+b",
             "\0\0\0",
         ] {
@@ -283,8 +316,18 @@ mod tests {
 
     #[test]
     fn reserved_aliases_are_rejected_case_insensitively() {
-        for reserved in ["api", "API", "Admin", "metrics", "favicon.ico", "robots.txt", "login/x", "-/ready"]
-        {
+        for reserved in [
+            "api",
+            "API",
+            "Admin",
+            "metrics",
+            "favicon.ico",
+            "robots.txt",
+            "login/x",
+            "ｌogin",
+            "log\u{34f}in",
+            "-/ready",
+        ] {
             assert_eq!(Name::alias(reserved), Err(AliasError::Reserved), "{reserved}");
         }
         assert!(Name::alias("apis").is_ok());
