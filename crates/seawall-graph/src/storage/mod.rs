@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use seawall_cluster::ownership::Term;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono, Wall};
@@ -180,6 +181,8 @@ pub struct Storage {
     schema_announced: Arc<AtomicU64>,
     /// One for each shard.
     purges_announced: Arc<[Notify]>,
+    /// For each shard, the last lineage on which its database had lost no commits. See `transaction::promotion`.
+    lineages: Arc<[Mutex<String>]>,
     /// The shards have not changed since.
     opened_at: Mono,
     /// The failpoint `no-fencing`.
@@ -248,6 +251,7 @@ impl Storage {
     pub fn new(set: ShardSet, clock: Arc<dyn Clock>) -> Storage {
         Storage {
             purges_announced: (0..set.len()).map(|_| Notify::new()).collect(),
+            lineages: (0..set.len()).map(|_| Mutex::default()).collect(),
             set,
             opened_at: clock.now(),
             clock,

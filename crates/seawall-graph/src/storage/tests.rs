@@ -1,7 +1,7 @@
 //! Storage tests that need private access: writes interrupted between steps, and query plans.
 
 use seawall_net::clock::SystemClock;
-use seawall_store::{Failpoints, Files, Options};
+use seawall_store::{Failpoints, Files, Options, Server};
 use tempfile::TempDir;
 
 use super::*;
@@ -26,7 +26,19 @@ impl Fixture {
         Fixture::open(tempfile::tempdir().unwrap(), shards).await
     }
 
+    /// With two shards.
+    pub(super) async fn on_postgres(url: &str) -> Fixture {
+        let servers = vec![Server::parse(url, None).unwrap()];
+        let files =
+            |options| Files::on_servers(options, servers, Box::new(|_, _, _| Err("no registry".to_owned())));
+        Fixture::open_with(tempfile::tempdir().unwrap(), 2, files).await
+    }
+
     async fn open(dir: TempDir, shards: u32) -> Fixture {
+        Fixture::open_with(dir, shards, Files::new).await
+    }
+
+    async fn open_with(dir: TempDir, shards: u32, files: impl FnOnce(Options) -> Files) -> Fixture {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let options = Options {
             data: dir.path().to_owned(),
@@ -34,7 +46,7 @@ impl Fixture {
             seed: 1,
             plants: Failpoints::default(),
         };
-        let set = Files::new(options).open(SET, shards, SCHEMA).unwrap();
+        let set = files(options).open(SET, shards, SCHEMA).unwrap();
         let storage = Storage::new(set.clone(), clock);
         let epochs = storage.claim().await.unwrap();
         Fixture { storage, epochs, set, _dir: dir }

@@ -4,6 +4,7 @@ use seawall_store::limits::{BATCH_BYTES_MAX, BATCH_OPS_MAX};
 use seawall_store::{Batch, Committed, Event, Expect, Op, Position, Shard, Sql, Value};
 
 use super::locks;
+use super::promotion::LINEAGE_BYTES_MAX;
 use crate::call::{Idempotency, Version};
 use crate::message::{Change, ChangeRecord};
 use crate::storage::plan::{EdgeKey, EdgeOps};
@@ -11,8 +12,8 @@ use crate::storage::rows::{int, time_columns};
 use crate::storage::{Fence, StorageError, batch, events, purge, unique};
 use crate::transaction::{Access, Effect, Row, RowKey};
 
-/// Maximum rows per batch. A row takes up to three statements, and the decision three more.
-pub(super) const BATCH_ROWS_MAX: usize = (BATCH_OPS_MAX - 3) / 3;
+/// Maximum rows per batch. A row takes up to three statements, and the decision four more.
+pub(super) const BATCH_ROWS_MAX: usize = (BATCH_OPS_MAX - 4) / 3;
 
 const OBJECT_CONFLICT: Sql = Sql {
     name: "check that an object is unchanged and unlocked",
@@ -122,7 +123,11 @@ impl Draft {
     pub(super) fn check_size(&self) -> Result<(), StorageError> {
         let args: usize = self.ops.iter().flat_map(|op| &op.args).map(Value::size).sum();
         let events: usize = self.events.iter().map(|(event, _)| event.size()).sum();
-        if args + events <= BATCH_BYTES_MAX { Ok(()) } else { Err(StorageError::TooLarge) }
+        if args + events + LINEAGE_BYTES_MAX <= BATCH_BYTES_MAX {
+            Ok(())
+        } else {
+            Err(StorageError::TooLarge)
+        }
     }
 
     pub(super) fn batch(&self, fence: &dyn Fence, shard: &Shard, key: Option<Idempotency>) -> Batch {

@@ -171,12 +171,16 @@ impl Storage {
             changes.extend(applied.map_err(ShardError::on(shard))?);
         }
 
-        self.commit_step(fence, id.hk, vec![Op::any(&DELETE, id.args())]).await?;
+        let home = self.set.of(id.hk);
+        let mut end = Draft::new(id.hk);
+        end.push(Op::any(&DELETE, id.args()));
+        let ended = self.commit_dependent(fence, &end, None, self.internal_deadline(home), true).await;
+        ended.map_err(ShardError::on(home.index()))?;
         Ok(changes)
     }
 
     /// Writes those of one shard's rows that are still locked.
-    async fn apply_locked(
+    pub(super) async fn apply_locked(
         &self,
         fence: &dyn Fence,
         id: IntentId,
@@ -188,8 +192,7 @@ impl Storage {
             }
             let draft = id.apply(effects.iter());
             let shard = self.set.of(draft.hk);
-            let build = || draft.batch(fence, shard, None);
-            match self.commit(shard, self.internal_deadline(shard), true, build).await.0 {
+            match self.commit_dependent(fence, &draft, None, self.internal_deadline(shard), true).await {
                 Ok(committed) => return draft.changes(shard.index(), &committed),
                 Err(CallError::Conflict { .. }) => self.retain_locked(shard, id, &mut effects).await?,
                 Err(error) => return Err(error.into()),

@@ -21,6 +21,7 @@
 mod draft;
 mod intent;
 mod locks;
+mod promotion;
 mod receipt;
 #[cfg(test)]
 mod tests;
@@ -29,7 +30,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use seawall_policy::deadline::Deadline;
-use seawall_store::Expect;
+use seawall_store::{Committed, Expect};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -162,8 +163,7 @@ impl Storage {
                 .map_err(before_decision);
         }
 
-        let build = || commit.decision.batch(fence, home, commit.key);
-        let committed = match self.commit(home, deadline, false, build).await.0 {
+        let committed = match self.decide(fence, &commit, deadline).await {
             Ok(committed) => committed,
             Err(CallError::Conflict { op }) => {
                 self.abort(fence, &commit).await.map_err(before_decision)?;
@@ -222,6 +222,21 @@ impl Storage {
             Err(CallError::Conflict { op }) => Ok(Some(draft.row_of(op).unwrap_or(first))),
             Err(error) => Err(ShardError { shard: shard.index(), error: error.into() }),
         }
+    }
+
+    /// Step 3.
+    async fn decide(
+        &self,
+        fence: &dyn Fence,
+        commit: &Commit,
+        deadline: Deadline,
+    ) -> Result<Committed, CallError> {
+        if commit.locked.is_empty() {
+            let home = self.set.of(commit.id.hk);
+            let build = || commit.decision.batch(fence, home, commit.key);
+            return self.commit(home, deadline, false, build).await.0;
+        }
+        self.commit_dependent(fence, &commit.decision, commit.key, deadline, false).await
     }
 
     /// Releases the attempt's locks, or completes it if it has committed after all.

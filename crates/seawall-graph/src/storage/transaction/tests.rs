@@ -1,6 +1,9 @@
 //! Transactions that stop between their steps, as after a crash.
 
 use seawall_policy::Wall;
+use seawall_testkit::needs;
+use seawall_testkit::servers::postgres::Cluster;
+use seawall_testkit::wait::eventually;
 
 use super::*;
 use crate::call::{Data, ObjectType, Time, Version, WriteResult};
@@ -165,4 +168,71 @@ async fn inverse_repair_does_not_restore_an_association_of_a_purged_id() {
     let edges = [EdgeKey { id1, atype: A, id2 }, EdgeKey { id1: id2, atype: B, id2: id1 }];
     fixture.storage.match_directions(&fixture.epochs, edges, None).await.unwrap();
     assert_eq!(fixture.time(id1, A, id2, B).await, None);
+}
+
+/// Stops the standby once it has every commit so far.
+async fn detach(primary: &Cluster, standby: &mut Cluster) {
+    // A commit, which also writes out the asynchronous ones before it.
+    primary.psql(b"SELECT pg_logical_emit_message(true, '', '')").unwrap();
+    let end = primary.psql(b"SELECT pg_current_wal_flush_lsn()").unwrap();
+    let query = format!("SELECT pg_last_wal_replay_lsn() >= '{}'", end.trim());
+    eventually("the standby has caught up", async || standby.psql(query.as_bytes()).unwrap() == "t\n").await;
+    standby.crash().await.unwrap();
+}
+
+async fn run_step(fixture: &Fixture, commit: &Commit, step: u8) -> bool {
+    let Fixture { storage, epochs, .. } = fixture;
+    let deadline = fixture.deadline();
+    match step {
+        1 => storage.record_transaction(epochs, commit.id, &commit.effects(), deadline).await.is_ok(),
+        2 => storage.lock_rows(epochs, commit.id, commit.locked.clone(), deadline).await == Ok(None),
+        3 => storage.decide(epochs, commit, deadline).await.is_ok(),
+        4 => storage.apply_locked(epochs, commit.id, commit.effects()).await.is_ok(),
+        _ => storage.roll_forward(epochs, commit.id, &[]).await.is_ok(),
+    }
+}
+
+#[tokio::test]
+async fn step_is_refused_if_a_promotion_lost_the_one_before() {
+    needs!(POSTGRES);
+    let settings = ["max_prepared_transactions=1"];
+    let mut primary = Cluster::start_new(&settings).await.unwrap();
+    let mut standby = primary.start_standby("s1", &settings).await.unwrap();
+    let hosts = format!("{},{}", primary.address(), standby.address());
+    let fixture = Fixture::on_postgres(&primary.url().replace(&primary.address().to_string(), &hosts)).await;
+    let storage = &fixture.storage;
+
+    // Each transaction loses a step on shard 1, and has its next on shard 0.
+    let cases = [(2_u8, 0), (3, 1), (4, 0)].map(|(lost, home)| {
+        let commit = create(&fixture, fixture.id(home, lost.into()), fixture.id(1 - home, lost.into()));
+        (lost, Commit { key: None, ..commit })
+    });
+    for (lost, commit) in &cases {
+        for step in 1..*lost {
+            assert!(run_step(&fixture, commit, step).await);
+        }
+    }
+
+    // This lock outlasts the promotion, and keeps the store from noticing the loss first.
+    let lock = "BEGIN; SELECT 1 FROM graph_1.sw_meta WHERE name = 'server_lineage' FOR UPDATE;
+                PREPARE TRANSACTION 'delay';";
+    primary.psql(lock.as_bytes()).unwrap();
+    detach(&primary, &mut standby).await;
+    for (lost, commit) in &cases {
+        assert!(run_step(&fixture, commit, *lost).await);
+    }
+    primary.crash().await.unwrap();
+    standby.start().await.unwrap();
+    standby.promote();
+
+    let intact = fixture.id(0, 9);
+    eventually("shard 0 accepts writes", async || {
+        storage.commit_step(&fixture.epochs, intact.hk(), vec![purge::add_job(intact)]).await.is_ok()
+    })
+    .await;
+    for (lost, commit) in &cases {
+        assert!(!run_step(&fixture, commit, lost + 1).await, "step {lost} was lost");
+    }
+    // The store alone would let half a transaction commit.
+    run(&fixture, &cases[0].1.decision, None).await.unwrap();
 }
