@@ -214,6 +214,7 @@ async fn http_transaction_is_atomic_and_applied_once() {
 
     for (operation, code) in [
         (json!({"op": "increment", "id": 5, "field": "created", "by": 1, "max": 3}), "out_of_range"),
+        (json!({"op": "increment", "id": 5, "field": "created", "by": "1.5"}), "invalid"),
         (json!({"op": "check_object", "id": 5, "version": 1}), "changed"),
         (json!({"op": "delete_object", "id": "$1"}), "invalid"),
         (json!({"op": "delete_object", "id": 5, "if_version": 1}), "bad_body"),
@@ -223,4 +224,9 @@ async fn http_transaction_is_atomic_and_applied_once() {
         assert_eq!(response["error"]["code"], code, "{body}");
     }
     assert_eq!(process.request("GET", "/v1/objects/5?consistency=critical", "").await.1, object);
+
+    let body =
+        json!({"operations": [{"op": "increment", "id": 5, "field": "created", "by": "9007199254740992"}]});
+    let (_, response) = process.request("POST", "/v1/transactions?ids=string", &body.to_string()).await;
+    assert_eq!(response["results"][0]["value"], "9007199254740995");
 }

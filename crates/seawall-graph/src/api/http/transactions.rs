@@ -50,6 +50,32 @@ pub(super) struct TransactionRequest {
 #[schema(value_type = String)]
 struct IdOrReference(serde_json::Value);
 
+/// A 64-bit integer, as a number or a decimal string.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(untagged, expecting = "expected a 64-bit integer")]
+enum IntValue {
+    Number(i64),
+    Text(String),
+}
+
+impl IntValue {
+    fn new(value: i64, format: IdFormat) -> IntValue {
+        match format {
+            IdFormat::Integer => IntValue::Number(value),
+            IdFormat::String => IntValue::Text(value.to_string()),
+        }
+    }
+
+    fn parse(self) -> Result<i64, Problem> {
+        match self {
+            IntValue::Number(value) => Ok(value),
+            IntValue::Text(text) => {
+                text.parse().map_err(|_| invalid(format!("`{text:.64}` is not a 64-bit integer")))
+            }
+        }
+    }
+}
+
 /// One operation of a transaction.
 #[derive(Deserialize, ToSchema)]
 #[serde(tag = "op", rename_all = "snake_case", deny_unknown_fields)]
@@ -75,7 +101,7 @@ enum TransactionOperation {
         if_version: Option<u64>,
     },
     /// Adds to an `int` field, which counts as 0 if absent. Fails if the sum is below `min` or above `max`.
-    Increment { id: IdOrReference, field: String, by: i64, min: Option<i64>, max: Option<i64> },
+    Increment { id: IdOrReference, field: String, by: IntValue, min: Option<IntValue>, max: Option<IntValue> },
     /// Deletes an object. With `cascade`, its associations follow in the background.
     DeleteObject {
         id: IdOrReference,
@@ -133,7 +159,7 @@ enum TransactionOutput {
     Added(PutAssocResult),
     Retyped(Retyped),
     Incremented {
-        value: i64,
+        value: IntValue,
     },
     Read {
         #[schema(required)]
@@ -196,8 +222,9 @@ impl Parser<'_> {
                 self.builder.update(self.id(id)?, Values::Json(set), unset, if_version.map(Version))
             }
             TransactionOperation::Increment { id, field, by, min, max } => {
-                let min = min.unwrap_or(i64::MIN);
-                let max = max.unwrap_or(i64::MAX);
+                let by = by.parse()?;
+                let min = min.map_or(Ok(i64::MIN), IntValue::parse)?;
+                let max = max.map_or(Ok(i64::MAX), IntValue::parse)?;
                 Operation::Increment(Increment { id: self.id(id)?, field, by, min, max })
             }
             TransactionOperation::DeleteObject { id, cascade } => {
@@ -263,7 +290,7 @@ fn output(result: OperationResult, schema: &Schema, ids: IdFormat) -> Transactio
             WriteResult::AssocAdded(added) => TransactionOutput::Added(PutAssocResult { added }),
             WriteResult::AssocChanged(changed) => TransactionOutput::Retyped(Retyped { changed }),
         },
-        OperationResult::Value(value) => TransactionOutput::Incremented { value },
+        OperationResult::Value(value) => TransactionOutput::Incremented { value: IntValue::new(value, ids) },
         OperationResult::Object(id, state) => {
             TransactionOutput::Read { object: to_wire(schema, id, &state, ids) }
         }
