@@ -19,6 +19,7 @@ mod streams;
 mod sync;
 mod tail;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -377,7 +378,7 @@ impl Follower {
                 self.upstream.fill_after(fill, seen, options.deadline)
             };
             // The shared fill may belong to a caller with a later deadline.
-            timeout(remaining, self.cache.fetch(key, need, now, load))
+            timeout(remaining, pin!(self.cache.fetch(key, need, now, load)))
                 .await
                 .unwrap_or(Err(GraphError::DeadlineExceeded))
         };

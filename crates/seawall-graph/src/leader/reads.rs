@@ -1,6 +1,9 @@
 //! The leader's read path: the cache, then the store behind a read permit and the circuit breaker.
+//!
+//! Futures are pinned before they are wrapped: an `async fn` that takes one by value copies it and holds it twice.
 
 use std::future::Future;
+use std::pin::pin;
 use std::time::Duration;
 
 use seawall_policy::Outcome;
@@ -28,7 +31,7 @@ impl Leader {
         deadline: Deadline,
     ) -> Result<FillResponse, GraphError> {
         if fill.critical {
-            let state = self.with_deadline(deadline, self.load_state(fill.key, fill.edges)).await?;
+            let state = self.with_deadline(deadline, pin!(self.load_state(fill.key, fill.edges))).await?;
             self.cache.refresh(fill.key, &state, self.clock.now());
             return Ok(FillResponse { state, is_stale: false });
         }
@@ -38,7 +41,7 @@ impl Leader {
         {
             return Ok(response);
         }
-        match self.with_deadline(deadline, self.read_through(fill)).await {
+        match self.with_deadline(deadline, pin!(self.read_through(fill))).await {
             Err(error @ (GraphError::Unavailable { .. } | GraphError::Busy)) => {
                 self.cached_fallback(&fill).ok_or(error)
             }
@@ -83,12 +86,12 @@ impl Leader {
         let shard = self.storage.shard_of(key.id());
         match key {
             Key::Object(id) => {
-                let (object, _) = self.read_store(shard, self.storage.object_at(id, freshness)).await?;
+                let (object, _) = self.read_store(shard, pin!(self.storage.object_at(id, freshness))).await?;
                 Ok(KeyState::Object(object))
             }
             Key::List(id1, atype) => {
                 let (head, _) =
-                    self.read_store(shard, self.storage.head_at(id1, atype, edges, freshness)).await?;
+                    self.read_store(shard, pin!(self.storage.head_at(id1, atype, edges, freshness))).await?;
                 Ok(KeyState::List(head))
             }
         }
@@ -96,16 +99,16 @@ impl Leader {
 
     pub(super) async fn range(&self, range: RangeQuery, deadline: Deadline) -> Result<Edges, GraphError> {
         let shard = self.storage.shard_of(range.id1);
-        self.with_deadline(deadline, self.read_store(shard, self.storage.range(&range))).await
+        self.with_deadline(deadline, self.read_store(shard, pin!(self.storage.range(&range)))).await
     }
 
     pub(super) async fn points(&self, points: PointQuery, deadline: Deadline) -> Result<Edges, GraphError> {
         let shard = self.storage.shard_of(points.id1);
-        self.with_deadline(deadline, self.read_store(shard, self.storage.points(&points))).await
+        self.with_deadline(deadline, self.read_store(shard, pin!(self.storage.points(&points)))).await
     }
 
     pub(super) async fn source_version(&self, key: Key, deadline: Deadline) -> Result<Version, GraphError> {
-        Ok(self.with_deadline(deadline, self.load_state(key, 1)).await?.version())
+        Ok(self.with_deadline(deadline, pin!(self.load_state(key, 1))).await?.version())
     }
 
     /// Runs a store read under a read permit, if the breaker admits it.

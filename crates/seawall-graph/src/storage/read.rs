@@ -1,5 +1,6 @@
 //! Store queries. Each is a single statement, so it sees a consistent snapshot. `hk` is the shard-key hash.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 
 use seawall_store::{
@@ -250,7 +251,8 @@ async fn read_at(
     sql: &'static Sql,
     args: Vec<Value>,
 ) -> Result<ReadResponse<Rows>, ReadError> {
-    shard.timeout(READ_TIMEOUT, shard.read(freshness, sql, args)).await.unwrap_or(Err(ReadError::Deadline))
+    let read = pin!(shard.read(freshness, sql, args));
+    shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline))
 }
 
 /// Reads many rows as fresh as the primary has them, from a standby if it has caught up.

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A read that hits the cache needs no task and no allocation. A miss becomes a [`Deferred`] command, as does
-//! every write.
+//! every write. Their futures are boxed, because the server moves them several times.
 
 mod encode;
 mod errors;
@@ -209,7 +209,7 @@ impl Commands for GraphCommands {
         let mut output = Vec::new();
         let mut reply = Reply::new(&mut output, protocol);
         match deferred {
-            Deferred::Read(read, deadline) => self.read(&read, session, deadline, &mut reply).await,
+            Deferred::Read(read, deadline) => Box::pin(self.read(&read, session, deadline, &mut reply)).await,
             Deferred::Write(..) | Deferred::Sync(_) | Deferred::Watch(..) | Deferred::Exec(_) => {
                 reply.error("ERR this command must wait for the commands before it")
             }
@@ -226,16 +226,15 @@ impl Commands for GraphCommands {
         let mut output = Vec::new();
         let mut reply = Reply::new(&mut output, protocol);
         match deferred {
-            Deferred::Read(read, deadline) => self.read(&read, session, deadline, &mut reply).await,
-            Deferred::Sync(deadline) => match self.service.follower().sync(deadline).await {
+            Deferred::Read(read, deadline) => Box::pin(self.read(&read, session, deadline, &mut reply)).await,
+            Deferred::Sync(deadline) => match Box::pin(self.service.follower().sync(deadline)).await {
                 Ok(()) => reply.ok(),
                 Err(error) => reply_error(&error, &mut reply),
             },
-            // Boxed, so that the futures of plain writes stay small.
             Deferred::Watch(ids, deadline) => Box::pin(self.watch(ids, session, deadline, &mut reply)).await,
             Deferred::Exec(block) => Box::pin(self.run_block(block, session, &mut reply)).await,
             Deferred::Write(write, schema, deadline) => {
-                self.write(write, &schema, session, deadline, &mut reply).await
+                Box::pin(self.write(write, &schema, session, deadline, &mut reply)).await
             }
         }
         output
