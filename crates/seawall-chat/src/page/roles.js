@@ -53,14 +53,11 @@ function roleItems(app, guild, role, roles) {
 
 /** New roles share position 1, so swapping two positions is not enough. @param {App} app @param {Guild} guild @param {Role} role @param {number} step */
 async function move(app, guild, role, step) {
-  const order = (await loadRoles(app, guild)).filter((one) => isAssignable(app, guild, one)).map(({ id }) => id);
+  const order = (await loadRoles(app, guild)).map(({ id }) => id).filter((id) => id !== guild.id);
   const others = order.filter((id) => id !== role.id);
   others.splice(Math.max(order.indexOf(role.id) + step, 0), 0, role.id);
 
   const positions = others.map((id, index) => ({ id, position: others.length - index }));
-  if (!outranks(app.state.me.id, guild, positions[0])) {
-    throw new Error("There are too few positions below your role. Ask the guild's owner to move this one.");
-  }
   await change(app, "PATCH", `/guilds/${guild.id}/roles`, positions);
 }
 

@@ -139,6 +139,29 @@ async fn role_lists_may_include_unchanged_roles() {
 }
 
 #[tokio::test]
+async fn manager_reorders_only_lower_roles_that_share_a_position() {
+    let (chat, fixture) = setup().await;
+    let roles = format!("/guilds/{}/roles", fixture.guild);
+    let top = fixture.grant(&chat, &fixture.owner, 0).await;
+    let own = fixture.grant(&chat, &fixture.member, MANAGE_ROLES).await;
+    let older = fixture.grant(&chat, &fixture.owner, 0).await;
+    let newer = fixture.grant(&chat, &fixture.owner, 0).await;
+
+    for (positions, status) in [
+        ([3, 4, 2, 1], 403),
+        ([4, 2, 3, 1], 403),
+        ([1, 4, 3, 2], 403),
+        ([9, 8, 1, 2], 403),
+        ([4, 3, 1, 2], 200),
+    ] {
+        let pairs = [&top, &own, &older, &newer].into_iter().zip(positions);
+        let body = pairs.map(|(id, position)| json!({ "id": id, "position": position })).collect();
+        assert_eq!(chat.patch(&roles, &fixture.member.token, body).await.status, status, "{positions:?}");
+    }
+    assert_eq!(chat.get(&format!("{roles}/{newer}"), &fixture.member.token).await.ok()["position"], 2);
+}
+
+#[tokio::test]
 async fn names_follow_discords_rules() {
     let (chat, fixture) = setup().await;
     let token = &fixture.owner.token;

@@ -77,19 +77,39 @@ pub fn update(state: &GuildState, cx: &mut Context<'_>, id: Id, fields: RoleFiel
 pub fn arrange(state: &GuildState, cx: &mut Context<'_>, positions: Vec<(Id, i64)>) -> PlanResult {
     require_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
     let guild = state.guild.id;
+    let positions = BTreeMap::from_iter(positions);
+    let is_renumbering = is_renumbering(state, cx.requester, &positions);
+
     let mut plan = Plan::no_op(&());
-    for (id, position) in BTreeMap::from_iter(positions) {
+    for (id, position) in positions {
         let found = state.roles.get(&id).ok_or(ApiError::UnknownRole)?;
         if position == found.position {
             continue;
         }
         let role = Role { position, ..found.clone() };
-        check_change(state, cx, found, &role)?;
+        if !is_renumbering {
+            check_change(state, cx, found, &role)?;
+        }
         let d = json!({ "guild_id": guild, "role": role_json(&role) });
         plan.events.push(event(EventKind::RoleUpdate, Audience::Guild(guild), cx.requester, &d));
         plan.rows.push(RowChange::Role(guild, role));
     }
     Ok(plan)
+}
+
+/// Whether `positions` numbers the roles 0, 1, 2 and so on, and reorders only those below the requester. New roles
+/// share position 1, as in Discord, so there may be no room below a role until it has a higher number itself.
+fn is_renumbering(state: &GuildState, requester: Option<Id>, positions: &BTreeMap<Id, i64>) -> bool {
+    let requested = |role: &Role| positions.get(&role.id).copied().unwrap_or(role.position);
+    let mut before = Vec::from_iter(state.roles.values());
+    before.sort_by_key(|role| role_rank(role));
+    let mut after = before.clone();
+    after.sort_by_key(|role| requested(role));
+
+    before.into_iter().zip(after).zip(0_i64..).all(|((old, new), position)| {
+        let is_movable = old.id != state.guild.id && check_below(state, requester, old).is_ok();
+        requested(new) == position && (is_movable || old.id == new.id)
+    })
 }
 
 fn check_change(state: &GuildState, cx: &Context<'_>, before: &Role, after: &Role) -> Result<(), ApiError> {
