@@ -91,7 +91,8 @@ async fn ephemeral_messages_reach_only_their_user() {
     let (g, go, mut bot, mut person) = setup().await;
     let (chat, f, mut owner) = (&g.chat, &g.f, g.session(&g.f.owner).await);
     let it = g.deliver(&mut bot, go).await;
-    g.respond(&it, 5, json!({ "flags": 64 })).await.ok();
+    let deferred = g.respond(&it, 5, json!({ "flags": 64 })).await.ok();
+    assert_eq!(deferred["resource"]["message"]["flags"], 64 | 128);
     chat.post(&follow_ups(&it), "", json!({ "content": "secret", "components": components() })).await.ok();
     let message = next(&mut person, "MESSAGE_UPDATE").await;
     assert_eq!((&message["content"], &message["flags"]), (&json!("secret"), &json!(64)));

@@ -86,9 +86,8 @@ pub fn respond(
         Callback::Choices(choices) if is_autocomplete => {
             (8, only_event(EventKind::AutocompleteResponse, json!({ "choices": choices })))
         }
-        Callback::Message(fields) if !is_autocomplete => {
-            (if fields.flags & Message::LOADING == 0 { 4 } else { 5 }, send(channel_ref, cx, author, fields)?)
-        }
+        // Also when deferred: bots read that message from `resource`, which has no type 5.
+        Callback::Message(fields) if !is_autocomplete => (4, send(channel_ref, cx, author, fields)?),
         Callback::Update(changes) if interaction.source.is_some() => match changes {
             Some(changes) => (7, change(channel_ref, cx, &author, source, Some(changes))?),
             None => (6, Plan::no_op(&source.ok_or(ApiError::UnknownMessage)?)),
