@@ -84,8 +84,14 @@ function create(app, guild, type, parent) {
 /** @param {App} app @param {Channel} channel */
 function edit({ state, api }, channel) {
   const topic = channel.type === TEXT ? field("Topic", "topic", { value: channel.topic ?? "" }, "textarea") : null;
-  dialog(`Edit ${state.label(channel)}`, [nameField(channel.name), topic], "Save",
-    ({ name }) => api.call("PATCH", `/channels/${channel.id}`, { name, ...topic && { topic: topic.control.value || null } }));
+  const fields = [nameField(channel.name), ...topic ? [topic] : []];
+  const before = fields.map(({ control }) => control.value);
+
+  // Sends only what the user changed, which keeps another manager's edit.
+  dialog(`Edit ${state.label(channel)}`, fields, "Save", () => {
+    const changed = fields.map(({ control }) => control).filter(({ value }, index) => value !== before[index]);
+    return api.call("PATCH", `/channels/${channel.id}`, Object.fromEntries(changed.map(({ name, value }) => [name, value || null])));
+  });
 }
 
 /** @param {App} app @param {Guild} guild @param {Channel} channel @returns {Items} */
