@@ -91,9 +91,11 @@ class Requests:
         self.objects = {
             "bot": chat.bot["user"],
             "person": chat.person["user"],
+            "friend": chat.cli("user", "create", "bob")["user"],
             "guild": chat.guild,
             "channel": {"id": chat.channel},
         }
+        chat.cli("guild", "add", chat.guild["id"], "bob")
 
     def fill(self, text: str) -> str:
         text = text.replace("{emoji}", "%F0%9F%94%A5")

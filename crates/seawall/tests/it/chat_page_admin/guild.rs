@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::steps::Step::{self, Dialog, Fill, Finish, Gone, In, Open, Press, See, Select, Tick};
 use super::steps::{get, open, run};
-use crate::chat_browser::{Fixture, api, wait_until};
+use crate::chat_browser::{Fixture, act_on_newest, api, send_message, wait_until};
 use crate::chat_server::string;
 
 const GUILD: Step = Open(".guild-menu");
@@ -64,7 +64,10 @@ fn categories_and_overwrites_decide_who_sees_a_channel() {
 
     run(w, &[CHANNEL, Dialog("#general"), Press("Move"), Finish("Down")]);
     w.wait_for_text("#place-list li:first-child", "news");
-    run(w, &[CHANNEL, Press("Edit"), Fill("Name", "plans"), Dialog("Edit #"), Finish("Save")]);
+    run(w, &[CHANNEL, Press("Edit"), Fill("Name", "plans"), Dialog("Edit #")]);
+    api(&f.chat, &f.alice, &format!("PATCH /channels/{}", f.general), json!({"topic": "set meanwhile"}));
+    run(w, &[Finish("Save")]);
+    assert_eq!(get(&f, &f.bob, &format!("/channels/{}", f.general))["topic"], "set meanwhile");
     assert_eq!(channels_of_bob(&f), ["news", "plans"]);
 
     run(w, &[GUILD, Press("Create a category"), Fill("Name", "Staff"), Dialog("Create a category")]);
@@ -144,13 +147,39 @@ fn invites_webhooks_and_pins_are_managed() {
     run(w, &[Press("Close"), Finish("Close"), CHANNEL, Press("Webhooks"), Dialog("Webhooks of")]);
     run(w, &[Press("Manage CI"), Press("Edit"), Fill("Name", "Builds"), Dialog("Edit CI"), Press("Save")]);
     run(w, &[Press("Manage Builds"), Press("Delete"), Dialog("Delete the webhook"), Press("Delete")]);
-    run(w, &[See("No webhooks"), Finish("Close"), GUILD, Press("Show the guild"), Finish("Close")]);
-    run(w, &[BOB, Press("Roles"), See("no roles yet"), Finish("Close")]);
+    run(w, &[See("No webhooks"), Finish("Close"), GUILD, Press("Show the guild"), Dialog("Harbour")]);
+    run(w, &[Finish("Close"), BOB, Press("Roles"), Dialog("Roles of"), See("no roles yet"), Finish("Close")]);
 
     run(w, &[Open(".message .content"), Press("More actions"), Finish("Pin"), CHANNEL, Finish("Pinned")]);
     w.wait_for_text("#panel .preview", "house rules");
     w.assert_accessible();
     run(w, &[Press("Unpin"), See("No pinned messages")]);
+}
+
+#[test]
+fn newcomer_creates_deletes_and_joins_a_guild() {
+    needs!(CHROMIUM, AXE);
+    let f = Fixture::start();
+    let invite = api(&f.chat, &f.alice, &format!("POST /channels/{}/invites", f.general), json!({}));
+    let w = &open(&f, &f.chat.user("carol"), 390);
+
+    run(w, &[Open("#create"), Fill("Name", "Mine"), Dialog("Create a guild"), Finish("Create")]);
+    send_message(w, "hello");
+    for (action, title) in [("start-thread", "Start a thread"), ("delete", "Delete this message")] {
+        act_on_newest(w, action);
+        run(w, &[Dialog(title), Finish("Cancel")]);
+    }
+
+    // Without HTTPS there is no clipboard.
+    w.script("delete Navigator.prototype.clipboard");
+    run(w, &[CHANNEL, Press("Copy link"), Dialog("Link"), Finish("Close")]);
+    run(w, &[Open("#my-name"), Press("Edit profile"), Dialog("Your profile"), Finish("Cancel")]);
+    run(w, &[GUILD, Press("Rename"), Dialog("Rename"), Finish("Cancel"), GUILD, Press("Delete guild")]);
+    run(w, &[Fill("Type", "Mine"), Dialog("Delete Mine"), Finish("Delete"), See("no guild")]);
+
+    run(w, &[Open("#join"), Dialog("Join with")]);
+    w.type_text("dialog [name=code]", &format!("http://{}/invite/{}", f.chat.addr, string(&invite["code"])));
+    run(w, &[Finish("Join"), See("#general")]);
 }
 
 #[test]
@@ -162,6 +191,8 @@ fn member_is_offered_only_what_the_server_allows() {
     let roles = format!("/guilds/{}/roles", f.guild);
     let role = f.create(&roles, json!({"name": "mods", "permissions": manage_roles_and_kick}));
     api(&f.chat, &f.alice, &format!("PUT {bob}/roles/{role}"), Value::Null);
+    f.create(&roles, json!({"name": "old"}));
+    f.create(&roles, json!({"name": "new"}));
     let w = &open(&f, &f.bob, 1280);
 
     run(w, &[GUILD, Gone("Create a channel"), Press("Guild settings"), Press("Manage alice"), Gone("Kick")]);
@@ -169,7 +200,10 @@ fn member_is_offered_only_what_the_server_allows() {
     assert_eq!(w.texts("dialog label:has(:disabled)"), ["mods"]);
     assert_eq!(w.texts("dialog nav button"), ["Members", "Roles"]);
 
-    run(w, &[Press("Cancel"), Finish("Close"), CHANNEL, Press("Permissions"), Press("Manage @everyone")]);
+    run(w, &[Press("Cancel"), Press("Roles"), Press("Manage new"), Press("Move up")]);
+    w.wait_for_text(".listing li:nth-child(2) .title", "new");
+
+    run(w, &[Finish("Close"), CHANNEL, Press("Permissions"), Press("Manage @everyone")]);
     run(w, &[Press("Edit"), Select("View", "Deny"), Press("Save"), See("lock you out"), Press("Cancel")]);
     run(w, &[Press("Make private"), See("Private:"), Finish("Close")]);
     assert_eq!(channels_of_bob(&f), ["general"]);
