@@ -71,7 +71,12 @@ fn color(name: &str) -> Option<u32> {
 }
 
 fn converted(text: &Value) -> Option<String> {
-    text.as_str().filter(|text| !text.is_empty()).map(markdown)
+    match text {
+        Value::String(text) if !text.is_empty() => Some(markdown(text)),
+        // Scripts put counts and flags in an attachment's fields.
+        Value::Number(_) | Value::Bool(_) => Some(text.to_string()),
+        _ => None,
+    }
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

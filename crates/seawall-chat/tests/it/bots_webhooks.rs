@@ -132,6 +132,11 @@ async fn slack_attachments_are_shortened_and_unsupported_parts_are_refused() {
     assert_eq!(embed["description"], "é".repeat(2995) + "…");
     assert_eq!(embed["timestamp"], "2024-01-01T00:00:00.000000+00:00");
 
+    let counted = json!({ "attachments": [{ "fields": [{ "title": "Failed", "value": 5 }] }] });
+    assert_eq!(g.chat.post(&url, "", counted).await.text(), "ok");
+    let history = g.history(&g.f.general).await;
+    assert!(history.iter().any(|message| message["embeds"][0]["fields"][0]["value"] == "5"));
+
     for (body, path) in [
         (json!({ "text": "a", "thread_ts": "1.2" }), "/thread_ts"),
         (json!({ "text": "a", "blocks": [{ "type": "input" }] }), "/blocks"),
