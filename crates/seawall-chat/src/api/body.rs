@@ -51,6 +51,14 @@ pub(super) async fn read_message(headers: &HeaderMap, body: Body, max: usize) ->
     from_fields(fields)
 }
 
+/// Like [`read_message`], and also takes JSON labelled as plain text, which is the default of `fetch`.
+pub(super) async fn read_foreign(headers: &HeaderMap, body: Body, max: usize) -> Result<Value, ApiError> {
+    if media_type(headers) == "text/plain" {
+        return parse(&read_bytes(headers, body, max).await?);
+    }
+    read_message(headers, body, max).await
+}
+
 async fn read_bytes(headers: &HeaderMap, body: Body, max: usize) -> Result<Bytes, ApiError> {
     match read_limited(headers, body, max).await {
         Ok(bytes) => Ok(bytes.freeze()),

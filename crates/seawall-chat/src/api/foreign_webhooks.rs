@@ -30,5 +30,5 @@ pub(super) async fn from_github(mut ctx: RequestContext, holder: &Holder) -> Han
 
 async fn payload(ctx: &mut RequestContext) -> Result<Value, ApiError> {
     let unread = ctx.body.take();
-    body::read_message(&ctx.headers, unread, ctx.api.body_max).await
+    body::read_foreign(&ctx.headers, unread, ctx.api.body_max).await
 }

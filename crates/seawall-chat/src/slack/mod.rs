@@ -66,8 +66,15 @@ fn color(name: &str) -> Option<u32> {
         "good" => Some(0x2E_B886),
         "warning" => Some(0xDA_A038),
         "danger" => Some(0xA3_0200),
-        hex => u32::from_str_radix(hex.trim_start_matches('#'), 16).ok(),
+        hex => rgb(hex.trim_start_matches('#')),
     }
+}
+
+/// A colour in CSS's hexadecimal notation, without its opacity.
+fn rgb(hex: &str) -> Option<u32> {
+    let repeats = if hex.len() <= 4 { 2 } else { 1 };
+    let digits = String::from_iter(hex.chars().flat_map(|digit| std::iter::repeat_n(digit, repeats)).take(6));
+    u32::from_str_radix(&digits, 16).ok()
 }
 
 fn converted(text: &Value) -> Option<String> {

@@ -132,10 +132,12 @@ async fn slack_attachments_are_shortened_and_unsupported_parts_are_refused() {
     assert_eq!(embed["description"], "é".repeat(2995) + "…");
     assert_eq!(embed["timestamp"], "2024-01-01T00:00:00.000000+00:00");
 
-    let counted = json!({ "attachments": [{ "fields": [{ "title": "Failed", "value": 5 }] }] });
-    assert_eq!(g.chat.post(&url, "", counted).await.text(), "ok");
-    let history = g.history(&g.f.general).await;
-    assert!(history.iter().any(|message| message["embeds"][0]["fields"][0]["value"] == "5"));
+    let by_hand = br##"{"attachments":[{"color":"#f00","fields":[{"title":"Failed","value":5}]}]}"##;
+    let response = g.chat.raw("POST", &format!("/api{url}"), "Content-Type: text/plain\r\n", by_hand).await;
+    assert_eq!(response.text(), "ok");
+    let embed = g.history(&g.f.general).await.pop().unwrap()["embeds"][0].take();
+    assert_eq!(embed["color"], 0xFF_0000);
+    assert_eq!(embed["fields"][0]["value"], "5");
 
     for (body, path) in [
         (json!({ "text": "a", "thread_ts": "1.2" }), "/thread_ts"),
