@@ -167,8 +167,11 @@ fn chat_account_is_erased(database: &Database) {
     eventually("the standby finishes the erasure", || chat.json(None, &["deletions"])[0]["state"] == "done");
 
     assert_eq!(database.tables_with(&site, MARKER), [""; 0]);
-    // The DM stays for Alice.
-    assert_eq!(database.tables_with(&site, &id), ["chat_deletions", "chat_directs", "chat_user_directs"]);
+    // The DM stays for Alice, and the record of her ban until it expires.
+    assert_eq!(
+        database.tables_with(&site, &id),
+        ["chat_audit_log", "chat_deletions", "chat_directs", "chat_user_directs"]
+    );
     eventually("search finds nothing", || hits() == Some(0));
     for channel in [channel, former_channel] {
         let history = call(&alice, "GET", &format!("/channels/{channel}/messages"), Value::Null).json();
