@@ -198,7 +198,8 @@ pub(crate) fn is_allowed(c: char) -> bool {
 
 /// Whether it is allowed only between other characters.
 pub(crate) fn is_inner(c: char) -> bool {
-    matches!(c, '.' | '/') || JOINERS.contains(&c)
+    // Catalan and Japanese words contain the middle dots.
+    matches!(c, '.' | '/' | '·' | '・') || JOINERS.contains(&c)
 }
 
 /// The tilde, and the blocks that emoji are in.
@@ -278,7 +279,7 @@ mod tests {
             "a.b",
             "a/b",
             "straße",
-            "日本語",
+            "東京・大阪",
             "हिन्दी",
             "❤️",
             "1\u{fe0f}\u{20e3}",

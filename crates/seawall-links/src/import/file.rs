@@ -312,11 +312,19 @@ fn schema<'a>(is_column: &'a dyn Fn(&str) -> bool) -> Schema<'a> {
 pub fn split_short_link(link: &str) -> (Option<&str>, &str) {
     let rest = link.split_once("://").map_or(link, |(_, rest)| rest);
     match rest.split_once('/') {
-        Some((host, path)) if rest.len() < link.len() || host.is_empty() || host.contains('.') => {
+        Some((host, path)) if rest.len() < link.len() || host.is_empty() || is_host(host) => {
             (Some(host_of(host)).filter(|host| !host.is_empty()), path.strip_suffix('/').unwrap_or(path))
         }
         _ => (None, link),
     }
+}
+
+/// A version, as in the code `v1.2/notes`, is no host.
+fn is_host(text: &str) -> bool {
+    let host = host_of(text);
+    let has_name =
+        host.rsplit_once('.').is_some_and(|(_, last)| !last.starts_with(|c: char| c.is_ascii_digit()));
+    has_name || host.parse::<std::net::Ipv4Addr>().is_ok()
 }
 
 fn ends_with_code(path: &str, code: &str) -> bool {

@@ -36,6 +36,8 @@ pub(super) fn exact_code(path: &str) -> Option<Cow<'_, str>> {
 /// The code to try if no link has `code`: an emoji at its end may belong to the sentence.
 pub(super) fn without_symbols(code: &str) -> Option<&str> {
     let shorter = code.trim_end_matches(|c| name::is_symbol(c) || name::is_inner(c));
+    // Some keyboards add a variation selector to an emoji.
+    let shorter = if shorter.is_empty() { code.trim_end_matches('\u{fe0f}') } else { shorter };
     (shorter.len() < code.len() && name::is_valid(shorter)).then_some(shorter)
 }
 

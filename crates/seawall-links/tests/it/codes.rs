@@ -10,7 +10,8 @@ use crate::login::Browser;
 use crate::site::{Site, URL, outcome};
 
 /// Each code, its short URL's path, and another way to write that.
-const CODES: [(&str, &str, &str); 7] = [
+const CODES: [(&str, &str, &str); 8] = [
+    ("⚡", "/%E2%9A%A1", "/%E2%9A%A1%EF%B8%8F"),
     ("café", "/caf%C3%A9", "/cafe%cc%81"),
     ("구글", "/%EA%B5%AC%EA%B8%80", "/%EA%B5%AC%EA%B8%80%E3%80%82"),
     ("1~b", "/1~b", "/1%7Eb"),

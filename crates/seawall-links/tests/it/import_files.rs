@@ -271,6 +271,7 @@ fn code_is_the_whole_published_path() {
         ("abc,https://sho.example/go/abc", "go/abc"),
         ("v1.2/notes,https://sho.example/v1.2/notes", "v1.2/notes"),
         (",https://sho.example/caf%C3%A9", "café"),
+        ("v1.2/notes,", "v1.2/notes"),
         ("new,https://sho.example/renew", "new"),
     ] {
         let (links, _) = read(&format!("url,keyword,shorturl\nhttps://a.org/,{cells}\n"));

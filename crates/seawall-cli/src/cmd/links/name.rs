@@ -62,7 +62,7 @@ impl fmt::Display for LinkName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.domain {
             Some(domain) => write!(f, "{}@{domain}", self.code),
-            // Without the slash, `v1.2/notes` would be read back as a short URL.
+            // Without the slash, `node.js/notes` would be read back as a short URL.
             None if split_short_link(&self.code).0.is_some() => write!(f, "/{}", self.code),
             None => f.write_str(&self.code),
         }
@@ -135,7 +135,7 @@ mod tests {
             ("https://go.example.org:8443/abc/?from=a@b", "abc@go.example.org"),
             ("https://go.example.org/go/caf%C3%A9", "go/café@go.example.org"),
             ("sale/2027@go.example.org", "sale/2027@go.example.org"),
-            (r#"{"code":"v1.2/notes"}"#, "/v1.2/notes"),
+            (r#"{"code":"node.js/notes"}"#, "/node.js/notes"),
             ("go.example.org/abc", "abc@go.example.org"),
             (r#"{"code":"abc","domain":"go.example.org","title":"a b"}"#, "abc@go.example.org"),
         ] {
