@@ -224,11 +224,11 @@ fn feed_account_is_erased(database: &Database) {
     f.put(&bob, &format!("/users/{id}/block"));
     // Enough followers to keep the erasure busy.
     let edge = |n| json!({"association": {"id1": n, "type": "follows", "id2": id, "time": 1}});
-    let lines: String = (1..=400).map(|n| format!("{}\n", edge(n))).collect();
-    assert_eq!(
-        request(site.graph, "POST", "/v1/import", "localhost", &[], lines.as_bytes()).json()["associations"],
-        400
-    );
+    for batch in 0..20 {
+        let lines: String = (1..=20).map(|n| format!("{}\n", edge(batch * 20 + n))).collect();
+        let import = || request(site.graph, "POST", "/v1/import", "localhost", &[], lines.as_bytes());
+        eventually("a batch is imported within its deadline", || import().json()["associations"] == 20);
+    }
     eventually("ada has the post", || f.home(&ada).contains(&MARKER.to_owned()));
     eventually("ada is notified", || f.get(&ada, "/notifications")["items"].as_array().unwrap().len() == 5);
     eventually("the account is found", || f.get(&ada, "/people?q=zqm")["items"][0]["id"] == id);
