@@ -25,7 +25,7 @@ fn workspace() -> Files {
         {"id": "U4", "name": "guest", "is_restricted": true},
         {"id": "U5", "name": "gone", "deleted": true},
     ]);
-    let channels = json!([{"id": "C1", "name": "general", "members": null, "pins": [{"id": "1700000000.000300"}]}, {"id": "C2", "name": "café", "members": ["U4"]}]);
+    let channels = json!([{"id": "C1", "name": "general", "members": null, "pins": [{"id": "1700000000.000300"}]}, {"id": "C2", "name": "café", "is_general": true, "members": ["U4"]}]);
     let day = json!([
         {"user": "U2", "ts": "1700000000.000100", "subtype": "channel_join", "text": "joined"},
         {"user": "U2", "ts": ROOT, "thread_ts": ROOT, "text": "*tide* <@U3> :tada:", "pinned_to": ["C1"],
@@ -101,6 +101,12 @@ fn assert_access(chat: &ChatServer, totals: &Value) {
     assert_eq!(guest.channel_names(), ["café"]);
     assert_eq!(carol.history(&bob.channel("secret"))["code"], 50001);
     assert_exit(&chat.run(None, &["user", "token", "gone"]), 1, &["deactivated"]);
+
+    let shared = guest.channel("café");
+    assert!(shared["position"].as_i64() < carol.channel("general")["position"].as_i64());
+    let invite = ["invite", "create", shared["id"].as_str().unwrap()];
+    assert_exit(&chat.run(Some(&guest.token), &invite), 1, &["50013"]);
+    chat.run_ok(Some(&carol.token), &invite);
 
     let group = guest.get("/users/@me/channels")[0].take();
     assert_eq!(column(&group["recipients"], "username").len(), 2);

@@ -105,6 +105,10 @@ impl Totals {
                 "to let a person log in, send them the link from `seawall chat user reset-password NAME`"
                     .to_owned(),
             );
+            lines.push(
+                "to let someone create such links in the page, run `seawall chat user promote NAME`"
+                    .to_owned(),
+            );
         }
         lines.join("\n")
     }

@@ -51,7 +51,9 @@ pub(super) fn outline(source: &Source, path: &Path, report: &Report) -> Result<O
             set_access(&mut channel, &outline, is_archived);
 
             let channels = if is_archived { &mut archived } else { &mut outline.channels };
-            channels.push(channel);
+            // The first channel is the one that opens after a login.
+            let index = if conversation["is_general"] == true { 0 } else { channels.len() };
+            channels.insert(index, channel);
             check_count("channels", channels.len())
         })?;
     }
@@ -153,10 +155,12 @@ fn set_access(channel: &mut Channel, outline: &Outline, is_archived: bool) {
         channel.deny(Subject::Everyone, denied);
     }
 
+    // An invite admits a full member, who could be the guest with a second account.
     if channel.is_private {
+        channel.deny(Subject::Role(GUEST), Permissions::CREATE_INVITE);
         channel.admit(|_| true);
     } else {
-        channel.deny(Subject::Role(GUEST), Permissions::VIEW_CHANNEL);
+        channel.deny(Subject::Role(GUEST), Permissions::VIEW_CHANNEL.with(Permissions::CREATE_INVITE));
         channel.admit(|key| outline.people.get(key).is_some_and(|person| person.roles.contains(&GUEST)));
     }
 }
