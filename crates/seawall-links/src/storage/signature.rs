@@ -17,6 +17,7 @@ use super::{Storage, StorageError, WRITE_TIMEOUT};
 const BATCH_LINKS: usize = 250;
 /// Leaves the writer to creates most of the time.
 const BATCH_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const ROUND_PAUSE: Duration = Duration::from_secs(600);
 
 pub(super) const MIGRATION: &str = "
@@ -73,27 +74,31 @@ impl Storage {
     /// Signs the links that earlier releases have written, until the system stops.
     pub(crate) async fn sign_remaining(self: Arc<Self>, tasks: Tasks) {
         loop {
-            let has_more = tokio::select! {
-                has_more = self.sign_round() => has_more,
+            let pause = tokio::select! {
+                pause = self.sign_round() => pause,
                 _ = tasks.stopping() => return,
             };
-            if !tasks.sleep(if has_more { BATCH_PAUSE } else { ROUND_PAUSE }).await {
+            if !tasks.sleep(pause).await {
                 return;
             }
         }
     }
 
-    /// Signs one batch on each shard. Returns whether more may be left.
-    async fn sign_round(&self) -> bool {
-        let mut has_more = false;
+    /// Signs one batch on each shard. Returns the time until the next round.
+    async fn sign_round(&self) -> Duration {
+        let mut pause = ROUND_PAUSE;
         for shard in 0..self.shards.len() {
             match self.sign_batch(self.shards.get(shard)).await {
-                Ok(links) => has_more |= links == BATCH_LINKS,
+                Ok(BATCH_LINKS) => pause = BATCH_PAUSE,
+                Ok(_) => {}
                 // The store reports its own failures.
-                Err(error) => tracing::debug!(shard, ?error, "cannot index links for search"),
+                Err(error) => {
+                    tracing::debug!(shard, ?error, "cannot index links for search");
+                    pause = pause.min(RETRY_PAUSE);
+                }
             }
         }
-        has_more
+        pause
     }
 
     /// Bypasses the guards, which judge the store by what visitors see.
