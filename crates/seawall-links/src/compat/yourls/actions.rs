@@ -28,7 +28,7 @@ pub(super) async fn shorten(client: &Client, form: &Form) -> Result<Reply, Probl
     let outcome = if is_new { "added to database" } else { "already exists in database" };
 
     let short_url = client.service.domains.short_url(&link.id);
-    let fields = json!({
+    let mut fields = json!({
         "status": "success",
         "code": "",
         "message": format!("{} {outcome}", link.url),
@@ -38,6 +38,11 @@ pub(super) async fn shorten(client: &Client, form: &Form) -> Result<Reply, Probl
         "title": title(&link),
         "shorturl": short_url,
     });
+    if !is_new {
+        // Shortening must work while the analytics store is down.
+        let totals = client.service.analytics.totals(std::slice::from_ref(&link.id), &client.caller).await;
+        fields["url"]["clicks"] = totals[0].unwrap_or(0).into();
+    }
     Ok(Reply { fields, simple: short_url })
 }
 
