@@ -10,7 +10,7 @@ use seawall_net::problem::Problem;
 
 use super::cookie::{clear_storage, login_token, set_login_cookie};
 use super::sso::{self, Choices};
-use super::visit::{BODY_MAX, Visit, caller, is_code, message, require_same_origin};
+use super::visit::{BODY_MAX, Visit, caller, is_code, is_page_path, message, require_same_origin};
 use crate::identities::LoginMethod;
 use crate::{Accounts, SignUp, System};
 
@@ -34,7 +34,8 @@ pub(super) async fn serve(visit: &Visit<'_>, body: Option<Body>) -> Result<Respo
     let (accounts, head) = (visit.accounts, visit.head);
     let query = Form::parse(head.uri.query().unwrap_or_default().as_bytes())?;
     let invite = query.filled("invite").filter(|code| is_code(code));
-    let next = invite.map_or_else(|| visit.system.home.to_owned(), |code| format!("/invite/{code}"));
+    let page = query.filled("next").filter(|path| is_page_path(path)).unwrap_or(visit.system.home);
+    let next = invite.map_or_else(|| page.to_owned(), |code| format!("/invite/{code}"));
     let Some(body) = body else {
         if visit.person.is_none() && caller(accounts, head).await?.is_some() {
             return Ok(redirect(&next));
@@ -44,7 +45,7 @@ pub(super) async fn serve(visit: &Visit<'_>, body: Option<Body>) -> Result<Respo
         {
             return Ok(redirect("/join"));
         }
-        return render(visit, &Form::default(), invite, None).await;
+        return render(visit, &Form::default(), invite, &next, None).await;
     };
     require_same_origin(head)?;
     let form = Form::parse(&body::read(&head.headers, body, BODY_MAX).await?)?;
@@ -65,7 +66,7 @@ pub(super) async fn serve(visit: &Visit<'_>, body: Option<Body>) -> Result<Respo
             accounts.directory.logged_in(caller.user).await;
             visit.switch_user(&caller.token, &next)
         }
-        Err(error) => render(visit, &form, invite, Some(&error)).await,
+        Err(error) => render(visit, &form, invite, &next, Some(&error)).await,
     }
 }
 
@@ -73,13 +74,14 @@ async fn render(
     visit: &Visit<'_>,
     form: &Form,
     invite: Option<&str>,
+    next: &str,
     error: Option<&Problem>,
 ) -> Result<Response, Problem> {
     let has_users = visit.accounts.has_users().await?;
     let page = LoginPage {
         system: visit.system,
         csrf: visit.session.csrf_token(),
-        choices: Choices::new(visit, &invite.map(|code| format!("/invite/{code}")).unwrap_or_default()),
+        choices: Choices::new(visit, next),
         name: form.text("name"),
         invite,
         is_open: visit.accounts.sign_up == SignUp::Open || has_users && visit.is_admitted(),

@@ -8,7 +8,7 @@ use seawall_net::page::{Form, Session, redirect};
 use seawall_net::problem::Problem;
 use seawall_oidc::{Person, Sso, Step};
 
-use super::visit::{Visit, caller, is_code};
+use super::visit::{Visit, caller, is_code, is_page_path};
 use crate::Accounts;
 use crate::identities::LoginMethod;
 
@@ -52,7 +52,7 @@ pub(super) async fn serve(visit: &Visit<'_>) -> Result<Response, Problem> {
     let is_invite = next.strip_prefix("/invite/").is_some_and(is_code);
     let connects = next == "/login" || next.strip_prefix("/reset/").is_some_and(is_code);
     if !connects {
-        let path = if is_invite { next.as_str() } else { visit.system.home };
+        let path = if is_page_path(&next) { next.as_str() } else { visit.system.home };
         // Any site can link here, and a new login would clear the browser's drafts.
         if caller(accounts, visit.head).await?.is_some() {
             return Ok(redirect(path));

@@ -18,7 +18,7 @@ use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, REFERER, REFERRER_POLICY, RETRY_AFTER,
     X_CONTENT_TYPE_OPTIONS,
 };
-use http::{HeaderValue, StatusCode, Uri};
+use http::{HeaderValue, Method, StatusCode, Uri};
 use seawall_net::page::origin::is_cross_origin;
 use seawall_net::problem::Problem;
 use seawall_policy::deadline::Deadline;
@@ -47,6 +47,8 @@ const OPTIONAL_WAIT_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) enum PageError {
     LoginRequired,
+    /// The login continues at this path.
+    LoginRequiredFor(String),
     /// Shows an error page.
     Problem(Problem),
 }
@@ -70,6 +72,10 @@ impl IntoResponse for PageError {
     fn into_response(self) -> Response {
         match self {
             PageError::LoginRequired => redirect("/login"),
+            PageError::LoginRequiredFor(path) => {
+                let next = String::from_iter(form_urlencoded::byte_serialize(path.as_bytes()));
+                redirect(&format!("/login?next={next}"))
+            }
             PageError::Problem(problem) => error_page(problem, None),
         }
     }
@@ -156,6 +162,8 @@ impl FromRequest<Arc<Api>> for PageContext {
 
     async fn from_request(request: Request, api: &Arc<Api>) -> Result<Self, PageError> {
         let uri = request.uri().clone();
+        let is_shared_link = request.method() == Method::GET
+            && ["/post/", "/@"].iter().any(|prefix| uri.path().starts_with(prefix));
         let call = ApiCall::from_request(request, api).await?;
         let viewer = match session::token(call.headers()) {
             None => None,
@@ -170,7 +178,10 @@ impl FromRequest<Arc<Api>> for PageContext {
             },
         };
         if api.is_private && viewer.is_none() {
-            return Err(PageError::LoginRequired);
+            return Err(match is_shared_link {
+                true => PageError::LoginRequiredFor(uri.path().to_owned()),
+                false => PageError::LoginRequired,
+            });
         }
         Ok(PageContext { call, viewer, uri })
     }

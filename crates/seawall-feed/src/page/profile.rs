@@ -9,8 +9,9 @@ use axum::response::Response;
 use super::context::{Form, PageContext, PageError};
 use super::view::{Card, cards};
 use crate::api::{Api, not_found};
+use crate::id::Id;
 use crate::model::{Author, Timeline, User};
-use crate::service::{PAGE_SIZE, REQUESTED_BY};
+use crate::service::{ListCursor, PAGE_SIZE, REQUESTED_BY};
 
 #[derive(Template)]
 #[template(path = "profile.html")]
@@ -19,13 +20,23 @@ struct ProfilePage<'a> {
     user: &'a User,
     is_me: bool,
     may_moderate: bool,
+    offers_requests: bool,
     cards: Vec<Card<'a>>,
     next: Option<String>,
 }
 
 impl ProfilePage<'_> {
-    fn needs_approval(&self) -> bool {
-        self.user.locked && !self.is_me && !self.user.you.is_some_and(|you| you.follow)
+    /// Why the page has no posts.
+    fn empty_text(&self) -> &'static str {
+        if self.user.you.is_some_and(|you| you.block) {
+            "You block this account, so its posts are hidden."
+        } else if self.user.locked && !self.is_me && !self.user.you.is_some_and(|you| you.follow) {
+            "This account is locked. Only approved followers see its posts."
+        } else if self.user.posts > 0 {
+            "No posts to show."
+        } else {
+            "No posts yet."
+        }
     }
 }
 
@@ -46,14 +57,25 @@ pub(super) async fn show(Path(user_ref): Path<String>, ctx: PageContext) -> Resu
     let user = call.service().profile(user_id, viewer, call.deadline).await?;
     let Timeline { items, next } =
         call.service().timeline(user_id, viewer, ctx.list_cursor()?, PAGE_SIZE, call.deadline).await?;
+    let is_me = viewer == Some(user_id);
+    let offers_requests = is_me && (user.locked || has_requests(&ctx, user_id).await);
+
     ctx.render(&ProfilePage {
         is_logged_in: viewer.is_some(),
         user: &user,
-        is_me: viewer == Some(user_id),
+        is_me,
+        offers_requests,
         may_moderate: ctx.is_moderator(),
         cards: cards(&ctx, &items).await,
         next,
     })
+}
+
+/// Whether follow requests wait, as they may after unlocking.
+async fn has_requests(ctx: &PageContext, user: Id) -> bool {
+    let waiting =
+        ctx.call.service().list_users(user, REQUESTED_BY, ListCursor::FIRST, 1, ctx.optional_deadline());
+    waiting.await.is_ok_and(|users| !users.items.is_empty())
 }
 
 pub(super) async fn list_users(

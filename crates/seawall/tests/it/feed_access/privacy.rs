@@ -7,7 +7,7 @@ use super::blocks::{comment, post, put};
 use super::rules::rules;
 use super::{OPERATOR, Server, fill, string};
 use crate::feed::texts;
-use crate::harness::eventually;
+use crate::harness::{assert_contains, eventually};
 
 const SECRET: &str = "marmalade";
 
@@ -134,4 +134,29 @@ fn private_installation_shows_nothing_without_a_login() {
 
     let invite = string(&server.ok(OPERATOR, "POST /api/v1/operator/invites", &Value::Null)["path"]);
     assert_eq!(server.send("", &format!("GET {invite}")).status, 200);
+
+    assert_eq!(server.send("", "GET /@ada").header("location"), Some("/login?next=%2F%40ada"));
+    for (next, expected) in
+        [("%2F%40ada", "/@ada"), ("//a", "/"), ("/%5Ca", "/"), ("/%09/a", "/"), ("http:a", "/")]
+    {
+        let response = server.call("", &format!("POST /login?next={next}"), &json!({"token": bob}));
+        assert_eq!(response.header("location"), Some(expected), "{next}");
+    }
+}
+
+#[test]
+fn profile_page_offers_waiting_requests_and_explains_a_block() {
+    let server = Server::start(&[]);
+    let [ada, bob] = ["ada", "bob"].map(|handle| server.sign_up(handle));
+    post(&server, &ada, "hello");
+    assert!(!server.send(&ada, "GET /@me").text().contains("Follow requests"));
+
+    server.ok(&ada, "PATCH /api/v1/users/me", &json!({"locked": true}));
+    put(&server, &bob, "/users/ada/follow");
+    server.ok(&ada, "PATCH /api/v1/users/me", &json!({"locked": false}));
+    eventually("the request is offered", || server.send(&ada, "GET /@me").text().contains("Follow requests"));
+
+    put(&server, &ada, "/users/bob/block");
+    assert_contains(server.send(&ada, "GET /@bob").text(), &["You block this account"]);
+    assert_contains(server.send(&bob, "GET /@ada").text(), &["No posts to show."]);
 }
