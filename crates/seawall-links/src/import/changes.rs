@@ -18,6 +18,7 @@ pub(super) enum Change {
     Title,
     Tags,
     Setting,
+    Rules,
     Clicks,
 }
 
@@ -52,6 +53,7 @@ impl Changes {
                 Change::Approval => "approvals are not imported: checked for abuse again".to_owned(),
                 Change::Title => format!("title cut to one line of {TITLE_LEN_MAX} characters"),
                 Change::Tags => format!("tags cut to {TAGS_MAX} of {TAG_LEN_MAX} characters, without commas"),
+                Change::Rules => "redirect rules are not in the file: add them again".to_owned(),
                 Change::Clicks => "unreadable click count left out".to_owned(),
                 Change::Setting => "unknown redirect status, query forwarding or rules left out".to_owned(),
             };

@@ -80,6 +80,8 @@ pub(super) enum Property {
     RedirectStatus,
     ForwardQuery,
     Rules,
+    /// Shlink exports only whether a link has rules.
+    HasRules,
     Password,
     Review,
     NotBefore,
@@ -114,6 +116,7 @@ impl Property {
             "redirectstatus" | "redirecttype" => Property::RedirectStatus,
             "forwardquery" => Property::ForwardQuery,
             "rules" => Property::Rules,
+            "hasredirectrules" => Property::HasRules,
             "review" => Property::Review,
             "visitsleft" => Property::VisitsLeft,
             "visits" | "visitcount" | "visitscount" | "visitssummary" | "clicks" | "totalclicks" | "hits"
@@ -174,7 +177,7 @@ impl Property {
             Property::Disabled | Property::Enabled | Property::State => "enabled or disabled",
             Property::Nested => "start date, expiry date and visit limit",
             Property::Clicks => "click count",
-            Property::Password | Property::Unsupported | Property::Visibility => {
+            Property::HasRules | Property::Password | Property::Unsupported | Property::Visibility => {
                 return None;
             }
         })
@@ -291,6 +294,7 @@ impl<'a> Properties<'a> {
                 Ok(rules) => self.update.rules = Some(rules).filter(|rules| !rules.is_empty()),
                 Err(_) => self.changes.push(Change::Setting),
             },
+            Property::HasRules => self.changes.push(Change::Rules),
             Property::Review => {
                 let bare = || {
                     Verdict::parse(&cell.to_lowercase())

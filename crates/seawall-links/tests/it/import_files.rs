@@ -46,7 +46,7 @@ fn exports_of_other_shorteners_keep_their_properties() {
                "visitsSummary":{"total":4,"nonBots":3,"bots":1},"title":null,"forwardQuery":true,"hasRedirectRules":true}]}}"#,
             json!([{"code": "a", "tags": ["x"], "not_before": "2019-12-31T23:00:00.000Z", "expires_at": "2030-01-01T00:00:00.000Z",
                     "max_visits": 10, "visits": 4, "clicks": 3, "forward_query": true}]),
-            "not imported: \"hasRedirectRules\"",
+            "redirect rules are not in the file: add them again (1 link, item 1)",
         ),
         (
             r#"[{"shortCode":"a","shortUrl":"a","longUrl":"https://a.org/","forwardQuery":false,"title":"A\nB"}]"#,

@@ -274,7 +274,7 @@ impl Report {
         if !json {
             changes.iter().for_each(|change| eprintln!("note: {change}"));
             if existing > 0 {
-                eprintln!("note: {existing} of the links already existed and are unchanged");
+                eprintln!("note: {existing} of the links already existed; only their click counts can rise");
             }
         }
         let notes = [notes, changes].concat();
