@@ -5,11 +5,20 @@ use super::emoji;
 /// Converts emphasis, links, emoji names and entities. Mentions keep Slack's ids, as `<@U1>` and `<#C1|name>`.
 #[must_use]
 pub fn markdown(text: &str) -> String {
-    convert(text).replace("&lt;", "<").replace("&gt;", ">").replace("&amp;", "&")
+    decode(&convert(text, false))
+}
+
+/// Like [`markdown`], and escapes what Slack shows as it is but Markdown would format.
+pub(super) fn escaped_markdown(text: &str) -> String {
+    decode(&convert(text, true))
+}
+
+fn decode(text: &str) -> String {
+    text.replace("&lt;", "<").replace("&gt;", ">").replace("&amp;", "&")
 }
 
 /// Recurses at most twice, because a span does not contain its own mark.
-fn convert(text: &str) -> String {
+fn convert(text: &str, escapes: bool) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
@@ -18,7 +27,7 @@ fn convert(text: &str) -> String {
         let span = match first {
             '`' => code(rest),
             '<' => bracketed(after).map(|(inner, rest)| (reference(inner), rest)),
-            '*' | '~' if !is_in_word => emphasis(first, after),
+            '*' | '~' if !is_in_word => emphasis(first, after, escapes),
             ':' if !out.ends_with(|c: char| c.is_ascii_digit()) => short_code(after),
             _ => None,
         };
@@ -27,11 +36,29 @@ fn convert(text: &str) -> String {
             out.push_str(&converted);
             rest = remainder;
         } else {
+            if escapes && is_markup(&out, first, after) {
+                out.push('\\');
+            }
             out.push(first);
             rest = after;
         }
     }
     out
+}
+
+/// Whether `mark` could start formatting that Slack does not have.
+fn is_markup(before: &str, mark: char, after: &str) -> bool {
+    match mark {
+        '\\' => !after.starts_with(|c: char| c.is_alphanumeric() || c.is_whitespace()),
+        '*' => after.starts_with(|c: char| !c.is_whitespace()),
+        '_' => before.ends_with(['_', '\\']) || after.starts_with('_'),
+        '|' | '~' => after.starts_with(mark),
+        '#' => {
+            let before = before.strip_suffix("&gt; ").unwrap_or(before);
+            (before.is_empty() || before.ends_with('\n')) && after.starts_with([' ', '#'])
+        }
+        _ => false,
+    }
 }
 
 fn code(text: &str) -> Option<(String, &str)> {
@@ -81,11 +108,11 @@ fn reference(inner: &str) -> String {
     }
 }
 
-fn emphasis(mark: char, text: &str) -> Option<(String, &str)> {
+fn emphasis(mark: char, text: &str, escapes: bool) -> Option<(String, &str)> {
     let (inner, rest) = text.split_once(mark)?;
     let is_span = !inner.is_empty() && !inner.starts_with(' ') && !inner.contains('\n');
     let ends_word = !rest.starts_with(|c: char| c.is_alphanumeric() || c == mark);
-    (is_span && ends_word).then(|| (format!("{mark}{mark}{}{mark}{mark}", convert(inner)), rest))
+    (is_span && ends_word).then(|| (format!("{mark}{mark}{}{mark}{mark}", convert(inner, escapes)), rest))
 }
 
 fn short_code(text: &str) -> Option<(String, &str)> {
@@ -98,6 +125,20 @@ fn short_code(text: &str) -> Option<(String, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn literal_text_is_escaped() {
+        for (slack, expected) in [
+            ("2*3*4 and a * b", r"2\*3\*4 and a * b"),
+            ("*__init__.py* a_b _it_", r"**\_\_init\_\_.py** a_b _it_"),
+            ("a || b || c | d", r"a \|| b \|| c | d"),
+            (r"¯\_(ツ)_/¯ \\host\share", r"¯\\\_(ツ)_/¯ \\\host\share"),
+            ("# of users\n#1 # a\n&gt; ## b", "\\# of users\n#1 # a\n> \\## b"),
+            ("`a || __b__` <https://e.org/__a__>", "`a || __b__` https://e.org/__a__"),
+        ] {
+            assert_eq!(escaped_markdown(slack), expected);
+        }
+    }
 
     #[test]
     fn mrkdwn_becomes_markdown() {

@@ -19,6 +19,16 @@ pub fn text_of(message: &Value) -> String {
     lines.join("\n")
 }
 
+/// Like [`text_of`], but what a person typed reads as it did in Slack: `2*3*4` keeps its asterisks.
+#[must_use]
+pub fn exported_text_of(message: &Value) -> String {
+    let is_typed = items(&message["blocks"]).all(|block| block["type"] == "rich_text");
+    match message["text"].as_str() {
+        Some(text) if is_typed => markdown::escaped_markdown(text),
+        _ => text_of(message),
+    }
+}
+
 fn block_lines(block: &Value) -> Vec<String> {
     let text = |object: &Value| converted(&object["text"]);
     match block["type"].as_str() {

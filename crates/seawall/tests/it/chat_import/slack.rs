@@ -52,7 +52,7 @@ fn workspace() -> Files {
         ("general/2023-11-15.json", reply.to_string()),
         (
             "café/2014-05-13.json",
-            json!([{"user": "U4", "ts": "1400000000.000002", "text": "early"}]).to_string(),
+            json!([{"user": "U4", "ts": "1400000000.000002", "text": "2*3*4"}]).to_string(),
         ),
         ("secret/2023-11-14.json", said("U2", "hidden tide")),
         ("D1/2023-11-14.json", said("U3", "psst")),
@@ -90,7 +90,7 @@ fn assert_history(chat: &ChatServer, totals: &Value) {
 
     assert_eq!(column(&carol.history(&history[0]["thread"]), "content"), ["high tide"]);
     assert_eq!(carol.first_file(&history[1]), "low at six");
-    assert_eq!(carol.history(&carol.channel("café"))[0]["content"], "[2014-05-13 16:53 UTC] early");
+    assert_eq!(carol.history(&carol.channel("café"))[0]["content"], r"[2014-05-13 16:53 UTC] 2\*3\*4");
     assert_eq!(column(&carol.history(&carol.get("/users/@me/channels")[0]), "content"), ["psst"]);
 }
 
