@@ -1,7 +1,9 @@
 // Creates, edits, moves and deletes channels and categories.
 
 import { CATEGORY, outline } from "./categories.js";
+import { el } from "./dom.js";
 import { addMenuItems, showMenu } from "./menus.js";
+import { rich } from "./message.js";
 import { PermissionsDialog, overwritesKey, privateTo } from "./overwrites.js";
 import { can, isPrivate } from "./permissions.js";
 import { checkbox, hint, listDialog, nameField, select } from "./settings.js";
@@ -35,6 +37,7 @@ function channelItems(app, guild, channel) {
   const moves = canManage && !isThread ? moveItems(app, guild, channel) : [];
 
   return [
+    Boolean(channel.topic) && { label: "Show the topic", action: () => showTopic(app, channel) },
     canFill && { label: "Create a channel", action: () => create(app, guild, TEXT, channel.id) },
     canManage && { label: "Edit", action: () => edit(app, channel) },
     moves.some(Boolean) && { label: "Move", action: () => showMenu(`Move ${label}`, moves) },
@@ -43,6 +46,18 @@ function channelItems(app, guild, channel) {
       && { label: "Webhooks", action: () => listDialog(`Webhooks of ${label}`, webhookList(app, guild, channel)) },
     canManage && { label: "Delete", action: () => confirmDelete(app, guild, channel), isDestructive: true },
   ];
+}
+
+/** @param {App} app @param {Channel} channel */
+function showTopic(app, channel) {
+  const text = el("div", { className: "text", dir: "auto" });
+  const box = dialog(`Topic of ${app.state.label(channel)}`, [text]);
+  /** @type {App["open"]} */
+  const open = (id) => {
+    box.close();
+    return app.open(id);
+  };
+  text.append(...rich({ state: app.state, open }, { channel_id: channel.id }, channel.topic ?? ""));
 }
 
 /** @param {App} app @param {Guild} guild */

@@ -27,7 +27,7 @@ export function rich({ state, open }, message, text) {
 }
 
 /** @param {App} app @param {Json} message @returns {string} */
-function plain(app, message) {
+export function plain(app, message) {
   const box = el("span", {}, ...rich(app, message, message.content));
   box.querySelectorAll("li, pre, blockquote, small, h4, h5, h6").forEach((block) => block.replaceWith(" ", block, " "));
   return box.textContent.replace(/\s+/g, " ").trim();

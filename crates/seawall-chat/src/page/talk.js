@@ -1,7 +1,7 @@
 // The middle: messages of the open channel, older ones on scrolling up, what is on its way, who is typing.
 
 import { $, Kept, arrange, avatar, byId, el, write } from "./dom.js";
-import { body, context } from "./message.js";
+import { body, context, plain } from "./message.js";
 import { showComposerOrReason } from "./read-only.js";
 import { limitTabStops } from "./tab-order.js";
 import { Unread } from "./unread.js";
@@ -115,7 +115,7 @@ export class Talk {
     if (this.#pane.isMain) {
       $("channel-menu").hidden = !channel;
       write($("channel-name"), channel ? state.label(channel) : "Seawall chat");
-      write($("channel-topic"), channel?.topic ?? "");
+      write($("channel-topic"), channel?.topic ? plain(this.#app, { channel_id: channel.id, content: channel.topic }) : "");
       $("hint").hidden = Boolean(channel);
     }
     if (!channel) return arrange(this.#box, []);
