@@ -120,11 +120,11 @@ pub(super) fn is_code(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
-/// Whether a login may continue at `text`: a plain path, which cannot lead to another host.
+/// Whether a login may continue at `text`: a plain path and perhaps a fragment, which cannot lead to another host.
 pub(super) fn is_page_path(text: &str) -> bool {
     text.starts_with('/')
         && !text.contains("//")
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/@_-".contains(&byte))
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/@_-#".contains(&byte))
 }
 
 pub(super) fn message(error: Option<&Problem>) -> Option<String> {

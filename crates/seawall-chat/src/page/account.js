@@ -23,7 +23,8 @@ export async function logIn() {
     }
     await new Promise((resolve) => { setTimeout(resolve, RETRY_MS); });
   }
-  location.replace("/login");
+  // A login clears the browser's storage, so the address must travel in the URL.
+  location.replace(location.hash ? `/login?${new URLSearchParams({ next: `/app${location.hash}` })}` : "/login");
   return new Promise(() => {});
 }
 

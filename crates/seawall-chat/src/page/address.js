@@ -6,7 +6,7 @@ import { showLink } from "./widgets.js";
 
 /** @typedef {{channel: string, message?: string}} Address */
 
-/** This tab's last address, which outlasts a visit to the login or account page. */
+/** This tab's last address, which outlasts a visit to the account page. */
 const SAVED_KEY = "seawall-chat-open";
 
 /** @param {string} channel @param {string} [message] */
@@ -19,16 +19,12 @@ export function currentAddress() {
   return found && { channel: found[1], message: found[2] };
 }
 
-export function rememberAddress() {
-  if (location.hash) sessionStorage.setItem(SAVED_KEY, location.hash.slice(1));
-}
-
 /** @param {Address} address @param {boolean} isStep whether Back returns to the present address */
 export function showAddress({ channel, message }, isStep) {
   const url = addressOf(channel, message);
   if (isStep && url !== location.href) history.pushState(null, "", url);
   else history.replaceState(null, "", url);
-  rememberAddress();
+  sessionStorage.setItem(SAVED_KEY, location.hash.slice(1));
 }
 
 export function install() {

@@ -2,7 +2,6 @@
 // drawn: places.js, talk.js, people.js. Sending is composer.js, REST api.js. Other modules are listed in features.js.
 
 import { logIn, logOut } from "./account.js";
-import { rememberAddress } from "./address.js";
 import { Api } from "./api.js";
 import { openChannelMenu, standsOut } from "./categories.js";
 import { $ } from "./dom.js";
@@ -156,5 +155,4 @@ function begin(token) {
   session(token);
 }
 
-rememberAddress();
 begin(await logIn());

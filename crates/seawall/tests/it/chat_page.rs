@@ -123,7 +123,7 @@ fn page_resumes_after_disconnect_and_replays_messages() {
     alice.wait_for_text("#status", "Reconnecting");
     send("while there was no session");
     alice.wait_for_text(MESSAGES, "while there was no session");
-    assert_eq!(alice.texts(MESSAGES).len(), 4);
+    eventually("the history is loaded again", || alice.texts(MESSAGES).len() == 4);
     assert_ne!(string(&chat.session("alice")["id"]), session);
 }
 
