@@ -1,13 +1,14 @@
 // Messages that the server has not confirmed. Each is saved before it is sent, so it outlasts a reload. Its nonce makes
-// a second attempt harmless, and identifies it if it did arrive.
+// a second attempt harmless, and identifies its MESSAGE_CREATE.
 
-import { avatar, el } from "./dom.js";
+import { avatar, byId, el } from "./dom.js";
 import { resolveMentions } from "./mentions.js";
 import { button, messageOf } from "./widgets.js";
 
 /** @import { Draft } from "./composer.js" */
 /** @import { App, Message, Timeline } from "./types.js" */
-/** @typedef {{nonce: string, channel: string, order: number, draft: Draft}} Stored */
+/** @typedef {{content: string, after: string}} Attempt what was first sent, and the channel's newest message then */
+/** @typedef {{nonce: string, channel: string, order: number, draft: Draft, attempt?: Attempt}} Stored */
 /** @typedef {Stored & {files: File[], error: string | null}} Unsent */
 
 const UNSENT_MAX = 100;
@@ -28,7 +29,9 @@ export class Outbox {
 
   /** A channel's unsent messages, after dropping those that its history has. @param {Timeline} timeline */
   of(timeline) {
-    if (this.#unsent.size > 0) timeline.messages.forEach((message) => this.#arrived(message));
+    for (const unsent of this.#in(timeline.channel)) {
+      if (this.#isInHistory(unsent, timeline)) this.#remove(unsent.nonce);
+    }
     return this.#in(timeline.channel);
   }
 
@@ -75,6 +78,13 @@ export class Outbox {
     return [...this.#unsent.values()].filter((unsent) => unsent.channel === channel).sort((a, b) => a.order - b.order);
   }
 
+  /** The history has no nonces, so the text decides. It says too little of files. @param {Unsent} unsent @param {Timeline} timeline */
+  #isInHistory({ attempt, draft, error }, { messages }) {
+    if (!attempt || !error || draft.fileNames.length > 0) return false;
+    return messages.some(({ id, author, content }) =>
+      author.id === this.#app.state.me.id && content === attempt.content && byId(id, attempt.after) > 0);
+  }
+
   /** They are not sent unasked: days may have passed, and the server remembers a nonce for minutes. */
   #restore() {
     for (const key of this.#app.saved.keys("unsent/")) {
@@ -94,9 +104,13 @@ export class Outbox {
 
   /** @param {Unsent} unsent */
   async #deliver(unsent) {
-    const { nonce, channel, draft, files } = unsent;
+    const { nonce, channel, order, draft, files } = unsent;
     try {
       const content = await resolveMentions(this.#app, channel, draft.text.trim());
+      if (!this.#unsent.has(nonce)) return;
+      unsent.attempt ??= { content, after: this.#newestIn(channel) };
+      this.#app.saved.set(`unsent/${nonce}`, { nonce, channel, order, draft, attempt: unsent.attempt });
+
       const message_reference = draft.reply && { message_id: draft.reply.id, fail_if_not_exists: false };
       const message = await this.#app.api.say(channel, { content, nonce, message_reference }, files);
       if (this.#unsent.has(nonce)) this.#app.state.timeline(channel).add([message]);
@@ -105,6 +119,14 @@ export class Outbox {
       unsent.error = messageOf(error);
       this.#app.redraw();
     }
+  }
+
+  /** The response to a send can come before its event. @param {string} channel */
+  #newestIn(channel) {
+    const { state } = this.#app;
+    const announced = state.channel(channel)?.last_message_id ?? "0";
+    const shown = state.timeline(channel).messages.at(-1)?.id ?? "0";
+    return byId(announced, shown) > 0 ? announced : shown;
   }
 
   /** @param {Message} message */

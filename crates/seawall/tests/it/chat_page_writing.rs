@@ -16,7 +16,8 @@ const LOWER_THRESHOLD: &str = r#"const send = WebSocket.prototype.send;
 fn drafts_and_unsent_messages_outlast_a_reload() {
     needs!(CHROMIUM, AXE);
     let f = Fixture::start();
-    f.say(&f.general, "question");
+    // An earlier message with the same text does not pass for the unsent one.
+    api(&f.chat, &f.bob, &format!("POST /channels/{}/messages", f.general), json!({"content": "unsent"}));
     let window = f.driver.open(1280, 800);
     log_in(&window, &f.chat, &f.bob);
 
@@ -37,7 +38,7 @@ fn drafts_and_unsent_messages_outlast_a_reload() {
     window.assert_accessible();
     window.click(".failed .again");
     window.wait_for_text(".context", "bob: arrived");
-    assert_eq!(window.texts(MESSAGES), ["question", "arrived", "unsent"]);
+    assert_eq!(window.texts(MESSAGES), ["unsent", "arrived", "unsent"]);
 
     api(&f.chat, &f.alice, &format!("PATCH /channels/{}", f.general), json!({"name": "lobby"}));
     wait_until(&window, "text.placeholder === 'Message #lobby'");
