@@ -66,8 +66,8 @@ fn categories_and_overwrites_decide_who_sees_a_channel() {
     w.wait_for_text("#place-list li:first-child", "news");
     run(w, &[CHANNEL, Press("Edit"), Fill("Name", "plans"), Dialog("Edit #")]);
     api(&f.chat, &f.alice, &format!("PATCH /channels/{}", f.general), json!({"topic": "set meanwhile"}));
-    run(w, &[Finish("Save")]);
-    assert_eq!(get(&f, &f.bob, &format!("/channels/{}", f.general))["topic"], "set meanwhile");
+    run(w, &[Finish("Save"), See("#plans"), CHANNEL, Press("Show the topic"), Dialog("Topic of #plans")]);
+    run(w, &[See("set meanwhile"), Finish("Close")]);
     assert_eq!(channels_of_bob(&f), ["news", "plans"]);
 
     run(w, &[GUILD, Press("Create a category"), Fill("Name", "Staff"), Dialog("Create a category")]);
