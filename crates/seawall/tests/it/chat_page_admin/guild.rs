@@ -56,6 +56,7 @@ fn owner_makes_a_private_channel_gives_a_role_bans_and_reads_the_audit_log() {
 }
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn categories_and_overwrites_decide_who_sees_a_channel() {
     needs!(CHROMIUM, AXE);
     let f = Fixture::start();
@@ -89,6 +90,7 @@ fn categories_and_overwrites_decide_who_sees_a_channel() {
 }
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn roles_and_members_are_managed() {
     needs!(CHROMIUM, AXE);
     let f = Fixture::start();
@@ -129,6 +131,7 @@ fn roles_and_members_are_managed() {
 }
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn invites_webhooks_and_pins_are_managed() {
     needs!(CHROMIUM, AXE);
     let f = Fixture::start();
@@ -157,6 +160,7 @@ fn invites_webhooks_and_pins_are_managed() {
 }
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn newcomer_creates_deletes_and_joins_a_guild() {
     needs!(CHROMIUM, AXE);
     let f = Fixture::start();

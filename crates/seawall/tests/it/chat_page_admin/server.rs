@@ -16,6 +16,7 @@ fn is_valid(f: &Fixture, token: &str) -> bool {
 }
 
 #[test]
+#[ignore = "cargo xtask verify scenarios"]
 fn user_creates_adds_and_deletes_a_bot() {
     needs!(CHROMIUM, AXE);
     let f = Fixture::start();
