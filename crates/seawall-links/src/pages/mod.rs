@@ -45,7 +45,7 @@ pub(crate) const SITE: Site = Site::new("Seawall links", HOME);
 /// Each entry's label and path, and the level from which it is shown.
 const NAVIGATION: [(&str, &str, Level); 5] = [
     ("Links", HOME, Level::Read),
-    ("Overview", overview::PATH, Level::Read),
+    ("Stats", overview::PATH, Level::Read),
     ("Import", "/admin/import", Level::Write),
     ("Review", "/admin/review", Level::Admin),
     ("Keys", "/admin/keys", Level::Admin),
