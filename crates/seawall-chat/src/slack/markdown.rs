@@ -3,14 +3,15 @@
 use super::emoji;
 
 /// Converts emphasis, links, emoji names and entities. Mentions keep Slack's ids, as `<@U1>` and `<#C1|name>`.
+/// Escapes what Slack shows as it is but Markdown would format.
 #[must_use]
 pub fn markdown(text: &str) -> String {
-    decode(&convert(text, false))
+    decode(&convert(text, true))
 }
 
-/// Like [`markdown`], and escapes what Slack shows as it is but Markdown would format.
-pub(super) fn escaped_markdown(text: &str) -> String {
-    decode(&convert(text, true))
+/// Like [`markdown`], for titles, names and footers, where an escape would show as a backslash.
+pub(super) fn unescaped(text: &str) -> String {
+    decode(&convert(text, false))
 }
 
 fn decode(text: &str) -> String {
@@ -26,6 +27,7 @@ fn convert(text: &str, escapes: bool) -> String {
         let after = &rest[first.len_utf8()..];
         let span = match first {
             '`' => code(rest),
+            'h' if rest.starts_with("http://") || rest.starts_with("https://") => Some(bare_url(rest)),
             '<' => bracketed(after).map(|(inner, rest)| (reference(inner), rest)),
             '*' | '~' if !is_in_word => emphasis(first, after, escapes),
             ':' if !out.ends_with(|c: char| c.is_ascii_digit()) => short_code(after),
@@ -59,6 +61,13 @@ fn is_markup(before: &str, mark: char, after: &str) -> bool {
         }
         _ => false,
     }
+}
+
+/// Webhooks send addresses without brackets. An escape would change where they lead.
+fn bare_url(text: &str) -> (String, &str) {
+    let end = text.find(|c: char| c.is_whitespace() || matches!(c, '<' | '"' | '`'));
+    let (url, rest) = text.split_at(end.unwrap_or(text.len()));
+    (url.to_owned(), rest)
 }
 
 fn code(text: &str) -> Option<(String, &str)> {
@@ -135,8 +144,9 @@ mod tests {
             (r"¯\_(ツ)_/¯ \\host\share", r"¯\\\_(ツ)_/¯ \\\host\share"),
             ("# of users\n#1 # a\n&gt; ## b", "\\# of users\n#1 # a\n> \\## b"),
             ("`a || __b__` <https://e.org/__a__>", "`a || __b__` https://e.org/__a__"),
+            ("https://e.org/?q=__name__*2 2*3", r"https://e.org/?q=__name__*2 2\*3"),
         ] {
-            assert_eq!(escaped_markdown(slack), expected);
+            assert_eq!(markdown(slack), expected);
         }
     }
 
@@ -144,7 +154,7 @@ mod tests {
     fn mrkdwn_becomes_markdown() {
         for (slack, expected) in [
             ("*bold ~gone~* _it_", "**bold ~~gone~~** _it_"),
-            ("2*3*4 and a * b * c", "2*3*4 and a * b * c"),
+            ("2*3*4 and a * b * c", r"2\*3\*4 and a * b * c"),
             ("&gt; a &amp;lt; b", "> a &lt; b"),
             (
                 "<https://e.org/?a=1&amp;b|site> <https://e.org/*a*>",

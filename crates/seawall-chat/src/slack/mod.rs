@@ -19,16 +19,6 @@ pub fn text_of(message: &Value) -> String {
     lines.join("\n")
 }
 
-/// Like [`text_of`], but what a person typed reads as it did in Slack: `2*3*4` keeps its asterisks.
-#[must_use]
-pub fn exported_text_of(message: &Value) -> String {
-    let is_typed = items(&message["blocks"]).all(|block| block["type"] == "rich_text");
-    match message["text"].as_str() {
-        Some(text) if is_typed => markdown::escaped_markdown(text),
-        _ => text_of(message),
-    }
-}
-
 fn block_lines(block: &Value) -> Vec<String> {
     let text = |object: &Value| converted(&object["text"]);
     match block["type"].as_str() {
@@ -46,7 +36,7 @@ fn block_lines(block: &Value) -> Vec<String> {
 /// The embed for one of a message's `attachments`, not yet validated.
 #[must_use]
 pub fn embed(attachment: &Value) -> Value {
-    let title = converted(&attachment["title"]);
+    let title = label(&attachment["title"]);
     let text = format!("{}\n{}", converted(&attachment["pretext"]).unwrap_or_default(), text_of(attachment));
     let description = match text.trim() {
         "" => converted(&attachment["fallback"]).filter(|_| title.is_none()),
@@ -54,7 +44,8 @@ pub fn embed(attachment: &Value) -> Value {
     };
 
     let field = |field: &Value| {
-        let [name, value] = ["title", "value"].map(|key| converted(&field[key]).unwrap_or_default());
+        let name = label(&field["title"]).unwrap_or_default();
+        let value = converted(&field["value"]).unwrap_or_default();
         json!({ "name": name, "value": value, "inline": field["short"] == true })
     };
     let author = |name| json!({ "name": name, "url": attachment["author_link"] });
@@ -63,8 +54,8 @@ pub fn embed(attachment: &Value) -> Value {
         "url": attachment["title_link"],
         "description": description,
         "color": attachment["color"].as_str().and_then(color),
-        "author": converted(&attachment["author_name"]).map(author),
-        "footer": { "text": converted(&attachment["footer"]) },
+        "author": label(&attachment["author_name"]).map(author),
+        "footer": { "text": label(&attachment["footer"]) },
         "image": { "url": attachment["image_url"] },
         "thumbnail": { "url": attachment["thumb_url"] },
         "fields": Vec::from_iter(items(&attachment["fields"]).map(field)),
@@ -96,6 +87,42 @@ fn converted(text: &Value) -> Option<String> {
     }
 }
 
+/// A text that is not shown as Markdown.
+fn label(text: &Value) -> Option<String> {
+    match text {
+        Value::String(text) if !text.is_empty() => Some(markdown::unescaped(text)),
+        other => converted(other),
+    }
+}
+
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_texts_shown_as_markdown_are_escaped() {
+        let text = "2*3*4";
+        let escaped = r"2\*3\*4";
+        let section = json!({ "type": "section", "text": { "text": text } });
+        assert_eq!(text_of(&json!({ "blocks": [section] })), escaped);
+
+        let fields = json!([{ "title": text, "value": text }]);
+        let embed = embed(
+            &json!({ "title": text, "text": text, "author_name": text, "footer": text, "fields": fields }),
+        );
+        for (path, expected) in [
+            ("/description", escaped),
+            ("/fields/0/value", escaped),
+            ("/title", text),
+            ("/author/name", text),
+            ("/footer/text", text),
+            ("/fields/0/name", text),
+        ] {
+            assert_eq!(embed.pointer(path).and_then(Value::as_str), Some(expected), "{path}");
+        }
+    }
 }

@@ -60,7 +60,7 @@ pub(super) fn parse(
 ) -> Result<Record, &'static str> {
     check_subtype(message["subtype"].as_str().unwrap_or_default())?;
     let time = Timestamp::parse(&message["ts"]).ok_or(MALFORMED)?;
-    let mut record = Record::new(time.snowflake(), author(message, item), slack::exported_text_of(message));
+    let mut record = Record::new(time.snowflake(), author(message, item), slack::text_of(message));
     if time.wall().0 < EPOCH {
         record.content.insert_str(0, &format!("[{}] ", time.minute()));
         item.skipped.push("time before 2015; it is in the text instead");
