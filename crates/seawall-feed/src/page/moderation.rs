@@ -41,8 +41,16 @@ struct ModerationPage {
     now: u32,
     tab: &'static str,
     reports: Vec<Report>,
+    /// The reports' posts that are deleted, or that the moderator may not open.
+    hidden_posts: Vec<Id>,
     suspended: Vec<Author>,
     next: Option<String>,
+}
+
+impl ModerationPage {
+    fn is_hidden(&self, report: &Report) -> bool {
+        report.post.is_some_and(|post| self.hidden_posts.contains(&post))
+    }
 }
 
 /// A target as a form shows and submits it.
@@ -130,6 +138,7 @@ pub(super) async fn show(ctx: PageContext) -> Result<Response, PageError> {
         now: ctx.now(),
         tab,
         reports: Vec::new(),
+        hidden_posts: Vec::new(),
         suspended: Vec::new(),
         next: None,
     };
@@ -140,7 +149,23 @@ pub(super) async fn show(ctx: PageContext) -> Result<Response, PageError> {
     }
     let Timeline { items, next } =
         service.reports(by, tab == "closed", after, PAGE_SIZE, ctx.call.deadline).await?;
-    ctx.render(&ModerationPage { reports: items, next, ..page })
+    let hidden_posts = hidden_posts(&ctx, ctx.require_user()?, &items).await;
+    ctx.render(&ModerationPage { reports: items, hidden_posts, next, ..page })
+}
+
+/// A post that cannot be checked keeps its link.
+async fn hidden_posts(ctx: &PageContext, viewer: Id, reports: &[Report]) -> Vec<Id> {
+    let deadline = ctx.optional_deadline();
+    let mut hidden = Vec::new();
+    for report in reports {
+        let Some(post) = report.post else { continue };
+        match ctx.call.service().visible_author(Some(viewer), post, deadline).await {
+            Ok(_) => {}
+            Err(FeedError::PostNotFound(_)) => hidden.push(post),
+            Err(_) => break,
+        }
+    }
+    hidden
 }
 
 pub(super) async fn confirm(Path(action): Path<String>, ctx: PageContext) -> Result<Response, PageError> {

@@ -81,7 +81,7 @@ impl Service {
     }
 
     /// The author of a post that the caller may read.
-    pub(super) async fn visible_author(
+    pub(crate) async fn visible_author(
         &self,
         caller: Option<Id>,
         post: Id,

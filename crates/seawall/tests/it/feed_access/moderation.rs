@@ -44,6 +44,10 @@ fn report_keeps_its_evidence_until_it_is_closed() {
     server.ok(&bob, "POST /api/v1/users/mia/report", &Value::Null);
     eventually("mia is notified", || notified(&server, &mia, "reported") == 2);
     assert!(secret.picture_caching(&server, &mia).is_some());
+    assert_contains(
+        server.send(&mia, "GET /moderation").text(),
+        &["reported a post that is deleted or hidden"],
+    );
     assert_contains(&command(&server, "report list"), &["spam  @bob reported @ada", "again", "@mia"]);
 
     let first = server.get(&mia, "/moderation/reports?limit=1");
@@ -150,6 +154,7 @@ fn pages_lock_approve_report_remove_and_suspend() {
 
     open(&mia, "/moderation");
     inspect(&window, ".report blockquote", MARKUP);
+    window.wait_for_text(".report [href^='/post/']", "a post");
     window.click(".report [href*=remove]");
     window.click("dialog .danger");
     window.wait_for_text(".empty", "No open reports.");
