@@ -13,7 +13,7 @@ use crate::api::{LIMIT_MAX, problem};
 use crate::compat::Client;
 use crate::link::{LinkId, StoredLink};
 use crate::service::Filter;
-use crate::storage::{Cursor, Index};
+use crate::storage::{Cursor, Index, StorageError};
 use crate::summary::{Order, Query, RANKED_MAX, Selection, SortKey};
 
 const PAGE_DEFAULT: usize = 10;
@@ -92,6 +92,10 @@ async fn newest(client: &Client, paging: &Paging) -> Result<Value, Problem> {
     let mut skipped = paging.start();
     let mut after = None;
     while links.len() < wanted {
+        if deadline.is_past(service.clock.now()) {
+            return Err(problem(StorageError::Busy.into()));
+        }
+
         let limit = (skipped + wanted - links.len()).min(LIMIT_MAX);
         let page =
             service.search(&Filter::default(), after, limit, caller, *deadline).await.map_err(problem)?;
