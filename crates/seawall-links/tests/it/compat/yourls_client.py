@@ -5,7 +5,13 @@ from unittest import TestCase
 from xml.etree import ElementTree
 
 import requests
-from yourls import DBStats, YOURLSClient, YOURLSHTTPError, YOURLSNoLoopError, YOURLSNoURLError
+from yourls import (
+    DBStats,
+    YOURLSClient,
+    YOURLSHTTPError,
+    YOURLSNoLoopError,
+    YOURLSNoURLError,
+)
 
 url = f"{sys.argv[1]}/yourls-api.php"
 key = sys.argv[2]
