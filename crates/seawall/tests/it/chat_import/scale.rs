@@ -37,6 +37,7 @@ fn extras(number: u64) -> Value {
 }
 
 /// All messages are in one file and one channel, which is the worst case for both processes.
+#[expect(clippy::print_stdout, reason = "reports the figures")]
 fn measure(count: u64) -> Cost {
     let chat = ChatServer::start(&[]);
     let path = chat.up.site.dir.join("general.json");

@@ -53,6 +53,7 @@ pub(super) fn get(f: &Fixture, token: &str, path: &str) -> Value {
     api(&f.chat, token, &format!("GET {path}"), Value::Null)
 }
 
+#[expect(clippy::print_stdout, reason = "a failed test's output shows its last step")]
 pub(super) fn run(window: &Window<'_>, steps: &[Step]) {
     for step in steps {
         println!("{step:?}");
