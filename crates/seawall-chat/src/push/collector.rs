@@ -76,8 +76,9 @@ impl Collector<'_> {
         for change in &changes {
             let at = change.position();
             self.settings.observe(change.summary());
+            self.settings.load_for(&push.storage, change.summary()).await?;
             let is_needed = self.settings.may_notify(change.summary());
-            // Settings have changed since the page was read.
+            // The settings were loaded after the page was read.
             is_cut_short = is_needed && !change.has_payload();
             if is_cut_short {
                 break;

@@ -25,15 +25,25 @@ pub(super) struct SettingsCache {
 }
 
 impl SettingsCache {
-    /// Whether a change must be decoded to tell if it notifies a user.
+    /// Whether a change must be decoded to tell if it notifies a user. Final only after [`Self::load_for`].
     pub(super) fn may_notify(&self, change: Summary<'_>) -> bool {
         if change.has(Trait::Notifying) != Some(false) {
             return true;
         }
-        let Some(Audience::Channel { guild, .. }) = change.audience() else { return false };
-        let has_text =
-            change.has(Trait::Message) == Some(true) && change.has(Trait::Searchable) == Some(true);
-        has_text && self.guilds.get(&guild).is_none_or(|settings| !settings.watchers.is_empty())
+        let settings = guild_of_message(change).and_then(|guild| self.guilds.get(&guild));
+        settings.is_some_and(|settings| !settings.watchers.is_empty())
+    }
+
+    /// Loads the settings that apply to a change. It needs only the header, so no payload is read in vain.
+    pub(super) async fn load_for(
+        &mut self,
+        storage: &Storage,
+        change: Summary<'_>,
+    ) -> Result<(), StorageError> {
+        if let Some(guild) = guild_of_message(change) {
+            self.get(storage, guild).await?;
+        }
+        Ok(())
     }
 
     /// Call with every change, in order. A member that joins again has lost its settings.
@@ -62,4 +72,10 @@ impl SettingsCache {
         let watchers = watching.map(|(user, _)| *user).collect();
         Ok(vacant.insert(GuildSettings { by_user, watchers }))
     }
+}
+
+fn guild_of_message(change: Summary<'_>) -> Option<Id> {
+    let Some(Audience::Channel { guild, .. }) = change.audience() else { return None };
+    let has_text = change.has(Trait::Message) == Some(true) && change.has(Trait::Searchable) == Some(true);
+    has_text.then_some(guild)
 }
