@@ -166,7 +166,8 @@ fn export_round_trips_into_empty_system() {
 
 #[test]
 fn properties_survive_export_and_import() {
-    let start = || System::start_with("links", &["--set", "links.domains=[\"go.example\"]"]);
+    let flags = ["--set", "links.domains=[\"go.example\"]", "--set", "links.public_url=https://sho.example"];
+    let start = || System::start_with("links", &flags);
     let from = start();
     let properties = json!({
         "title": "=1+1; \"Zoë\", 波", "tags": ["a|b"], "not_before": "2020-01-01T00:00:00.123Z", "max_visits": 3,

@@ -193,7 +193,7 @@ fn many_links_are_created_found_changed_and_deleted() {
     assert_eq!(links.visit(&batch[0]), 302);
 
     assert_exit(&links.pipe(&created, "rm -"), 2, &["delete 120 links", "--yes"]);
-    assert_exit(&links.pipe(&format!("{created}not/a/code\n"), "rm - --yes"), 1, &["line 121"]);
+    assert_exit(&links.pipe(&format!("{created}not//a/code\n"), "rm - --yes"), 1, &["line 121"]);
     assert_eq!(links.names("ls --all").len(), 122);
     stdout_of(&links.pipe(&created, "rm - --yes"));
     assert_exit(&links.run("rm -y missing twin https://sho.example/twin"), 1, &["missing: ", "404"]);
