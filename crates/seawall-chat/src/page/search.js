@@ -27,6 +27,7 @@ class Search {
   #results = el("div", { id: "results" });
   /** Counts requests, so that a late response is dropped. */
   #requests = 0;
+  #searched = "";
   #timer = 0;
 
   /** @param {App} app */
@@ -34,6 +35,8 @@ class Search {
     this.#app = app;
     this.#words.oninput = () => {
       clearTimeout(this.#timer);
+      // Searching for the same words again would replace the results under the pointer.
+      if (this.#words.control.value.trim() === this.#searched) return;
       this.#timer = setTimeout(() => this.#find(0), PAUSE_MS);
     };
     this.#words.onkeydown = ({ key }) => { if (key === "Enter") this.#find(0); };
@@ -54,6 +57,7 @@ class Search {
     clearTimeout(this.#timer);
     const request = ++this.#requests;
     const content = this.#words.control.value.trim();
+    this.#searched = content;
     if (offset === 0) this.#results.replaceChildren();
     this.#status.textContent = content && "Searching…";
     if (!content) return;
