@@ -35,6 +35,10 @@ const WATCH_NAVIGATION: &str = "window.isLeaving = false;
 const EXPECT_NAVIGATION: &str =
     "window.isLeaving = arguments[0].matches('a[href]') || arguments[0].type === 'submit'";
 
+/// Errors of a command that did nothing, because the page has replaced the element or does not show it yet.
+const NOT_READY: [&str; 3] =
+    ["stale element reference", "element not interactable", "element click intercepted"];
+
 const RUN_AXE: &str = "return axe.run().then(({violations}) =>
     violations.flatMap(rule => rule.nodes.map(node => `${rule.id}: ${node.html}`)))";
 
@@ -128,8 +132,9 @@ impl Window<'_> {
 
     /// The current value of a field.
     pub fn value(&self, selector: &str) -> String {
-        let value =
-            self.call("GET", &format!("/element/{}/property/value", self.find(selector)), &Value::Null);
+        let value = self.with_element(selector, |element| {
+            self.try_call("GET", &format!("/element/{element}/property/value"), &Value::Null)
+        });
         value.as_str().unwrap_or_default().to_owned()
     }
 
@@ -140,10 +145,12 @@ impl Window<'_> {
     /// Acts on an element, and waits for the page that this loads, if any. chromedriver waits only if the navigation
     /// has begun by the time it looks, so the next command could reach the old page or half of the new one.
     fn act(&self, selector: &str, action: &str, body: &Value) {
-        let element = self.find(selector);
         let watch = if self.runs_scripts.get() { WATCH_NAVIGATION } else { EXPECT_NAVIGATION };
-        self.call("POST", "/execute/sync", &json!({"script": watch, "args": [{ELEMENT: element}]}));
-        self.call("POST", &format!("/element/{element}/{action}"), body);
+        self.with_element(selector, |element| {
+            self.try_call("POST", "/execute/sync", &json!({"script": watch, "args": [{ELEMENT: element}]}))?;
+            self.try_call("POST", &format!("/element/{element}/{action}"), body)
+        });
+
         let script =
             json!({"script": "return !window.isLeaving && document.readyState === 'complete'", "args": []});
         // A script fails while its page is being replaced.
@@ -245,10 +252,24 @@ impl Window<'_> {
         id.unwrap_or_default()
     }
 
+    /// Runs `command` on the matching element, and looks the element up again while it is not ready.
+    fn with_element(&self, selector: &str, command: impl Fn(&str) -> Result<Value, Value>) -> Value {
+        let mut outcome = Ok(Value::Null);
+        eventually(&format!("{selector} is shown and not covered"), || {
+            outcome = command(&self.find(selector));
+            !outcome.as_ref().is_err_and(|failure| NOT_READY.iter().any(|error| failure["error"] == *error))
+        });
+        outcome.unwrap_or_else(|failure| panic!("{selector}: {failure}"))
+    }
+
     fn call(&self, method: &str, path: &str, body: &Value) -> Value {
+        self.try_call(method, path, body)
+            .unwrap_or_else(|failure| panic!("{path}: {failure} (waits time out after {HANG:?})"))
+    }
+
+    fn try_call(&self, method: &str, path: &str, body: &Value) -> Result<Value, Value> {
         let value = self.driver.call(method, &format!("/session/{}{path}", self.id), body);
-        assert!(value["error"].is_null(), "{path}: {value} (waits time out after {HANG:?})");
-        value
+        if value["error"].is_null() { Ok(value) } else { Err(value) }
     }
 }
 
