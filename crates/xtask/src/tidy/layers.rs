@@ -49,6 +49,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("seawall-log", Layer::Product(1)),
     ("seawall-objects", Layer::Product(1)),
     ("seawall-oidc", Layer::Product(1)),
+    ("seawall-history", Layer::Product(1)),
     ("seawall-net", Layer::Product(1)),
     ("seawall-rank", Layer::Product(1)),
     ("seawall-input", Layer::Product(1)),
@@ -69,6 +70,8 @@ const SAME_LAYER_EDGES: &[(&str, &str)] = &[
     ("seawall-log", "seawall-net"),
     ("seawall-objects", "seawall-net"),
     ("seawall-oidc", "seawall-net"),
+    ("seawall-history", "seawall-net"),
+    ("seawall-history", "seawall-store"),
     ("seawall-drill", "seawall-rig"),
 ];
 

@@ -1,0 +1,1 @@
+//! Old chat messages on Cassandra or ScyllaDB.
