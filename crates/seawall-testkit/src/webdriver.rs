@@ -121,32 +121,37 @@ impl Window<'_> {
 
     /// Types into the element that matches `selector`.
     pub fn type_text(&self, selector: &str, text: &str) {
-        self.act(selector, "value", &json!({ "text": text }));
+        self.act(&query(selector), "value", &json!({ "text": text }));
     }
 
     /// Replaces a field's value. Keystrokes would depend on the locale in a date field.
     pub fn set_value(&self, selector: &str, value: &str) {
-        self.find(selector);
+        self.find(&query(selector));
         self.script(&format!("document.querySelector({}).value = {}", json!(selector), json!(value)));
     }
 
     /// The current value of a field.
     pub fn value(&self, selector: &str) -> String {
-        let value = self.with_element(selector, |element| {
+        let value = self.with_element(&query(selector), |element| {
             self.try_call("GET", &format!("/element/{element}/property/value"), &Value::Null)
         });
         value.as_str().unwrap_or_default().to_owned()
     }
 
     pub fn click(&self, selector: &str) {
-        self.act(selector, "click", &json!({}));
+        self.click_found(&query(selector));
+    }
+
+    /// Clicks the element that a JavaScript function body returns, once it returns one.
+    pub fn click_found(&self, locator: &str) {
+        self.act(locator, "click", &json!({}));
     }
 
     /// Acts on an element, and waits for the page that this loads, if any. chromedriver waits only if the navigation
     /// has begun by the time it looks, so the next command could reach the old page or half of the new one.
-    fn act(&self, selector: &str, action: &str, body: &Value) {
+    fn act(&self, locator: &str, action: &str, body: &Value) {
         let watch = if self.runs_scripts.get() { WATCH_NAVIGATION } else { EXPECT_NAVIGATION };
-        self.with_element(selector, |element| {
+        self.with_element(locator, |element| {
             self.try_call("POST", "/execute/sync", &json!({"script": watch, "args": [{ELEMENT: element}]}))?;
             self.try_call("POST", &format!("/element/{element}/{action}"), body)
         });
@@ -154,7 +159,7 @@ impl Window<'_> {
         let script =
             json!({"script": "return !window.isLeaving && document.readyState === 'complete'", "args": []});
         // A script fails while its page is being replaced.
-        eventually(&format!("the page has loaded after the {action} of {selector}"), || {
+        eventually(&format!("the page has loaded after the {action} of {locator}"), || {
             self.driver.call("POST", &format!("/session/{}/execute/sync", self.id), &script) == true
         });
     }
@@ -241,11 +246,11 @@ impl Window<'_> {
         self.call("POST", "/actions", &json!({"actions": [keyboard]}));
     }
 
-    fn find(&self, selector: &str) -> String {
-        let locator = json!({"using": "css selector", "value": selector});
+    fn find(&self, locator: &str) -> String {
+        let script = json!({"script": locator, "args": []});
         let mut id = None;
-        eventually(&format!("{selector} exists"), || {
-            let found = self.driver.call("POST", &format!("/session/{}/element", self.id), &locator);
+        eventually(&format!("`{locator}` finds an element"), || {
+            let found = self.driver.call("POST", &format!("/session/{}/execute/sync", self.id), &script);
             id = found[ELEMENT].as_str().map(str::to_owned);
             id.is_some()
         });
@@ -253,13 +258,13 @@ impl Window<'_> {
     }
 
     /// Runs `command` on the matching element, and looks the element up again while it is not ready.
-    fn with_element(&self, selector: &str, command: impl Fn(&str) -> Result<Value, Value>) -> Value {
+    fn with_element(&self, locator: &str, command: impl Fn(&str) -> Result<Value, Value>) -> Value {
         let mut outcome = Ok(Value::Null);
-        eventually(&format!("{selector} is shown and not covered"), || {
-            outcome = command(&self.find(selector));
+        eventually(&format!("the element of `{locator}` is shown and not covered"), || {
+            outcome = command(&self.find(locator));
             !outcome.as_ref().is_err_and(|failure| NOT_READY.iter().any(|error| failure["error"] == *error))
         });
-        outcome.unwrap_or_else(|failure| panic!("{selector}: {failure}"))
+        outcome.unwrap_or_else(|failure| panic!("{locator}: {failure}"))
     }
 
     fn call(&self, method: &str, path: &str, body: &Value) -> Value {
@@ -278,4 +283,9 @@ impl Drop for Window<'_> {
         // Close even after a failed test: the browser would outlive a killed driver.
         self.driver.call("DELETE", &format!("/session/{}", self.id), &Value::Null);
     }
+}
+
+/// A function body that returns the first element that matches.
+fn query(selector: &str) -> String {
+    format!("return document.querySelector({})", json!(selector))
 }

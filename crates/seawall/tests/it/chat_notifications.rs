@@ -64,7 +64,7 @@ fn a_background_tab_notifies_unless_muted_and_the_inbox_keeps_mentions() {
     fixture.say(&ops, "@everyone behind");
     eventually("the open channel notifies", || bob.script(SHOWN) == json!(["@everyone behind"]));
     bob.wait_for_text(MESSAGES, "behind");
-    assert_eq!(bob.texts(&format!("[data-channel='{ops}'] .mark")), ["1"]);
+    bob.wait_for_text(&format!("[data-channel='{ops}'] .mark"), "1");
     bob.script("delete document.hasFocus; dispatchEvent(new Event('focus'))");
     eventually("coming back reads it", || bob.script(SHOWN) == json!([]));
 }

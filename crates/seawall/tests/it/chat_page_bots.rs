@@ -51,7 +51,7 @@ fn use_emoji(fixture: &Fixture, window: &Window<'_>) {
 
     window.type_text("#text", &format!(":anch{ENTER}"));
     send_message(window, ":tada: `:tada:`");
-    window.wait_for_text(MESSAGES, "⚓");
+    window.wait_for_text("[data-id] .content", "⚓");
     act_on_newest(window, "react");
     let history = format!("GET /channels/{}/messages", fixture.general);
     assert_eq!(api(&fixture.chat, &fixture.alice, &history, Value::Null)[0]["content"], "⚓ 🎉 `:tada:`");

@@ -34,6 +34,7 @@ fn group_is_created_changed_and_left() {
     confirm(&window);
     window.wait_for_text(".place[aria-current]", "André, bob (group)");
     send_message(&window, "lunch?");
+    window.wait_for_text("[data-id] .content", "lunch?");
 
     choose(&window, "#channel-menu", "Add people");
     pick(&window, "carol");

@@ -38,7 +38,7 @@ fn drafts_and_unsent_messages_outlast_a_reload() {
     window.assert_accessible();
     window.click(".failed .again");
     window.wait_for_text(".context", "bob: arrived");
-    assert_eq!(window.texts(MESSAGES), ["unsent", "arrived", "unsent"]);
+    eventually("each message is shown once", || window.texts(MESSAGES) == ["unsent", "arrived", "unsent"]);
 
     api(&f.chat, &f.alice, &format!("PATCH /channels/{}", f.general), json!({"name": "lobby"}));
     wait_until(&window, "text.placeholder === 'Message #lobby'");

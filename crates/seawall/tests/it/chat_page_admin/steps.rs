@@ -96,8 +96,7 @@ fn wait(window: &Window<'_>, condition: &str) {
 }
 
 fn click(window: &Window<'_>, element: &str) {
-    wait(window, &format!("mark({element})"));
-    window.click(MARKED);
+    window.click_found(&format!("{PRELUDE} return {element}"));
 }
 
 fn reveal(window: &Window<'_>, selector: &str) {
