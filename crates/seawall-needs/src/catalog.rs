@@ -1,6 +1,6 @@
 //! Every need of the tests, the benchmarks and the checks.
 
-use crate::Source::{self, Npm, Pip};
+use crate::Source::{self, Maven, Npm, Pip};
 use crate::{Need, Privilege};
 
 type Names = &'static [&'static str];
@@ -36,6 +36,8 @@ catalog! {
     // Servers.
     ALERTMANAGER = debian(&["prometheus-alertmanager"], &["prometheus-alertmanager"]);
     BIRD = debian(&["bird", "birdc"], &["bird2"]);
+    /// Runs on Java 11 or 17.
+    CASSANDRA: MAVEN = Maven(&["org.apache.cassandra:cassandra-all:5.0.9"]);
     /// The version that the responses of the differential tests were recorded from.
     CONSUL = conda(&["consul"], &["consul=1.7.3"]);
     ETCD = debian(&["etcd"], &["etcd-server"]);

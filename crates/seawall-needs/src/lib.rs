@@ -40,6 +40,8 @@ pub enum Source {
     Pip(&'static [&'static str]),
     /// JavaScript packages, with exact versions.
     Npm(&'static [&'static str]),
+    /// Java artifacts as `GROUP:ARTIFACT:VERSION`. Their dependencies are installed beside them.
+    Maven(&'static [&'static str]),
     Privilege(Privilege),
 }
 
@@ -62,7 +64,7 @@ impl Need {
     pub fn is_met(&self) -> bool {
         match self.source {
             Source::Files { files, .. } => files.iter().all(|file| find(file).is_some()),
-            Source::Pip(_) | Source::Npm(_) => self.marker().exists(),
+            Source::Pip(_) | Source::Npm(_) | Source::Maven(_) => self.marker().exists(),
             Source::Privilege(privilege) => privilege.is_held(),
         }
     }
@@ -80,11 +82,14 @@ impl Need {
         }
     }
 
-    /// Its packages for conda, pip or npm, which any user can install into [`Need::dir`].
+    /// Its packages for conda, pip, npm or Maven, which any user can install into [`Need::dir`].
     #[must_use]
     pub fn cached_packages(&self) -> &'static [&'static str] {
         match self.source {
-            Source::Files { conda: packages, .. } | Source::Pip(packages) | Source::Npm(packages) => packages,
+            Source::Files { conda: packages, .. }
+            | Source::Pip(packages)
+            | Source::Npm(packages)
+            | Source::Maven(packages) => packages,
             Source::Privilege(_) => &[],
         }
     }
@@ -95,6 +100,7 @@ impl Need {
         let installer = match self.source {
             Source::Pip(_) => paths::python_version(),
             Source::Npm(_) => "npm",
+            Source::Maven(_) => "maven",
             _ => "conda",
         };
         cache_dir().join(installer).join(paths::file_name(&self.cached_packages().join("+")))

@@ -20,13 +20,15 @@
 //! Faults that must overlap and end independently are [`LinkFault`], [`MachineFault`] and [`Host::freeze`].
 //!
 //! [`Postgres`] and [`Redis`] run on a host as providers offer them, with TLS and a password. [`Patroni`] runs a
-//! member of a replicated PostgreSQL. [`S3`] stores backups. [`Capture`] records the bridge's packets. All calls block.
+//! member of a replicated PostgreSQL. [`S3`] stores backups. [`Capture`] records the bridge's packets.
 //! [`Router`] is a BGP router for anycast. A [`Machine`] is a host with systemd and sshd.
+//! All calls block, except those that wait for a [`Cassandra`] node.
 //! The rig needs root, iproute2 and util-linux.
 
 mod authority;
 mod bgp;
 mod capture;
+mod cassandra;
 mod error;
 mod host;
 mod link_fault;
@@ -50,6 +52,7 @@ use std::time::Duration;
 pub use authority::{Authority, Certificate};
 pub use bgp::Router;
 pub use capture::Capture;
+pub use cassandra::Cassandra;
 pub use error::RigError;
 pub use host::Host;
 pub use link_fault::LinkFault;

@@ -2,6 +2,7 @@
 //!
 //! Starting fails if the program is not installed or does not become ready. The error includes its output.
 
+pub mod cassandra;
 pub mod consul;
 pub mod consul_cli;
 pub mod etcd;

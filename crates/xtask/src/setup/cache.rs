@@ -1,4 +1,4 @@
-//! Installs packages of conda-forge, PyPI and npm into the user's cache.
+//! Installs packages of conda-forge, PyPI, npm and Maven Central into the user's cache.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -10,6 +10,11 @@ use seawall_needs::{Need, Source, cache_dir};
 use super::{installer, program, run_quietly};
 use crate::files;
 use crate::run::Failure;
+
+/// Takes the path of `mvn`, a project and a directory. Maven resolves dependencies only for a project on disk, and
+/// prints its errors on standard output.
+const MAVEN_SCRIPT: &str = r#"mkdir "$2"; cd "$2"; echo "$1" > pom.xml
+exec "$0" --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=. >&2"#;
 
 /// Does nothing if this machine has no installer for `need`.
 pub(super) fn install(need: &Need) -> Result<(), Failure> {
@@ -51,6 +56,11 @@ fn command(need: &Need) -> Option<(&'static str, Command)> {
                 .arg("--prefix");
             Some(("npm", npm))
         }
+        Source::Maven(artifacts) => {
+            let mut shell = installer("sh");
+            shell.args(["-ec", MAVEN_SCRIPT]).arg(program("mvn")).arg(maven_project(artifacts));
+            Some(("Maven Central", shell))
+        }
         Source::Files { conda: [package], .. } if need == NEXTEST && conda().is_none() => {
             let mut cargo = installer("cargo");
             // It mostly waits for tests, so optimising it would cost more time than it saves.
@@ -66,6 +76,21 @@ fn command(need: &Need) -> Option<(&'static str, Command)> {
         }
         Source::Files { .. } | Source::Privilege(_) => None,
     }
+}
+
+/// A project that only depends on `artifacts`.
+fn maven_project(artifacts: &[&str]) -> String {
+    let own = maven_coordinates("seawall:needs:0");
+    let mut project = format!("<project><modelVersion>4.0.0</modelVersion>{own}<dependencies>");
+    for artifact in artifacts {
+        project += &format!("<dependency>{}</dependency>", maven_coordinates(artifact));
+    }
+    project + "</dependencies></project>"
+}
+
+fn maven_coordinates(artifact: &str) -> String {
+    let parts = ["groupId", "artifactId", "version"].into_iter().zip(artifact.split(':'));
+    parts.map(|(tag, value)| format!("<{tag}>{value}</{tag}>")).collect()
 }
 
 fn lock() -> Result<File, Failure> {
