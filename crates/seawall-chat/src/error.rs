@@ -115,6 +115,9 @@ pub enum ApiError {
     /// A region is beyond the lag bound.
     #[error("Writes are held until another region has caught up. Try again a little later")]
     Held,
+    /// The history tier does not respond.
+    #[error("Older messages are currently unavailable. Try again a little later")]
+    HistoryUnavailable,
     /// The search index is not ready, or search is shed.
     #[error("Index not yet available. Try again later")]
     NotIndexed,
@@ -190,7 +193,7 @@ impl ApiError {
             | ApiError::BadJson
             | ApiError::Form(_) => 400,
             ApiError::TooLarge => 413,
-            ApiError::Overloaded | ApiError::Held => 503,
+            ApiError::Overloaded | ApiError::Held | ApiError::HistoryUnavailable => 503,
             ApiError::NotIndexed => 202,
             ApiError::OutcomeUnknown => 504,
             ApiError::Internal => 500,
@@ -255,7 +258,7 @@ impl ApiError {
             ApiError::Form(_) => 50035,
             ApiError::BadJson => 50109,
             ApiError::NotIndexed => 110_000,
-            ApiError::Overloaded | ApiError::Held => 130_000,
+            ApiError::Overloaded | ApiError::Held | ApiError::HistoryUnavailable => 130_000,
         }
     }
 }

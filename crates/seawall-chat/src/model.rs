@@ -421,6 +421,9 @@ pub struct Message {
     /// The full message being replied to; null if it was deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub referenced_message: Option<Box<Message>>,
+    /// The message being replied to may exist, but could not be read from the history tier.
+    #[serde(skip)]
+    pub is_reference_unavailable: bool,
     #[serde(flatten)]
     pub origin: Origin,
     /// The thread that was started from it. Not stored with the message.

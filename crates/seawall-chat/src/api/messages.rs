@@ -96,13 +96,16 @@ async fn get(ctx: RequestContext) -> HandlerResult {
 }
 
 /// Serializes a message for a response. If a reply's target was deleted, `referenced_message` is null.
-/// Omitting the field would mean that it was not fetched.
+/// Omitting the field means that it was not fetched.
 struct MessageView<'a>(&'a Message);
 
 impl Serialize for MessageView<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let message = self.0;
-        if message.kind != Message::REPLY || message.referenced_message.is_some() {
+        if message.kind != Message::REPLY
+            || message.referenced_message.is_some()
+            || message.is_reference_unavailable
+        {
             return message.serialize(serializer);
         }
         let mut document = serde_json::to_value(message).map_err(S::Error::custom)?;

@@ -18,6 +18,7 @@ use super::create_message::{MessageDraft, PendingMessage};
 use super::decide::messages::ChannelRef;
 use super::decide::{self, Context, Plan, RowChange};
 use super::limits::{IN_FLIGHT_MAX, WRITE_TIMEOUT};
+use super::moved::prepare_write;
 use super::pipeline::Pipeline;
 use super::term::OwnershipTerm;
 use super::writes::{self, WriteTarget};
@@ -257,6 +258,11 @@ impl GuildActor {
         key: seawall_store::IdempotencyKey,
         deadline: Mono,
     ) -> (AttemptResult, Option<Exit>) {
+        let guards = match prepare_write(&self.term.storage, self.target.location, &plan.rows).await {
+            Ok(guards) => guards,
+            Err(error) => return (Err(error.into()), None),
+        };
+
         for lookup in &plan.lookups {
             let (hk, op) = writes::put_lookup(lookup);
             if let Err(error) = self.term.write_lookup(hk, op, deadline).await {
@@ -265,7 +271,8 @@ impl GuildActor {
                 return (Err(error), None);
             }
         }
-        let batch = writes::batch(&self.target, &plan, key, self.term.clock.wall(), true);
+        let mut batch = writes::batch(&self.target, &plan, key, self.term.clock.wall(), true);
+        batch.ops.splice(..0, guards);
         let (committed, was_outcome_unknown) = match self.term.write_resolved(batch, deadline).await {
             Ok(resolved) => resolved,
             Err(error) => {

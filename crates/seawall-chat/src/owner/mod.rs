@@ -34,6 +34,7 @@ mod interest;
 pub mod limits;
 mod links;
 mod lookup_repair;
+mod moved;
 mod nonces;
 mod pipeline;
 mod plan_bots;

@@ -63,7 +63,9 @@ impl Client {
             let is_owner_changing = error == AttemptError::NotOwner;
             match error {
                 // These errors do not resolve an earlier attempt whose outcome is unknown.
-                AttemptError::Rejected(ApiError::Overloaded | ApiError::Internal) if is_outcome_unknown => {
+                AttemptError::Rejected(
+                    ApiError::Overloaded | ApiError::HistoryUnavailable | ApiError::Internal,
+                ) if is_outcome_unknown => {
                     return Err(ApiError::OutcomeUnknown);
                 }
                 AttemptError::Rejected(error) => return Err(error),

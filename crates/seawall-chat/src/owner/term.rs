@@ -223,6 +223,12 @@ impl OwnershipTerm {
                 Ok(empty_response())
             }
             _ => {
+                if self.storage.has_tier() {
+                    let prepare = super::moved::prepare_command(&self.storage, actor_key, &request.command);
+                    let prepared = tokio::time::timeout(deadline.since(self.clock.now()), prepare).await;
+                    prepared.unwrap_or(Err(StorageError::Timeout))?;
+                }
+
                 let adds_work = cleanup::adds_work(&request.command);
                 let result = self.call_actor(actor_key, request, deadline, is_retry).await;
                 if adds_work && !matches!(result, Err(AttemptError::Rejected(_))) {

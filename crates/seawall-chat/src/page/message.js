@@ -38,7 +38,8 @@ export function context(app, message) {
   const { referenced_message: original, interaction_metadata: used } = message;
   if (used?.name) return el("p", { className: "context" }, `${nameOf(used.user)} used /${used.name}`);
   if (message.type !== 19) return null;
-  if (!original) return el("p", { className: "context" }, "↱ The original message was deleted");
+  if (original === null) return el("p", { className: "context" }, "↱ The original message was deleted");
+  if (!original) return el("p", { className: "context" }, "↱ The original message could not be loaded");
   const text = plain(app, original) || "(attachment)";
   const label = `↱ ${app.state.nameIn(message.channel_id, original.author)}: ${text}`;
   return button(label, () => app.open(message.channel_id, original.id), "context");

@@ -366,8 +366,14 @@ impl Indexer {
                     self.commit(state).await?;
                 }
                 let location = ChannelLocation::Guild(guild);
-                let read = || self.storage.messages_after(location, channel, after, PAGE_MAX);
-                let page = self.retry_while_busy(read).await?;
+                let page = match self.storage.messages_after(location, channel, after, PAGE_MAX).await {
+                    // Not retried in place: the other ranges must stay current while the history tier is down.
+                    Err(error) if error.is_unresponsive() => {
+                        sleep(BATCH_DELAY).await;
+                        continue;
+                    }
+                    result => result?,
+                };
                 let Some(last) = page.last() else { break };
                 after = last.id;
                 messages += page.len();

@@ -19,7 +19,9 @@ const DIRECT: Sql = Sql {
     text: "SELECT d.channel_id, d.recipients,
                (SELECT m.id FROM chat_messages AS m WHERE m.hk = d.hk AND m.channel_id = d.channel_id
                 ORDER BY m.id DESC LIMIT 1),
-               d.group_dm
+               d.group_dm,
+               (SELECT s.last_id FROM chat_segments AS s WHERE s.hk = d.hk AND s.channel_id = d.channel_id
+                ORDER BY s.first_id DESC LIMIT 1)
            FROM chat_directs AS d WHERE d.hk = $1 AND d.channel_id = $2",
 };
 const BETWEEN: Sql = Sql {
@@ -96,5 +98,5 @@ fn parse_direct(row: &Row) -> Result<Channel, StorageError> {
         Some(group) => group,
         None => Channel { recipients: json::<Vec<User>>(row, 1)?, ..Channel::new(id, Channel::DM, None) },
     };
-    Ok(Channel { last_message_id: opt_id(row, 2)?, ..channel })
+    Ok(Channel { last_message_id: opt_id(row, 2)?.max(opt_id(row, 4)?), ..channel })
 }

@@ -23,6 +23,9 @@ impl From<StorageError> for ApiError {
             StorageError::Busy | StorageError::Timeout | StorageError::ReadOnly | StorageError::Fenced => {
                 ApiError::Overloaded
             }
+            StorageError::Unavailable(ref text) if text.starts_with(super::tier::UNAVAILABLE) => {
+                ApiError::HistoryUnavailable
+            }
             // The store logs its own failures.
             StorageError::Unavailable(_) => {
                 tracing::debug!(%error, "cannot read the store");

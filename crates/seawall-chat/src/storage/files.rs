@@ -6,6 +6,7 @@ use seawall_media::Owner;
 use seawall_media::table::{Claim, Subject};
 use seawall_store::{Op, Sql};
 
+use super::rows::to_json;
 use super::{ChannelLocation, hk_user};
 use crate::attachments;
 use crate::id::Id;
@@ -32,11 +33,13 @@ pub(super) const SCHEMA: &str = "
 /// With a statement for each of more messages, a ban would exceed the limit of a batch.
 const SINGLE_RELEASES_MAX: usize = 100;
 
+/// `$4` lists the messages in JSON: one that merely lacks a row may be in the history tier.
 const RELEASE_DELETED: Sql = Sql {
     name: "release the files of deleted messages",
-    text: "UPDATE media_files SET state = 1, due_at = 0 WHERE hk = $1 AND owner = $2 AND subject >= $3 AND state = 0
+    text: r#"UPDATE media_files SET state = 1, due_at = 0 WHERE hk = $1 AND owner = $2 AND subject >= $3 AND state = 0
            AND NOT EXISTS (SELECT 1 FROM chat_messages AS m
-                           WHERE m.hk = $1 AND m.channel_id = media_files.scope AND m.id = media_files.subject)",
+                           WHERE m.hk = $1 AND m.channel_id = media_files.scope AND m.id = media_files.subject)
+           AND CAST($4 AS TEXT) LIKE ('%"' || CAST(subject AS TEXT) || '"%')"#,
 };
 const RELEASE_IN_THREADS: Sql = Sql {
     name: "release the files in a channel's threads",
@@ -66,7 +69,8 @@ pub(crate) fn release_messages(location: ChannelLocation, deleted: &[(Id, Id)]) 
     match deleted.iter().min_by_key(|(_, message)| message) {
         Some((channel, oldest)) if deleted.len() > SINGLE_RELEASES_MAX => {
             let Owner { hk, id } = owner(location, *channel);
-            vec![Op::any(&RELEASE_DELETED, vec![hk.into(), id.into(), (*oldest).into()])]
+            let messages = to_json(&Vec::from_iter(deleted.iter().map(|(_, message)| *message)));
+            vec![Op::any(&RELEASE_DELETED, vec![hk.into(), id.into(), (*oldest).into(), messages])]
         }
         _ => {
             deleted.iter().map(|(channel, message)| subject(location, *channel, *message).release()).collect()

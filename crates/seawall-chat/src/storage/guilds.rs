@@ -30,7 +30,9 @@ const CHANNELS: Sql = Sql {
     text:
         "SELECT c.id, c.kind, c.name, c.topic, c.position, c.parent_id, c.nsfw, c.slow_seconds, c.overwrites,
                (SELECT m.id FROM chat_messages AS m WHERE m.hk = c.hk AND m.channel_id = c.id
-                ORDER BY m.id DESC LIMIT 1)
+                ORDER BY m.id DESC LIMIT 1),
+               (SELECT s.last_id FROM chat_segments AS s WHERE s.hk = c.hk AND s.channel_id = c.id
+                ORDER BY s.first_id DESC LIMIT 1)
            FROM chat_channels AS c WHERE c.hk = $1 AND c.guild_id = $2 AND c.id > $3 ORDER BY c.id LIMIT $4",
 };
 const MEMBERS: Sql = Sql {
@@ -238,7 +240,7 @@ fn parse_channel(row: &Row, guild: Id) -> Result<Channel, StorageError> {
         nsfw: row.bool(6)?,
         rate_limit_per_user: narrow_int(row, 7)?,
         permission_overwrites: json(row, 8)?,
-        last_message_id: opt_id(row, 9)?,
+        last_message_id: opt_id(row, 9)?.max(opt_id(row, 10)?),
         ..Channel::new(id(row, 0)?, narrow_int(row, 1)?, Some(guild))
     })
 }

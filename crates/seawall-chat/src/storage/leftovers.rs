@@ -4,7 +4,7 @@ use seawall_store::{Op, Row, Sql, Value};
 use serde::{Deserialize, Serialize};
 
 use super::rows::{id, opt_id};
-use super::{Storage, StorageError, hk_guild};
+use super::{ChannelLocation, Storage, StorageError, hk_guild};
 use crate::id::Id;
 
 // Both pages have the guild, which a DM lacks, and the channel in their last two columns.
@@ -36,6 +36,11 @@ const IN_USE: Sql = Sql {
            UNION ALL SELECT id FROM chat_messages WHERE hk = $1 AND id = $3
                AND channel_id IN (SELECT c.id FROM chat_channels AS c WHERE c.hk = $1 AND c.guild_id = $2)
            LIMIT 1",
+};
+const WITH_SEGMENTS: Sql = Sql {
+    name: "the channels that have ever had a segment",
+    text: "SELECT c.id FROM chat_channels AS c JOIN chat_segment_versions AS v ON v.hk = c.hk AND v.channel_id = c.id
+           WHERE c.hk = $1 AND c.guild_id = $2",
 };
 
 /// A row's table and primary key.
@@ -89,7 +94,18 @@ impl Storage {
     }
 
     pub(crate) async fn is_channel_id_in_use(&self, guild: Id, channel: Id) -> Result<bool, StorageError> {
-        Ok(!self.read(&IN_USE, hk_guild(guild), vec![guild.into(), channel.into()]).await?.rows.is_empty())
+        let hk = hk_guild(guild);
+        let is_in_use = !self.read(&IN_USE, hk, vec![guild.into(), channel.into()]).await?.rows.is_empty();
+        if is_in_use || !self.has_tier() {
+            return Ok(is_in_use);
+        }
+
+        for row in &self.read(&WITH_SEGMENTS, hk, vec![guild.into()]).await?.rows {
+            if !self.authors(ChannelLocation::Guild(guild), id(row, 0)?, &[channel]).await?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 

@@ -4,11 +4,15 @@
 //! shard is split.
 
 use seawall_policy::Wall;
-use seawall_store::{Op, ReadError, Row, Sql, hk};
+use seawall_store::{Op, Row, Sql, Value, hk};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::boundary::Span;
+use super::channel_reader::ChannelReader;
+use super::message_reader::parse_origin;
 use super::rows::{id, json, list, opt_id, to_json};
+use super::tier::StoredMessage;
 use super::{ChannelLocation, Storage, StorageError};
 use crate::id::Id;
 
@@ -72,6 +76,31 @@ pub(crate) struct MessageUsers {
     pub(crate) mentions: Vec<Id>,
 }
 
+impl MessageUsers {
+    fn parse(row: &Row) -> Result<MessageUsers, StorageError> {
+        let mentioned = list::<Mention>(row, 2)?.into_iter().map(|user| user.id);
+        let mentions = mentioned.chain(parse_origin(row, 3)?.user()).collect();
+        Ok(MessageUsers { id: id(row, 0)?, author: id(row, 1)?, mentions })
+    }
+
+    fn of_moved(moved: &StoredMessage) -> Result<MessageUsers, StorageError> {
+        let columns: Vec<Value> = vec![
+            moved.id.into(),
+            moved.author_id.into(),
+            moved.mentions.as_deref().into(),
+            moved.author.as_str().into(),
+        ];
+        MessageUsers::parse(&Row::from(columns))
+    }
+}
+
+/// One step of a scan of a channel's reactions. It may be empty, or repeat a reaction of the step before.
+pub(crate) struct ReactionPage {
+    pub(crate) keys: Vec<ReactionKey>,
+    /// Where the next step starts.
+    pub(crate) next: ReactionKey,
+}
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ReactionKey {
     pub message: Id,
@@ -123,37 +152,52 @@ impl Storage {
         location: ChannelLocation,
         channel: Id,
         (after, before): (Id, Id),
-        mut max: u32,
+        max: u32,
     ) -> Result<Vec<MessageUsers>, StorageError> {
-        let rows = loop {
-            let args = vec![channel.into(), after.into(), before.into(), i64::from(max).into()];
-            match self.read_raw(&MESSAGES, location.hk(channel), args).await {
-                Err(ReadError::TooMany) if max > 1 => max /= 2,
-                found => break found?.rows,
-            }
-        };
-        let parse = |row| {
-            let mentioned = list::<Mention>(row, 2)?.into_iter().map(|user| user.id);
-            let mentions = mentioned.chain(super::messages::parse_origin(row, 3)?.user()).collect();
-            Ok(MessageUsers { id: id(row, 0)?, author: id(row, 1)?, mentions })
-        };
-        rows.iter().map(parse).collect()
+        let source = self.reader(location, channel);
+        let span = Span { last: before.to_sql() - 1, ..Span::after(after, max) };
+        let snapshot = source.snapshot(span, || users_in_sql(&source, after, before, max)).await?;
+
+        let span = span.until(snapshot.in_sql.last().map(|message| message.id));
+        source.merge(span, snapshot, |message| message.id, MessageUsers::of_moved).await
     }
 
+    /// At most `max` reactions in SQL, and those of one segment. `None` at the end.
     pub(crate) async fn reactions_after(
         &self,
         location: ChannelLocation,
         channel: Id,
         after: ReactionKey,
         max: u32,
-    ) -> Result<Vec<ReactionKey>, StorageError> {
-        let mut args = vec![channel.into(), after.message.into(), after.emoji.into(), after.user.into()];
-        args.push(i64::from(max).into());
-        let found = self.read(&REACTIONS, location.hk(channel), args).await?;
-        let parse = |row| {
-            Ok(ReactionKey { message: id(row, 0)?, emoji: Row::text(row, 1)?.to_owned(), user: id(row, 2)? })
+    ) -> Result<Option<ReactionPage>, StorageError> {
+        let source = self.reader(location, channel);
+        let snapshot =
+            source.snapshot(Span::since(after.message, 1), || reactions_in_sql(&source, &after, max)).await?;
+
+        let mut keys = snapshot.in_sql;
+        let last = keys.last().cloned();
+        let Some(segment) = snapshot.segments.first() else {
+            return Ok(last.map(|next| ReactionPage { keys, next }));
         };
-        found.rows.iter().map(parse).collect()
+
+        // The step ends where the rows or the segment do, whichever comes first.
+        let beyond =
+            ReactionKey { message: Id(segment.last_id.cast_unsigned() + 1), ..ReactionKey::default() };
+        keys.retain(|key| key.message < beyond.message);
+        let next = last.filter(|last| last.message < beyond.message).unwrap_or(beyond);
+
+        let moved = Box::pin(self.load_segment(segment)).await?;
+        keys.retain(|key| moved.binary_search_by_key(&key.message, |message| message.id).is_err());
+        for message in moved.iter().filter(|message| (after.message..=next.message).contains(&message.id)) {
+            for reaction in &message.reactions {
+                keys.push(ReactionKey {
+                    message: message.id,
+                    emoji: reaction.emoji.clone(),
+                    user: reaction.user,
+                });
+            }
+        }
+        Ok(Some(ReactionPage { keys, next }))
     }
 
     /// The pinned messages of a channel with the time of pinning, the latest first.
@@ -165,4 +209,28 @@ impl Storage {
         let found = self.read(&PIN_TIMES, location.hk(channel), vec![channel.into()]).await?;
         found.rows.iter().map(|row| Ok((id(row, 0)?, Wall(row.int(1)?)))).collect()
     }
+}
+
+async fn users_in_sql(
+    source: &ChannelReader<'_>,
+    after: Id,
+    before: Id,
+    max: u32,
+) -> Result<Vec<MessageUsers>, StorageError> {
+    let rows = source.read_at_most(&MESSAGES, &[after.into(), before.into()], max).await?;
+    rows.iter().map(MessageUsers::parse).collect()
+}
+
+async fn reactions_in_sql(
+    source: &ChannelReader<'_>,
+    after: &ReactionKey,
+    max: u32,
+) -> Result<Vec<ReactionKey>, StorageError> {
+    let args =
+        vec![after.message.into(), after.emoji.as_str().into(), after.user.into(), i64::from(max).into()];
+    let rows = source.read(&REACTIONS, args).await?;
+    let parse = |row| {
+        Ok(ReactionKey { message: id(row, 0)?, emoji: Row::text(row, 1)?.to_owned(), user: id(row, 2)? })
+    };
+    rows.iter().map(parse).collect()
 }

@@ -3,11 +3,13 @@
 
 use seawall_store::{Batch, Op, Sql};
 
-use super::{ChannelLocation, Storage, StorageError};
+use super::{ChannelLocation, Storage, StorageError, tier};
 use crate::id::Id;
 
 /// Rows deleted in one step.
 const STEP_ROWS: i64 = 500;
+/// Segments of the history tier dropped in one step.
+const STEP_SEGMENTS: u32 = 100;
 
 const MESSAGES: Sql = Sql {
     name: "sweep messages",
@@ -23,6 +25,10 @@ const REACTIONS: Sql = Sql {
                 WHERE r.hk = $1 AND r.channel_id = $2 ORDER BY r.message_id, r.emoji, r.user_id LIMIT $3)
            RETURNING message_id",
 };
+const ANY_SEGMENT: Sql = Sql {
+    name: "any segment of a channel",
+    text: "SELECT first_id FROM chat_segments WHERE hk = $1 AND channel_id = $2 LIMIT 1",
+};
 
 impl Storage {
     /// Deletes one chunk of a deleted channel's messages and reactions. Returns true when none are left; the
@@ -31,8 +37,25 @@ impl Storage {
         let hk = location.hk(channel);
         let args = || vec![hk.into(), channel.into(), STEP_ROWS.into()];
         let statements = [&REACTIONS, &MESSAGES, &super::import::SWEEP_IDS];
-        let sweep = Batch::new(hk, Vec::from(statements.map(|sql| Op::any(sql, args()))));
-        let committed = self.write_resolved(sweep).await?;
+        let mut ops = Vec::from(statements.map(|sql| Op::any(sql, args())));
+        // In the same commit, or messages that are moving could be missed on both sides.
+        ops.push(Op::any(&ANY_SEGMENT, vec![hk.into(), channel.into()]));
+
+        let committed = self.write_resolved(Batch::new(hk, ops)).await?;
+        if committed.rows.last().is_some_and(|segments| !segments.is_empty()) {
+            self.sweep_segments(hk, channel).await?;
+            return Ok(false);
+        }
         Ok(committed.rows.iter().all(|rows| (rows.len() as i64) < STEP_ROWS))
+    }
+
+    async fn sweep_segments(&self, hk: i64, channel: Id) -> Result<(), StorageError> {
+        let segments = self.segments_since(hk, channel, 0, STEP_SEGMENTS).await?;
+        let ops = segments.iter().flat_map(tier::discard_ops).collect();
+        match self.write_resolved(Batch::new(hk, ops)).await {
+            // After a conflict, the next step finds what is left.
+            Ok(_) | Err(StorageError::Conflict { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 }

@@ -144,6 +144,7 @@ pub(crate) fn message(id: u64, channel: u64, author: &User, content: &str) -> Me
         nonce: None,
         message_reference: None,
         referenced_message: None,
+        is_reference_unavailable: false,
         origin: Default::default(),
         thread: None,
     }

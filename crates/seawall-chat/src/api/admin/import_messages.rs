@@ -180,6 +180,7 @@ fn prepare(
         nonce: None,
         message_reference: None,
         referenced_message: None,
+        is_reference_unavailable: false,
         origin: Origin { webhook_id, ..Origin::default() },
         thread: None,
     };

@@ -167,11 +167,11 @@ impl Sweep {
     async fn sweep_reactions(&self, job: &mut Job, location: ChannelLocation, channel: Id) -> JobResult {
         let mut after = ReactionKey::default();
         loop {
-            let mut page = job.term.storage.reactions_after(location, channel, after, ROWS_MAX).await?;
-            let Some(last) = page.last() else { return Ok(()) };
-            after = last.clone();
-            page.retain(|key| self.is_deleted(key.user));
-            for keys in page.chunks(PURGE_MAX) {
+            let found = job.term.storage.reactions_after(location, channel, after, ROWS_MAX).await?;
+            let Some(mut page) = found else { return Ok(()) };
+            after = page.next;
+            page.keys.retain(|key| self.is_deleted(key.user));
+            for keys in page.keys.chunks(PURGE_MAX) {
                 if !job.purge_in(location, channel, Purge::Reactions { channel, keys: keys.to_vec() }).await?
                 {
                     return Ok(());

@@ -243,6 +243,7 @@ pub(super) fn create_as(
         nonce: fields.nonce,
         message_reference: None,
         referenced_message: None,
+        is_reference_unavailable: false,
         origin,
         thread: None,
     };

@@ -160,6 +160,12 @@ impl Storage {
             (_, 0) => HashSet::new(),
             _ => return Ok(messages),
         };
+        // The rest is in the history tier.
+        let lacks_reactions = (reactions.len() as u64) < count;
+        if lacks_reactions || messages.iter().any(|message| message.is_reference_unavailable) {
+            return Ok(messages);
+        }
+
         // A reaction that changed between the two reads has an event after `at`, so this page is never a hit.
         let page = HotPage {
             messages: messages.clone(),
