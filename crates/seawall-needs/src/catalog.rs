@@ -101,6 +101,7 @@ catalog! {
     SHELLCHECK = debian(&["shellcheck"], &["shellcheck"]);
     TCPDUMP = debian(&["tcpdump"], &["tcpdump"]);
     TZDATA = debian(&["zoneinfo/Europe/Berlin"], &["tzdata"]);
+    VALGRIND = debian(&["valgrind", "vgdb"], &["valgrind"]);
     WRK = debian(&["wrk"], &["wrk"]);
     /// Reads QR codes.
     ZBAR = debian(&["zbarimg"], &["zbar-tools"]);
