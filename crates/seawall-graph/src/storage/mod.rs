@@ -8,6 +8,7 @@
 //! Every write carries its range's epoch ([`Fence`]), so the store rejects it once another leader has
 //! claimed the range. `hk` is the shard-key hash.
 
+mod bookmarks;
 mod cross_shard;
 mod error;
 mod events;
@@ -183,6 +184,7 @@ pub struct Storage {
     purges_announced: Arc<[Notify]>,
     /// For each shard, the last lineage on which its database had lost no commits. See `transaction::promotion`.
     lineages: Arc<[Mutex<String>]>,
+    bookmarks: Arc<bookmarks::Bookmarks>,
     /// The shards have not changed since.
     opened_at: Mono,
     /// The failpoint `no-fencing`.
@@ -255,6 +257,7 @@ impl Storage {
             set,
             opened_at: clock.now(),
             clock,
+            bookmarks: Arc::default(),
             key_counter: Arc::default(),
             schema_announced: Arc::default(),
             skips_fencing: false,

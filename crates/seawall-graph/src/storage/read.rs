@@ -119,6 +119,10 @@ impl Storage {
     /// Reads a range of at most [`RANGE_MAX`] edges, newest first.
     pub async fn range(&self, range: &RangeQuery) -> Result<Edges, StorageError> {
         let RangeQuery { id1, atype, high, low, skip, limit } = *range;
+        if skip > 0 && high == Time::MAX && low == Time::MIN {
+            return self.range_at((id1, atype), skip, limit).await;
+        }
+
         let mut args = vec![id1.hk().into(), id1.into(), atype.into()];
         args.extend([high, low].into_iter().flat_map(time_columns));
         args.extend([i64::from(limit.min(RANGE_MAX)).into(), i64::from(skip).into()]);
