@@ -29,6 +29,10 @@ impl Job {
         !self.reply.is_closed() && self.state.begin()
     }
 
+    pub(crate) fn has_events(&self) -> bool {
+        matches!(&self.work, Work::Batch { batch, .. } if !batch.tell.is_empty())
+    }
+
     /// Whether the batch has an idempotency key, so that its client retries after an unknown outcome.
     pub(crate) fn has_key(&self) -> bool {
         matches!(&self.work, Work::Batch { batch, .. } if batch.key.is_some())
@@ -46,8 +50,6 @@ pub(crate) enum WriteKind {
     Announced,
     /// Does not, like a write to the internal tables.
     Unannounced,
-    /// Unannounced, and its caller repeats it after an unknown outcome.
-    Repeatable,
 }
 
 impl Work {

@@ -144,11 +144,9 @@ impl Shard {
         self.write_as(WriteKind::Unannounced, batch, deadline, Duration::ZERO).await
     }
 
-    /// Like [`Shard::write_unannounced`], for a batch that is safe to repeat. On PostgreSQL, a group of such batches
-    /// takes one round trip if none has a key, owner, event or expectation. In return, more failures end in
-    /// [`WriteOutcome::Unknown`], and such a batch may still commit after the caller's later writes.
+    /// The same as [`Shard::write_unannounced`].
     pub async fn write_repeatable(&self, batch: Batch, deadline: Mono) -> WriteOutcome {
-        self.write_as(WriteKind::Repeatable, batch, deadline, Duration::ZERO).await
+        self.write_unannounced(batch, deadline).await
     }
 
     async fn write_as(&self, kind: WriteKind, batch: Batch, deadline: Mono, grace: Duration) -> WriteOutcome {
@@ -183,6 +181,7 @@ impl Shard {
         } else if core.is_outdated() || core.writes.push(job, bytes).is_err() {
             WriteOutcome::Rejected(RejectReason::Busy)
         } else {
+            core.write_queued.notify_one();
             self.await_outcome(receiver, &state, [deadline.since(core.clock.now()), grace]).await
         };
         match &outcome {

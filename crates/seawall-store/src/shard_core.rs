@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use seawall_policy::Clock;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::headers::RecentHeaders;
 use crate::job::Job;
@@ -36,6 +36,8 @@ pub(crate) struct Core {
     pub(crate) ack_before_commit: bool,
     pub(crate) metrics: Metrics,
     pub(crate) writes: Queue<Job>,
+    /// Wakes a writer that waits on its PostgreSQL connection instead of on the queue.
+    pub(crate) write_queued: Notify,
     /// Write queue length when the last group's first reply was sent; [`usize::MAX`] until then.
     pub(crate) backlog: AtomicUsize,
     pub(crate) reads: Queue<ReadRequest>,

@@ -15,7 +15,7 @@
 //! COMMIT, because a conflict with a batch of the same group holds only once that batch is durable. A caller
 //! whose deadline comes first does not wait: see [`JobState`](crate::job_state::JobState).
 
-mod gather;
+pub(crate) mod gather;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -55,11 +55,20 @@ pub(crate) enum Engine {
 }
 
 impl Engine {
-    /// Commits the group in one transaction and replies to each job.
+    /// Commits the group in one transaction and replies to each job. On PostgreSQL it may return before that, if more
+    /// jobs are queued; the next call continues.
     fn commit(&mut self, core: &Arc<Core>, group: Vec<Job>) {
         self.write_following_moves(core, group, |engine, group| match engine {
             Engine::Sqlite(connection) => connection.commit(group),
             Engine::Postgres(connection) => connection.commit(group),
+        });
+    }
+
+    /// Replies to all groups in flight.
+    fn drain(&mut self, core: &Arc<Core>) {
+        self.write_following_moves(core, Vec::new(), |engine, jobs| match engine {
+            Engine::Sqlite(connection) => connection.commit(jobs),
+            Engine::Postgres(connection) => connection.commit_stepwise(jobs),
         });
     }
 
@@ -104,8 +113,7 @@ impl Engine {
     fn disconnect(&mut self) {
         match self {
             Engine::Sqlite(connection) => connection.disconnect(),
-            // Its connection was closed while unwinding.
-            Engine::Postgres(_) => {}
+            Engine::Postgres(connection) => connection.disconnect(),
         }
     }
 }
@@ -160,6 +168,10 @@ impl Writer {
                 tracing::error!(shard = core.name, "writer panicked; reconnecting");
                 self.engine.disconnect();
             }
+            // It gathers by itself, because its groups overlap.
+            if matches!(self.engine, Engine::Postgres(_)) {
+                continue;
+            }
             let (took, backlog) = (core.clock.now().since(started), core.backlog.load(Ordering::Relaxed));
             self.gather.after(Group { batches: count, took, backlog }, |expected, timeout| {
                 core.writes.gather(expected, limits::GROUP_BYTES_MAX, timeout);
@@ -179,6 +191,7 @@ impl Writer {
         for job in jobs {
             if let Work::FenceShard(to) = job.work {
                 self.engine.commit(&self.core, std::mem::take(&mut group));
+                self.engine.drain(&self.core);
                 self.engine.fence(&self.core, to, job);
             } else {
                 group.push(job);

@@ -64,6 +64,7 @@ impl Inner {
                 .and_then(|(database, schema)| Some(StandbyRoute::new(database.standbys.clone()?, schema))),
             lag: database.as_ref().and_then(|(database, _)| database.lag()),
             databases: self.databases.clone(),
+            write_queued: Default::default(),
             tail: Tail::default(),
             newest_as_of: AtomicU64::new(0),
             headers: Default::default(),

@@ -2,14 +2,24 @@
 //!
 //! Format 1: the byte 1, then a row count per statement, a value count per row, and a tag and content per
 //! value. Counts and lengths are u32, numbers are 8 bytes, all little-endian.
+//! `postgres::one_trip::statements` writes the same format in SQL.
 
 use crate::value::{Row, Rows, Value};
 
 const FORMAT: u8 = 1;
 
-pub(crate) fn encode(results: &[Rows]) -> Vec<u8> {
+/// The encoding of a statement that returned no rows.
+pub(crate) const NO_ROWS: [u8; 4] = [0; 4];
+
+/// What precedes the rows of that many statements.
+pub(crate) fn header(statements: usize) -> Vec<u8> {
     let mut out = vec![FORMAT];
-    count(&mut out, results.len());
+    count(&mut out, statements);
+    out
+}
+
+pub(crate) fn encode(results: &[Rows]) -> Vec<u8> {
+    let mut out = header(results.len());
     for rows in results {
         count(&mut out, rows.len());
         for row in rows {

@@ -11,8 +11,12 @@ use crate::limits;
 /// The most waits in a row that are skipped.
 const SKIPS_MAX: u32 = 31;
 
+/// [`limits::GATHER_TIME_MAX`] for a database server, where a caller that misses a group loses a round trip too.
+const REMOTE_TIME_MAX: Duration = Duration::from_millis(5);
+
 #[derive(Default)]
-pub(super) struct Gather {
+pub(crate) struct Gather {
+    is_remote: bool,
     /// Waits to skip after the next that fails. It doubles with each failure and halves with each success.
     backoff: u32,
     skips_left: u32,
@@ -20,26 +24,33 @@ pub(super) struct Gather {
 
 /// The last group.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Group {
-    pub(super) batches: usize,
-    pub(super) took: Duration,
+pub(crate) struct Group {
+    pub(crate) batches: usize,
+    pub(crate) took: Duration,
     /// Batches that were queued before its callers could submit again.
-    pub(super) backlog: usize,
+    pub(crate) backlog: usize,
 }
 
 impl Gather {
+    /// For a database server. All processes share a shard's commits, so even two callers should share one.
+    pub(crate) fn remote() -> Gather {
+        Gather { is_remote: true, ..Gather::default() }
+    }
+
     /// Calls `wait`, if that is likely to pay, with the queue length to wait for and a timeout. `wait` returns the
     /// length reached.
-    pub(super) fn after(&mut self, group: Group, wait: impl FnOnce(usize, Duration) -> usize) {
+    pub(crate) fn after(&mut self, group: Group, wait: impl FnOnce(usize, Duration) -> usize) {
         let expected = group.backlog.saturating_add(group.batches);
-        if group.batches < limits::GATHER_MIN || expected > limits::GROUP_BATCHES_MAX {
+        let is_small = if self.is_remote { expected < 2 } else { group.batches < limits::GATHER_MIN };
+        if is_small || expected > limits::GROUP_BATCHES_MAX {
             return;
         }
         if self.skips_left > 0 {
             self.skips_left -= 1;
             return;
         }
-        let queued = wait(expected, (group.took / limits::GATHER_PART).min(limits::GATHER_TIME_MAX));
+        let time_max = if self.is_remote { REMOTE_TIME_MAX } else { limits::GATHER_TIME_MAX };
+        let queued = wait(expected, (group.took / limits::GATHER_PART).min(time_max));
         if queued >= expected - group.batches / 2 {
             self.backoff /= 2;
         } else {

@@ -1,60 +1,232 @@
-//! A write on PostgreSQL sends statements without waiting for the results of those before them.
+//! A write on PostgreSQL takes one round trip, and several are in flight without losing their order.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::sync::mpsc;
-use std::thread;
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use seawall_policy::Clock;
-use seawall_store::{Position, WriteOutcome};
+use seawall_store::{Batch, Epoch, Event, Op, Position, RejectReason, Sql, Value, WriteOutcome, limits};
+use seawall_testkit::fault::proxy::Proxy;
+use seawall_testkit::fault::toxic::{Stream, Toxic};
 use seawall_testkit::needs;
+use seawall_testkit::servers::pgbouncer::PgBouncer;
+use seawall_testkit::servers::postgres::{Cluster, USER};
 use seawall_testkit::wait::eventually;
 
-use crate::postgres::{address, start_engine};
+use crate::postgres::start_engine;
 use crate::support::{
-    BUSY, Client, Engine, READ_ONLY, batch, committed_at, increment_with_event, insert, with_events,
-    with_key, write_and_wait,
+    BUSY, Client, Engine, HK, INSERT, READ_ONLY, TestClock, batch, committed_at, conflict, count,
+    increment_with_event, insert, join_all, one, op, rows, sleep_ms, with_events, with_key, with_owner,
+    write_and_wait,
 };
 
-/// Relays connections to `server`. Returns its address, and each read from a client with the connection's number.
-fn record_requests(server: String) -> (String, mpsc::Receiver<(usize, String)>) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, (sender, requests)) = (listener.local_addr().unwrap().to_string(), mpsc::channel());
-    thread::spawn(move || {
-        for (number, client) in listener.incoming().enumerate() {
-            let (mut client, mut server) = (client.unwrap(), TcpStream::connect(&server).unwrap());
-            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
-            thread::spawn(move || std::io::copy(&mut from, &mut to));
-            let sender = sender.clone();
-            thread::spawn(move || {
-                let mut buffer = vec![0; 1 << 16];
-                while let Ok(len @ 1..) = client.read(&mut buffer) {
-                    drop(sender.send((number, String::from_utf8_lossy(&buffer[..len]).into_owned())));
-                    drop(server.write_all(&buffer[..len]));
-                }
-            });
-        }
-    });
-    (address, requests)
+/// Returns 1 in a transaction that takes one round trip, and 0 in a stepwise one.
+const IS_ONE_TRIP: Sql = Sql {
+    name: "the kind of transaction",
+    text: "SELECT count(*) WHERE current_setting('seawall.last', true) <> ''",
+};
+
+fn engine_at(address: SocketAddr) -> Engine {
+    Engine::on(Some(format!("postgres://{USER}@{address}/postgres?connect_timeout=60")), 1)
+}
+
+/// A server, and an engine whose responses take 50 ms. It owns "guild" at epoch 1.
+async fn distant_engine() -> (Cluster, Proxy, Engine) {
+    let server = Cluster::start_new(&[]).await.unwrap();
+    let proxy = Proxy::start(server.address(), 1, TestClock::new()).await.unwrap();
+    let e = engine_at(proxy.address());
+    assert_eq!(e.shard().claim("guild").await, Ok(Epoch(1)));
+    delay_responses(&proxy);
+    (server, proxy, e)
+}
+
+fn delay_responses(proxy: &Proxy) {
+    proxy.clear_all();
+    proxy.set(Stream::Down, Toxic::Latency { delay: Duration::from_millis(50), jitter: Duration::ZERO });
+}
+
+/// A batch with every kind of check.
+fn checked(id: i64) -> Batch {
+    let insert = Op::one(&INSERT, vec![HK.into(), id.into(), "".into()]);
+    with_owner(with_events(with_key(batch(vec![count(), insert]), id as u64, 0), &["checked"]), Epoch(1))
+}
+
+/// Writes the batches in order, 5 ms apart, without waiting for their outcomes in between.
+async fn write_staggered(e: &Engine, batches: Vec<Batch>) -> Vec<WriteOutcome> {
+    let turn = &tokio::sync::Mutex::new(());
+    let write = |batch: Batch| async move {
+        let held = turn.lock().await;
+        sleep_ms(5).await;
+        drop(held);
+        e.write(batch).await
+    };
+    join_all(batches.into_iter().map(write)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn several_groups_commit_before_any_response_arrives() {
+    needs!(POSTGRES);
+    let (server, proxy, e) = distant_engine().await;
+    let admin = Client::new(&server.url());
+
+    // A round that a stall has delayed is repeated, with the longer round trip that the writer has then measured.
+    eventually("two transactions commit while responses are cut", async || {
+        let first = e.counter().await;
+        e.commit(checked(first)).await;
+        proxy.set(Stream::Down, Toxic::Cut);
+        let observe = async {
+            sleep_ms(400).await;
+            let found = admin
+                .number(&format!("SELECT count(DISTINCT xmin::text) FROM test_0.item WHERE id > {first}"));
+            delay_responses(&proxy);
+            found
+        };
+        let (outcomes, transactions) =
+            tokio::join!(write_staggered(&e, vec![checked(first + 1), checked(first + 2)]), observe);
+        assert!(committed_at(&outcomes[0]) < committed_at(&outcomes[1]));
+        transactions == Some(2)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn groups_do_not_overtake_one_that_is_rolled_back() {
+    needs!(POSTGRES);
+    const MANY: Sql = Sql { name: "many rows", text: "SELECT generate_series(1, $1)" };
+    let (_server, _proxy, e) = distant_engine().await;
+    // Beyond one statement's share of the limit, so only the second, stepwise attempt commits it.
+    let returning = |rows: usize| batch(vec![count(), op(&MANY, vec![Value::Int(rows as i64)])]);
+    for _ in 0..4 {
+        e.commit(returning(1)).await;
+    }
+
+    let batches = [limits::ROWS_MAX / 2 + 1].into_iter().chain([1; 9]).map(returning).collect();
+    let outcomes = write_staggered(&e, batches).await;
+    let counts = Vec::from_iter(outcomes.into_iter().map(|outcome| rows(outcome).remove(0)));
+    assert_eq!(counts, Vec::from_iter((5..15).map(one)));
 }
 
 #[tokio::test]
-async fn write_takes_two_round_trips_and_a_repeatable_one_takes_one() {
-    needs!(POSTGRES);
-    let (server, _direct) = start_engine().await;
-    let (relay, requests) = record_requests(address(&server));
-    let e = Engine::on(Some(server.url().replace(&address(&server), &relay)), 1);
-    e.commit(with_events(with_key(insert(7), 1, 1), &["the topic"])).await;
-    committed_at(&e.shard().write_repeatable(insert(8), e.deadline()).await);
+async fn server_makes_every_check_and_encodes_every_value() {
+    needs!(PGBOUNCER);
+    const VALUES: Sql = Sql {
+        name: "all types",
+        text: "VALUES ($1, 7, $2, $3, $4, true), (NULL, NULL, NULL, NULL, NULL, NULL), (0, -1, 0, '', '', false)",
+    };
+    const NO_ROW: Sql = Sql { name: "no row", text: "SELECT 1 WHERE false" };
+    const NO_CHANGE: Sql = Sql { name: "no change", text: "DELETE FROM item WHERE false" };
+    let server = Cluster::start_new(&[]).await.unwrap();
+    let pooler = PgBouncer::start(&server, &[]).await.unwrap();
 
-    let mut requests = requests.try_iter();
-    let (connection, first) = requests.find(|(_, request)| request.contains("item 7")).unwrap();
-    let (_, second) = requests.find(|(number, _)| *number == connection).unwrap();
-    assert!(first.contains("BEGIN"), "{first}");
-    assert!(second.contains("the topic") && second.contains("COMMIT\0"), "{second}");
-    let (_, only) = requests.find(|(_, request)| request.contains("item 8")).unwrap();
-    assert!(only.contains("BEGIN") && only.contains("COMMIT\0"), "{only}");
+    for (number, url) in [(i64::MIN, server.url()), (0x0123_4567_89ab_cdef, pooler.url("postgres"))] {
+        let e = Engine::on(Some(url), 1);
+        let epoch = e.shard().claim("guild").await.unwrap();
+        let args = vec![number.into(), Value::Real(-1.5), "é".repeat(200).into(), Value::Blob(vec![0, 255])];
+        let plain = |sql: &'static Sql| op(sql, Vec::new());
+        let ops = vec![
+            plain(&IS_ONE_TRIP),
+            plain(&NO_CHANGE),
+            op(&VALUES, args),
+            plain(&NO_ROW),
+            plain(&NO_CHANGE),
+        ];
+        let event = |numbers| Event { numbers, ..Event::new("topic", b"key", vec![9]) };
+        let tell = [None, Some(3), Some(2), Some(4)].map(event).to_vec();
+        let write = with_owner(with_key(Batch { tell, ..batch(ops) }, number as u64, 0), epoch);
+
+        let outcome = e.write(write.clone()).await;
+        let at = committed_at(&outcome);
+        let rows = rows(outcome);
+        assert_eq!(rows[0], one(1));
+        assert_eq!(e.write(write).await, WriteOutcome::Committed { at, rows, again: true });
+        let events = e.shard().changes(Position(at.0 - 4), 9).await.unwrap();
+        let numbers = [&[9_u8][..], &number.to_le_bytes(), &7_i64.to_le_bytes()].concat();
+        assert_eq!(
+            Vec::from_iter(events.into_iter().map(|(_, event)| event.body)),
+            [vec![9], vec![9], numbers, vec![9]]
+        );
+
+        for (write, expected) in [
+            (batch(vec![count(), Op::one(&NO_ROW, Vec::new())]), conflict(1)),
+            (batch(vec![count(), Op::one(&NO_CHANGE, Vec::new())]), conflict(1)),
+            (
+                with_key(batch(vec![count()]), number as u64, 1),
+                WriteOutcome::Rejected(RejectReason::KeyReused),
+            ),
+            (
+                with_owner(batch(vec![count()]), Epoch(9)),
+                WriteOutcome::Rejected(RejectReason::Fenced { current: epoch }),
+            ),
+        ] {
+            assert_eq!(e.write(write).await, expected);
+        }
+        assert_eq!(e.counter().await, 0);
+    }
+}
+
+/// A request that the relay has kept from the server.
+struct Withheld {
+    request: Vec<u8>,
+    server: TcpStream,
+    responses: JoinHandle<()>,
+}
+
+/// Relays connections to `server`, but withholds the first request that contains `marker` and disconnects its client.
+fn withhold(server: SocketAddr, marker: &'static str) -> (SocketAddr, mpsc::Receiver<Withheld>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let (sender, withheld) = mpsc::channel();
+    let is_armed = Arc::new(AtomicBool::new(true));
+    let relay = move |mut client: TcpStream| {
+        let mut server = TcpStream::connect(server).unwrap();
+        let mut from = server.try_clone().unwrap();
+        let mut to = client.try_clone().unwrap();
+        let responses = thread::spawn(move || {
+            drop(std::io::copy(&mut from, &mut to));
+            drop(std::io::copy(&mut from, &mut std::io::sink()));
+        });
+
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok(len @ 1..) = client.read(&mut buffer) {
+            let request = buffer[..len].to_vec();
+            if String::from_utf8_lossy(&request).contains(marker) && is_armed.swap(false, Ordering::AcqRel) {
+                sender.send(Withheld { request, server, responses }).unwrap();
+                return client.shutdown(Shutdown::Both).unwrap();
+            }
+            drop(server.write_all(&request));
+        }
+    };
+    thread::spawn(move || {
+        for client in listener.incoming() {
+            let relay = relay.clone();
+            thread::spawn(move || relay(client.unwrap()));
+        }
+    });
+    (address, withheld)
+}
+
+#[tokio::test]
+async fn write_on_a_broken_connection_is_repeated_and_cannot_commit_late() {
+    needs!(POSTGRES);
+    let server = Cluster::start_new(&[]).await.unwrap();
+    let (relay, withheld) = withhold(server.address(), "item 7");
+    let e = engine_at(relay);
+    e.commit(insert(1)).await;
+    e.commit(insert(7)).await;
+    assert_eq!(e.items().await, [1, 7]);
+    server.psql(b"DELETE FROM test_0.item WHERE id = 7").unwrap();
+
+    let mut late = withheld.try_recv().unwrap();
+    let text = String::from_utf8_lossy(&late.request);
+    assert!(text.contains("BEGIN") && text.contains("COMMIT\0"), "{text}");
+    late.server.write_all(&late.request).unwrap();
+    // Terminate, so that the responses end.
+    late.server.write_all(b"X\0\0\0\x04").unwrap();
+    late.responses.join().unwrap();
+    assert_eq!(e.items().await, [1]);
 }
 
 #[tokio::test]

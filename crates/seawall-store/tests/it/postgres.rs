@@ -298,12 +298,13 @@ async fn frozen_server_times_out_and_is_used_again() {
             e.commit(batch(Vec::new())).await;
             return false;
         }
-        // The writer gives up at the deadline too, and knows that it sent no COMMIT.
-        assert_eq!(outcome, READ_ONLY);
+        // The writer gives up at the deadline too. It rejects the write only if it has sent no COMMIT.
+        assert!(matches!(outcome, READ_ONLY | WriteOutcome::Unknown), "{outcome:?}");
+        let retried = e.write(increment(2)).await;
+        assert!(outcome == WriteOutcome::Unknown || !is_replay(&retried));
         true
     })
     .await;
-    e.commit(increment(3)).await;
     assert_eq!(e.counter().await, 2);
 }
 

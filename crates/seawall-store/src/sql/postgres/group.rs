@@ -1,4 +1,5 @@
-//! Group commit on PostgreSQL: one transaction and two round trips, however many batches there are.
+//! The stepwise transaction, in which this process makes the checks: two round trips, however many batches there are. It runs
+//! a writer's first group, and those that `one_trip` could not commit.
 //!
 //! ```text
 //! BEGIN, allocate positions (checks the fence and locks out other writers), check the server, look up keys,

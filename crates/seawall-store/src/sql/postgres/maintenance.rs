@@ -3,8 +3,9 @@
 
 use seawall_policy::Mono;
 
-use super::session::{CommitOutcome, Session, StatementResult, call, call_no_args};
-use super::transaction::{Abort, BEGIN, BEGIN_READ, END_READ, ROLLBACK, Uncommitted, first_int};
+use super::failure::Failure;
+use super::session::{Session, StatementResult, call, call_no_args};
+use super::transaction::{Abort, BEGIN, BEGIN_READ, COMMIT, END_READ, ROLLBACK, Uncommitted, first_int};
 use crate::housekeeping::Cutoffs;
 use crate::limits;
 use crate::sql::statements;
@@ -94,6 +95,13 @@ impl Schedule {
 const COMMIT_LOCALLY: Sql =
     Sql { name: "commit a deletion locally", text: "SELECT set_config('synchronous_commit', 'local', true)" };
 
+/// Fails unless what a deletion was based on still holds: the epoch `$1`, the position `$2` and the slowest cursor `$3`.
+const CHECK_DELETION: Sql = Sql {
+    name: "check a deletion",
+    text: "SELECT 1 / count(*) FROM sw_shard
+           WHERE epoch = $1 AND seq >= $2 AND NOT EXISTS (SELECT FROM sw_cursor AS c WHERE c.seq < least($2, $3))",
+};
+
 /// Runs one housekeeping step, and returns the number of rows deleted.
 pub(super) fn delete_expired(
     session: &mut Session,
@@ -109,30 +117,37 @@ pub(super) fn delete_expired(
     if last_expired_event(&results[1], &results[2], cutoffs).is_none() && results[3].rows.is_empty() {
         return Ok(0);
     }
-    // Allocating zero positions still locks out other writers and checks the fence.
-    let lock = call(&statements::ADVANCE, vec![Value::Int(0), epoch.to_sql().into()]);
+
     let rows_max = limits::HOUSEKEEPING_ROWS_MAX;
-    let calls = [call_no_args(&BEGIN), lock, call_no_args(&statements::MIN_CURSOR), first(rows_max)];
+    let cursor = call_no_args(&statements::MIN_CURSOR);
+    let current = call_no_args(&statements::EPOCH);
+    let calls = [call_no_args(&BEGIN_READ), current, cursor, first(rows_max), call_no_args(&END_READ)];
     let results = session.run_all(&calls, deadline)?;
-    if results[1].rows.is_empty() {
-        session.run_all(&[call_no_args(&ROLLBACK)], deadline)?;
+    if first_int(&results[1].rows) != Some(epoch.to_sql()) {
         return Ok(0);
     }
+
     let last = Value::Int(last_expired_event(&results[2], &results[3], cutoffs).unwrap_or(0));
+    let min_cursor = first_int(&results[2].rows).unwrap_or(i64::MAX);
+    // One round trip, so that the lock does not wait for this process. The trim takes it.
     let calls = [
+        call_no_args(&BEGIN),
         call(&statements::TRIM, vec![last.clone(), epoch.to_sql().into()]),
+        call(&CHECK_DELETION, vec![epoch.to_sql().into(), last.clone(), min_cursor.into()]),
         call(&statements::DELETE_EVENTS, vec![last]),
         call(
             &statements::DELETE_KEYS,
             vec![cutoffs.keys.into(), Value::Int(rows_max as i64), cutoffs.position.into()],
         ),
         call_no_args(&COMMIT_LOCALLY),
+        call_no_args(&COMMIT),
     ];
-    let deleted = session.run_all(&calls, deadline)?;
-    // The statements may have used up the time, and an abandoned COMMIT costs the connection.
-    match session.commit(deadline + limits::GROUP_TIME_MIN) {
-        CommitOutcome::Durable => Ok((deleted[1].row_count + deleted[2].row_count) as usize),
-        CommitOutcome::Unknown(_) => Err(Abort::TimedOut),
+    // The reads may have used up the time, and an abandoned COMMIT costs the connection.
+    let (_, output) = session.run_after_checks(&calls, 2, deadline + limits::GROUP_TIME_MIN)?;
+    match (&output.results[..], output.failed) {
+        ([], Some(Failure::Invalid(_))) => Ok(0),
+        ([_, events, keys, ..], None) => Ok((events.row_count + keys.row_count) as usize),
+        (_, failure) => Err(failure.unwrap_or(Failure::TooMany).into()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The PostgreSQL engine, with the same tables, statements and results as SQLite.
 //!
 //! A shard is a schema `<set>_<index>` in one database. `server` finds the primary, `session` is a connection
-//! with a deadline on every wait, `write` and `group` commit batches, and `read` serves reads. All shards of a
+//! with a deadline on every wait, `write`, `one_trip` and `group` commit batches, and `read` serves reads. All shards of a
 //! `database` share its `pool` of connections, and its `monitor` reports other processes' commits.
 //! `hk` is the shard-key hash.
 

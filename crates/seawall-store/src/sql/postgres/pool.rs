@@ -106,6 +106,11 @@ impl Pool {
         self.lock().budget.add_set(set);
     }
 
+    /// Whether any thread waits for a connection of the budget.
+    pub(super) fn has_waiters(&self) -> bool {
+        self.lock().budget.is_waiting(|_| true)
+    }
+
     /// The primary's timeline, if the URL has standbys; 0 until it is known. Each promotion starts a new one.
     pub(super) fn timeline(&self) -> i64 {
         self.server.primary().map_or(0, |primary| primary.timeline())

@@ -7,6 +7,8 @@
 //! The search path, which selects the shard, is always set for one transaction only. A statement that strays
 //! outside its transaction therefore fails, and cannot reach another shard.
 
+mod pending;
+
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -33,6 +35,7 @@ use crate::limits;
 use crate::sql::{ResultBudget, invalid, with_statement_name};
 use crate::types::Sql;
 use crate::value::{Rows, Value};
+pub(super) use pending::Pending;
 
 /// Applies the session's settings, if `$1` is the real process id; see `backend_key`. Returns no rows
 /// otherwise. The timeouts and keep-alives release our locks if this process hangs or its host loses power.
@@ -85,7 +88,7 @@ pub(super) struct PipelineOutput {
 
 pub(super) struct Session {
     /// Dropped before the driver, which then says goodbye to the server.
-    client: Client,
+    client: Arc<Client>,
     pub(super) driver: Driver,
     /// Whether this is a PostgreSQL backend of our own, not a pooler.
     is_direct: bool,
@@ -123,7 +126,7 @@ impl Session {
         let set = set.map_err(|TimedOut| server.no_response())?.inspect_err(|error| driver.link.note(error));
         let set = set.map_err(|error| server.classify(error))?;
         Ok(Session {
-            client,
+            client: Arc::new(client),
             driver,
             is_direct: !set.is_empty(),
             prepares: false,
@@ -322,23 +325,30 @@ impl Session {
             result.map_err(|failure| with_statement_name(sql, failure))
         });
         self.driver.drive(pin!(pipeline(queries, output)), deadline)?;
-        for (text, statement) in prepared.take() {
+        self.keep_prepared(prepared.take());
+        self.note(output.failed.as_ref());
+        Ok(())
+    }
+
+    fn keep_prepared(&mut self, prepared: Vec<(&'static str, Statement)>) {
+        for (text, statement) in prepared {
             let statements = self.statements.entry(self.schema.clone()).or_default();
             if statements.len() >= limits::STATEMENTS_MAX {
                 statements.clear();
             }
             statements.entry(text).or_default().push(statement);
         }
-        self.note(output.failed.as_ref());
-        Ok(())
     }
 
-    /// The text to send for a statement that begins or ends a transaction.
+    /// The text to send for a statement that begins or ends a transaction, or notifies.
     fn control_sql(&self, sql: &Sql) -> Option<Cow<'static, str>> {
         if sql.text.starts_with("BEGIN") {
             return Some(self.begin_sql(sql.text).into());
         }
-        (sql.text == "COMMIT" || sql.text.starts_with("ROLLBACK")).then_some(sql.text.into())
+        ["COMMIT", "ROLLBACK", "NOTIFY"]
+            .iter()
+            .any(|word| sql.text.starts_with(word))
+            .then_some(sql.text.into())
     }
 
     /// Like [`Session::run`], for statements that must all succeed.
@@ -516,7 +526,8 @@ async fn run_statement(
     let stream: RowStream = match statement {
         Some(statement) => client.query_raw(statement, args).await?,
         None => {
-            client.query_typed_raw(text, args.iter().map(|value| (value, values::type_of(value)))).await?
+            let typed = Vec::from_iter(args.iter().map(|value| (value, values::type_of(value))));
+            client.query_typed_raw(text, typed).await?
         }
     };
     let mut stream = pin!(stream);

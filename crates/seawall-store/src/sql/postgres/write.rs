@@ -1,8 +1,8 @@
-//! The PostgreSQL writer: takes a connection, runs groups through `group`, commits and replies.
+//! The PostgreSQL writer: sends groups through `one_trip`, and runs those that it gets back stepwise, through `group`.
 //!
 //! ## Why rejections also commit
 //!
-//! Every transaction ends with COMMIT, even if it changed nothing. A conflict or a stored idempotency key may
+//! Every stepwise transaction ends with COMMIT, even if it changed nothing. A conflict or a stored idempotency key may
 //! exist only on this server, committed while the standby was down by a COMMIT whose wait was cancelled. Our
 //! COMMIT waits until the standby has it and everything before it. `hk` is the shard-key hash.
 
@@ -17,13 +17,13 @@ use super::budget::Access;
 use super::database::Database;
 use super::location::SchemaLocation;
 use super::maintenance::Schedule;
-use super::one_trip::{self, Attempt};
+use super::one_trip::Pipeline;
 use super::pool::{CheckoutError, Lease};
 use super::session::{Call, CommitOutcome, Session};
 use super::transaction::{Abort, Uncommitted};
 use super::{group, history, maintenance};
 use crate::housekeeping::Cutoffs;
-use crate::job::{Job, Work};
+use crate::job::Job;
 use crate::limits;
 use crate::moving::forward;
 use crate::shard_core::Core;
@@ -31,13 +31,14 @@ use crate::sql::location::ShardLocation;
 use crate::types::{Epoch, Position, RejectReason, WriteOutcome};
 use crate::writer::{FAILPOINT_PAUSE, Redirect};
 
-const NO_RESPONSE: &str = "the server does not respond";
+pub(super) const NO_RESPONSE: &str = "the server does not respond";
 
 /// A shard's writes, each transaction on a connection from the pool.
 pub(crate) struct WriteConnection {
     core: Arc<Core>,
     location: SchemaLocation,
     database: Arc<Database>,
+    pipeline: Pipeline,
     housekeeping: Schedule,
     rng: Rng,
     /// The backoff before the next retry.
@@ -46,26 +47,58 @@ pub(crate) struct WriteConnection {
 
 impl WriteConnection {
     pub(crate) fn new(core: &Arc<Core>, location: &SchemaLocation) -> WriteConnection {
+        let database = core.databases.get(&location.server, core.set);
         WriteConnection {
             core: core.clone(),
             location: location.clone(),
-            database: core.databases.get(&location.server, core.set),
+            pipeline: Pipeline::new(core, location, &database),
+            database,
             housekeeping: Schedule::default(),
             rng: Rng::new(core.seed),
             backoff: limits::CONNECT_PAUSE_MIN,
         }
     }
 
-    /// A batch that repeats an idempotency key within the group goes into the next transaction, so that it
-    /// sees the first one's result.
-    pub(crate) fn commit(&mut self, mut group: Vec<Job>) -> Result<(), Redirect> {
+    /// Returns once every job has its reply, or earlier if queued jobs can follow those in flight.
+    pub(crate) fn commit(&mut self, group: Vec<Job>) -> Result<(), Redirect> {
+        if !group.is_empty() {
+            self.send(group)?;
+        }
+        // Housekeeping needs a moment with nothing in flight.
+        let failed = self.pipeline.receive(!self.housekeeping.is_due(self.core.clock.now()));
+        if failed.is_empty() { Ok(()) } else { self.commit_stepwise(failed) }
+    }
+
+    fn send(&mut self, mut group: Vec<Job>) -> Result<(), Redirect> {
+        if !self.pipeline.accepts(&group) || transaction_len(&group) < group.len() {
+            return self.commit_stepwise(group);
+        }
+        self.schedule_housekeeping(&group);
+
+        if !self.pipeline.is_empty() {
+            group = self.core.drop_expired(group, &self.core.timeout_reason());
+            group.retain(Job::begin);
+            group = self.pipeline.send(group);
+            if group.is_empty() {
+                return Ok(());
+            }
+        }
+
+        let mut failed = self.pipeline.drain();
+        if failed.is_empty() && self.pipeline.accepts(&group) {
+            return self.transact(group, true, group::apply);
+        }
+        failed.extend(group);
+        self.commit_stepwise(failed)
+    }
+
+    /// Commits `jobs` after the groups in flight, and replies to all.
+    pub(crate) fn commit_stepwise(&mut self, jobs: Vec<Job>) -> Result<(), Redirect> {
+        let mut group = self.pipeline.drain();
+        group.extend(jobs);
         while !group.is_empty() {
-            let mut seen = HashSet::new();
-            let is_duplicate =
-                |job: &Job| job.batch().key.as_ref().is_some_and(|key| !seen.insert((key.hk, key.key)));
-            let duplicate_at = group.iter().position(is_duplicate).unwrap_or(group.len());
-            let rest = group.split_off(duplicate_at);
-            if let Err(mut redirect) = self.transact(group, group::apply) {
+            let rest = group.split_off(transaction_len(&group));
+            if let Err(mut redirect) = self.transact(group, false, group::apply) {
                 redirect.jobs.extend(rest);
                 return Err(redirect);
             }
@@ -74,18 +107,25 @@ impl WriteConnection {
         Ok(())
     }
 
+    pub(crate) fn disconnect(&mut self) {
+        self.pipeline.disconnect();
+    }
+
+    /// No group may be in flight.
     pub(crate) fn fence(&mut self, to: Epoch, job: Job) -> Result<(), Redirect> {
-        self.transact(vec![job], |session, _, _, deadline| maintenance::raise_epoch(session, to, deadline))
+        self.transact(vec![job], false, |session, _, _, deadline| {
+            maintenance::raise_epoch(session, to, deadline)
+        })
     }
 
     /// Runs jobs in a transaction and replies to them. One that is known not to have committed is retried on a new
-    /// connection, until no caller is waiting.
+    /// connection, until no caller is waiting. With `tries_one_trip`, they may be left in flight instead.
     fn transact(
         &mut self,
         mut group: Vec<Job>,
+        mut tries_one_trip: bool,
         work: impl Fn(&mut Session, &Core, &[Job], Mono) -> Result<Uncommitted, Abort>,
     ) -> Result<(), Redirect> {
-        let mut tries_one_trip = one_trip::is_eligible(&self.core, &group);
         loop {
             group = self.core.drop_expired(group, &self.core.timeout_reason());
             let Some(earliest) = group.iter().map(|job| job.deadline).min() else { return Ok(()) };
@@ -113,12 +153,13 @@ impl WriteConnection {
                 session.release();
                 return Ok(());
             };
+            let now = self.core.clock.now();
+            let deadline = earliest.max(now + limits::GROUP_TIME_MIN);
             if std::mem::take(&mut tries_one_trip) {
-                group = self.commit_in_one_trip(session, group);
+                group = self.pipeline.start(session, group, deadline);
                 continue;
             }
-            let now = self.core.clock.now();
-            let result = work(&mut session, &self.core, &group, earliest.max(now + limits::GROUP_TIME_MIN));
+            let result = work(&mut session, &self.core, &group, deadline);
             if result.is_err() {
                 group.iter().for_each(|job| job.state.requeue());
             }
@@ -172,32 +213,10 @@ impl WriteConnection {
         group
     }
 
-    /// Replies, or returns the jobs to run in the ordinary way.
-    fn commit_in_one_trip(&mut self, mut session: Lease, group: Vec<Job>) -> Vec<Job> {
-        let (core, started) = (&self.core, self.core.clock.now());
-        let deadline = group.iter().map(|job| job.deadline).fold(started + limits::GROUP_TIME_MIN, Mono::max);
-        let outcomes = match one_trip::commit(&mut session, core, &group, deadline) {
-            Attempt::Committed(outcomes) => {
-                session.release();
-                self.housekeeping.record_commit(started, false, true);
-                core.metrics.commits.inc();
-                core.metrics.commit_seconds.observe(core.clock.now().since(started).as_secs_f64());
-                core.record_write_success();
-                outcomes
-            }
-            Attempt::RolledBack => {
-                group.iter().for_each(|job| job.state.requeue());
-                return group;
-            }
-            Attempt::Locked => {
-                group.iter().for_each(|job| job.state.requeue());
-                self.evict_silent_writer(session);
-                return group;
-            }
-            Attempt::Unknown => vec![WriteOutcome::Unknown; group.len()],
-        };
-        group.into_iter().zip(outcomes).for_each(|(job, outcome)| core.send_reply((job.reply, outcome)));
-        Vec::new()
+    fn schedule_housekeeping(&mut self, group: &[Job]) {
+        let has_expiring_rows = group.iter().any(|job| job.has_events() || job.has_key());
+        let is_internal = group.iter().any(|job| job.work.positions() == 0);
+        self.housekeeping.record_commit(self.core.clock.now(), has_expiring_rows, is_internal);
     }
 
     fn checkout(&self, deadline: Mono) -> Result<(Lease, bool), CheckoutError> {
@@ -239,16 +258,15 @@ impl WriteConnection {
         mut session: Lease,
         mut group: Vec<Job>,
         (outcomes, last): (Vec<WriteOutcome>, Position),
-        inserts: Vec<Call<'_>>,
+        mut inserts: Vec<Call<'static>>,
         started: Mono,
     ) -> Vec<Job> {
         let core = &self.core.clone();
         let epoch = Core::max_epoch(&group);
         let positions: u64 = group.iter().filter(|j| j.epoch == epoch).map(|j| j.work.positions()).sum();
-        let has_events =
-            group.iter().any(|j| matches!(&j.work, Work::Batch { batch, .. } if !batch.tell.is_empty()));
-        let is_internal = group.iter().any(|job| job.work.positions() == 0);
-        self.housekeeping.record_commit(started, has_events || group.iter().any(Job::has_key), is_internal);
+        let has_events = group.iter().any(Job::has_events);
+        self.schedule_housekeeping(&group);
+        inserts.extend(self.pipeline.sequence.restart());
         let has_changes = outcomes.iter().any(|w| matches!(w, WriteOutcome::Committed { again: false, .. }));
         // Only for client writes: a process that cannot trust its own leases would not even start.
         let ack_early = core.ack_before_commit && group.iter().all(Job::has_key);
@@ -290,6 +308,7 @@ impl WriteConnection {
         }
         let is_durable = is_committed.is_some();
         if is_durable {
+            self.pipeline.sequence.confirm();
             core.tail.record_commit(Position(last.0.saturating_sub(positions)), last, has_events);
             if has_events {
                 self.database.monitor.announce();
@@ -315,7 +334,7 @@ impl WriteConnection {
 
     pub(crate) fn delete_expired(&mut self, epoch: Epoch, cutoffs: &Cutoffs) -> usize {
         let now = self.core.clock.now();
-        if !self.housekeeping.is_due(now) {
+        if !self.housekeeping.is_due(now) || !self.pipeline.is_empty() {
             return 0;
         }
         let deleted = self.try_delete_expired(epoch, cutoffs).unwrap_or_else(|abort| {
@@ -348,6 +367,19 @@ impl WriteConnection {
         }
         deleted
     }
+}
+
+/// How many of the jobs can share a transaction; at least one. A batch that repeats an idempotency key goes into the next, so
+/// that it sees the first one's result.
+fn transaction_len(jobs: &[Job]) -> usize {
+    let mut keys = HashSet::new();
+    let mut bytes = 0;
+    let fits = |job: &&Job| {
+        bytes += job.work.size();
+        bytes <= limits::GROUP_BYTES_MAX
+            && job.batch().key.as_ref().is_none_or(|key| keys.insert((key.hk, key.key)))
+    };
+    jobs.iter().take(limits::GROUP_BATCHES_MAX).take_while(fits).count().max(1)
 }
 
 /// The outcome to report when the COMMIT may not be durable. Rejections that depend on stored data become

@@ -1,0 +1,150 @@
+//! Turns a group into the statements of a transaction that commits only if every batch succeeds.
+
+use seawall_policy::Wall;
+
+use super::sequence::Sequence;
+use super::statements::{Keeps, Shapes};
+use crate::job::Job;
+use crate::limits;
+use crate::shard_core::Core;
+use crate::sql::codec;
+use crate::sql::postgres::history::{GUARD, WRITE_STAMP, guard_args};
+use crate::sql::postgres::session::{Call, call, call_no_args};
+use crate::sql::postgres::transaction::{BEGIN, COMMIT};
+use crate::types::{Batch, Expect, Op, Sql};
+use crate::value::Value;
+
+/// Bytes that a batch may return. The rest of the limit is a margin for a server encoding other than UTF-8.
+const RESULT_BYTES_MAX: usize = limits::ROWS_BYTES_MAX / 4;
+
+const CHECK_OWNER: Sql = Sql {
+    name: "check an owner's epoch",
+    text: "SELECT 1 / count(*) FROM sw_owner WHERE scope = $1 AND epoch = $2 AND epoch <> 0",
+};
+
+/// `$1` is the distance from the group's last position.
+const INSERT_EVENT: Sql = Sql {
+    name: "insert an event",
+    text: "INSERT INTO sw_log (seq, hk, at, topic, key, body)
+           VALUES (current_setting('seawall.last')::int8 - $1, $2, $3, $4, $5,
+                   CASE WHEN $7 THEN $6 || decode(current_setting('seawall.numbers', true), 'hex') ELSE $6 END)",
+};
+
+/// Also the check of the key: one that is stored already violates the primary key.
+const INSERT_KEY: Sql = Sql {
+    name: "store an idempotency key",
+    text: "INSERT INTO sw_idem (hk, key, fingerprint, seq, answer, at)
+           VALUES ($1, $2, $3, current_setting('seawall.last')::int8 - $4,
+                   decode(current_setting('seawall.answer'), 'hex') || $5, $6)
+           RETURNING set_config('seawall.answer', '', true)",
+};
+
+pub(super) struct Plan {
+    /// The transaction's number in the writer's [`Sequence`].
+    pub(super) number: i64,
+    /// The last two are the stamp and the COMMIT.
+    pub(super) calls: Vec<Call<'static>>,
+    /// For each statement of each batch, the index of the call that returns its rows, if it returns any.
+    pub(super) row_sources: Vec<Option<usize>>,
+}
+
+impl Plan {
+    /// `None` if no server is admitted, or a statement's shape is unknown or not portable.
+    pub(super) fn new(
+        core: &Core,
+        group: &[Job],
+        shapes: &mut Shapes,
+        sequence: &mut Sequence,
+    ) -> Option<Plan> {
+        let epoch = Core::max_epoch(group);
+        let positions: u64 = group.iter().map(|job| job.work.positions()).sum();
+        let guard = call(&GUARD, guard_args(core, epoch.to_sql())?);
+        // Before a number is taken.
+        for op in group.iter().flat_map(|job| &job.batch().ops) {
+            shapes.find(op)?.returns_rows()?;
+        }
+
+        let (number, follow) = sequence.follow(epoch, positions)?;
+        let mut plan =
+            Plan { number, calls: vec![call_no_args(&BEGIN), follow, guard], row_sources: Vec::new() };
+        let wall = core.clock.wall();
+        let mut later = positions;
+        for job in group {
+            later -= job.work.positions();
+            plan.add_batch(job.batch(), later as i64, wall, shapes)?;
+        }
+        plan.calls.extend([&WRITE_STAMP, &COMMIT].map(call_no_args));
+        Some(plan)
+    }
+
+    /// `later` is the number of positions that the group takes after this batch.
+    fn add_batch(&mut self, batch: &Batch, later: i64, wall: Wall, shapes: &mut Shapes) -> Option<()> {
+        if let Some(owner) = &batch.owned {
+            self.calls
+                .push(call(&CHECK_OWNER, vec![owner.scope.as_str().into(), owner.epoch.to_sql().into()]));
+        }
+
+        // The part of the stored result that is known here and not yet sent.
+        let mut answer = codec::header(batch.ops.len());
+        for (index, op) in batch.ops.iter().enumerate() {
+            let shape = shapes.find(op)?;
+            let returns_rows = shape.returns_rows()?;
+            let keeps = Keeps {
+                answer: returns_rows && batch.key.is_some(),
+                numbers: returns_rows && batch.tell.iter().any(|event| event.numbers == Some(index)),
+            };
+            let bounds = bounds(op, returns_rows, batch.ops.len());
+            let sql = if bounds.is_empty() { op.sql } else { shape.wrapper(keeps) };
+            let mut args = Vec::from_iter(op.args.iter().cloned().chain(bounds.into_iter().map(Value::Int)));
+            if keeps.answer {
+                args.push(std::mem::take(&mut answer).into());
+            } else {
+                answer.extend(codec::NO_ROWS);
+            }
+
+            self.row_sources.push(returns_rows.then_some(self.calls.len()));
+            self.calls.push(call(sql, args));
+            self.add_events(batch, Some(index), keeps.numbers, later, wall);
+        }
+        self.add_events(batch, None, false, later, wall);
+
+        if let Some(key) = &batch.key {
+            let fingerprint = Value::Int(key.fingerprint as i64);
+            let args =
+                vec![key.hk.into(), key.key.into(), fingerprint, later.into(), answer.into(), wall.0.into()];
+            self.calls.push(call(&INSERT_KEY, args));
+        }
+        Some(())
+    }
+
+    /// Inserts the events that take their numbers from statement `op`.
+    fn add_events(&mut self, batch: &Batch, op: Option<usize>, has_numbers: bool, later: i64, wall: Wall) {
+        for (index, event) in batch.tell.iter().enumerate().filter(|(_, event)| event.numbers == op) {
+            let args = vec![
+                Value::Int(later + (batch.tell.len() - 1 - index) as i64),
+                batch.hk.into(),
+                wall.0.into(),
+                event.topic.as_str().into(),
+                event.key.clone().into(),
+                event.body.clone().into(),
+                has_numbers.into(),
+            ];
+            self.calls.push(call(&INSERT_EVENT, args));
+        }
+    }
+}
+
+/// The limits that a statement's wrapper checks; none if it needs no wrapper. The batch's `ops` statements get equal shares of
+/// its result budget. If one needs more, the stepwise transaction decides.
+fn bounds(op: &Op, returns_rows: bool, ops: usize) -> Vec<i64> {
+    let expected = match op.expect {
+        Expect::Any => None,
+        Expect::Rows(rows) => Some(i64::try_from(rows).unwrap_or(i64::MAX)),
+    };
+    if !returns_rows {
+        return expected.map_or(Vec::new(), |rows| vec![rows, rows]);
+    }
+
+    let rows_max = expected.unwrap_or(i64::MAX).min((limits::ROWS_MAX / ops) as i64);
+    vec![expected.unwrap_or(0), rows_max, (RESULT_BYTES_MAX / ops) as i64]
+}
