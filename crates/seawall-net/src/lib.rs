@@ -44,6 +44,7 @@ pub mod server;
 pub mod systems;
 pub mod tasks;
 pub mod telemetry;
+pub mod tick;
 pub mod tls;
 pub mod trace;
 pub mod transport;

@@ -1,4 +1,4 @@
-//! Samples process load several times a second, for load shedding.
+//! Samples process load, for load shedding.
 //!
 //! Admission control counts in-flight requests itself. This module measures two more signals.
 //!
@@ -7,23 +7,27 @@
 //! within a second, which is how CoDel distinguishes a standing queue from a burst. RESP connections have
 //! their own queues, which their port measures the same way ([`Admission::observe_external_wait`]).
 //!
+//! One prompt sample decides its second's minimum, so a system without a queue takes only that one.
+//!
 //! **CPU**: the process's CPU time as a fraction of the CPU time available.
 
-use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
 use seawall_policy::shed::Load;
 
 use crate::admission::Admission;
 use crate::host::Host;
+use crate::tick;
 
-/// Sampling interval.
-pub(crate) const TICK: Duration = Duration::from_millis(100);
+/// Sampling interval while there is a queue.
+const TICK: Duration = Duration::from_millis(100);
 /// Samples per window: one second.
 const TICKS: usize = 10;
-/// The unit of times in `/proc/self/stat` (`USER_HZ`), the same on every supported Linux.
-const CLOCK_TICKS_PER_SECOND: f64 = 100.0;
+pub(crate) const WINDOW: Duration = Duration::from_secs(1);
+/// A timer fires up to this late on an idle runtime, which rounds both its deadline and its sleep to milliseconds.
+const PROMPT: Duration = Duration::from_millis(2);
 
 /// Reports the load to `admission` until the system stops. Does nothing if shedding is off.
 pub fn watch(admission: &Arc<Admission>, host: &Host) {
@@ -37,52 +41,60 @@ pub fn watch(admission: &Arc<Admission>, host: &Host) {
         let mut waits = WaitWindow::default();
         let mut used = cpu_seconds();
         let mut since = host.clock.now();
-        for tick in (0..TICKS).cycle() {
-            let due = host.clock.now() + TICK;
-            if !host.tasks.sleep(TICK).await {
+        let mut samples = 0;
+        loop {
+            let pause = waits.pause(WINDOW);
+            let due = host.clock.now() + pause;
+            if !host.tasks.sleep(pause).await {
                 return;
             }
+
             let now = host.clock.now();
             let queue_wait = waits.add(now.since(due));
-            if tick + 1 < TICKS {
+            samples += 1;
+            // Over a shorter time, a burst of work would look like high CPU use.
+            let is_decided = !waits.is_late && now.since(since) >= WINDOW - TICK;
+            if samples < TICKS && !is_decided {
                 continue;
             }
-            let (before, elapsed) = (used, now.since(since).as_secs_f64());
-            (used, since) = (cpu_seconds(), now);
+
+            samples = 0;
+            let before = std::mem::replace(&mut used, cpu_seconds());
+            let elapsed = now.since(std::mem::replace(&mut since, now)).as_secs_f64();
             let cpu = (used - before) / (elapsed * cores).max(f64::MIN_POSITIVE);
             admission.observe(Load { queue_wait, cpu, ..Load::default() }, host.clock.wall());
         }
     });
 }
 
-/// The queue waits of the last second, one sample per [`TICK`].
+/// The latest queue waits. While there is a queue, they span one second.
 #[derive(Debug, Default)]
 pub(crate) struct WaitWindow {
     samples: [Duration; TICKS],
     next: usize,
+    /// Whether the last sample found a queue.
+    is_late: bool,
 }
 
 impl WaitWindow {
+    /// The time until the next sample, which is at most `calm_period` after a prompt one.
+    pub(crate) fn pause(&self, calm_period: Duration) -> Duration {
+        if self.is_late { TICK } else { tick::until_next(calm_period) }
+    }
+
     /// Adds a sample and returns the window's minimum, which is the standing queue delay.
     pub(crate) fn add(&mut self, wait: Duration) -> Duration {
+        self.is_late = wait > PROMPT;
         self.samples[self.next] = wait;
         self.next = (self.next + 1) % TICKS;
         self.samples.iter().copied().min().unwrap_or_default()
     }
 }
 
-/// CPU time used by this process. 0 if unavailable, which counts as no load.
+/// CPU time used by this process.
 pub(crate) fn cpu_seconds() -> f64 {
-    fs::read_to_string("/proc/self/stat").ok().and_then(|stat| parse_stat(&stat)).unwrap_or(0.0)
-}
-
-/// Sums user and system time, fields 14 and 15. The command (field 2) may contain spaces and parentheses, so
-/// fields are counted from the last `)`.
-fn parse_stat(stat: &str) -> Option<f64> {
-    let (_, after) = stat.rsplit_once(')')?;
-    let mut fields = after.split_ascii_whitespace().skip(11);
-    let [user, system]: [f64; 2] = [fields.next()?.parse().ok()?, fields.next()?.parse().ok()?];
-    Some((user + system) / CLOCK_TICKS_PER_SECOND)
+    let time = clock_gettime(ClockId::ProcessCPUTime);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
 #[cfg(test)]
@@ -90,11 +102,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parse_stat_handles_any_command_name() {
-        let stat = "42 (sea) wall (x)) S 1 42 42 0 -1 4194560 900 0 0 0 250 50 0 0 20 0 4 0 100 0 0";
-        assert_eq!(parse_stat(stat), Some(3.0));
-        assert_eq!(parse_stat("42 (cut"), None);
-        assert_eq!(parse_stat(""), None);
+    fn only_a_queue_is_sampled_at_every_tick() {
+        let mut waits = WaitWindow::default();
+        for (wait_ms, expected) in [(1, Duration::ZERO), (30, TICK), (3, TICK), (0, Duration::ZERO)] {
+            waits.add(Duration::from_millis(wait_ms));
+            assert_eq!(waits.pause(Duration::ZERO), expected, "{wait_ms} ms");
+        }
     }
 
     #[test]

@@ -154,6 +154,11 @@ impl Tasks {
         }
     }
 
+    /// Like [`Tasks::sleep`], until the next [tick](crate::tick) of `period`.
+    pub async fn tick(&self, period: Duration) -> bool {
+        self.sleep(crate::tick::until_next(period)).await
+    }
+
     /// Waits until a stop is requested and returns the grace period.
     pub async fn stopping(&self) -> Duration {
         let mut stop = self.0.stop.subscribe();

@@ -30,6 +30,7 @@ use seawall_net::client::Client;
 use seawall_net::host::{Host, chain};
 use seawall_net::node::Node;
 use seawall_net::resolve::Resolver;
+use seawall_net::tick;
 use seawall_policy::{Clock, Mono, Rng};
 use tokio::sync::{Mutex, watch};
 
@@ -411,16 +412,19 @@ impl Registries {
         };
         let (mut lost, started) = (registry.lost.subscribe(), self.list.clock.now());
         let probe = async {
+            let mut pause_max = PROBE_INTERVAL;
             loop {
                 let due = Mono(registry.responded_at.load(Ordering::Relaxed)).max(started) + PROBE_INTERVAL;
                 let now = self.list.clock.now();
-                tokio::time::sleep(due.since(now)).await;
+                tokio::time::sleep(due.since(now).min(pause_max)).await;
                 let timeout = PROBE_TIMEOUT.saturating_sub(now.since(due)).max(PROBE_TIMEOUT_MIN);
                 let result = self.send(position, Method::GET, PROBE_PATH, Bytes::new(), timeout).await;
                 // A token that may not read this service says nothing against the registry.
                 if let Some(failure) = result.err().filter(|_| registry.has_failed.load(Ordering::Relaxed)) {
                     return drop(registry.lost.send_replace(failure.reason));
                 }
+                // The systems of a process then probe together, and their reads can share a round of the quorum.
+                pause_max = tick::until_next(PROBE_INTERVAL);
             }
         };
         let probe_for_all = async {
@@ -449,7 +453,7 @@ impl Registries {
                     drop(self.exchange(position, Method::GET, PROBE_PATH, Bytes::new(), PROBE_TIMEOUT).await);
                 }
             }
-            tokio::time::sleep(PROBE_INTERVAL).await;
+            tick::next(PROBE_INTERVAL).await;
         }
     }
 

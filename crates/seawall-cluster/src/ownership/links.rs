@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use http::Request;
 use http::header::HOST;
 use seawall_policy::Mono;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::{Member, Ownership};
@@ -20,13 +21,17 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 const PROBE_BYTES_MAX: usize = 4096;
 
-/// The time of the first failure, by member number.
 #[derive(Default)]
-pub(super) struct Links(Mutex<BTreeMap<u32, Mono>>);
+pub(super) struct Links {
+    /// The time of the first failure, by member number.
+    suspects: Mutex<BTreeMap<u32, Mono>>,
+    suspected: Notify,
+}
 
 impl Links {
     pub(super) fn suspect(&self, member: &Member, now: Mono) {
         self.lock().entry(member.number).or_insert(now);
+        self.suspected.notify_one();
     }
 
     /// The members that renewed their leases well after calls to them began to fail. A dead one is not among them.
@@ -42,7 +47,7 @@ impl Links {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Mono>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.suspects.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -50,6 +55,9 @@ impl Links {
 pub(super) async fn keep_probing(ownership: &Ownership) {
     let links = &ownership.0.links;
     loop {
+        if links.lock().is_empty() {
+            links.suspected.notified().await;
+        }
         sleep(PROBE_INTERVAL).await;
         let suspects: Vec<u32> = links.lock().keys().copied().collect();
         let probe = async |number: u32| {

@@ -101,14 +101,18 @@ impl Membership {
         let (mut commits, mut is_stopping) = (self.table.shard.changed(), false);
         loop {
             let pause = self.next_poll.since(self.now()).max(POLL_GAP);
+            // A timer runs only once it is polled, so these wake nothing until there is a change.
+            let refresh_gap = sleep(POLL_GAP);
+            let commit_gap = sleep(POLL_INTERVAL);
             let woken = async {
-                sleep(POLL_GAP).await;
                 _ = self.refreshes.changed().await;
+                refresh_gap.await;
             };
             // Any commit may be a change of the layout.
             let committed = async {
-                sleep(POLL_INTERVAL).await;
-                commits.changed().await
+                let changed = commits.changed().await;
+                commit_gap.await;
+                changed
             };
             tokio::select! {
                 _ = self.tasks.stopping(), if !is_stopping => is_stopping = true,
@@ -116,6 +120,7 @@ impl Membership {
                 Ok(()) = committed => {}
                 () = sleep(pause) => {}
             }
+            self.refreshes.mark_unchanged();
             commits.mark_unchanged();
             self.poll().await;
         }

@@ -172,7 +172,7 @@ async fn keep_reporting(ownership: &Ownership, host: &Host) {
             members.set(view.members.len() as i64);
             std::mem::replace(&mut reported, problem) != problem
         });
-        sleep(REPORT_INTERVAL).await;
+        seawall_net::tick::next(REPORT_INTERVAL).await;
     }
 }
 

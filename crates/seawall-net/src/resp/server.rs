@@ -319,7 +319,8 @@ async fn accept<C: Commands>(
 async fn report_queue_wait<C: Commands>(port: &Port<C>, loops: &EventLoops) -> Infallible {
     let mut waits = WaitWindow::default();
     loop {
-        tokio::time::sleep(load::TICK).await;
+        // Half a window, because the result then waits for the next report of the load.
+        tokio::time::sleep(waits.pause(load::WINDOW / 2)).await;
         let start = port.clock.now();
         loops.probe().await;
         port.admission.observe_external_wait(waits.add(port.clock.now().since(start)));
