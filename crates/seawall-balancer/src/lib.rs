@@ -56,6 +56,7 @@ pub mod table;
 mod traffic;
 mod updater;
 mod upgrade_pacer;
+mod upgrade_window;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

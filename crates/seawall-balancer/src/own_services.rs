@@ -18,6 +18,8 @@ use crate::pool::{Pool, PoolId, Settings};
 
 /// Upgrades without TLS that count as one with it.
 const PLAIN_UPGRADES: u32 = 4;
+/// The upgrades per second for a pool that limits its backends. A request can wait in only one queue.
+const LIMITED_POOL_UPGRADES: u32 = 40;
 /// In the metadata of a registry server.
 const SERVER_ID_KEY: &str = "seawall-id";
 /// One probe interval, so that a backend which has recovered does not wait for its breaker.
@@ -75,8 +77,10 @@ pub(crate) fn adjust(settings: &mut Settings, instances: &[Instance], config: &C
     settings.is_gateway = service == "chat";
     if settings.is_gateway {
         let has_tls = instances.iter().any(|instance| instance.meta.contains_key(PEER_TLS_KEY));
+        let default = settings.own.limits_backends().then_some(LIMITED_POOL_UPGRADES);
+        let factor = if has_tls { 1 } else { PLAIN_UPGRADES };
         settings.upgrade_rate =
-            config.gateway_upgrades_per_second.saturating_mul(if has_tls { 1 } else { PLAIN_UPGRADES });
+            config.gateway_upgrades_per_second.or(default).map(|rate| rate.saturating_mul(factor));
     }
     settings.has_owners = systems::find(service).is_some_and(|system| system.names_owners)
         && settings.own.sticky_cookie.is_none();
@@ -148,6 +152,28 @@ mod tests {
             let pool = builder.build(&config, &Files::default(), NOW).pools.remove(0);
             let found = pool.hedge.as_ref().and_then(|hedge| hedge.wait(NOW, 1, true));
             assert_eq!(found, delay, "{service} on {hosts:?} {key}");
+        }
+    }
+
+    #[test]
+    fn gateways_are_paced_by_response_time_unless_a_rate_is_set() {
+        for (service, key, expected) in [
+            ("chat", "", None),
+            ("chat", "gateway_upgrades_per_second = 40", Some(160)),
+            ("chat", "gateway_upgrades_per_second = 0", Some(0)),
+            ("shop", "", Some(0)),
+        ] {
+            let addr = ([127, 0, 0, 1], 1).into();
+            let instance = Instance { id: "a".into(), addr, weight: 1, tags: Vec::new(), meta: [].into() };
+            let mut builder = TableBuilder::default();
+            builder.update_service(
+                service,
+                &Snapshot { instances: [instance].into(), freshness: Freshness::Fresh },
+            );
+
+            let config = config(&format!("{key}\n[[route]]\nservice = '{service}'"));
+            let pool = builder.build(&config, &Files::default(), NOW).pools.remove(0);
+            assert_eq!(pool.settings.upgrade_rate, expected, "{service} {key}");
         }
     }
 

@@ -22,6 +22,7 @@ use crate::pick::{PoolHealth, Selector};
 use crate::queue::Queue;
 use crate::traffic::PoolTraffic;
 use crate::upgrade_pacer::UpgradePacer;
+use crate::upgrade_window::UpgradeWindow;
 
 /// Weights are scaled by this, so that a fraction of weight 1 is a whole number.
 pub(crate) const WEIGHT_UNIT: u32 = 1_000;
@@ -70,8 +71,8 @@ pub struct Settings {
     pub trusts_probe: bool,
     /// Whether the backends are Seawall's chat gateways, whose clients stay connected and return to their gateway.
     pub is_gateway: bool,
-    /// The upgrades per second that each backend gets in a burst; 0 for any number.
-    pub upgrade_rate: u32,
+    /// The upgrades per second that each backend gets in a burst; 0 for any number. `None` paces by response time.
+    pub upgrade_rate: Option<u32>,
     /// Whether responses name the backend that owns the client's data.
     pub has_owners: bool,
     pub breaker: Arc<breaker::Policy>,
@@ -105,7 +106,7 @@ impl Settings {
             requires_probe: has_configured_probe && panic_threshold == 0.0,
             trusts_probe: false,
             is_gateway: false,
-            upgrade_rate: 0,
+            upgrade_rate: Some(0),
             has_owners: false,
             breaker: Arc::new(own.breaker.as_ref().unwrap_or(&config.breaker).clone()),
             retry: own.retry.as_ref().unwrap_or(&config.retry).clone(),
@@ -206,6 +207,7 @@ pub struct Pool {
     pub adaptive: Option<Arc<Adaptive>>,
     pub(crate) owner_hints: Option<Arc<OwnerHints>>,
     pub(crate) upgrades: Arc<UpgradePacer>,
+    pub(crate) upgrade_window: Arc<UpgradeWindow>,
     pub(crate) selector: Selector,
     pub(crate) traffic: Arc<PoolTraffic>,
     pub(crate) has_backups: bool,
@@ -246,6 +248,7 @@ impl Pool {
             queue: is_limited.then(|| previous.and_then(|pool| pool.queue.clone()).unwrap_or_default()),
             is_protected: is_limited || settings.own.close_on_down,
             owner_hints: (settings.has_owners && members.len() > 1).then(hints),
+            upgrade_window: previous.map(|pool| pool.upgrade_window.clone()).unwrap_or_default(),
             upgrades: previous.map(|pool| pool.upgrades.clone()).unwrap_or_default(),
             budget: budget.unwrap_or_else(|| Arc::new(Budget::new(settings.retry_budget))),
             hedge: hedge.or_else(|| settings.own.hedge.clone().map(|policy| Arc::new(Hedge::new(policy)))),

@@ -1,5 +1,7 @@
 //! Spreads a burst of connections to chat's gateways over time. Each costs a gateway a TLS handshake before its own
 //! pacing can apply, and thousands at once would delay live messages and fail its health checks.
+//!
+//! This applies a configured rate. Without one, [`crate::upgrade_window`] paces them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,7 +18,7 @@ const LATENCIES_APART: u32 = 2;
 /// The number of upgrades over which their latency is averaged.
 const LATENCY_SAMPLES: u64 = 32;
 /// Below the timeouts of client libraries.
-const WAIT_MAX: Duration = Duration::from_secs(45);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(45);
 
 #[derive(Debug, Default)]
 pub(crate) struct UpgradePacer {

@@ -216,25 +216,22 @@ fn is_gateway_url(url: &str) -> bool {
         })
 }
 
-/// The `[chat.handshakes]` section. The rates are per process, and 0 disables pacing.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+/// The `[chat.handshakes]` section. The rates are per process, and 0 disables pacing. Without a rate, a handshake starts
+/// as soon as an earlier one has finished.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HandshakeRates {
-    pub resumes_per_second: u32,
-    pub identifies_per_second: u32,
-}
-
-impl Default for HandshakeRates {
-    fn default() -> HandshakeRates {
-        HandshakeRates { resumes_per_second: 1000, identifies_per_second: 500 }
-    }
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resumes_per_second: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub identifies_per_second: Option<u32>,
 }
 
 impl HandshakeRates {
     pub(crate) fn check(&self) -> Vec<String> {
         [("resumes", self.resumes_per_second), ("identifies", self.identifies_per_second)]
             .iter()
-            .filter(|(_, rate)| *rate > HANDSHAKE_RATE_MAX)
+            .filter(|(_, rate)| *rate > Some(HANDSHAKE_RATE_MAX))
             .map(|(kind, _)| {
                 format!(
                     "chat.handshakes.{kind}_per_second: use 1 to {HANDSHAKE_RATE_MAX}, or 0 for no pacing"

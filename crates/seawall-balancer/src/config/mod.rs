@@ -109,7 +109,9 @@ pub struct Config {
     /// The default does not apply to a pool whose probe the user has configured.
     pub panic_threshold: f64,
     /// The rate at which a burst of WebSocket connections starts to reach each of chat's gateways over TLS; 0 for no pacing.
-    pub gateway_upgrades_per_second: u32,
+    /// `None` paces by their response time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway_upgrades_per_second: Option<u32>,
     /// Peers whose `X-Forwarded-*` headers and PROXY headers are believed.
     pub trusted_proxies: Vec<Network>,
     /// The admin addresses of the balancers across which each route's `rate` holds. This one may be among them.
@@ -192,7 +194,7 @@ impl Default for Config {
             backend_keepalive: Duration::from_millis(900),
             resolve_interval: Duration::from_secs(5),
             panic_threshold: PANIC_THRESHOLD,
-            gateway_upgrades_per_second: 40,
+            gateway_upgrades_per_second: None,
             trusted_proxies: Vec::new(),
             rate_peers: Vec::new(),
             zone: String::new(),

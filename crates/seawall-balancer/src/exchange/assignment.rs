@@ -14,6 +14,7 @@ use crate::backend::{InFlightAttempt, Stage};
 use crate::pick::{AttemptKind, Choice};
 use crate::pool::Pool;
 use crate::queue::{Slot, Ticket};
+use crate::upgrade_pacer;
 
 /// How often a waiter looks for a backend that has come up or been added. A released slot wakes it at once.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,6 +39,10 @@ enum Protection {
         recheck: Option<Interval>,
     },
     QueueFull,
+    /// An upgrade that waits for its turn.
+    Paced {
+        until: Mono,
+    },
     /// The backend has gone down.
     Closed,
 }
@@ -78,6 +83,16 @@ impl Assignment {
         Assignment { member, in_flight, protection: Some(Box::new(protection)) }
     }
 
+    /// Takes back `choice` for an upgrade that must wait. Its backend may be gone by then.
+    pub(super) fn paced(pool: &Pool, attempts: &mut Attempts, choice: Choice, now: Mono) -> Assignment {
+        let member = choice.index;
+        attempts.withdraw(choice, now);
+
+        let in_flight = pool.members[member].backend.detached(now);
+        let protection = Protection::Paced { until: now + upgrade_pacer::WAIT_MAX };
+        Assignment { member, in_flight, protection: Some(Box::new(protection)) }
+    }
+
     fn running(pool: &Pool, choice: Choice, slot: Option<Slot>, now: Mono) -> Assignment {
         let backend = &pool.members[choice.index].backend;
         let down = pool.settings.own.close_on_down.then(|| Box::pin(backend.sessions_closed()));
@@ -92,7 +107,7 @@ impl Assignment {
     #[inline]
     pub(super) fn queued_until(&self) -> Option<Mono> {
         match self.protection.as_deref()? {
-            Protection::Queued { until, .. } => Some(*until),
+            Protection::Queued { until, .. } | Protection::Paced { until } => Some(*until),
             Protection::QueueFull => Some(Mono::default()),
             Protection::Running { .. } | Protection::Closed => None,
         }

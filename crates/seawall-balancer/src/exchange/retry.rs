@@ -217,6 +217,14 @@ impl Attempts {
         Some((choice, slot))
     }
 
+    /// Replaces a withdrawn first choice after a wait, which does not use up the time for retries.
+    pub(crate) fn restart(&mut self, pool: &Pool, now: Mono) -> Option<Choice> {
+        let choice = self.pick(pool, AttemptKind::First, now)?;
+        self.started = now;
+        self.tried.push(choice.index);
+        Some(choice)
+    }
+
     /// For a request that moves to a later version of its pool before its first attempt.
     pub(crate) fn set_affinity(&mut self, affinity: Affinity) {
         self.affinity = affinity;

@@ -39,11 +39,14 @@ use crate::pick::{Affinity, Choice};
 use crate::pool::Pool;
 use crate::stale::StaleRequest;
 use crate::table::RouteEntry;
+use crate::upgrade_window::{HOLD_MAX, Permit, Waiter};
 
 /// A response with this header is never retried.
 const NO_RETRY: &str = "x-seawall-no-retry";
 /// How much of one response `buffer_response` holds: a quarter of what all responses may use.
 const BUFFER_BYTES_MAX: u64 = 256 << 20;
+/// How long an upgrade that found no gateway at its turn waits before it queues again.
+const REQUEUE_DELAY: Duration = Duration::from_secs(1);
 
 /// What routing decided.
 pub(super) struct Start {
@@ -91,12 +94,20 @@ impl Admitted {
     }
 }
 
+/// An upgrade's state in its pool's window.
+enum Turn {
+    Waiting(Waiter),
+    Running(Permit),
+}
+
 pub struct RequestSession {
     view: Rc<View>,
     start: Start,
     admitted: Admitted,
     attempts: Attempts,
+    /// When to hedge, or to end a running `turn`.
     hedge_at: Option<Mono>,
+    turn: Option<Box<Turn>>,
     /// The backend forbade retries; this holds even if its response is cut off.
     no_retry: bool,
     /// The members whose 502, 503 or 504 was retried.
@@ -153,6 +164,7 @@ impl RequestSession {
             admitted,
             attempts,
             hedge_at,
+            turn: None,
             no_retry,
             suspects: Vec::new(),
             last_outcome,
@@ -161,27 +173,84 @@ impl RequestSession {
             records,
         };
         session.schedule_hedge(now);
-        let delay = session.pace_upgrade(now);
-        let first = session.attempt(choice, delay, now);
+        let first = if session.start.is_upgrade {
+            session.pace_upgrade(choice, now)
+        } else {
+            session.attempt(choice, Duration::ZERO, now)
+        };
         Decision::Forward(session, first)
     }
 
-    /// How long an upgrade waits for its turn. Meanwhile it counts as a stream, so that it causes no shedding.
-    fn pace_upgrade(&mut self, now: Mono) -> Duration {
-        if !self.start.is_upgrade {
-            return Duration::ZERO;
+    /// The first attempt of an upgrade, which may have to wait for its turn.
+    #[cold]
+    fn pace_upgrade(&mut self, choice: Choice, now: Mono) -> Attempt {
+        let pool = &self.view.table.pools[self.start.pool_index];
+        if let Some(rate) = pool.settings.upgrade_rate {
+            let delay = pool.upgrades.reserve(rate, pool.members.len() as u32, now);
+            if !delay.is_zero() {
+                self.begin_waiting();
+            }
+            return self.attempt(choice, delay, now);
         }
-        let pool = self.pool();
-        let delay = pool.upgrades.reserve(pool.settings.upgrade_rate, pool.members.len() as u32, now);
-        if !delay.is_zero() {
-            (self.admitted.in_flight, self.admitted.adaptive, self.hedge_at) = (None, None, None);
+        if let Some(permit) = pool.upgrade_window.try_acquire() {
+            self.begin_turn(permit, now);
+            return self.attempt(choice, Duration::ZERO, now);
         }
-        delay
+
+        self.turn = Some(Box::new(Turn::Waiting(pool.upgrade_window.acquire(Duration::ZERO))));
+        let assigned = Assignment::paced(pool, &mut self.attempts, choice, now);
+        self.begin_waiting();
+        self.attempt_at(assigned, Duration::ZERO)
     }
 
-    fn record_upgrade(&self, attempt: &Attempt, now: Mono) {
+    /// A waiting upgrade counts as a stream, so that it causes no shedding.
+    fn begin_waiting(&mut self) {
+        self.admitted.in_flight = None;
+        self.admitted.adaptive = None;
+        self.hedge_at = None;
+    }
+
+    /// Ready once a waiting upgrade has its turn and a gateway.
+    fn poll_turn(&mut self, cx: &mut Context<'_>, attempt: &mut Attempt, now: Mono) -> Poll<()> {
+        let pool = &self.view.table.pools[self.start.pool_index];
+        let Some(Turn::Waiting(waiter)) = self.turn.as_deref_mut() else { return Poll::Ready(()) };
+        let permit = ready!(waiter.as_mut().poll(cx));
+        let Some(choice) = self.attempts.restart(pool, now) else {
+            *waiter = pool.upgrade_window.acquire(REQUEUE_DELAY);
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        };
+
+        self.turn = None;
+        *attempt = self.attempt(choice, Duration::ZERO, now);
+        // A reload has limited the pool's backends meanwhile.
+        if attempt.assigned.is_queued() {
+            return self.poll_slot(cx, attempt, now);
+        }
+        if let Some(permit) = permit {
+            self.begin_turn(permit, now);
+        }
+        Poll::Ready(())
+    }
+
+    fn begin_turn(&mut self, permit: Permit, now: Mono) {
+        self.turn = Some(Box::new(Turn::Running(permit)));
+        self.hedge_at = Some(now + HOLD_MAX);
+    }
+
+    fn end_turn(&mut self, accepted_after: Option<Duration>) {
+        if let Some(Turn::Running(permit)) = self.turn.take().map(|turn| *turn) {
+            permit.finish(accepted_after);
+            self.hedge_at = None;
+        }
+    }
+
+    /// `status` is `None` if the attempt has failed.
+    fn record_upgrade(&mut self, attempt: &Attempt, status: Option<StatusCode>, now: Mono) {
         if self.start.is_upgrade {
-            self.pool().upgrades.record(now.since(attempt.assigned.in_flight.started()));
+            let latency = now.since(attempt.assigned.in_flight.started());
+            self.pool().upgrades.record(latency);
+            self.end_turn((status == Some(StatusCode::SWITCHING_PROTOCOLS)).then_some(latency));
         }
     }
 
@@ -364,6 +433,9 @@ impl Session for RequestSession {
         // A pool with a queue has no capacity for hedges.
         self.hedge_at = None;
         self.follow_table();
+        if self.turn.is_some() {
+            return self.poll_turn(cx, attempt, now);
+        }
 
         let pool = &self.view.table.pools[self.start.pool_index];
         let assigned = ready!(attempt.assigned.poll_slot(cx, pool, &mut self.attempts, now));
@@ -385,7 +457,7 @@ impl Session for RequestSession {
         let latency = now.since(attempt.assigned.in_flight.started());
         self.view.balancer.metrics.upstream_seconds.observe(latency.as_secs_f64());
         self.pool().members[attempt.assigned.member].backend.traffic.record(response.status, latency);
-        self.record_upgrade(attempt, now);
+        self.record_upgrade(attempt, Some(response.status), now);
         if let Some(span) = &attempt.span {
             span.set_http_status(Kind::Client, response.status);
         }
@@ -430,7 +502,7 @@ impl Session for RequestSession {
     ) -> Option<Attempt> {
         let pool = &self.view.table.pools[self.start.pool_index];
         let (outcome, reason) = self.attempts.on_failure(pool, attempt.assigned.member, failure, now);
-        self.record_upgrade(attempt, now);
+        self.record_upgrade(attempt, None, now);
         let _entered = self.records.trace.enter();
         tracing::debug!(backend = %attempt.target.endpoint.address, error = failure.detail, "attempt failed");
         self.report(attempt, outcome, failure.kind == FailureKind::Connect, now);
@@ -447,6 +519,12 @@ impl Session for RequestSession {
 
     fn hedge(&mut self, replayable: bool, now: Mono) -> Option<Attempt> {
         self.hedge_at = None;
+        if self.turn.is_some() {
+            self.end_turn(None);
+            self.schedule_hedge(now);
+            return None;
+        }
+
         let View { table, balancer, .. } = &*self.view;
         let pool = &table.pools[self.start.pool_index];
         let choice = replayable.then(|| self.attempts.hedge(pool, &balancer.metrics, now))??;

@@ -1,7 +1,8 @@
 //! Paces RESUME and IDENTIFY, so that a reconnect storm does not delay the sessions that are connected.
 //!
 //! Each kind waits in its own queue, in order of arrival. A connection has at most one place in them, so
-//! `connections_max` bounds their length.
+//! `connections_max` bounds their length. Only a few handshakes are in progress, so their rate follows the load of this
+//! process and its database. A configured rate limits it further.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -65,10 +66,15 @@ impl Pacer {
         }
     }
 
-    async fn wait(&self, queue: &Mutex<Mono>, rate: u32) -> Permit<'_> {
-        let Some(interval) = Duration::from_secs(1).checked_div(rate) else { return Permit(None) };
+    async fn wait(&self, queue: &Mutex<Mono>, rate: Option<u32>) -> Permit<'_> {
+        if rate == Some(0) {
+            return Permit(None);
+        }
         let _queued = Queued::new(&self.env.metrics.handshakes_queued);
         let mut due = queue.lock().await;
+        let Some(rate) = rate else { return Permit(self.in_flight.acquire().await.ok()) };
+
+        let interval = Duration::from_secs(1) / rate;
         // A burst is at most one second's worth.
         let delay = due.since(self.env.clock.now() + interval * (BURST.min(rate) - 1));
         if !delay.is_zero() {

@@ -129,7 +129,7 @@ async fn storm_of_resumes_loses_no_session_and_no_message() {
 
 #[tokio::test]
 async fn queued_handshakes_get_heartbeat_acks_and_leave_with_their_clients() {
-    let handshakes = HandshakeRates { resumes_per_second: 1, identifies_per_second: 1 };
+    let handshakes = HandshakeRates { resumes_per_second: Some(1), identifies_per_second: Some(1) };
     let server = Process::standalone(Config { handshakes, ..config() }).await;
     let (ann, ben, guild) = server.seed().await;
     let mut live = server.session(&ben, INTENTS).await;

@@ -136,6 +136,9 @@ fn config_keys_in_messages_and_docs_exist() {
     }
     config["chat"]["push"]["webhooks"] = Value::Array(Vec::new());
     config["balancer"]["kubernetes"] = Value::Array(Vec::new());
+    config["balancer"]["gateway_upgrades_per_second"] = 0.into();
+    config["chat"]["handshakes"]["resumes_per_second"] = 0.into();
+    config["chat"]["handshakes"]["identifies_per_second"] = 0.into();
     config["balancer"]["rate_peers"] = Value::Array(Vec::new());
     config["operator"]["scrape"] = Value::Array(Vec::new());
     for section in ["rules", "alertmanagers", "webhooks"] {

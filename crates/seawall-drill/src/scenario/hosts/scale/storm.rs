@@ -14,7 +14,6 @@ use super::pacer::Pacer;
 use super::site::Site;
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
-const RATIO: &str = "message p99, storm / calm";
 const CALM: &str = "message p99, calm";
 const STORM: &str = "message p99, storm";
 const DURATION: &str = "until all have resumed";
@@ -25,18 +24,22 @@ const MESSAGES_PER_SECOND: f64 = 200.0;
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "chat-reconnect-storm",
     title: "5,000 sessions on three chat hosts reconnect at once, at 200 messages/s",
-    promise: "all resume and miss nothing; the message p99 of the other sessions at most doubles",
+    promise: "all resume within 15 s and miss nothing; the message p99 of the other sessions stays under 1 s",
     targets: &[
-        Target::at_most(RATIO, 2.0, "times", "live delivery has priority over resuming"),
+        Target::at_most(DURATION, 15.0, "s", "from the loss of the connections"),
+        Target::at_most(
+            STORM,
+            1000.0,
+            "ms",
+            "live delivery has priority, until the last session has resumed",
+        ),
         chat::SESSIONS_LOST,
         chat::LOST,
         chat::WRONG,
         Target::informational(CALM, "ms", "from when a send was due until its delivery"),
-        Target::informational(STORM, "ms", "until the last session has resumed"),
-        Target::informational(DURATION, "s", "from the loss of the connections"),
         chat::DELIVERIES,
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Shed), breaks: &[RATIO] }],
+    controls: &[NegativeControl { control: Control::Without(Mechanism::Shed), breaks: &[STORM] }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
 };
@@ -81,7 +84,7 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
 
     let latency = |from, to| p99(latencies(&guilds, &observers, from..to)).map(|p99| p99.as_secs_f64() * 1e3);
     if let Some((calm, storm)) = latency(calm_start, storm_start).zip(latency(storm_start, storm_end)) {
-        for (measure, value) in [(CALM, calm), (STORM, storm), (RATIO, storm / calm)] {
+        for (measure, value) in [(CALM, calm), (STORM, storm)] {
             site.record(measure, Value::Measured(value));
         }
     }
