@@ -180,7 +180,7 @@ async fn start_system(
 async fn start_engine(config: &Config, host: &Host, balancer: Arc<Balancer>) -> Result<Engine, Fault> {
     let workers = match (config.workers, host.workers) {
         (0, 1) => std::thread::available_parallelism().map_or(1, usize::from),
-        // `up.workers`, if it was raised from its default.
+        // `up.workers` applies only above 1, which files of earlier releases list as the default.
         (0, workers) | (workers, _) => workers,
     };
     let seed = host.seed;

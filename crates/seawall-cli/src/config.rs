@@ -44,6 +44,8 @@ use crate::up::{Start, System};
 
 /// The shipped `seawall.toml`, which documents every key.
 // A symbolic link to the file in the repository's root: `cargo package` includes only files inside the crate.
+/// A RESP port's event loops take as many of a runtime's 512 blocking threads.
+pub(crate) const WORKERS_MAX: usize = 256;
 pub(crate) const SHIPPED: &str = include_str!("config/shipped.toml");
 /// Loaded if it exists and neither `--config` nor `SEAWALL_CONFIG` names a file.
 const DEFAULT_FILE: &str = "seawall.toml";
@@ -330,8 +332,8 @@ impl Config {
     /// Returns the invalid values of the shared sections and those of `systems`, each with its key and a fix.
     fn check(&self, systems: &[System]) -> Vec<String> {
         let mut problems = Vec::new();
-        if self.up.workers == 0 || self.up.workers > 256 {
-            problems.push("up.workers: must be between 1 and 256".into());
+        if self.up.workers > WORKERS_MAX {
+            problems.push(format!("up.workers: use 1 to {WORKERS_MAX}, or 0 for one per core"));
         }
         if let Err(error) = self.up.installation_id() {
             problems.push(format!("up.installation: {error}; `seawall installation` shows the id"));

@@ -98,14 +98,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("bad.toml");
         for (text, expected) in [
-            ("up = { wrokers = 1, workers = 0 }", &["up.wrokers", "up.workers"][..]),
+            ("up = { wrokers = 1, workers = 257 }", &["up.wrokers", "up.workers"][..]),
             (
                 "balancer.route = [{ host = 'a', backend = ['a:1'] }, { host = 'b', backends = ['b'] }]",
                 &["balancer.route[0]", "balancer.route[1].backends"],
             ),
             ("[balancer]\nroute = [{ pool = 'a' }]\npool.a.backend = ['a:1']", &["balancer.pool.a.backend"]),
             (
-                "up.workers = 0\nbalancer.listener = [{ name = 'a', lisen = '127.0.0.1:1' }]",
+                "up.workers = 257\nbalancer.listener = [{ name = 'a', lisen = '127.0.0.1:1' }]",
                 &["balancer.listener[0]", "up.workers"],
             ),
         ] {

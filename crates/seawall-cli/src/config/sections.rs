@@ -19,7 +19,7 @@ pub(crate) struct Up {
     pub(crate) installation: String,
     /// Where the relative paths in the configuration file start.
     pub(crate) paths_relative_to: RelativeTo,
-    /// Worker threads in each system's runtime. A RESP port gets the same number again.
+    /// Worker threads in each system's runtime; 0 means one per core. A RESP port gets the same number again.
     pub(crate) workers: usize,
     /// Time allowed for in-flight work to finish after SIGTERM.
     #[serde(with = "seawall_policy::duration")]
@@ -45,7 +45,7 @@ impl Default for Up {
             advertise: String::new(),
             installation: String::new(),
             paths_relative_to: RelativeTo::WorkingDirectory,
-            workers: 1,
+            workers: 0,
             drain: Duration::from_secs(10),
             upgrade_timeout: Duration::from_secs(30),
             upgrade_drain: Duration::from_secs(3600),

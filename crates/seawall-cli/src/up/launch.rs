@@ -20,6 +20,12 @@ pub(super) fn of(up: &Up, config: &Config, systems: &[System]) -> Launch {
     args.extend(up.source.set.iter().map(|setting| flag("--set", setting.as_ref())));
     let ports = config.sharded().into_iter().flat_map(|system| system.ports());
 
+    let mut up_args: Vec<_> = up.failpoint.iter().map(|name| flag("--failpoint", name.as_ref())).collect();
+    // They share this host's cores. If each used all of them, one more would add no capacity.
+    if config.up.workers == 0 {
+        up_args.push("--set=up.workers=1".into());
+    }
+
     let source = up.source.clone();
     let reader = GroupReader(Arc::new(move |name: &str| read_group(&source, name)));
     Launch {
@@ -27,7 +33,7 @@ pub(super) fn of(up: &Up, config: &Config, systems: &[System]) -> Launch {
         binary: upgrade::binary_path().unwrap_or_else(|_| "seawall".into()),
         data: up.data.clone(),
         args,
-        up_args: up.failpoint.iter().map(|name| flag("--failpoint", name.as_ref())).collect(),
+        up_args,
         ports: ports.map(|port| (port.key, port.addr.ip())).collect(),
         is_alone: systems == [System::Operator],
     }

@@ -33,6 +33,7 @@ mod table;
 mod tests;
 mod upgrade;
 pub(crate) mod uploads;
+mod workers;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -61,6 +61,7 @@ pub(super) struct Shared {
     pub(super) own_registry: seawall_cluster::Settings,
     pub(super) seed: u64,
     pub(super) failpoints: Failpoints,
+    /// `up.workers`, which may be 0.
     pub(super) workers: usize,
     /// Why the last reload of the file was rejected; empty if it was not.
     pub(super) file_problems: watch::Sender<Vec<String>>,
@@ -299,7 +300,7 @@ impl Supervisor {
 
     fn runtime(&self) -> io::Result<Runtime> {
         Builder::new_multi_thread()
-            .worker_threads(self.shared.workers)
+            .worker_threads(super::workers::count(self.system, self.shared.workers))
             .thread_name(self.system.name())
             .enable_all()
             .build()
@@ -318,7 +319,7 @@ impl Supervisor {
             listeners: self.shared.listeners.clone(),
             metrics: self.metrics.clone(),
             tasks: tasks.clone(),
-            workers: self.shared.workers,
+            workers: runtime.metrics().num_workers(),
             // Ids come from it, so it must differ for every start. It is mixed, because systems combine it with
             // counters of their own, which would cancel a difference of a few bits.
             seed: Rng::new(self.shared.seed ^ incarnation.number).next_u64(),

@@ -1,4 +1,4 @@
-//! Holds clicks between the redirect and the journal: one bounded buffer for each worker thread.
+//! Holds clicks between the redirect and the journal: bounded buffers, of which each thread prefers one.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use super::referrer;
 
 /// Shared among the buffers; about a million clicks. They fill up only while the store is unavailable.
 const BYTES_MAX: usize = 32 << 20;
-/// Each buffer holds at least a second of what one core can serve.
+/// Each buffer holds at least a second of what one core can serve. That limits their number, so threads may share one.
 const BUFFER_BYTES_MIN: usize = 4 << 20;
 /// Classified user agents that each thread remembers.
 const AGENTS: usize = 4096;
@@ -49,8 +49,8 @@ impl Buffers {
         let new = |_| {
             Slot(Mutex::new(Buffer { records: Vec::new(), agents: vec![Default::default(); AGENTS].into() }))
         };
-        let all: Box<[Slot]> = (0..threads.max(1)).map(new).collect();
-        Buffers { bytes_max: (BYTES_MAX / all.len()).max(BUFFER_BYTES_MIN), all }
+        let all: Box<[Slot]> = (0..threads.clamp(1, BYTES_MAX / BUFFER_BYTES_MIN)).map(new).collect();
+        Buffers { bytes_max: BYTES_MAX / all.len(), all }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -61,14 +61,17 @@ impl Buffers {
         (0..self.len()).all(|index| self.lock(index).records.is_empty())
     }
 
-    /// Returns false if the calling thread's buffer is full.
+    /// Returns false if all buffers are full.
     pub(super) fn push(&self, redirect: &Redirect<'_>) -> bool {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static THREAD: usize = THREADS.fetch_add(1, Ordering::Relaxed));
-        let mut buffer = self.lock(THREAD.with(|thread| *thread) % self.all.len());
-        if buffer.records.len() >= self.bytes_max {
+        // Under a light load one thread serves most requests, and needs the others' buffers during an outage.
+        let own = THREAD.with(|thread| *thread);
+        let mut buffers = (own..own + self.len()).map(|index| self.lock(index % self.len()));
+        let Some(mut buffer) = buffers.find(|buffer| buffer.records.len() < self.bytes_max) else {
             return false;
-        }
+        };
+
         let hash = xxh3_64(redirect.user_agent);
         let known = &mut buffer.agents[hash as usize % AGENTS];
         if known.0 != hash {
@@ -121,6 +124,9 @@ mod tests {
             country: Some(*b"DE"),
         };
         let accepted = (0..100).filter(|_| buffers.push(&redirect)).count();
+        let many = Buffers { bytes_max: 1000, ..Buffers::new(128) };
+        assert_eq!((0..1000).filter(|_| many.push(&redirect)).count(), 8 * accepted, "one thread fills all");
+
         let mut records = Vec::new();
         buffers.swap(0, &mut records);
         let (agent, link, referrer) = (Agent::of(b"curl/8.5.0"), b"abc@s.example", b"example.org");

@@ -5,13 +5,11 @@ use serde::Serialize;
 
 use super::components::Builder;
 use super::pool::{Pool, Sizing};
-use super::published;
 use super::units::{number, percent};
 use super::workload::{Service, Workload, within};
 
 /// A month of 30 days.
 const MONTH_SECONDS: f64 = 30.0 * 86_400.0;
-const WORKERS: &str = "the plan counts on all of an instance's cores: set up.workers to their number";
 
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Plan {
@@ -100,14 +98,6 @@ impl Plan {
         }
         for service in &workload.service {
             let system = service.system.as_ref().unwrap_or(&service.name);
-            let by_cpu = service.instance.requests.is_none() && service.requests.is_some();
-            if by_cpu
-                && system != "balancer"
-                && published::service(system).is_some()
-                && !self.notes.contains(&WORKERS.to_owned())
-            {
-                self.notes.push(WORKERS.to_owned());
-            }
             let has_ring = systems::find(system.as_str()).is_some_and(|system| system.has_owners);
             self.review(workload, &today.service(service)?, service.instances, has_ring)?;
         }
