@@ -30,6 +30,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
 use crate::latency::Latency;
+use crate::probe_connection::ProbeConnection;
 use crate::traffic::BackendTraffic;
 
 /// Duration of the first ejection after a refused connection.
@@ -110,6 +111,7 @@ pub struct Backend {
     closing: Arc<Notify>,
     pub(crate) latency: Latency,
     pub(crate) traffic: BackendTraffic,
+    pub(crate) probe_connection: ProbeConnection,
     breaker: ArcSwap<Breaker>,
     cold: Mutex<ColdState>,
 }
@@ -162,6 +164,7 @@ impl Backend {
             closing: Arc::default(),
             latency: Latency::default(),
             traffic: BackendTraffic::default(),
+            probe_connection: ProbeConnection::default(),
             breaker: ArcSwap::from_pointee(Breaker::new(policy.clone())),
             cold: Mutex::default(),
         }

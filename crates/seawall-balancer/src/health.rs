@@ -2,7 +2,7 @@
 //!
 //! One task schedules the checks; each check runs as its own task, at most [`CHECKS_MAX`] at a time. A
 //! backend is first checked immediately and then once per interval, with ±10 % jitter so that checks started
-//! together drift apart.
+//! together drift apart. Checks on [kept connections](probe_connection) are cheaper than a wake-up, so they start together.
 //!
 //! ## Inconclusive checks
 //!
@@ -23,6 +23,7 @@ use std::time::Duration;
 use seawall_cluster::Freshness;
 use seawall_net::host::{Host, State};
 use seawall_net::probe::{self, Check};
+use seawall_net::tick;
 use seawall_policy::probe::{CheckResult, HealthChange};
 use seawall_policy::{Mono, Rng};
 use seawall_proxy::handler::{Failure, FailureKind};
@@ -36,7 +37,7 @@ use crate::exchange::Balancer;
 use crate::pick::{Mode, PoolHealth};
 use crate::pool::{Pool, PoolId};
 use crate::table::Table;
-use crate::{dialogue, kubernetes, own_services};
+use crate::{dialogue, kubernetes, own_services, probe_connection};
 
 /// Maximum concurrent checks. Even if every backend hangs for the 1 s timeout, 256 are checked per second;
 /// the rest wait.
@@ -120,7 +121,7 @@ impl HealthChecker {
             if now >= evaluate_at {
                 table.pools.iter().for_each(|pool| pool.update_latency_factors());
                 self.update_pool_modes(&table, std::mem::take(&mut is_first), now);
-                evaluate_at = now + SCAN_INTERVAL_MAX;
+                evaluate_at = now + until_tick(SCAN_INTERVAL_MAX);
             }
             self.track_removed(&table);
             let next = self.start_due_checks(&table, now).map_or(evaluate_at, |due| due.min(evaluate_at));
@@ -159,7 +160,12 @@ impl HealthChecker {
             // Without a free permit, the backend stays due for the next scan.
             if is_due && let Ok(permit) = self.permits.clone().try_acquire_owned() {
                 self.spawn_check(pool.clone(), index, permit);
-                backend.set_check_due(now + interval.mul_f64(0.9 + 0.2 * self.rng.unit()));
+                let pause = if probe_connection::applies(pool, &pool.members[index]) {
+                    until_tick(interval)
+                } else {
+                    interval.mul_f64(0.9 + 0.2 * self.rng.unit())
+                };
+                backend.set_check_due(now + pause);
             }
             backend.check_due()
         };
@@ -177,7 +183,15 @@ impl HealthChecker {
             }
             let started = clock.now();
             let was_busy = is_busy(&pool, index, started);
-            let timed = timeout(probe.timeout, check(&member.endpoint, probe)).await;
+            let checking = async {
+                if probe_connection::applies(&pool, member)
+                    && probe_connection::confirm(member, probe, started).await
+                {
+                    return Ok(());
+                }
+                check(&member.endpoint, probe).await
+            };
+            let timed = timeout(probe.timeout, checking).await;
             let was_paused = clock.now().since(started) > probe.timeout * 2;
             let mut policy = probe.policy();
             if pool.settings.trusts_probe && !was_paused {
@@ -281,6 +295,12 @@ impl HealthChecker {
         reasons.sort_unstable();
         self.state.send_replace(State::serving(&reasons));
     }
+}
+
+/// The time until the next tick. A scan can run just before the tick that it was scheduled for, and then skips it.
+fn until_tick(period: Duration) -> Duration {
+    let pause = tick::until_next(period);
+    if pause < period / 10 { pause + period } else { pause }
 }
 
 /// Whether a check may have to wait for a worker. A full backend gets no requests anyway, so only a pool that fails

@@ -43,6 +43,7 @@ mod own_services;
 mod owner_hints;
 pub mod pick;
 pub mod pool;
+mod probe_connection;
 mod queue;
 mod resolver;
 mod resumption;

@@ -62,7 +62,7 @@ pub trait Handler: 'static {
     /// The engine closed a connection for what it started with.
     fn on_rejected(&self, client: &Client, rejection: Rejection);
 
-    /// Reports, once a second, how long ready tasks wait on this worker's event loop.
+    /// Reports, once a second unless the worker is idle, how long ready tasks wait on this worker's event loop.
     fn on_queue_wait(&self, wait: Duration);
 }
 

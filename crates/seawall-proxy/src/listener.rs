@@ -218,12 +218,18 @@ struct Registration<H> {
 impl<H> Drop for Registration<H> {
     fn drop(&mut self) {
         self.port.wakers.borrow_mut().remove(self.key);
+        let clients = &self.port.worker.clients;
+        clients.set(clients.get() - 1);
         self.port.worker.connections.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 fn spawn<H: Handler>(port: &Rc<Port<H>>, stream: TcpStream, peer: SocketAddr) {
     port.worker.connections.open.fetch_add(1, Ordering::Relaxed);
+    let clients = &port.worker.clients;
+    if clients.replace(clients.get() + 1) == 0 {
+        port.worker.first_client.notify_waiters();
+    }
     let key = port.wakers.borrow_mut().insert(Waker::noop().clone());
     let registration = Registration { port: port.clone(), key };
     port.worker.tasks.local("proxy", serve(registration, stream, peer));

@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use seawall_net::host::{End, Fault, Host};
 use seawall_net::tasks::Tasks;
 use seawall_policy::{Clock, Mono};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::engine::Socket;
 use crate::fields::Fields;
@@ -24,6 +24,8 @@ use crate::upstream::Pool;
 /// How often idle backend connections are checked and the event loop's delay is sampled.
 const TICK: Duration = Duration::from_millis(250);
 const TICKS_PER_REPORT: usize = 4;
+/// How often an idle worker looks for what it is not woken for: a UDP socket, or a background request's connection.
+const IDLE_PAUSE: Duration = Duration::from_secs(30);
 /// Minimum time between a worker's warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -57,6 +59,10 @@ pub(crate) struct Worker {
     pub(crate) handshakes: Turns,
     pub(crate) closes: Turns,
     pub(crate) connections: Arc<Connections>,
+    /// This worker's own client connections over TCP.
+    pub(crate) clients: Cell<usize>,
+    /// Notified when that number leaves 0.
+    pub(crate) first_client: Notify,
     /// Cloned by each connection that keeps its request state between requests, to count them.
     pub(crate) warm: Rc<()>,
     /// Cloned by each buffered response, to count them.
@@ -76,6 +82,13 @@ impl Worker {
 
     pub(crate) fn has_room(&self) -> bool {
         self.connections.open.load(Ordering::Relaxed) < self.connections.max.load(Ordering::Relaxed)
+    }
+
+    /// Whether there is nothing to sweep or to measure. UDP traffic needs no connection.
+    fn is_idle(&self) -> bool {
+        self.clients.get() == 0
+            && self.pool.is_empty()
+            && self.connections.udp_sockets.load(Ordering::Relaxed) == 0
     }
 
     pub(crate) fn may_warn(&self) -> bool {
@@ -122,6 +135,8 @@ pub(crate) async fn run<H: Handler>(
         handshakes: Turns::new(HANDSHAKES_PER_TURN),
         closes: Turns::new(CLOSES_PER_TURN),
         connections,
+        clients: Cell::new(0),
+        first_client: Notify::new(),
         warm: Rc::new(()),
         spools: Rc::new(()),
         buffered: Rc::default(),
@@ -163,6 +178,13 @@ async fn maintain(worker: &Worker, handler: &impl Handler) {
             worker.pool.sweep(now);
         }
         worker.pipes.sweep();
-        handler.on_queue_wait(wait);
+
+        if worker.is_idle() {
+            // The last report stays in force.
+            handler.on_queue_wait(Duration::ZERO);
+            _ = tokio::time::timeout(IDLE_PAUSE, worker.first_client.notified()).await;
+        } else {
+            handler.on_queue_wait(wait);
+        }
     }
 }

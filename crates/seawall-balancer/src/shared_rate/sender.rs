@@ -62,7 +62,7 @@ impl Sender {
 
     pub(super) async fn run(self: Arc<Self>, balancer: Arc<Balancer>, id: u64) {
         let mut pause = Duration::ZERO;
-        while self.host.tasks.sleep(pause).await {
+        while self.host.tasks.tick(pause).await {
             let table = balancer.table();
             let peers = &table.config.rate_peers;
             pause = if peers.is_empty() { IDLE_INTERVAL } else { REPORT_INTERVAL };

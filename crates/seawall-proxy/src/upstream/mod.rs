@@ -185,4 +185,8 @@ impl Pool {
             .borrow_mut()
             .retain(|_, connections| connections.sweep(now) || Rc::strong_count(connections) > 1);
     }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.http1.borrow().is_empty() && self.http2.borrow().is_empty()
+    }
 }
