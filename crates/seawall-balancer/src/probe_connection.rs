@@ -18,7 +18,8 @@ use seawall_policy::Mono;
 use seawall_proxy::{Endpoint, Protocol, Stream};
 
 use crate::backend::Health;
-use crate::config::Probe;
+use crate::config::{Probe, ProbeKind};
+use crate::own_services;
 use crate::pool::{Member, Pool};
 
 /// How long an instance without failed requests can refuse new connections unnoticed.
@@ -41,9 +42,12 @@ struct Open {
 
 /// Whether the member's next check may use a kept connection.
 pub(crate) fn applies(pool: &Pool, member: &Member) -> bool {
-    pool.settings.trusts_probe
-        && pool.settings.probe.port.is_none()
-        && member.endpoint.tls.is_some()
+    let probe = &pool.settings.probe;
+    member.endpoint.tls.is_some()
+        && probe.kind == ProbeKind::Http
+        && probe.asks_readiness()
+        && probe.port.is_none()
+        && own_services::is_system(pool)
         && member.endpoint.protocol == Protocol::Http1
         && member.backend.health() == Health::Up
         && member.backend.last_error().is_none()

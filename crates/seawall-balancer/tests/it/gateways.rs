@@ -144,6 +144,29 @@ fn remove_gateways(fixture: &Fixture) {
 }
 
 #[test]
+fn upgrades_beyond_the_window_reach_a_gateway_that_holds_the_earlier_ones() {
+    const CLIENTS: usize = 80;
+    let gateway = Gateway::start();
+    let fixture = balancer(&[&gateway], "1m");
+    gateway.set(Mode::Silent);
+
+    let clients = [(); CLIENTS].map(|()| {
+        let mut client = peer(TcpStream::connect(fixture.data).unwrap());
+        client.send(&format!("GET / HTTP/1.1\r\nhost: one.test\r\n{UPGRADE}\r\n"));
+        client
+    });
+    let held = &gateway.shared.held;
+    wait_until("all upgrades arrive", || held.lock().unwrap().len() >= CLIENTS);
+
+    for upgrade in held.lock().unwrap().iter_mut() {
+        upgrade.send(&format!("HTTP/1.1 101 OK\r\n{UPGRADE}\r\n"));
+    }
+    for mut client in clients {
+        assert!(client.head().starts_with("http/1.1 101"));
+    }
+}
+
+#[test]
 fn client_returns_to_its_gateway_only_while_that_is_ready() {
     let (a, b, unlisted) = (Gateway::start(), Gateway::start(), Gateway::start());
     let fixture = balancer(&[&a, &b], "1s");
