@@ -174,7 +174,7 @@ impl Adopter {
         let (storage, SessionCursor { user, client_shard, .. }) = (&self.env.storage, &replay.cursor);
         let guilds = self.load_guilds(&replay.cursor, received).await.map_err(storage_unavailable)?;
         let (lsn, positions, present) = {
-            let mut log_state = self.log.lock();
+            let mut log_state = self.log.lock_between_batches();
             let view = self.views.track_view(&mut log_state, *user, *client_shard, &guilds);
             let present = Present::new(*user, view, &guilds, self.env.clock.wall());
             (log_state.head(), log_state.positions.clone(), present)

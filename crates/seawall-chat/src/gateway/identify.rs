@@ -181,7 +181,7 @@ impl IdentifyHandler {
             tracing::error!(error = %chain(&error), "cannot generate a session id");
             CloseReason::Reconnect("The service is not available; try again.")
         })?);
-        let mut log_state = self.log.lock();
+        let mut log_state = self.log.lock_between_batches();
         let view = self.views.track_view(&mut log_state, user, request.client_shard, guilds);
         let guild_creates =
             if request.intents & intents::GUILDS == 0 { 0 } else { view.guilds().len() as u64 };

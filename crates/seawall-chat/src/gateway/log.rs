@@ -47,6 +47,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Log {
     env: Arc<Env>,
     degradation: Degradation,
+    /// Held by the sequencer from applying events until it has appended their entries. Lock order: this, then `state`.
+    pub(super) batch: Mutex<()>,
     state: Mutex<LogState>,
     pub(super) ring: Ring,
     pub(super) dirty: DirtyQueue,
@@ -150,6 +152,7 @@ impl Log {
         let (unpublished, copies, fences, index) = Default::default();
         let state = LogState { journal, unpublished, copies, fences, positions, index, flush_deadline: None };
         Ok(Log {
+            batch: Mutex::new(()),
             state: Mutex::new(state),
             ring: Ring::new(0, env.config.ring_entries, env.config.ring_bytes),
             dirty: DirtyQueue::default(),
@@ -164,6 +167,13 @@ impl Log {
 
     pub(super) fn lock(&self) -> MutexGuard<'_, LogState> {
         self.state.lock()
+    }
+
+    /// Locks the log for computing a view. Within a batch the guilds are ahead of the log's head, and the session would
+    /// get earlier events under later permissions.
+    pub(super) fn lock_between_batches(&self) -> MutexGuard<'_, LogState> {
+        let _batch = self.batch.lock();
+        self.lock()
     }
 
     pub(super) fn session(&self, id: SessionId) -> Option<Arc<Session>> {

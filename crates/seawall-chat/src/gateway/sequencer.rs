@@ -89,8 +89,14 @@ impl Sequencer {
         // Hold joined guilds until they have subscribers, or they could be evicted.
         let mut pinned = self.preload_joined_guilds(batch.as_mut_slice()).await;
         while batch.len() > 0 {
-            let (bodies, departures) = self.translate(&mut batch);
-            if !self.append_with_retry(bodies, &departures).await {
+            let appended = {
+                let _batch = self.log.batch.lock();
+                let (bodies, departures) = self.translate(&mut batch);
+                self.try_append(bodies, &departures).map_err(|failure| (failure.bodies, departures))
+            };
+            if let Err((bodies, departures)) = appended
+                && !self.append_with_retry(bodies, &departures).await
+            {
                 return;
             }
             let positions = self.log.lock().positions.clone();

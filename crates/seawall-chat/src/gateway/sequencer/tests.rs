@@ -38,6 +38,34 @@ async fn burst_is_split_into_batches_with_progress_entries() {
 }
 
 #[tokio::test]
+async fn another_thread_never_sees_an_applied_event_without_its_entry() {
+    const EVENTS: u64 = 500;
+    let fixture = Fixture::new().await;
+    let hub = fixture.hub().await;
+    let ann = fixture.create_user(5).await;
+    let (conn, _client) = connect().await;
+    identify(&hub, &conn, &ann).await;
+    let start = hub.log.lock().positions[0].0;
+
+    let log = hub.log.clone();
+    let observer = std::thread::spawn(move || {
+        let mut applied = 0;
+        while applied < EVENTS {
+            let state = log.lock_between_batches();
+            applied = state.positions[0].0 - start;
+            assert_eq!(state.head(), applied);
+        }
+    });
+    for at in start + 1..=start + EVENTS {
+        let d = RawValue::from_string("{}".to_owned()).unwrap();
+        let to = Audience::Users(vec![ann.id]);
+        let event = Event { t: EventKind::MessageCreate, to, author: None, mentions: vec![], d };
+        hub.sequencer.process_batch(vec![FeedItem::Durable { shard: 0, at: Position(at), event }]).await;
+    }
+    observer.join().unwrap();
+}
+
+#[tokio::test]
 async fn oversized_entry_ends_only_its_own_session() {
     let fixture = Fixture::new().await;
     let (hub, ann, ben) = (fixture.hub().await, fixture.create_user(5).await, fixture.create_user(6).await);
