@@ -81,6 +81,8 @@ impl Weighter<Id, WeightedFeed> for FeedWeighter {
 
 pub struct FeedCache {
     feeds: Cache<Id, WeightedFeed, FeedWeighter>,
+    /// Held to add or replace an entry of `feeds`.
+    inserting: Mutex<()>,
     options: Options,
     clock: Arc<dyn Clock>,
     celebrities: AnnouncedCelebrities,
@@ -100,6 +102,7 @@ impl FeedCache {
         let expected = usize::try_from(options.budget / 2_048).unwrap_or(usize::MAX).clamp(64, 1 << 20);
         Arc::new(FeedCache {
             feeds: Cache::with_weighter(expected, options.budget, FeedWeighter),
+            inserting: Mutex::new(()),
             options,
             clock,
             celebrities: AnnouncedCelebrities::default(),
@@ -169,8 +172,18 @@ impl FeedCache {
 
     fn get_or_insert(&self, reader: Id) -> WeightedFeed {
         let empty = || Ok::<_, Infallible>(WeightedFeed::new(Arc::default()));
+        let _inserting = self.inserting.lock();
         let Ok(cached) = self.feeds.get_or_insert_with(&reader, empty);
         cached
+    }
+
+    /// Updates a feed's weight. If another thread has dropped it meanwhile, it misses changes and must not return.
+    fn reweigh(&self, reader: Id, feed: Arc<Mutex<CachedFeed>>) {
+        let weighted = WeightedFeed::new(feed);
+        let _inserting = self.inserting.lock();
+        if self.feeds.peek(&reader).is_some_and(|current| Arc::ptr_eq(&current.feed, &weighted.feed)) {
+            drop(self.feeds.replace(reader, weighted, false));
+        }
     }
 
     /// Stores a built feed. Returns false if the build was superseded or invalidated while it ran.
@@ -178,8 +191,7 @@ impl FeedCache {
         let Some(cached) = self.feeds.peek(&reader) else { return false };
         let is_stored = cached.feed.lock().finish_build(build_id, built, self.clock.now());
         if is_stored {
-            // Reinsert to update the weight.
-            self.feeds.insert(reader, WeightedFeed::new(cached.feed));
+            self.reweigh(reader, cached.feed);
         }
         is_stored
     }
@@ -212,7 +224,7 @@ impl FeedCache {
                 let has_grown = feed.size() != before;
                 drop(feed);
                 if has_grown {
-                    self.feeds.insert(*reader, WeightedFeed::new(cached.feed));
+                    self.reweigh(*reader, cached.feed);
                 }
                 self.wake(*reader);
             }
@@ -253,7 +265,6 @@ impl FeedCache {
 
     /// Invalidates a reader's feed after their follow list changed.
     pub fn invalidate(&self, reader: Id) {
-        // Clear in place instead of removing: a concurrent holder would reinsert the old contents.
         if let Some(cached) = self.feeds.peek(&reader) {
             cached.feed.lock().invalidate();
         }
@@ -325,5 +336,29 @@ impl FeedCache {
             hits: self.hits.load(Ordering::Relaxed),
             misses: self.misses.load(Ordering::Relaxed),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_net::clock::SystemClock;
+
+    use super::*;
+
+    #[test]
+    fn feed_that_is_dropped_during_an_update_stays_dropped() {
+        let ttls = Ttls { fresh_for: ONLINE_WINDOW, stale_max: ONLINE_WINDOW };
+        let options = Options { budget: 1 << 20, ttls, active_within: ONLINE_WINDOW, lossy_above: 100 };
+        let cache = FeedCache::new(options, Arc::new(SystemClock::new()));
+        let reader: Id = "1".parse().unwrap();
+
+        let old = cache.get_or_insert(reader).feed;
+        cache.remove_reader(reader);
+        cache.reweigh(reader, old.clone());
+        assert_eq!(cache.stats().feeds, 0);
+
+        let new = cache.get_or_insert(reader).feed;
+        cache.reweigh(reader, old);
+        assert!(Arc::ptr_eq(&cache.get_or_insert(reader).feed, &new));
     }
 }
