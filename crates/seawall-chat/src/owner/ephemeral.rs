@@ -6,10 +6,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use seawall_cluster::ownership::{RANGES, Range, Term, View};
-use tokio::sync::{broadcast, watch};
+use seawall_net::tick;
+use tokio::sync::{Notify, broadcast, watch};
+use tokio::time::timeout;
 
 use super::feed_item::{FeedSender, SubscriberGone};
 use super::interest::Filter;
@@ -19,10 +22,15 @@ use super::{Client, FeedItem};
 use crate::event::Presence;
 use crate::storage::hk_user;
 
+/// How often lost gateways are looked for while no presence changes.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The ephemeral state of this process's ranges.
 pub(super) struct Publisher {
     events: broadcast::Sender<Arc<FeedItem>>,
     presences: Mutex<Presences>,
+    /// Notified when a gateway has reported a presence.
+    pub(super) presence_reported: Notify,
     /// Signals that presences have changed.
     presences_changed: watch::Sender<()>,
     /// The filters of other processes' gateways.
@@ -32,7 +40,13 @@ pub(super) struct Publisher {
 impl Publisher {
     pub(super) fn new() -> Publisher {
         let (presences, presences_changed, filters) = Default::default();
-        Publisher { events: broadcast::Sender::new(EPHEMERALS_MAX), presences, presences_changed, filters }
+        Publisher {
+            events: broadcast::Sender::new(EPHEMERALS_MAX),
+            presences,
+            presence_reported: Notify::new(),
+            presences_changed,
+            filters,
+        }
     }
 
     /// Takes [`FeedItem::Ephemeral`] or [`FeedItem::GuildChanged`].
@@ -77,7 +91,12 @@ impl Publisher {
 pub(super) async fn keep_publishing(client: Client) {
     let shared = &client.0;
     while shared.terms.strong_count() > 0 {
-        tokio::time::sleep(PRESENCE_INTERVAL / 2).await;
+        let has_changes = shared.publisher.presences().has_unpublished();
+        let reported = shared.publisher.presence_reported.notified();
+        if has_changes || timeout(tick::until_next(IDLE_INTERVAL), reported).await.is_ok() {
+            tick::next(PRESENCE_INTERVAL / 2).await;
+        }
+
         if shared.publisher.presences().tick(shared.clock.now()).is_some() {
             shared.publisher.presences_changed.send_replace(());
         }

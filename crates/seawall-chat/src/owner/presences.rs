@@ -168,6 +168,10 @@ impl Presences {
         (self.last_version > before).then_some(self.last_version)
     }
 
+    pub(super) fn has_unpublished(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
     fn expire_gateways(&mut self, now: Mono) {
         let is_expired =
             |g: &Gateway| g.unsubscribed_at.is_some_and(|since| now.since(since) >= GATEWAY_TIMEOUT);

@@ -216,6 +216,7 @@ impl OwnershipTerm {
                     activities,
                     self.clock.now(),
                 );
+                self.publisher.presence_reported.notify_one();
                 Ok(empty_response())
             }
             Command::WakeCleanup => {
