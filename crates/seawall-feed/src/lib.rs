@@ -315,7 +315,7 @@ async fn watch_models(storage: &Storage, host: &Host) -> watch::Receiver<Arc<Ver
     changed.mark_changed();
     host.tasks.critical("feed-models", async move {
         // Poll at an interval: a busy store changes constantly, the model rarely.
-        while tasks.sleep(REFRESH_INTERVAL).await {
+        while tasks.tick(REFRESH_INTERVAL).await {
             if changed.has_changed().unwrap_or(true) {
                 changed.borrow_and_update();
                 match load_model(&storage).await {
@@ -378,7 +378,7 @@ fn publish_state(
             tokio::select! {
                 Ok(()) = views.changed() => {}
                 Ok(()) = graph_changes.changed() => {}
-                is_running = tasks.sleep(REFRESH_INTERVAL) => if !is_running { return },
+                is_running = tasks.tick(REFRESH_INTERVAL) => if !is_running { return },
             }
             send_if_changed(&sender, current_state());
         }

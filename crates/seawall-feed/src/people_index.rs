@@ -30,7 +30,7 @@ pub(crate) fn start(service: Arc<Service>, host: &Host) {
             (0..deps.storage.shards()).map(|shard| deps.storage.changed(shard)).collect();
         // An idle store is not read again.
         let mut is_due = true;
-        while tasks.sleep(INTERVAL).await {
+        while tasks.tick(INTERVAL).await {
             until_first(&deps.ownership, true).await;
             for shard in commits.iter_mut().filter(|shard| shard.has_changed().unwrap_or(true)) {
                 shard.mark_unchanged();

@@ -240,7 +240,7 @@ async fn report_metrics(
             let lag = position.saturating_sub(follower.applied(shard).0);
             metrics.set_lag(shard, lag, follower.lag(shard));
         }
-        if !tasks.sleep(METRICS_INTERVAL).await {
+        if !tasks.tick(METRICS_INTERVAL).await {
             return;
         }
     }

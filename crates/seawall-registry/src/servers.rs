@@ -324,7 +324,7 @@ impl Registry {
 
     /// Sends heartbeats and, on the leader, detects failed servers. Runs until shutdown.
     pub(crate) async fn run_heartbeats(self: Arc<Self>) {
-        while self.tasks.sleep(HEARTBEAT_INTERVAL).await {
+        while self.tasks.tick(HEARTBEAT_INTERVAL).await {
             let round = async {
                 // The next round retries any failure.
                 if self.has_leader() && self.send_heartbeat().await.is_ok() {

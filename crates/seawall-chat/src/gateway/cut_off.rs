@@ -71,7 +71,7 @@ impl OtherGateways {
 /// Runs until the system stops.
 pub(super) async fn run(tasks: Tasks, log: Arc<Log>, others: OtherGateways, is_ready: impl Fn() -> bool) {
     let (mut checks, mut unready): (u32, u32) = (0, 0);
-    while tasks.sleep(CHECK_INTERVAL).await {
+    while tasks.tick(CHECK_INTERVAL).await {
         unready = if is_ready() { 0 } else { unready.saturating_add(1) };
         let is_region_lost = others.has_regions && unready >= REGION_CHECKS_MIN;
         let is_cut_off = unready > 0 && (is_region_lost || others.may_serve().await) && !is_ready();

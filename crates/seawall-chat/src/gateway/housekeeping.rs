@@ -50,7 +50,7 @@ impl Housekeeping {
     /// Runs housekeeping until the system stops.
     pub(super) async fn run(self: Arc<Self>) {
         let mut ticks: u32 = 0;
-        while self.env.tasks.sleep(TICK).await {
+        while self.env.tasks.tick(TICK).await {
             ticks = ticks.wrapping_add(1);
             let now = self.env.clock.now();
             for session in self.scan_sessions(now, ticks) {

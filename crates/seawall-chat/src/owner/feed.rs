@@ -136,7 +136,7 @@ impl Client {
                 biased;
                 result = changed.changed() => return result.map_err(|_| SubscriberGone),
                 () = self.0.polls_due[shard as usize].notified() => break,
-                () = tokio::time::sleep(CONFIRM_INTERVAL) => {}
+                () = seawall_net::tick::next(CONFIRM_INTERVAL) => {}
             }
         }
         drop(storage.position(shard).await);

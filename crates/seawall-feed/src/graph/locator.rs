@@ -160,7 +160,8 @@ impl Locator {
     /// Returns the reason once a heartbeat fails.
     async fn watch(&self, follower: &Connections) -> String {
         loop {
-            let is_suspected = timeout(HEARTBEAT_INTERVAL, self.check.notified()).await.is_ok();
+            let pause = seawall_net::tick::until_next(HEARTBEAT_INTERVAL);
+            let is_suspected = timeout(pause, self.check.notified()).await.is_ok();
             if let Err(error) = probe(follower, is_suspected).await {
                 return error.reason;
             }

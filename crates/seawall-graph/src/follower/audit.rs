@@ -47,7 +47,7 @@ impl Follower {
         let mut queues: [VecDeque<Round>; DELAYS.len()] = Default::default();
         // An alert on an increase needs the series before the first violation.
         DELAYS.iter().for_each(|(_, label)| self.check(&[], label));
-        while tasks.sleep(ROUND_INTERVAL).await {
+        while tasks.tick(ROUND_INTERVAL).await {
             let samples: Arc<[_]> = std::mem::take(&mut *self.samples.lock()).into();
             let now = self.clock.now();
             for (queue, (delay, label)) in queues.iter_mut().zip(DELAYS) {

@@ -66,7 +66,7 @@ impl Follower {
             tokio::select! {
                 // After a failure, wait out the delay so that commits cannot make this loop spin.
                 _ = changed.changed(), if is_healthy => {}
-                () = sleep(CONFIRM_INTERVAL) => {}
+                () = seawall_net::tick::next(CONFIRM_INTERVAL) => {}
             }
         }
     }

@@ -117,7 +117,7 @@ impl Collector {
                 (state.members, state.error) = (members, error);
             }
             self.publish();
-            if !self.host.tasks.sleep(DISCOVERY_INTERVAL).await {
+            if !self.host.tasks.tick(DISCOVERY_INTERVAL).await {
                 return;
             }
         }
@@ -136,6 +136,7 @@ impl Collector {
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
+                    ticks.reset_after(seawall_net::tick::until_next(interval));
                     let due = self.state().table.start_probes();
                     probes.extend(due.into_iter().map(|(key, instance)| self.probe(key, instance)));
                     self.publish();

@@ -103,7 +103,7 @@ impl Federation {
 
     async fn reload(self: Arc<Self>, mut updates: watch::Receiver<Arc<Config>>) {
         let mut last_error = None;
-        while self.host.tasks.sleep(RELOAD_INTERVAL).await {
+        while self.host.tasks.tick(RELOAD_INTERVAL).await {
             let current = self.peers();
             let config = match updates.borrow_and_update() {
                 update if update.has_changed() => update.federation.clone(),

@@ -25,7 +25,7 @@ impl Registry {
         let mut snapshots = 0;
         // Gossip nodes must agree on the ids of leases, and on the order of evictions.
         let seed = if self.is_server { self.rng.lock().next_u64() } else { 0 };
-        while self.tasks.sleep(TICK).await {
+        while self.tasks.tick(TICK).await {
             // Only the leader receives heartbeats, so only it may expire leases.
             let is_leader = self.sync_leadership();
             if is_leader && !self.is_isolated {
@@ -68,7 +68,7 @@ impl Registry {
 
     async fn run_reaper(&self) {
         let mut round_at = self.clock.now() + REAP_INTERVAL;
-        while self.tasks.sleep(TICK).await {
+        while self.tasks.tick(TICK).await {
             let Some(term) = self.log.node.leader_term().filter(|_| self.sync_leadership()) else { continue };
             let overdue = {
                 let (mut leases, now) = (self.state.leases(), self.clock.now());

@@ -23,7 +23,7 @@ pub(super) async fn load(file: &Path, tasks: &Tasks) -> Result<Secret, String> {
 
 async fn follow(file: PathBuf, mut ring: KeyRing, secret: Secret, tasks: Tasks) {
     let mut last_error = None;
-    while tasks.sleep(RELOAD_INTERVAL).await {
+    while tasks.tick(RELOAD_INTERVAL).await {
         let next = read(&file, &tasks).await.and_then(|next| require_overlap(&ring, next));
         let error = next.as_ref().err().cloned();
         if let Some(error) = error.as_ref().filter(|_| error != last_error) {
