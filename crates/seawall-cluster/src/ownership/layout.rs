@@ -32,7 +32,7 @@ const NO_MEMBER: u32 = 0;
 pub struct Member {
     pub(super) number: u32,
     /// Different for every start. Before a `+` it names a restored store's generation, and after an `@` the network
-    /// namespace.
+    /// namespace. Each `~` starts a capability: older releases would drop a new field when they rewrite the layout.
     pub(super) holder: String,
     pub(super) address: String,
     /// The secret that other processes present to it.
@@ -83,6 +83,12 @@ impl Member {
     #[must_use]
     pub fn key(&self) -> &str {
         &self.key
+    }
+
+    /// Whether it has [announced](super::Settings::with_capability) `name`.
+    #[must_use]
+    pub fn has_capability(&self, name: &str) -> bool {
+        self.holder.split(['~', '@']).any(|part| part == name)
     }
 
     fn is_home_of(&self, range: Range) -> bool {

@@ -39,6 +39,7 @@ pub struct Settings {
     statements: &'static Statements,
     address: String,
     is_follower_only: bool,
+    capabilities: String,
 }
 
 impl Settings {
@@ -51,13 +52,26 @@ impl Settings {
         statements: &'static Statements,
         address: String,
     ) -> Settings {
-        Settings { system, set: set.clone(), statements, address, is_follower_only: false }
+        Settings {
+            system,
+            set: set.clone(),
+            statements,
+            address,
+            is_follower_only: false,
+            capabilities: String::new(),
+        }
     }
 
     /// With `true`, the process is a member that never takes a range.
     #[must_use]
     pub fn follower_only(self, is_follower_only: bool) -> Settings {
         Settings { is_follower_only, ..self }
+    }
+
+    /// Announces that this process supports something; see [`Member::has_capability`]. `name` consists of letters.
+    #[must_use]
+    pub fn with_capability(self, name: &'static str) -> Settings {
+        Settings { capabilities: format!("{}~{name}", self.capabilities), ..self }
     }
 }
 
@@ -84,11 +98,11 @@ async fn start(
     hooks: Arc<dyn Hooks>,
     host: Host,
 ) -> Result<(), Fault> {
-    let Settings { system, set, statements, address, is_follower_only } = settings;
+    let Settings { system, set, statements, address, is_follower_only, capabilities } = settings;
     let namespace = network_namespace().map(|id| format!("@{id}")).unwrap_or_default();
     let restored = set.identity().filter(|identity| identity.is_restored());
     let generation = restored.map(|identity| format!("{}+", identity.generation().id)).unwrap_or_default();
-    let holder = format!("{generation}{}{namespace}", seawall_net::random::hex_id()?);
+    let holder = format!("{generation}{}{capabilities}{namespace}", seawall_net::random::hex_id()?);
     let (key, region) = (ownership.0.key.clone(), set.get(0).region().map(str::to_owned));
     let candidate =
         Member { holder: holder.clone(), address, key, is_follower_only, region, ..Member::default() };
