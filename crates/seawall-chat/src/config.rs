@@ -67,6 +67,8 @@ pub struct Config {
     pub store_breaker: breaker::Policy,
     /// The cache that all processes share.
     pub redis: Redis,
+    /// Old messages on Cassandra or ScyllaDB.
+    pub history: seawall_history::Config,
     /// Degradation policy: which features are reduced under sustained load, and when they return.
     pub degradation: degradation::Policy,
     /// Push notifications.
@@ -107,6 +109,7 @@ impl Default for Config {
             rates: Rates::default(),
             store_breaker: breaker::Policy::consecutive_failures().fast_probe(),
             redis: Redis { ttl: Duration::from_secs(3600), ..Redis::default() },
+            history: seawall_history::Config::default(),
             degradation: degradation::Policy::chat_fast_recovery(),
             push: crate::push::PushConfig::default(),
             files: seawall_media::Config::default(),
@@ -171,6 +174,7 @@ impl Config {
             "use 1s or more; shorter ones make a busy machine look dead",
         );
         errors.extend(self.push.check());
+        errors.extend(self.history.check());
         errors.extend(self.files.check(NAME));
         errors.extend(self.rates.check().into_iter().map(|advice| format!("chat.rates.{advice}")));
         errors.extend(

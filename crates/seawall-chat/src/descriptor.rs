@@ -47,6 +47,7 @@ impl ShardedSystem for Config {
     fn check_files(&self) -> Vec<String> {
         let mut problems = Vec::new();
         problems.extend(self.push.check_files());
+        problems.extend(self.history.check_files());
         problems.extend(self.files.check_files(NAME));
         problems
     }

@@ -18,6 +18,7 @@
 //! | `POST /sessions/{session_id}/kick` `{"how"}` | 204; see [`KickMode`] |
 //! | `GET /push`, `/push/failed`; `POST /push/retry`, `/push/discard` | undelivered notifications |
 //! | `POST /import`, `GET /export/…` | see [`crate::import`] |
+//! | `GET /history`; `POST /history/take-over` | the state of the history tier; the keyspace's new holder |
 //! | `GET /ladder` | this process's [`LadderReport`] |
 //! | `PUT /ladder` `{"level"}` | the same, after pinning the level; null unpins it |
 //!
@@ -25,6 +26,7 @@
 
 mod accounts;
 mod export;
+mod history;
 mod import;
 mod import_messages;
 mod push;
@@ -81,6 +83,8 @@ pub(super) fn router() -> Router<Arc<Api>> {
         .route("/push/failed", get(AdminEndpoint(push::failed)))
         .route("/push/retry", post(AdminEndpoint(push::retry)))
         .route("/push/discard", post(AdminEndpoint(push::discard)))
+        .route("/history", get(AdminEndpoint(history::status)))
+        .route("/history/take-over", post(AdminEndpoint(history::take_over)))
         .route("/import", post(AdminEndpoint(import::handle)))
         .route("/import/channels/{channel_id}/files", post(AdminEndpoint(import::upload)))
         .route("/export/guilds/{guild_id}", get(AdminEndpoint(export::guild)))

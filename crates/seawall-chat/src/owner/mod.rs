@@ -61,7 +61,7 @@ use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
 use tokio::sync::{Notify, watch};
 
-pub(crate) use self::cleanup::deletion_json;
+pub(crate) use self::cleanup::{HistoryJob, deletion_json};
 use self::ephemeral::Publisher;
 pub use self::feed::Subscription;
 pub(crate) use self::feed::any as any_changed;
@@ -131,8 +131,11 @@ pub(crate) async fn join(
     is_follower_only: bool,
 ) -> Result<Client, Fault> {
     let ownership = Ownership::new(host)?;
-    let settings =
+    let mut settings =
         Settings::new(crate::config::NAME, &storage.shards, OWNERSHIP, reachable(own_address).to_string());
+    if storage.tier().is_some() {
+        settings = settings.with_capability(crate::storage::tier::CAPABILITY);
+    }
     let terms = Arc::new_cyclic(|terms| {
         Terms::new(Client(Arc::new(Shared {
             silences: (0..storage.shards()).map(|_| Silence::new(host.clock.clone())).collect(),
@@ -157,6 +160,9 @@ pub(crate) async fn join(
     });
     let client = terms.client.clone();
     ownership.start(settings.follower_only(is_follower_only), terms, host).await?;
+    if client.0.storage.tier().is_none() {
+        cleanup::watch_for_tier(&client).await;
+    }
     host.tasks.critical("chat-owner-presences", ephemeral::keep_publishing(client.clone()));
     Ok(client)
 }

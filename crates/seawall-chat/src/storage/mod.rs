@@ -9,8 +9,10 @@ pub(crate) mod accounts;
 pub(crate) mod administration;
 pub(crate) mod audit;
 mod bots;
+mod boundary;
 mod cache;
 mod changes;
+mod channel_reader;
 pub(crate) mod credentials;
 mod deletions;
 mod directs;
@@ -28,6 +30,7 @@ mod leftovers;
 mod local;
 mod lookups;
 pub(crate) mod mentions;
+mod message_reader;
 mod messages;
 mod notification_settings;
 mod open;
@@ -45,6 +48,7 @@ mod signing;
 mod summary;
 mod sweep;
 mod threads;
+pub(crate) mod tier;
 mod user_tables;
 mod users;
 
@@ -121,6 +125,7 @@ pub struct Storage {
     lookups: Lookups,
     files_origin: OnceLock<String>,
     signer: OnceLock<Signer>,
+    tier: tier::TierState,
 }
 
 impl Storage {
@@ -137,6 +142,7 @@ impl Storage {
             lookups: Lookups::default(),
             files_origin: OnceLock::new(),
             signer: OnceLock::new(),
+            tier: tier::TierState::default(),
         }
     }
 

@@ -17,13 +17,14 @@ impl Storage {
         Storage::open_set(files, shards, host).await.map(Arc::new)
     }
 
-    /// Like [`Storage::open`], with the configured breakers and Redis.
+    /// Like [`Storage::open`], with the configured breakers, Redis and history tier.
     pub async fn start(files: Files, config: &Config, host: &Host) -> Result<Arc<Storage>, Fault> {
         let mut storage = Storage::open_set(files, config.shards, host).await?;
         storage.lookups = Lookups::new(&host.metrics);
         if !config.redis.url.is_empty() {
             storage.shared = Some(Shared::open(&config.redis, &storage, host).await?);
         }
+        storage.start_tier(&config.history, host).await?;
         storage.guards =
             storage.shards.iter().map(|shard| Guards::start(&config.store_breaker, shard, host)).collect();
         let storage = Arc::new(storage);

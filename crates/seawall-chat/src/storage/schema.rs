@@ -298,6 +298,8 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 22, sql: seawall_accounts::IDENTITY_SCHEMA },
     Migration { version: 23, sql: super::import::SCHEMA },
     Migration { version: 24, sql: super::groups::SCHEMA },
+    Migration { version: 25, sql: super::tier::SCHEMA },
+    Migration { version: 26, sql: super::boundary::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

@@ -33,6 +33,8 @@ pub(super) const USER_TABLES: UserTables = UserTables {
         "chat_invites",
         "chat_messages",
         "chat_reactions",
+        "chat_segments",
+        "chat_moved_mentions",
         // The erasure removes text about the user; the rows expire.
         "chat_audit_log",
         // These rows expire.

@@ -283,12 +283,12 @@ async fn page_of_largest_messages_loads_completely() {
 async fn page_query_is_one_primary_key_range() {
     const PLAN: Sql = Sql {
         name: "the plan of a page",
-        text: "EXPLAIN QUERY PLAN SELECT * FROM chat_said WHERE hk = $1 AND channel_id = $2 AND id < $3
+        text: "EXPLAIN QUERY PLAN SELECT * FROM chat_pages WHERE hk = $1 AND channel_id = $2 AND id < $3
                ORDER BY id DESC LIMIT $4",
     };
     const PINS: Sql = Sql {
         name: "the plan of the pins",
-        text: "EXPLAIN QUERY PLAN SELECT * FROM chat_said WHERE hk = $1 AND channel_id = $2
+        text: "EXPLAIN QUERY PLAN SELECT * FROM chat_pages WHERE hk = $1 AND channel_id = $2
                AND pinned_at IS NOT NULL ORDER BY pinned_at DESC LIMIT $3",
     };
     let store = TestStore::new(1);

@@ -19,8 +19,8 @@ use crate::config::{Log, LogFormat};
 use crate::exit::Failure;
 
 pub(crate) fn init(log: &Log) -> Result<(), Failure> {
-    // object_store logs every retry. The archiver reports the outage once.
-    let filter = EnvFilter::try_new(format!("object_store=warn,{}", log.level))
+    // object_store and scylla log every retry. Their callers report an outage once.
+    let filter = EnvFilter::try_new(format!("object_store=warn,scylla=off,{}", log.level))
         .map_err(|e| Failure::Internal(format!("log.level passed validation but is invalid: {e}")))?;
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)

@@ -9,6 +9,7 @@
 
 mod erasure;
 mod expiry;
+mod history;
 mod leftovers;
 mod plan;
 mod requests;
@@ -22,6 +23,8 @@ use seawall_policy::Mono;
 use seawall_store::Op;
 
 pub(crate) use self::erasure::deletion_json;
+pub(crate) use self::history::HistoryJob;
+pub(super) use self::history::watch_for_tier;
 pub(super) use self::requests::{delete_user, set_user_retention};
 use super::Client;
 use super::actors::{ActorKey, AttemptError};
@@ -63,6 +66,7 @@ enum JobKind {
 
 /// Starts the jobs, which end with the term.
 pub(super) fn start(term: &Arc<OwnershipTerm>) {
+    history::start(term);
     for kind in [
         JobKind::Erasure,
         JobKind::GuildRetention,

@@ -40,6 +40,10 @@ const TRANSIENT: &[&str] = &[
     "chat_journals",
     "chat_sessions",
     "cluster_leases",
+    // Filled only with Cassandra, which ordinary tests do not start.
+    "chat_moved_mentions",
+    "chat_segment_versions",
+    "chat_segments",
     // Written after a restore.
     "graph_verified",
 ];

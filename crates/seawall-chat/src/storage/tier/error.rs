@@ -1,0 +1,30 @@
+//! The errors of the tier's jobs, and what a reader sees of the tier's errors.
+
+use seawall_history::Error;
+use seawall_store::StorageError;
+
+/// Starts the text of a [`StorageError::Unavailable`] that the tier has caused.
+pub(crate) const UNAVAILABLE: &str = "the history tier is unavailable";
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TierError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Client(#[from] Error),
+    #[error("waiting for {0}, which runs an older release or lacks chat.history.nodes")]
+    MemberWithoutTier(String),
+}
+
+pub(super) fn unavailable(cause: impl std::fmt::Display) -> StorageError {
+    StorageError::Unavailable(format!("{UNAVAILABLE}: {cause}"))
+}
+
+pub(crate) fn read_error(error: Error) -> StorageError {
+    match error {
+        Error::Missing(_) | Error::Corrupt(_) | Error::Malformed(_) => {
+            StorageError::Failed(error.to_string())
+        }
+        error => unavailable(error),
+    }
+}

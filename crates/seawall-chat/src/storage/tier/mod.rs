@@ -1,0 +1,156 @@
+//! Moves old messages to the history tier and back. `hk` is the shard-key hash.
+//!
+//! ```text
+//!  chat_messages ── move_in ──► segment, on a quorum ──► one commit: index it, delete the rows
+//!        ▲                                                     │
+//!        └── one commit: insert the rows, unindex it ◄─ recall ┘        unindexed for long ──► collect
+//! ```
+//!
+//! A message is in SQL or in exactly one indexed segment. A channel's segments cover disjoint ranges of ids, and rows in
+//! SQL may lie anywhere, also inside such a range. Every commit is conditional on what it was built from, so any step
+//! can be interrupted, repeated or run by two processes at once.
+
+mod collect;
+mod error;
+mod index;
+mod load;
+mod message;
+mod move_in;
+mod pack;
+#[cfg(test)]
+mod tests;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+pub(crate) use seawall_history::Segment;
+use seawall_history::{Client, Config, Error};
+use seawall_net::host::{Fault, Host};
+use seawall_net::telemetry::Counter;
+use seawall_store::installation::Identity;
+use seawall_store::{Batch, Op, Sql};
+
+pub(crate) use self::error::{TierError, UNAVAILABLE, read_error};
+pub(super) use self::index::SCHEMA;
+pub(crate) use self::index::{discard_ops, version_guard};
+use self::load::Loader;
+pub(crate) use self::message::{StoredMessage, StoredReaction};
+use super::{Storage, StorageError};
+
+/// What a process that can read the tier announces to the others.
+pub(crate) const CAPABILITY: &str = "history";
+
+const MARKER_HK: i64 = i64::MIN;
+
+const IN_USE: Sql = Sql {
+    name: "whether the history tier is in use",
+    text: "SELECT hk FROM chat_settings WHERE hk = $1 AND name = 'history' UNION ALL SELECT hk FROM chat_segments LIMIT $2",
+};
+const MARK: Sql = Sql {
+    name: "mark the history tier as in use",
+    text: "INSERT INTO chat_settings (hk, name, value) VALUES ($1, 'history', '') ON CONFLICT (hk, name) DO NOTHING",
+};
+const UNMARK: Sql = Sql {
+    name: "mark the history tier as unused",
+    text: "DELETE FROM chat_settings WHERE hk = $1 AND name = 'history'",
+};
+
+/// What a process knows of the tier.
+#[derive(Default)]
+pub(super) struct TierState {
+    configured: OnceLock<Arc<Tier>>,
+    /// For a process without `chat.history.nodes`.
+    is_used_by_others: AtomicBool,
+}
+
+/// The configured tier.
+pub(crate) struct Tier {
+    pub(crate) config: Config,
+    pub(crate) client: Client,
+    pub(crate) identity: Identity,
+    loader: Loader,
+    moved: Counter,
+    recalled: Counter,
+}
+
+impl Tier {
+    fn new(config: &Config, identity: Identity, host: &Host) -> Result<Tier, Error> {
+        Ok(Tier {
+            config: config.clone(),
+            client: Client::new(config)?,
+            identity,
+            loader: Loader::new(config, host),
+            moved: host
+                .metrics
+                .counter("history_moved_messages", "Messages moved from SQL to the history tier"),
+            recalled: host
+                .metrics
+                .counter("history_recalled_messages", "Messages brought back from the history tier"),
+        })
+    }
+
+    /// Makes this generation the keyspace's holder.
+    pub(crate) async fn take_over(&self) -> Result<(), Error> {
+        self.client.create_schema().await?;
+        self.client.take_over(&self.identity).await
+    }
+}
+
+impl Storage {
+    /// Does not wait for the cluster: sending and recent history work without it.
+    pub(super) async fn start_tier(&self, config: &Config, host: &Host) -> Result<(), Fault> {
+        if !config.is_enabled() {
+            self.detect_tier().await;
+            return Ok(());
+        }
+
+        // Only a set that was opened without an installation has no identity.
+        let identity = self.shards.identity().cloned().unwrap_or_else(|| Identity::first(0.into()));
+        let tier = Tier::new(config, identity, host)
+            .map_err(|error| Fault::because("cannot use the settings in [chat.history]", error))?;
+        let tier = self.tier.configured.get_or_init(|| Arc::new(tier)).clone();
+
+        let tasks = host.tasks.clone();
+        host.tasks.critical("chat-history-client", async move {
+            tokio::select! {
+                () = tier.loader.maintain(&tier.client) => {}
+                _ = tasks.stopping() => {}
+            }
+        });
+        Ok(())
+    }
+
+    /// `None` without `chat.history.nodes`.
+    pub(crate) fn tier(&self) -> Option<&Tier> {
+        self.tier.configured.get().map(Arc::as_ref)
+    }
+
+    /// Whether any message may be outside SQL.
+    pub(crate) fn has_tier(&self) -> bool {
+        self.tier().is_some() || self.tier.is_used_by_others.load(Ordering::Relaxed)
+    }
+
+    /// Finds out whether other processes use the tier, and assumes so after an error. Nothing moves while a process
+    /// without the tier is a member, so it need only look whenever it becomes one.
+    pub(crate) async fn detect_tier(&self) {
+        let found = self.merged(&IN_USE, vec![MARKER_HK.into()], 1).await;
+        let is_unused = found.is_ok_and(|rows| rows.is_empty());
+        self.tier.is_used_by_others.store(!is_unused, Ordering::Relaxed);
+    }
+
+    /// Records whether messages may move, for the processes that join later.
+    pub(crate) async fn mark_tier(&self, is_used: bool) -> Result<(), StorageError> {
+        let op = Op::any(if is_used { &MARK } else { &UNMARK }, vec![MARKER_HK.into()]);
+        self.write_unannounced(Batch::new(MARKER_HK, vec![op])).await.map(drop)
+    }
+
+    /// Checks that this generation holds the keyspace. It claims a new one only while no message has moved: otherwise
+    /// the keyspace is the wrong one, or has lost its data.
+    pub(crate) async fn claim_tier(&self, tier: &Tier) -> Result<(), TierError> {
+        let checked = tier.client.check_holder(&tier.identity).await;
+        if checked == Err(Error::Unclaimed) && !self.has_segments().await? {
+            return Ok(tier.take_over().await?);
+        }
+        Ok(checked?)
+    }
+}
