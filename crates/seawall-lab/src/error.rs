@@ -54,6 +54,8 @@ pub enum LabError {
         /// The failures by kind.
         detail: String,
     },
+    #[error("--only {word} selects nothing; the rows that can be selected are: {rows}")]
+    UnknownRow { word: String, rows: String },
     /// A side has not done all of its work.
     #[error("the run is void: {0}")]
     Void(String),

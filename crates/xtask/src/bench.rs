@@ -9,7 +9,7 @@ use seawall_needs::Need;
 use crate::run::{self, Failure};
 use crate::setup;
 
-const USAGE: &str = "usage: cargo xtask bench NAME [--quick|--smoke] [--seawall PATH] [--workload NAME,...] \
+const USAGE: &str = "usage: cargo xtask bench NAME [--quick|--smoke] [--seawall PATH] [--only ROW,...] \
                      [--rounds N] [--seconds N], or cargo xtask bench --smoke";
 
 /// The baselines and load generators of each benchmark.
@@ -18,6 +18,8 @@ pub(crate) const NEEDS: &[(&str, &[&Need])] = {
     &[
         ("balancer", &[NGINX, HAPROXY, WRK, NGHTTP]),
         ("chat", &[NATS, NCHAN]),
+        ("cluster", &[POSTGRES]),
+        ("counts", &[NGINX, STRACE, VALGRIND]),
         ("feed", &[POSTGRES]),
         ("geodns", &[GDNSD, DNSPERF, DIG]),
         ("graph", &[POSTGRES, REDIS]),

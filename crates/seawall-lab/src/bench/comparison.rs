@@ -16,7 +16,7 @@ pub(super) const VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The polling interval until then.
 pub(super) const VERIFY_INTERVAL: Duration = Duration::from_millis(50);
 /// Unmeasured load on each side before the first round, to fill caches and grow buffers.
-pub(super) const WARM_UP_SECONDS: u32 = 1;
+pub(super) const WARM_UP: Duration = Duration::from_secs(1);
 
 /// One side of a comparison: the server under load and its supporting processes.
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! Reads CPU time and memory usage from `/proc`.
+//! Reads CPU time and memory usage from the kernel.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,6 +6,8 @@ use std::iter::Sum;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
+use nix::time::ClockId;
+use nix::unistd::Pid;
 use seawall_testkit::servers::Server;
 
 use crate::LabError;
@@ -13,7 +15,7 @@ use crate::LabError;
 /// The unit of times in `/proc/PID/stat`. USER_HZ is 100 on every supported Linux.
 const TICK: Duration = Duration::from_millis(10);
 
-/// CPU time, with a resolution of 10 ms.
+/// CPU time. A running process's total is exact; everything else has a resolution of 10 ms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CpuTime {
     pub user: Duration,
@@ -24,6 +26,10 @@ impl CpuTime {
     pub fn total(self) -> Duration {
         self.user + self.system
     }
+
+    fn from_total(total: Duration, user: Duration) -> CpuTime {
+        CpuTime { user: user.min(total), system: total.saturating_sub(user) }
+    }
 }
 
 impl Add for CpuTime {
@@ -33,14 +39,14 @@ impl Add for CpuTime {
     }
 }
 
-/// The kernel occasionally corrects the user/system split of a total, so each part saturates at 0.
+/// Keeps the total exact, although the split is rounded and the kernel occasionally corrects it.
 impl Sub for CpuTime {
     type Output = CpuTime;
     fn sub(self, earlier: CpuTime) -> CpuTime {
-        CpuTime {
-            user: self.user.saturating_sub(earlier.user),
-            system: self.system.saturating_sub(earlier.system),
-        }
+        CpuTime::from_total(
+            self.total().saturating_sub(earlier.total()),
+            self.user.saturating_sub(earlier.user),
+        )
     }
 }
 
@@ -53,7 +59,17 @@ impl Sum for CpuTime {
 /// Total CPU time of a process's threads, including those that have exited.
 pub fn process_time(pid: u32) -> Result<CpuTime, LabError> {
     let text = read(&pid.to_string(), "stat")?;
-    parse_stat(&text).ok_or(LabError::Parse { subject: "/proc/PID/stat", actual: text })
+    exact_time(pid, &text).ok_or(LabError::Parse { subject: "/proc/PID/stat", actual: text })
+}
+
+/// The total comes from the process's CPU clock, because the ticks of `stat` are too coarse for a short round.
+fn exact_time(pid: u32, stat: &str) -> Option<CpuTime> {
+    let total = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.cast_signed())).and_then(ClockId::now).ok()?;
+    Some(CpuTime::from_total(total.into(), parse_stat(stat)?.user))
+}
+
+fn time_with_reaped(pid: u32, stat: &str) -> Option<CpuTime> {
+    Some(exact_time(pid, stat)? + parse_reaped(stat)?)
 }
 
 /// CPU time of a process plus its running and reaped children, for databases with a process per connection. A
@@ -61,7 +77,7 @@ pub fn process_time(pid: u32) -> Result<CpuTime, LabError> {
 pub fn process_tree_time(pid: u32) -> Result<CpuTime, LabError> {
     let text = read(&pid.to_string(), "stat")?;
     let own =
-        parse_with_children(&text).ok_or(LabError::Parse { subject: "/proc/PID/stat", actual: text })?;
+        time_with_reaped(pid, &text).ok_or(LabError::Parse { subject: "/proc/PID/stat", actual: text })?;
     Ok(own + children(pid)?.into_values().sum())
 }
 
@@ -86,7 +102,10 @@ fn children(pid: u32) -> Result<BTreeMap<u32, CpuTime>, LabError> {
     let child = |entry: fs::DirEntry| {
         let child = entry.file_name().to_str()?.parse::<u32>().ok()?;
         let text = fs::read_to_string(entry.path().join("stat")).ok()?;
-        (parse_parent(&text)? == pid).then_some((child, parse_with_children(&text)?))
+        if parse_parent(&text)? != pid {
+            return None;
+        }
+        Some((child, time_with_reaped(child, &text)?))
     };
     Ok(entries.filter_map(child).collect())
 }
@@ -94,9 +113,7 @@ fn children(pid: u32) -> Result<BTreeMap<u32, CpuTime>, LabError> {
 /// CPU time of this process's children that have exited and been reaped.
 pub fn reaped_children_time() -> Result<CpuTime, LabError> {
     let text = read("self", "stat")?;
-    let both = parse_with_children(&text).zip(parse_stat(&text));
-    let (with_children, own) = both.ok_or(LabError::Parse { subject: "/proc/PID/stat", actual: text })?;
-    Ok(with_children - own)
+    parse_reaped(&text).ok_or(LabError::Parse { subject: "/proc/PID/stat", actual: text })
 }
 
 /// Total CPU time of the calling thread.
@@ -116,6 +133,14 @@ pub fn current_thread_id() -> Option<u32> {
 pub fn thread_time(thread_id: u32) -> Result<CpuTime, LabError> {
     let text = read("self/task", &format!("{thread_id}/stat"))?;
     parse_stat(&text).ok_or(LabError::Parse { subject: "/proc/self/task/TID/stat", actual: text })
+}
+
+/// Whether a process has a handler for SIGINT.
+pub(super) fn handles_interrupt(pid: u32) -> Result<bool, LabError> {
+    let text = read(&pid.to_string(), "status")?;
+    let mask =
+        text.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigCgt:")?.trim(), 16).ok());
+    Ok(mask.is_some_and(|mask| mask & 0b10 != 0))
 }
 
 /// Resident set size of a process, in bytes.
@@ -152,12 +177,12 @@ fn parse_stat(text: &str) -> Option<CpuTime> {
     Some(CpuTime { user: time()?, system: time()? })
 }
 
-/// Like `parse_stat`, but adds the CPU time of reaped children.
-fn parse_with_children(text: &str) -> Option<CpuTime> {
+/// The CPU time of reaped children.
+fn parse_reaped(text: &str) -> Option<CpuTime> {
     let (_, rest) = text.rsplit_once(')')?;
     let mut fields = rest.split_whitespace().skip(13);
     let mut time = || Some(TICK * fields.next()?.parse::<u32>().ok()?);
-    Some(parse_stat(text)? + CpuTime { user: time()?, system: time()? })
+    Some(CpuTime { user: time()?, system: time()? })
 }
 
 fn parse_parent(text: &str) -> Option<u32> {
@@ -192,8 +217,8 @@ mod tests {
     #[test]
     fn parses_parent_pid_and_reaped_children_time() {
         let text = STAT.replace("8 38 0 0", "8 38 2 3");
-        let cpu = CpuTime { user: Duration::from_millis(100), system: Duration::from_millis(410) };
-        assert_eq!((parse_with_children(&text), parse_parent(&text)), (Some(cpu), Some(19446)));
+        let cpu = CpuTime { user: Duration::from_millis(20), system: Duration::from_millis(30) };
+        assert_eq!((parse_reaped(&text), parse_parent(&text)), (Some(cpu), Some(19446)));
         process_tree_time(std::process::id()).unwrap();
     }
 
@@ -216,11 +241,11 @@ mod tests {
     }
 
     #[test]
-    fn subtraction_saturates_each_part_at_zero() {
+    fn subtraction_keeps_the_total_when_the_split_is_corrected() {
         let cpu_time = |user, system| CpuTime {
             user: Duration::from_millis(user),
             system: Duration::from_millis(system),
         };
-        assert_eq!(cpu_time(100, 90) - cpu_time(60, 100), cpu_time(40, 0));
+        assert_eq!(cpu_time(100, 90) - cpu_time(60, 100), cpu_time(30, 0));
     }
 }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde::Serialize;
 
 use super::comparison::Round;
+use super::estimate::Estimate;
 use super::evaluation::{Cost, Evaluation, Verdict};
 use super::outcome::Outcome;
 use super::targets::{Measure, Target};
@@ -17,8 +18,10 @@ pub struct Figure {
     unit: &'static str,
     /// What a ratio is relative to.
     baseline: Option<String>,
-    /// One value per round. The result is their median.
+    /// One value per round. The result is their geometric mean if there is an interval, and otherwise their median.
     values: Vec<f64>,
+    /// The 95 % confidence interval.
+    interval: Option<[f64; 2]>,
     at_least: Option<f64>,
     at_most: Option<f64>,
     goal: Option<f64>,
@@ -28,7 +31,17 @@ pub struct Figure {
 impl Figure {
     fn new(id: &str, unit: &'static str, values: Vec<f64>) -> Figure {
         let id = slug(id);
-        Figure { id, unit, baseline: None, values, at_least: None, at_most: None, goal: None, verdict: None }
+        Figure {
+            id,
+            unit,
+            baseline: None,
+            values,
+            interval: None,
+            at_least: None,
+            at_most: None,
+            goal: None,
+            verdict: None,
+        }
     }
 }
 
@@ -48,6 +61,12 @@ impl Figures {
     /// Records a figure that has no target.
     pub(super) fn plain(&self, id: &str, unit: &'static str, values: impl IntoIterator<Item = f64>) {
         self.push(Figure::new(id, unit, values.into_iter().collect()));
+    }
+
+    /// Records paired ratios that have no target.
+    pub(super) fn ratio(&self, id: &str, unit: &'static str, ratios: Vec<f64>) {
+        let interval = Estimate::of(&ratios).interval;
+        self.push(Figure { interval, ..Figure::new(id, unit, ratios) });
     }
 
     /// Records a figure with an upper limit.
@@ -70,6 +89,7 @@ impl Figures {
             at_least: is_minimum.then_some(target.limit),
             at_most: (!is_minimum).then_some(target.limit),
             goal: target.goal,
+            interval: evaluation.ratio.interval,
             verdict: verdict_name(evaluation.verdict),
             ..Figure::new(id, unit_of(target.measure), evaluation.ratios.clone())
         });
@@ -121,7 +141,7 @@ fn verdict_name(verdict: Verdict) -> Option<&'static str> {
 }
 
 /// Turns `TAOBench O/Redis + PostgreSQL` into `taobench-o/redis-postgresql`.
-fn slug(path: &str) -> String {
+pub(super) fn slug(path: &str) -> String {
     let mut segments = Vec::new();
     for segment in path.split('/') {
         let words = segment.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());

@@ -10,7 +10,8 @@
 //! [`Bench::Balancer`] (several workloads against two baselines), [`Bench::Policy`]
 //! (function calls, no servers), [`Bench::Chat`] (fan-out of one message to 1,000 subscribers),
 //! [`Bench::Graph`] (single operations and mixed workloads against several baselines), [`Bench::Feed`] (home
-//! feeds), [`Bench::Registry`] (clusters) and [`Bench::Store`] (the storage layer).
+//! feeds), [`Bench::Registry`] (clusters) and [`Bench::Store`] (the storage layer). [`Bench::Cluster`] compares
+//! rates across a network, and [`Bench::Counts`] has no baseline.
 //!
 //! # Validating the benchmarks
 //!
@@ -20,19 +21,24 @@
 
 mod balancer;
 mod chat;
+mod cluster;
 pub mod comparison;
+mod counts;
 pub mod cpu;
+pub mod estimate;
 pub mod evaluation;
 mod feed;
 pub mod figures;
 mod geodns;
 mod graph;
 mod links;
+pub mod operations;
 mod outcome;
 mod policy;
 mod postgres;
 mod registry;
 mod report;
+mod schedule;
 pub mod store;
 pub mod targets;
 mod transport;
@@ -40,10 +46,12 @@ pub mod wrk;
 
 use std::path::PathBuf;
 use std::sync::mpsc::channel;
+use std::time::Duration;
 
 pub use balancer::Workload;
 use evaluation::Verdict;
 use figures::Figures;
+pub use schedule::Selection;
 use targets::Targets;
 
 use crate::LabError;
@@ -77,6 +85,10 @@ pub enum Bench {
     Registry,
     /// Durable writes, against pgbench; shard migration under write load.
     Store,
+    /// Writes to a PostgreSQL across a network, from one and three processes, against pgbench.
+    Cluster,
+    /// System calls and instructions per operation.
+    Counts,
 }
 
 impl Bench {
@@ -90,7 +102,38 @@ impl Bench {
         Bench::Feed,
         Bench::Registry,
         Bench::Store,
+        Bench::Cluster,
+        Bench::Counts,
     ];
+
+    /// The number of rounds and their duration. The shorter a round, the more alike the machine is for both sides.
+    pub fn default_rounds(self) -> (u32, Duration) {
+        let (rounds, millis) = match self {
+            Bench::Balancer | Bench::Geodns => (40, 250),
+            Bench::Chat | Bench::Feed | Bench::Registry => (30, 500),
+            // Analytics work in long cycles, so the load lasts a minute in all.
+            Bench::Links => (60, 1_000),
+            // These also alternate within a round.
+            Bench::Policy | Bench::Graph => (20, 1_000),
+            // Each round has a new database, which must reach its checkpoints.
+            Bench::Store => (24, 2_000),
+            Bench::Cluster | Bench::Counts => (8, 1_000),
+        };
+        (rounds, Duration::from_millis(millis))
+    }
+
+    /// The rows that can be run alone.
+    fn rows(self) -> Vec<String> {
+        match self {
+            Bench::Balancer => balancer::rows(),
+            Bench::Cluster => cluster::rows(),
+            Bench::Counts => counts::rows(),
+            Bench::Feed => feed::rows(),
+            Bench::Graph => graph::rows(),
+            Bench::Registry => registry::rows(),
+            _ => Vec::new(),
+        }
+    }
 }
 
 /// A fault injected into our side to check that the benchmark detects it.
@@ -111,8 +154,8 @@ pub struct Options {
     pub seawall: PathBuf,
     /// Rounds per side.
     pub rounds: u32,
-    /// Duration of a round, in seconds.
-    pub seconds: u32,
+    /// Duration of a round.
+    pub duration: Duration,
     /// Whether to run with the full setup, a warm-up and a verdict. If false, this is a smoke run that only
     /// checks that the benchmark works.
     pub full: bool,
@@ -120,8 +163,8 @@ pub struct Options {
     pub quick: bool,
     /// Faults to inject into our side.
     pub faults: Vec<InjectedFault>,
-    /// The balancer's workloads to run; empty for all.
-    pub workloads: Vec<Workload>,
+    /// The rows to run.
+    pub only: Selection,
     /// Receives the results as data.
     pub figures: Figures,
 }
@@ -154,11 +197,11 @@ impl Options {
         Options {
             seawall: "none".into(),
             rounds: 3,
-            seconds: 1,
+            duration: Duration::from_secs(1),
             full,
             quick: false,
             faults: Vec::new(),
-            workloads: Vec::new(),
+            only: Selection::default(),
             figures: Figures::default(),
         }
     }
@@ -169,6 +212,7 @@ impl Options {
 /// # Errors
 /// If a program is missing, a server does not start or responds incorrectly, or requests fail.
 pub async fn run(bench: Bench, options: &Options, print: Print<'_>) -> Result<Verdict, LabError> {
+    options.only.check(&bench.rows())?;
     let targets = Targets::read()?;
     let cores = Cores::separate();
     match bench {
@@ -192,6 +236,8 @@ pub async fn run(bench: Bench, options: &Options, print: Print<'_>) -> Result<Ve
         Bench::Registry => run_on_load_core(cores, print, async |print| {
             registry::run(&targets.registry, options, cores, print).await
         }),
+        Bench::Cluster => cluster::run(&targets.cluster, options, print).await,
+        Bench::Counts => counts::run(options, print).await,
         // The store drives connections that must not run inside a runtime.
         Bench::Store => run_on_thread(print, |print| store::run(&targets.store, options, cores, print)),
     }

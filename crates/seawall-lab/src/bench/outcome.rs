@@ -106,11 +106,11 @@ pub(super) fn verdict_label(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Met => "met",
         Verdict::Missed => "MISSED",
-        Verdict::Inconclusive(InconclusiveReason::Spread) => {
-            "INCONCLUSIVE (the rounds differ by more than 10 %)"
+        Verdict::Inconclusive(InconclusiveReason::NearTarget) => {
+            "INCONCLUSIVE (the interval contains the target; add --rounds)"
         }
         Verdict::Inconclusive(InconclusiveReason::TooFewRounds) => "INCONCLUSIVE (too few rounds)",
-        Verdict::Inconclusive(_) => "INCONCLUSIVE (too little CPU time in a round)",
+        Verdict::Inconclusive(_) => "INCONCLUSIVE (a round measured nothing)",
         Verdict::NotEvaluated => "not evaluated (smoke)",
     }
 }

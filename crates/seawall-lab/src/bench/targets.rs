@@ -23,6 +23,19 @@ pub struct Targets {
     /// Replicated key-value operations.
     pub registry: RegistryTargets,
     pub store: StoreTargets,
+    pub cluster: ClusterTargets,
+}
+
+/// With PostgreSQL 10 ms away.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterTargets {
+    /// Link creation against pgbench.
+    pub links: Target,
+    /// The same by three processes against one.
+    pub scaling: Target,
+    /// A chat message's way to another process, in round trips.
+    pub delivery: Target,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -104,6 +117,9 @@ pub struct FeedTargets {
     pub hit: Target,
     /// A page of a feed that must be built first.
     pub miss: Target,
+    /// Cached pages with writes in between, against none.
+    #[serde(rename = "while-writing")]
+    pub while_writing: Target,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -123,9 +139,8 @@ pub struct GraphTargets {
     pub mix: Target,
     /// Our stale reads across all mixed workloads.
     pub stale: CountTarget,
-    /// Mixed workloads in which our p99 latency exceeds that of cache-aside.
-    #[serde(rename = "slow-mixes")]
-    pub slow_mixes: CountTarget,
+    /// Each mixed workload's p99 latency, against that of cache-aside.
+    pub mix_p99: Target,
 }
 
 /// An upper limit on a number of events or bytes.
@@ -200,7 +215,7 @@ pub enum Measure {
     TwoThreadSlowdown,
     /// Lower is better.
     TimePerOperation,
-    /// Our throughput with fsync divided by that without; higher is better.
+    /// Our throughput divided by the baseline's; higher is better.
     OperationsPerSecond,
     /// Absolute operations per fsync; higher is better.
     PerSync,
@@ -289,7 +304,7 @@ mod tests {
 
     #[test]
     fn targets_have_not_been_loosened() {
-        let Targets { links, balancer, geodns, policy, chat, graph, feed, registry, store } =
+        let Targets { links, balancer, geodns, policy, chat, graph, feed, registry, store, cluster } =
             Targets::read().unwrap();
         let StoreTargets { group_commit, synced, archiving, postgres, migration_pause } = store;
         let RegistryTargets {
@@ -305,7 +320,7 @@ mod tests {
             instances,
         } = registry;
         assert!(watchers.at_most <= 200_000_000 && instances.at_most <= 1 << 30);
-        let GraphTargets { get, range, range_data, multi_get, add, mix, stale, slow_mixes } = graph;
+        let GraphTargets { get, range, range_data, multi_get, add, mix, stale, mix_p99 } = graph;
         for (target, measure, threshold) in [
             (links.redirects.clone(), Measure::RelativePerCpuSecond, 0.85),
             (geodns, Measure::RelativePerCpuSecond, 0.8),
@@ -325,12 +340,15 @@ mod tests {
             (multi_get, Measure::RelativePerCpuSecond, 1.0),
             (add, Measure::RelativePerCpuSecond, 1.0),
             (mix, Measure::RelativePerCpuSecond, 1.5),
+            (cluster.links, Measure::OperationsPerSecond, 0.6),
+            (cluster.scaling, Measure::OperationsPerSecond, 2.4),
+            (feed.while_writing, Measure::RelativePerCpuSecond, 0.24),
             (feed.hit, Measure::AbsolutePerCpuSecond, 20_000.0),
             (feed.miss, Measure::AbsolutePerCpuSecond, 1_000.0),
         ] {
             assert!(target.measure == measure && target.limit >= threshold, "{target:?}");
         }
-        assert_eq!((stale.at_most, slow_mixes.at_most), (0, 0));
+        assert_eq!(stale.at_most, 0);
         let ChatTargets { fan_out, idle } = chat;
         assert!(fan_out.measure == Measure::RelativePerCpuSecond && fan_out.limit >= 2.0, "{fan_out:?}");
         assert!(idle.at_most <= 1536, "{idle:?}");
@@ -369,6 +387,8 @@ mod tests {
             baselines,
         } = policy;
         for (target, measure, threshold) in [
+            (cluster.delivery, Measure::TimePerOperation, 4.0),
+            (mix_p99, Measure::TimePerOperation, 1.0),
             (links.stats, Measure::Seconds, 0.1),
             (flat, Measure::CpuPerOperation, 1.25),
             (acl, Measure::CpuPerOperation, 1.20),

@@ -76,6 +76,22 @@ impl Transport {
     }
 }
 
+/// Polls until `condition` holds, for at most [`RESPONSE_TIMEOUT`].
+pub(super) async fn poll_until(
+    what: &str,
+    mut condition: impl AsyncFnMut() -> Result<bool, LabError>,
+) -> Result<(), LabError> {
+    let polling = async {
+        while !condition().await? {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Ok::<_, LabError>(())
+    };
+    tokio::time::timeout(RESPONSE_TIMEOUT, polling)
+        .await
+        .map_err(LabError::io(format!("wait until {what}")))?
+}
+
 /// Appends a RESP command to `out`.
 pub(super) fn encode_command(out: &mut Vec<u8>, args: &[&[u8]]) {
     out.push(b'*');

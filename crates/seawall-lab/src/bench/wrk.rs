@@ -14,6 +14,8 @@ use std::time::Duration;
 use seawall_rig::fault::process::{Process, Spec};
 use tempfile::TempDir;
 
+use super::cpu;
+use super::transport::poll_until;
 use crate::LabError;
 use seawall_testkit::servers::program::{WRK, pinned};
 
@@ -44,7 +46,7 @@ function init(args)
     local path, host = line:match("(%S+) ?(%S*)")
     requests[#requests + 1] = wrk.format("GET", path, host ~= "" and { Host = host } or nil)
   end
-  math.randomseed(20)
+  math.randomseed(tonumber(args[2]))
 end
 function request() return requests[math.random(#requests)] end
 "#;
@@ -160,17 +162,17 @@ impl Wrk {
         Ok(Wrk { binary, host: host.to_owned(), path: "/".to_owned(), core, dir, runs: 0 })
     }
 
-    /// Sends load to `address` for `seconds`.
+    /// Sends load to `address` for `duration`, and up to 100 ms more.
     ///
     /// # Errors
     /// If wrk fails or its output cannot be parsed.
-    pub async fn run(&mut self, address: SocketAddr, seconds: u32) -> Result<Summary, LabError> {
+    pub async fn run(&mut self, address: SocketAddr, duration: Duration) -> Result<Summary, LabError> {
         let name = format!("run-{}", self.runs);
         self.runs += 1;
         let args = vec![
             "--threads=1".into(),
             format!("--connections={CONNECTIONS}").into(),
-            format!("--duration={seconds}s").into(),
+            format!("--duration={}s", (duration + EXIT_TIMEOUT).as_secs()).into(),
             "--latency".into(),
             format!("--header=Host: {}", self.host).into(),
             "--script".into(),
@@ -184,9 +186,15 @@ impl Wrk {
         let dir = self.dir.path().to_owned();
         let spec = Spec { name: name.clone(), binary, args, env: Vec::new(), dir };
         let mut process = Process::start(&spec)?;
-        let duration = Duration::from_secs(u64::from(seconds));
-        // Sleep first: polling for the exit would take a little CPU time from the measured server.
+
+        // wrk takes only whole seconds, but also reports when interrupted. It handles the signal once its load has begun.
+        let has_started = async || {
+            process.check_alive()?;
+            cpu::handles_interrupt(process.pid())
+        };
+        poll_until("wrk has started", has_started).await?;
         tokio::time::sleep(duration).await;
+        process.interrupt()?;
         let status = process.wait_exit(EXIT_TIMEOUT).await?;
         let read_output = |kind: &str| {
             let path = self.dir.path().join(format!("{name}.{kind}"));

@@ -5,15 +5,16 @@
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
-use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser};
-use seawall_lab::bench::evaluation::{ROUNDS_MIN, Verdict};
+use clap::Parser;
+use seawall_lab::bench::evaluation::Verdict;
 use seawall_lab::bench::figures::Figures;
-use seawall_lab::bench::{self, Bench, InjectedFault, Options, Workload};
+use seawall_lab::bench::{self, Bench, InjectedFault, Options, Selection};
 
 /// Exit code for a missed target.
 const EXIT_MISSED: u8 = 3;
+const QUICK_ROUNDS: u32 = 6;
 
 /// Compares Seawall's CPU time with a baseline's, in alternating rounds.
 #[derive(Parser)]
@@ -28,24 +29,24 @@ struct Args {
     /// Briefly run every benchmark, or the named one, to check that it works; gives no verdict
     #[arg(long, conflicts_with_all = ["rounds", "seconds", "failpoint"])]
     smoke: bool,
-    /// Use fewer and shorter rounds; the results are for development, not publication
-    #[arg(long, conflicts_with_all = ["smoke", "rounds", "seconds"])]
+    /// Use less data and fewer rounds; the results are for development, not publication
+    #[arg(long, conflicts_with = "smoke")]
     quick: bool,
     /// Path to the `seawall` binary; not needed for `policy` and `store`
-    #[arg(long, value_name = "PATH", required_if_eq_any([("name", "links"), ("name", "balancer"), ("name", "geodns"), ("name", "chat"), ("name", "graph"), ("name", "feed"), ("name", "registry"), ("smoke", "true")]))]
+    #[arg(long, value_name = "PATH", required_if_eq_any([("name", "links"), ("name", "balancer"), ("name", "geodns"), ("name", "chat"), ("name", "graph"), ("name", "feed"), ("name", "registry"), ("name", "cluster"), ("name", "counts"), ("smoke", "true")]))]
     seawall: Option<PathBuf>,
     /// Also write the figures to this file; after a failure, those measured until then
     #[arg(long, value_name = "FILE", requires = "name")]
     json: Option<PathBuf>,
-    /// Run only these workloads of the `balancer` benchmark
-    #[arg(long, value_enum, value_name = "NAME", value_delimiter = ',')]
-    workload: Vec<Workload>,
-    /// Rounds per side
-    #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    rounds: u32,
-    /// Duration of a round, in seconds; 10 for `links`, whose analytics work in long cycles
-    #[arg(long, value_name = "N", default_value_t = 2, default_value_if("name", "links", "10"), value_parser = clap::value_parser!(u32).range(1..=60))]
-    seconds: u32,
+    /// Run only these rows, such as `http1` or `links/10ms`; an unknown one lists them
+    #[arg(long, alias = "workload", value_name = "ROW", value_delimiter = ',', requires = "name")]
+    only: Vec<String>,
+    /// Rounds per side; four times as many halve the confidence interval
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    rounds: Option<u32>,
+    /// Duration of a round, from 0.1 to 60
+    #[arg(long, value_name = "N", value_parser = parse_seconds)]
+    seconds: Option<Duration>,
     /// Run the writers of the `store` benchmark against this directory or database until standard input
     /// closes
     #[arg(long, hide = true, value_name = "LOCATION")]
@@ -55,10 +56,37 @@ struct Args {
     failpoint: Vec<InjectedFault>,
 }
 
+fn parse_seconds(text: &str) -> Result<Duration, &'static str> {
+    let seconds = text.parse::<f64>().ok().filter(|seconds| (0.1..=60.0).contains(seconds));
+    seconds.map(Duration::from_secs_f64).ok_or("expected a number from 0.1 to 60")
+}
+
+impl Args {
+    fn options(&self, bench: Bench, figures: &Figures) -> Options {
+        let (mut rounds, mut duration) = bench.default_rounds();
+        if self.smoke {
+            rounds = 1;
+            duration = Duration::from_secs(1);
+        } else if self.quick {
+            rounds = rounds.min(QUICK_ROUNDS);
+        }
+        Options {
+            seawall: self.seawall.clone().unwrap_or_default(),
+            rounds: self.rounds.unwrap_or(rounds),
+            duration: self.seconds.unwrap_or(duration),
+            full: !self.smoke,
+            quick: self.quick,
+            faults: self.failpoint.clone(),
+            only: Selection(self.only.clone()),
+            figures: figures.clone(),
+        }
+    }
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
-    if let Some(location) = args.writers {
-        return match bench::store::write(&location).map(|stats| serde_json::to_string(&stats)) {
+    if let Some(location) = &args.writers {
+        return match bench::store::write(location).map(|stats| serde_json::to_string(&stats)) {
             Ok(json) => {
                 println!("{}", json.unwrap_or_default());
                 ExitCode::SUCCESS
@@ -66,35 +94,19 @@ fn main() -> ExitCode {
             Err(error) => report_error(&error),
         };
     }
-    if !args.workload.is_empty() && args.name != Some(Bench::Balancer) {
-        Args::command().error(ErrorKind::ArgumentConflict, "only `balancer` takes --workload").exit();
-    }
+
     let benches = args.name.map_or_else(|| Bench::ALL.to_vec(), |name| vec![name]);
-    // wrk accepts only whole seconds.
-    let (rounds, seconds) = match () {
-        () if args.smoke => (1, 1),
-        () if args.quick => (ROUNDS_MIN as u32, 1),
-        () => (args.rounds, args.seconds),
-    };
-    let options = Options {
-        seawall: args.seawall.unwrap_or_default(),
-        rounds,
-        seconds,
-        full: !args.smoke,
-        quick: args.quick,
-        faults: args.failpoint,
-        workloads: args.workload,
-        figures: Figures::default(),
-    };
+    let figures = Figures::default();
     let outcome = seawall_drill::block_on(async {
         let mut verdicts = Vec::new();
         for bench in benches {
+            let options = args.options(bench, &figures);
             verdicts.push(bench::run(bench, &options, &mut |line| println!("{line}")).await?);
         }
         Ok::<_, seawall_lab::LabError>(verdicts)
     });
     if let Some(path) = &args.json
-        && let Err(error) = write_figures(path, &options.figures)
+        && let Err(error) = write_figures(path, &figures)
     {
         eprintln!("bench: cannot write {}: {error}", path.display());
         return ExitCode::FAILURE;

@@ -1,19 +1,21 @@
 //! End-to-end smoke tests of the benchmarks, with baselines on both sides where servers are involved. They
 //! check the measuring, not performance.
 
+use std::time::Duration;
+
 use seawall_lab::bench::evaluation::Verdict;
-use seawall_lab::bench::{Bench, InjectedFault, Options, Workload, run};
+use seawall_lab::bench::{Bench, InjectedFault, Options, Selection, Workload, run};
 use seawall_testkit::needs;
 
 async fn run_smoke(bench: Bench, faults: &[InjectedFault], workloads: &[Workload]) -> (Verdict, Vec<String>) {
     let options = Options {
         seawall: "never started here".into(),
         rounds: 1,
-        seconds: 1,
+        duration: Duration::from_secs(1),
         full: false,
         quick: false,
         faults: faults.to_vec(),
-        workloads: workloads.to_vec(),
+        only: Selection(workloads.iter().map(Workload::to_string).collect()),
         figures: Default::default(),
     };
     let mut lines = Vec::new();

@@ -74,6 +74,9 @@ pub(super) struct Figure {
     pub baseline: Option<String>,
     /// One per round or repetition; `None` if it gave no number.
     pub values: Vec<Option<f64>>,
+    /// The 95 % confidence interval of the values' geometric mean, if that is the result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub interval: Option<[f64; 2]>,
     /// The awaited event did not happen in some repetition, which is worse than any number.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub never: bool,

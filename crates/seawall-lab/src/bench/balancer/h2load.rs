@@ -21,11 +21,11 @@ pub(super) enum Version {
     Http2,
 }
 
-/// Loads `side` for `seconds`. The summary counts only body bytes and has no percentiles.
+/// Loads `side` for `duration`. The summary counts only body bytes and has no percentiles.
 pub(super) async fn run(
     version: Version,
     side: &Side,
-    seconds: u32,
+    duration: Duration,
     core: Option<u32>,
 ) -> Result<Summary, LabError> {
     let (alpn, streams) = match version {
@@ -35,7 +35,7 @@ pub(super) async fn run(
     let args = [
         format!("--clients={}", CONNECTIONS / streams),
         format!("--max-concurrent-streams={streams}"),
-        format!("--duration={seconds}"),
+        format!("--duration={}ms", duration.as_millis()),
         format!("--npn-list={alpn}"),
         format!("--tls13-ciphers={CIPHER}"),
         "--groups=X25519".to_owned(),
@@ -47,7 +47,6 @@ pub(super) async fn run(
     let name = "h2load".to_owned();
     let spec = Spec { name: name.clone(), binary, args, env: Vec::new(), dir: dir.path().to_owned() };
     let mut process = Process::start(&spec)?;
-    let duration = Duration::from_secs(seconds.into());
     tokio::time::sleep(duration).await;
     let status = process.wait_exit(EXIT_TIMEOUT).await?;
     let read = |file| fs::read_to_string(dir.path().join(file)).map_err(LabError::io("read h2load's output"));

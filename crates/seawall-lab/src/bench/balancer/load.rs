@@ -103,14 +103,13 @@ impl<'a> Load<'a> {
         Ok(())
     }
 
-    /// Loads `side` for `seconds`.
-    pub(super) async fn run(&mut self, side: &Side, seconds: u32) -> Result<Summary, LabError> {
+    /// Loads `side` for `duration`.
+    pub(super) async fn run(&mut self, side: &Side, duration: Duration) -> Result<Summary, LabError> {
         let (context, body, address) = (self.context, self.body, side.address);
-        let duration = Duration::from_secs(seconds.into());
         let failed = |error: io::Error| LabError::requests_failed(side.name, 1, error.to_string());
         let summary = match &mut self.generator {
-            Generator::Wrk(wrk) | Generator::Gzip(wrk) => wrk.run(address, seconds).await?,
-            Generator::H2load(version) => h2load::run(*version, side, seconds, context.cores.load).await?,
+            Generator::Wrk(wrk) | Generator::Gzip(wrk) => wrk.run(address, duration).await?,
+            Generator::H2load(version) => h2load::run(*version, side, duration, context.cores.load).await?,
             Generator::Handshakes => {
                 let operation = async |(): &mut ()| context.tls.handshake_and_get(address, body).await;
                 closed_loop(HANDSHAKE_CLIENTS, duration, async || Ok(()), operation).await.map_err(failed)?

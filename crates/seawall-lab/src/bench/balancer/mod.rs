@@ -26,17 +26,19 @@ mod websocket;
 mod workload;
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use seawall_testkit::servers::nginx::{self, ORIGIN_BODY, Role};
 use seawall_testkit::servers::program::Cores;
 
-use super::comparison::{Round, Side, WARM_UP_SECONDS, measure_round};
+use super::comparison::{Round, Side, WARM_UP, measure_round};
 use super::evaluation::Verdict;
 use super::targets::BalancerTargets;
 use super::{Options, Print};
 use crate::LabError;
+use crate::bench::schedule::turns;
 use load::Load;
 use report::Finding;
 use tls::Tls;
@@ -46,6 +48,7 @@ pub use workload::Workload;
 const HOST: &str = "bench.test";
 const PATH: &str = "/body";
 const LARGE_BODY_BYTES: usize = 1 << 20;
+const LONG_ROUND: Duration = Duration::from_secs(1);
 
 /// What all workloads of a run share.
 struct Context<'a> {
@@ -53,6 +56,10 @@ struct Context<'a> {
     options: &'a Options,
     cores: Cores,
     tls: Tls,
+}
+
+pub(super) fn rows() -> Vec<String> {
+    Workload::value_variants().iter().map(Workload::to_string).collect()
 }
 
 pub(super) async fn run(
@@ -67,7 +74,7 @@ pub(super) async fn run(
     let context = Context { targets, options, cores, tls: Tls::new()? };
     report::header(options, cores, print);
     let workloads =
-        if options.workloads.is_empty() { Workload::value_variants() } else { &options.workloads };
+        Workload::value_variants().iter().filter(|workload| options.only.includes(&workload.to_string()));
     let mut findings = Vec::new();
     for &workload in workloads {
         print(&format!("{workload}: {}", workload.description(targets)));
@@ -128,13 +135,14 @@ impl Context<'_> {
         let Some(target) = workload.cpu_target(self.targets) else {
             return idle::compare(&self.targets.idle, sides, self.options, print).await;
         };
-        let rounds = run_rounds(sides, &mut loads, self.options).await?;
+        let rounds = run_rounds(workload, sides, &mut loads, self.options).await?;
         report::compare(workload, target, sides, &rounds, self.options, print)
     }
 }
 
 /// Returns the rounds of each side.
 async fn run_rounds(
+    workload: Workload,
     sides: &[Side],
     loads: &mut [Load<'_>],
     options: &Options,
@@ -142,15 +150,17 @@ async fn run_rounds(
     // Ours runs second, which puts each of its rounds next to one of each baseline.
     let mut order: Vec<usize> = (0..sides.len()).collect();
     order.swap(0, 1);
-    if options.full && !options.quick {
+    if options.full {
         for &i in &order {
-            measure_round(&sides[i], loads[i].run(&sides[i], WARM_UP_SECONDS)).await?;
+            measure_round(&sides[i], loads[i].run(&sides[i], WARM_UP)).await?;
         }
     }
     let mut rounds = vec![Vec::new(); sides.len()];
-    for _ in 0..options.rounds {
-        for &i in &order {
-            rounds[i].push(measure_round(&sides[i], loads[i].run(&sides[i], options.seconds)).await?);
+    let duration =
+        if workload.has_long_rounds() { options.duration.max(LONG_ROUND) } else { options.duration };
+    for round in 0..options.rounds {
+        for &i in turns(round, &order) {
+            rounds[i].push(measure_round(&sides[i], loads[i].run(&sides[i], duration)).await?);
         }
     }
     Ok(rounds)

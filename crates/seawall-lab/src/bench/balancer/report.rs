@@ -18,9 +18,10 @@ pub(super) struct Finding {
 }
 
 pub(super) fn header(options: &Options, cores: Cores, print: Print<'_>) {
-    let Options { rounds, seconds, .. } = options;
+    let rounds = options.rounds;
+    let seconds = options.duration.as_secs_f64();
     print("balancer: Seawall with its defaults against nginx and HAProxy");
-    print(&format!("  {rounds} alternating rounds of {seconds} s per side; {}", cores.describe()));
+    print(&format!("  {rounds} alternating rounds of at least {seconds} s per side; {}", cores.describe()));
     print("  TLS 1.3 with X25519, AES-128-GCM and one ECDSA P-256 certificate, checked on every side");
     let itself = "our side is replaced by a second nginx";
     options.print_faults(itself, "an extra proxy hop, counted as ours", print);
@@ -47,7 +48,7 @@ pub(super) fn compare(
     for (side, theirs) in sides.iter().zip(rounds).skip(1) {
         let pairs = pair_up(rounds[0].iter().map(Round::cost).zip(theirs.iter().map(Round::cost)));
         let evaluation = evaluate(target, &pairs, options.full);
-        print(&format!("  CPU per operation, ours / {}, by round: {}", side.name, evaluation.by_round()));
+        print(&format!("  CPU per operation, ours / {}: {}", side.name, evaluation.ratio));
         evaluations.push((side.name, evaluation));
     }
     let (baseline, evaluation) = &evaluations[deciding_baseline(workload, &evaluations)];
@@ -61,19 +62,17 @@ fn deciding_baseline(workload: Workload, evaluations: &[(&str, Evaluation)]) -> 
         return 0;
     }
     // The better baseline is chosen once: choosing it per round would select for noise.
-    let ratio = |index: usize| evaluations[index].1.ratio;
+    let ratio = |index: usize| evaluations[index].1.ratio.mean;
     (0..evaluations.len()).min_by(|a, b| ratio(*b).total_cmp(&ratio(*a))).unwrap_or(0)
 }
 
 fn finding(workload: Workload, target: &Target, mut evaluations: Vec<(&str, Evaluation)>) -> Finding {
     let deciding = deciding_baseline(workload, &evaluations);
-    let (baseline, Evaluation { ratio, spread, verdict, .. }) = evaluations.remove(deciding);
-    let goal = target.goal.map(|goal| format!(", goal {goal:.2}")).unwrap_or_default();
+    let (baseline, evaluation) = evaluations.remove(deciding);
     let others: String =
-        evaluations.iter().map(|(name, other)| format!("; {:.2} × {name}", other.ratio)).collect();
-    let (limit, spread) = (target.limit, spread * 100.0);
-    let text = format!("{ratio:.2} × {baseline}, target ≤ {limit:.2}{goal}, spread {spread:.1} %{others}");
-    Finding { workload, verdict, text }
+        evaluations.iter().map(|(name, other)| format!("; {:.2} × {name}", other.ratio.mean)).collect();
+    let text = format!("against {baseline} {}{others}", evaluation.describe(target));
+    Finding { workload, verdict: evaluation.verdict, text }
 }
 
 /// Prints a line per workload and the overall verdict, which it returns.
@@ -103,11 +102,11 @@ mod tests {
     fn better_baseline_decides_except_for_http1() {
         let targets = Targets::read().unwrap().balancer;
         for (workload, nginx, haproxy, verdict, start) in [
-            (Workload::Http1, 0.9, 1.2, Verdict::Met, "0.90 × nginx"),
-            (Workload::Http1, 1.2, 0.9, Verdict::Missed, "1.20 × nginx"),
-            (Workload::Tls, 0.9, 1.2, Verdict::Missed, "1.20 × HAProxy"),
-            (Workload::Tls, 1.2, 0.9, Verdict::Missed, "1.20 × nginx"),
-            (Workload::Handshake, 0.9, 1.05, Verdict::Met, "1.05 × HAProxy"),
+            (Workload::Http1, 0.9, 1.2, Verdict::Met, "against nginx 0.90"),
+            (Workload::Http1, 1.2, 0.9, Verdict::Missed, "against nginx 1.20"),
+            (Workload::Tls, 0.9, 1.2, Verdict::Missed, "against HAProxy 1.20"),
+            (Workload::Tls, 1.2, 0.9, Verdict::Missed, "against nginx 1.20"),
+            (Workload::Handshake, 0.9, 1.05, Verdict::Met, "against HAProxy 1.05"),
         ] {
             let target = workload.cpu_target(&targets).unwrap();
             let evaluations = [("nginx", nginx), ("HAProxy", haproxy)]

@@ -61,12 +61,17 @@ impl Workload {
         self.cpu_target(targets).map_or(&targets.idle.description, |target| &target.description)
     }
 
+    /// Rounds are longer where their ends would weigh too much: 64 handshakes, or 64 unfinished costly responses.
+    pub(super) fn has_long_rounds(self) -> bool {
+        self.is_bulk() || matches!(self, Workload::Tls | Workload::StaticLarge | Workload::Gzip)
+    }
+
     pub(super) fn is_bulk(self) -> bool {
         matches!(self, Workload::Large | Workload::TcpLarge)
     }
 }
 
-/// The name that `--workload` takes.
+/// The name that `--only` takes.
 impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.to_possible_value().map_or(Ok(()), |value| f.pad(value.get_name()))

@@ -44,10 +44,12 @@ use super::evaluation::Verdict;
 use super::targets::ChatTargets;
 use super::{Options, Print};
 use crate::LabError;
+use crate::bench::schedule::turns;
 use clients::ClientPool;
 use publisher::CONTENT_LEN;
 use rounds::{Outcome, run_fixed_rate, run_saturated};
 use seawall_testkit::servers::program::{Cores, pin_current_thread};
+pub(super) use side::SETTINGS;
 use side::{Side, SideKind};
 
 /// Subscribers in a full run.
@@ -69,7 +71,9 @@ const WIRE_BYTES: u64 = 800;
 /// File descriptors kept for uses other than subscribers.
 const RESERVED_FDS: u64 = 1_000;
 /// Rounds for the informational measurements: unpadded baselines, and sends without subscribers.
-const EXTRA_ROUNDS: u32 = 2;
+const EXTRA_ROUNDS: u32 = 6;
+/// Latency is measured once per rate, and needs enough messages for a p99.
+const LATENCY_ROUND: Duration = Duration::from_secs(2);
 
 /// In the order in which they run.
 const SIDES: [SideKind; 4] = [SideKind::Ours, SideKind::Nats, SideKind::Nchan, SideKind::Ring];
@@ -156,13 +160,13 @@ fn measure(
     options: &Options,
     results: &mut Results,
 ) -> Result<(), LabError> {
-    let duration = Duration::from_secs(options.seconds.into());
+    let duration = options.duration;
     let mut pools =
         sides.iter().map(|side| side.connect_clients(subscribers)).collect::<Result<Vec<_>, _>>()?;
     let lengths = calibrate_padding(sides, &mut pools, results)?;
     results.saturated = vec![Vec::new(); sides.len()];
-    for _ in 0..options.rounds {
-        for (i, side) in sides.iter().enumerate() {
+    for round in 0..options.rounds {
+        for (i, side) in turns(round, sides.iter().enumerate()) {
             send_heartbeats(&mut pools)?;
             results.saturated[i].push(run_saturated(&mut pools[i], side, lengths[i], duration)?);
         }
@@ -181,6 +185,7 @@ fn measure(
             results.no_subscribers.push(run_saturated(&mut pool, &sides[0], CONTENT_LEN, duration)?);
         }
     }
+    let duration = if options.full { duration.max(LATENCY_ROUND) } else { duration };
     for rate in if options.full { RATES } else { RATES_SMOKE } {
         let mut outcomes = Vec::new();
         for (i, side) in sides.iter().enumerate() {

@@ -18,7 +18,8 @@ pub(super) fn header(options: &Options, subscribers: usize, cores: Cores, print:
         "chat: one message to {subscribers} subscribers (authenticated sessions, journal on), against \
              nats-server and nchan"
     ));
-    let Options { rounds, seconds, .. } = options;
+    let rounds = options.rounds;
+    let seconds = options.duration.as_secs_f64();
     print(&format!(
         "  {rounds} alternating rounds of {seconds} s per side; 1 load thread; {}",
         cores.describe()
@@ -45,7 +46,7 @@ pub(super) fn all(targets: &ChatTargets, results: &Results, options: &Options, p
     let (nats, nchan) = (compare_with(1), compare_with(2));
     for (evaluation, baseline) in [(&nats, 1), (&nchan, 2), (&compare_with(3), 3)] {
         let (measure, baseline) = (targets.fan_out.measure.label(), results.names[baseline]);
-        print(&format!("  {measure}, ours / {baseline}, by round: {}", evaluation.by_round()));
+        print(&format!("  {measure}, ours / {baseline}: {}", evaluation.ratio));
     }
     options.figures.evaluated("fan-out", Some("nats-server"), &targets.fan_out, &nats);
     options.figures.limited("idle", "bytes", &[results.idle[0].0], targets.idle.at_most as f64, idle);
@@ -201,14 +202,13 @@ fn summary(
 ) -> String {
     let per_second = |side: usize| median_of(results.saturated[side].iter().map(Outcome::per_second));
     format!(
-        "chat: {}: {:.2} × nats-server in deliveries per CPU-second (target ≥ {:.2}, spread {:.1} %), {:.2} × in \
+        "chat: {}: {} × nats-server in deliveries per CPU-second (target ≥ {:.2}), {:.2} × in \
          deliveries per second; nchan {:.2} × and {:.2} ×; idle memory {}",
         verdict_label(Verdict::overall(&[nats.verdict, idle])),
         nats.ratio,
         targets.fan_out.limit,
-        nats.spread * 100.0,
         per_second(0) / per_second(1),
-        nchan.ratio,
+        nchan.ratio.mean,
         per_second(0) / per_second(2),
         verdict_label(idle),
     )
@@ -259,12 +259,12 @@ mod tests {
         assert_eq!(verdict, Verdict::Missed);
         assert_eq!(
             lines.last().unwrap(),
-            "chat: MISSED: 1.00 × nats-server in deliveries per CPU-second (target ≥ 2.00, spread 4.0 %), 1.00 × \
-             in deliveries per second; nchan 2.00 × and 2.00 ×; idle memory met"
+            "chat: MISSED: 1.01 (0.96 to 1.07) × nats-server in deliveries per CPU-second (target ≥ 2.00), 1.00 × \
+             in deliveries per second; nchan 2.03 × and 2.00 ×; idle memory met"
         );
         let text = lines.join("\n");
         assert!(text.contains("of 8000: seawall chat 1.50 KiB"), "{text}");
-        assert!(text.contains("ours / nats-server, by round: 1.00 1.00 1.04"), "{text}");
+        assert!(text.contains("ours / nats-server: 1.01 (0.96 to 1.07)"), "{text}");
         let mut results = sample_results(&[2.1; 3]);
         assert_eq!(render(&results, true).0, Verdict::Met);
         results.idle[0].0 = 1537.0;
@@ -274,8 +274,8 @@ mod tests {
     #[test]
     fn noisy_rounds_and_smoke_runs_give_no_verdict() {
         let (verdict, lines) = render(&sample_results(&[1.8, 2.1, 2.4]), true);
-        assert_eq!(verdict, Verdict::Inconclusive(InconclusiveReason::Spread));
-        assert!(lines.last().unwrap().starts_with("chat: INCONCLUSIVE (the rounds differ"), "{lines:?}");
+        assert_eq!(verdict, Verdict::Inconclusive(InconclusiveReason::NearTarget));
+        assert!(lines.last().unwrap().starts_with("chat: INCONCLUSIVE (the interval"), "{lines:?}");
         let (verdict, lines) = render(&sample_results(&[1.0]), false);
         assert_eq!(verdict, Verdict::NotEvaluated);
         assert!(lines.last().unwrap().starts_with("chat: not evaluated (smoke): "), "{lines:?}");

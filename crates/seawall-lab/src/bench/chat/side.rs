@@ -31,7 +31,7 @@ const MESSAGE_MIN: u64 = 200;
 
 /// Raised limits for the benchmark: users open a thousand sessions at once, and one token sends thousands of
 /// messages per second.
-pub(super) const SETTINGS: &[(&str, &str)] = &[
+pub(crate) const SETTINGS: &[(&str, &str)] = &[
     ("chat.identify_max", "1000000"),
     ("chat.rates.global.rate", "1000000/s"),
     ("chat.rates.global.burst", "65535"),

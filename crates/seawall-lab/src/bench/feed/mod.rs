@@ -42,6 +42,7 @@ use super::transport::Transport;
 use super::{InjectedFault, Options, Print};
 use crate::LabError;
 use dataset::{Dataset, Scale};
+pub(super) use seawall::SETTINGS;
 use seawall::{Feed, Order};
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::{Server, postgres as database};
@@ -53,6 +54,10 @@ const CLIENTS: usize = 64;
 const AUTHORS: usize = 16;
 /// Pages per write in the row with writes.
 const PAGES_PER_WRITE: u64 = 100;
+/// Rounds of the measurements that have no target.
+const EXTRA_ROUNDS: u32 = 8;
+const PAGES: &str = "pages";
+const WHILE_WRITING: &str = "hit-while-writing";
 /// Level 2 considers half as many posts, so readers with more are excluded when it is compared with level 0.
 const LEVEL_2_CANDIDATES_MAX: usize = 250;
 
@@ -65,7 +70,7 @@ struct RunSize {
 
 impl RunSize {
     fn from_options(options: &Options) -> RunSize {
-        let duration = Duration::from_secs(options.seconds.into());
+        let duration = options.duration;
         let (users, readers, duration) = match () {
             () if !options.full => (400, 8, Duration::from_millis(100)),
             () if options.quick => (10_000, 300, duration),
@@ -116,9 +121,6 @@ struct Internals {
     ranking_micros: f64,
     /// Per round: posts, deliveries, and the CPU time of both.
     fan_out: Vec<(u64, u64, Duration)>,
-    /// Rounds of cached pages with writes in between, and the number of those writes.
-    while_writing: Vec<Outcome>,
-    writes: u64,
 }
 
 /// The rounds of both sides.
@@ -127,6 +129,10 @@ struct Results {
     hits: Vec<Outcome>,
     misses: Vec<Outcome>,
     baseline: Vec<Outcome>,
+}
+
+pub(super) fn rows() -> Vec<String> {
+    [PAGES, WHILE_WRITING].map(str::to_owned).into()
 }
 
 pub(super) async fn run(
@@ -138,7 +144,6 @@ pub(super) async fn run(
     let (size, clock) = (RunSize::from_options(options), SystemClock::new());
     let dataset = Dataset::generate(size.scale, clock.wall().0 / 1_000);
     report::header(&dataset, options, size, cores, print);
-    let mut baseline = Side::database("PostgreSQL", &dataset, cores).await?;
     let mut ours = if options.injects(InjectedFault::Itself) {
         Side::database("second PostgreSQL", &dataset, cores).await?
     } else {
@@ -147,27 +152,35 @@ pub(super) async fn run(
     ours.is_slowed = options.injects(InjectedFault::SlowServer);
 
     let runner = Runner { dataset: &dataset, clock: &clock, duration: size.duration };
-    let all_readers: Vec<usize> = (0..dataset.readers.len()).collect();
-    let mut results = Results::default();
-    for round in 0..options.rounds + u32::from(options.full) {
-        let hits = runner.round(&mut ours, CacheMode::Hit, &all_readers).await?;
-        let misses = runner.round(&mut ours, CacheMode::Miss(Order::Ranked), &all_readers).await?;
-        let baseline_round = runner.round(&mut baseline, CacheMode::Hit, &all_readers).await?;
-        // In a full run, the first round is a warm-up.
-        if round > 0 || !options.full {
-            results.hits.push(hits);
-            results.misses.push(misses);
-            results.baseline.push(baseline_round);
+    let feed = ours.feed();
+    let mut evaluations = Vec::new();
+    let mut internals = None;
+    if options.only.includes(PAGES) {
+        let mut baseline = Side::database("PostgreSQL", &dataset, cores).await?;
+        let results = runner.measure_pages(&mut ours, &mut baseline, options).await?;
+        evaluations.extend(report::pages(targets, &results, (ours.name, baseline.name), options, print));
+        if let Some(feed) = &feed {
+            internals =
+                Some(runner.measure_internals(&mut ours, feed, options.rounds.min(EXTRA_ROUNDS)).await?);
         }
     }
-    let evaluations = report::pages(targets, &results, (ours.name, baseline.name), options, print);
-    if let Backend::Ours(feed) = &ours.backend {
-        let feed = feed.clone();
-        let internals = runner.measure_internals(&mut ours, &feed, options.rounds).await?;
-        report::internals(&internals, print);
-        report::record_internals(targets, &internals, options);
+    let Some(feed) = feed else { return Ok(report::summary(&evaluations, print)) };
+
+    // From here on, every reader follows the authors and has a cached feed.
+    feed.follow_authors(runner.authors()).await?;
+    feed.clear_cache().await?;
+    feed.warm_cache().await?;
+    if options.only.includes(WHILE_WRITING) {
+        let rounds = runner.measure_while_writing(&mut ours, &feed, options.rounds).await?;
+        evaluations.push(report::while_writing(targets, &rounds, options, print));
     }
-    Ok(report::summary(targets, &evaluations, print))
+    if let Some(mut internals) = internals {
+        internals.fan_out =
+            runner.measure_fan_out(&mut ours, &feed, options.rounds.min(EXTRA_ROUNDS)).await?;
+        report::internals(&internals, print);
+        report::record_internals(&internals, options);
+    }
+    Ok(report::summary(&evaluations, print))
 }
 
 impl Side {
@@ -192,6 +205,13 @@ impl Side {
         Ok(Side { name, clients, backend: Backend::Database(server), is_slowed: false })
     }
 
+    fn feed(&self) -> Option<Rc<Feed>> {
+        match &self.backend {
+            Backend::Ours(feed) => Some(feed.clone()),
+            Backend::Database(_) => None,
+        }
+    }
+
     fn cpu_time(&self) -> Result<CpuTime, LabError> {
         cpu::process_tree_time(match &self.backend {
             Backend::Ours(feed) => feed.server.pid(),
@@ -213,10 +233,7 @@ impl Runner<'_> {
 
     /// Requests a page for each of `readers`, in repeated passes.
     async fn round(&self, side: &mut Side, mode: CacheMode, readers: &[usize]) -> Result<Outcome, LabError> {
-        let feed = match &side.backend {
-            Backend::Ours(feed) => Some(feed.clone()),
-            Backend::Database(_) => None,
-        };
+        let feed = side.feed();
         let feeds_built = async || match &feed {
             Some(feed) => feed.metric(r#"seawall_feed_homes_total{how="made"}"#).await,
             None => Ok(0),
@@ -265,7 +282,56 @@ impl Runner<'_> {
         Ok(outcome)
     }
 
-    /// Measures cache size, ranking cost and fan-out, which only our side has.
+    fn authors(&self) -> usize {
+        AUTHORS.min(self.dataset.readers.len())
+    }
+
+    async fn measure_pages(
+        &self,
+        ours: &mut Side,
+        baseline: &mut Side,
+        options: &Options,
+    ) -> Result<Results, LabError> {
+        let readers = Vec::from_iter(0..self.dataset.readers.len());
+        let mut results = Results::default();
+        for round in 0..options.rounds + u32::from(options.full) {
+            let hits = self.round(ours, CacheMode::Hit, &readers).await?;
+            let misses = self.round(ours, CacheMode::Miss(Order::Ranked), &readers).await?;
+            let baseline_round = self.round(baseline, CacheMode::Hit, &readers).await?;
+            // In a full run, the first round is a warm-up.
+            if round > 0 || !options.full {
+                results.hits.push(hits);
+                results.misses.push(misses);
+                results.baseline.push(baseline_round);
+            }
+        }
+        Ok(results)
+    }
+
+    /// Returns the rounds with writes, and those without.
+    async fn measure_while_writing(
+        &self,
+        side: &mut Side,
+        feed: &Feed,
+        rounds: u32,
+    ) -> Result<[Vec<Outcome>; 2], LabError> {
+        let readers = Vec::from_iter(0..self.dataset.readers.len());
+        let mut writing = Vec::new();
+        let mut idle = Vec::new();
+        for _ in 0..rounds {
+            idle.push(self.round(side, CacheMode::Hit, &readers).await?);
+
+            // What the writes leave to do is their cost, and must not slow the next idle round.
+            let before = side.cpu_time()?;
+            let outcome = self.round(side, CacheMode::HitWhileWriting, &readers).await?;
+            feed.wait_for_fan_out().await?;
+            writing.push(Outcome { cpu: side.cpu_time()? - before, ..outcome });
+            feed.warm_cache().await?;
+        }
+        Ok([writing, idle])
+    }
+
+    /// Measures cache size and ranking cost, which only our side has.
     async fn measure_internals(
         &self,
         side: &mut Side,
@@ -291,17 +357,16 @@ impl Runner<'_> {
         }
         feed.pin_level(0).await?;
         let ranking_micros = (micros[0] - micros[1]) / f64::from(rounds) / candidates;
+        Ok(Internals { feed_bytes, ranking_micros, fan_out: Vec::new() })
+    }
 
-        // Make every reader follow the authors and have a cached feed.
-        let authors = AUTHORS.min(readers.len());
-        feed.follow_authors(authors).await?;
-        feed.clear_cache().await?;
-        feed.warm_cache().await?;
-        let (all_readers, mut while_writing) = (Vec::from_iter(0..readers.len()), Vec::new());
-        for _ in 0..rounds {
-            while_writing.push(self.round(side, CacheMode::HitWhileWriting, &all_readers).await?);
-        }
-        feed.wait_for_fan_out().await?;
+    async fn measure_fan_out(
+        &self,
+        side: &mut Side,
+        feed: &Feed,
+        rounds: u32,
+    ) -> Result<Vec<(u64, u64, Duration)>, LabError> {
+        let authors = self.authors();
         let mut fan_out = Vec::new();
         for _ in 0..rounds {
             let before = (feed.metric("seawall_feed_deliveries_total").await?, side.cpu_time()?);
@@ -320,7 +385,7 @@ impl Runner<'_> {
             let deliveries = feed.metric("seawall_feed_deliveries_total").await? - before.0;
             fan_out.push((posts.get(), deliveries, (side.cpu_time()? - before.1).total()));
         }
-        Ok(Internals { feed_bytes, ranking_micros, fan_out, while_writing, writes: feed.writes.get() })
+        Ok(fan_out)
     }
 }
 

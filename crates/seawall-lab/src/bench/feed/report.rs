@@ -3,7 +3,7 @@
 
 use super::dataset::{Dataset, POSTS_PER_USER};
 use super::seawall::SETTINGS;
-use super::{CLIENTS, Internals, PAGE_SIZE, PAGES_PER_WRITE, Results, RunSize};
+use super::{CLIENTS, Internals, PAGE_SIZE, PAGES_PER_WRITE, Results, RunSize, WHILE_WRITING};
 use crate::bench::evaluation::{self, Evaluation, Verdict};
 use crate::bench::outcome::{Outcome, header_row, median_of, pairs, result_row, verdict_label};
 use crate::bench::targets::{FeedTargets, Target};
@@ -58,19 +58,15 @@ pub(super) fn pages(
 }
 
 /// Prints the summary line and returns the overall verdict.
-pub(super) fn summary(targets: &FeedTargets, evaluations: &Evaluations, print: Print<'_>) -> Verdict {
-    let verdict = Verdict::overall(&evaluations.each_ref().map(|(_, evaluation)| evaluation.verdict));
+pub(super) fn summary(evaluations: &[(&str, Evaluation)], print: Print<'_>) -> Verdict {
+    let verdict =
+        Verdict::overall(&Vec::from_iter(evaluations.iter().map(|(_, evaluation)| evaluation.verdict)));
     if verdict == Verdict::Missed {
         print(MISS_HINT);
     }
-    let cells = evaluations.each_ref().map(|(name, evaluation)| format!("{name} {:.0}", evaluation.ratio));
-    print(&format!(
-        "feed: {}: {} pages per CPU-second, targets ≥ {} and {}",
-        verdict_label(verdict),
-        cells.join(", "),
-        targets.hit.limit,
-        targets.miss.limit
-    ));
+    let cells =
+        Vec::from_iter(evaluations.iter().map(|(name, evaluation)| format!("{name} {}", evaluation.ratio)));
+    print(&format!("feed: {}: {}", verdict_label(verdict), cells.join(", ")));
     verdict
 }
 
@@ -83,27 +79,44 @@ fn comparison_line(
     let ratios = pairs(ours, baseline)
         .into_iter()
         .map(|pair| pair.ours.per_cpu_second() / pair.baseline.per_cpu_second());
-    let rounds: Vec<String> = evaluation.ratios.iter().map(|rate| format!("{rate:.0}")).collect();
     format!(
-        "    {}: {:.0} per CPU-second, target ≥ {}{}, spread {:.1} %; by round: {}; {:.2} × {name}",
+        "    {}: per CPU-second {}; {:.2} × {name}",
         verdict_label(evaluation.verdict),
-        evaluation.ratio,
-        target.limit,
-        target.goal.map(|goal| format!(", goal {goal}")).unwrap_or_default(),
-        evaluation.spread * 100.0,
-        rounds.join(" "),
+        evaluation.describe(target),
         median_of(ratios)
     )
 }
 
-/// Pages served while others write are published against the target for cached pages, because users meet that case.
-pub(super) fn record_internals(targets: &FeedTargets, internals: &Internals, options: &Options) {
-    let figures = &options.figures;
-    let rates = internals.while_writing.iter().map(|outcome| outcome.cost().per_cpu_second()).collect();
-    let evaluation = evaluation::evaluate_ratios(&targets.hit, rates, None, options.full);
-    figures.evaluated("hit-while-writing", None, &targets.hit, &evaluation);
-    figures.outcomes("hit-while-writing", &internals.while_writing);
+/// Prints and evaluates the rate of pages while others write, against the rate without writes.
+pub(super) fn while_writing(
+    targets: &FeedTargets,
+    [writing, idle]: &[Vec<Outcome>; 2],
+    options: &Options,
+    print: Print<'_>,
+) -> (&'static str, Evaluation) {
+    let pairs = pairs(writing, idle);
+    // Also published against the target for cached pages, because users meet that case.
+    let absolute = evaluation::evaluate(&targets.hit, &pairs, options.full);
+    options.figures.evaluated(WHILE_WRITING, None, &targets.hit, &absolute);
+    options.figures.outcomes(WHILE_WRITING, writing);
 
+    let target = &targets.while_writing;
+    let share = evaluation::evaluate(target, &pairs, options.full);
+    options.figures.evaluated(&format!("{WHILE_WRITING}/share"), Some("no writes"), target, &share);
+    print(&header_row(""));
+    print(&result_row("seawall feed, hit while writing", writing));
+    print(&result_row("  without writes", idle));
+    print(&format!("    one write per {PAGES_PER_WRITE} pages, its cost included: 1 post to 4 reactions"));
+    print(&format!(
+        "    {}: ratio of pages per CPU-second {}",
+        verdict_label(share.verdict),
+        share.describe(target)
+    ));
+    (WHILE_WRITING, share)
+}
+
+pub(super) fn record_internals(internals: &Internals, options: &Options) {
+    let figures = &options.figures;
     let fan_out = internals.fan_out.iter().map(|(_, deliveries, cpu)| *deliveries as f64 / cpu.as_secs_f64());
     figures.plain("fan-out", "per CPU-second", fan_out);
     figures.plain("ranking", "µs", [internals.ranking_micros]);
@@ -112,11 +125,7 @@ pub(super) fn record_internals(targets: &FeedTargets, internals: &Internals, opt
 
 /// Prints the measurements that have no baseline.
 pub(super) fn internals(internals: &Internals, print: Print<'_>) {
-    let Internals { feed_bytes, ranking_micros, fan_out, while_writing, writes } = internals;
-    print(&result_row("seawall feed, hit while writing", while_writing));
-    print(&format!(
-        "    one write per {PAGES_PER_WRITE} pages, its cost included ({writes} writes): 1 post to 4 reactions"
-    ));
+    let Internals { feed_bytes, ranking_micros, fan_out } = internals;
     let rates = fan_out.iter().map(|(_, deliveries, cpu)| *deliveries as f64 / cpu.as_secs_f64());
     let (posts, deliveries) =
         fan_out.iter().fold((0, 0), |sum, (posts, deliveries, _)| (sum.0 + posts, sum.1 + deliveries));
@@ -150,9 +159,12 @@ mod tests {
             let targets = Targets::read().unwrap().feed;
             let print = &mut |line: &str| lines.push(line.to_owned());
             let evaluations = pages(&targets, &results, ("ours", "theirs"), &options, print);
-            let actual = summary(&targets, &evaluations, print);
+            let actual = summary(&evaluations, print);
             assert_eq!(actual, verdict, "{lines:?}");
-            assert!(lines.last().unwrap().contains(&format!("hit {hits}, miss {misses} pages")), "{lines:?}");
+            assert!(
+                lines.last().unwrap().contains(&format!("hit {hits} ({hits} to {hits}), miss {misses} ")),
+                "{lines:?}"
+            );
         }
     }
 }

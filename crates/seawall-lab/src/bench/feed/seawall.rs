@@ -27,7 +27,7 @@ use seawall_testkit::servers::seawall::{Seawall, System};
 const SIDE: &str = "seawall feed";
 /// Overrides for the benchmark: a few authors post at a high rate, and a saturated core must not cause
 /// ranking to be skipped.
-pub(super) const SETTINGS: &[(&str, &str)] = &[
+pub(crate) const SETTINGS: &[(&str, &str)] = &[
     ("feed.write_rate.rate", "60000/m"),
     ("feed.write_rate.burst", "60000"),
     ("feed.shed.steps", "[{}]"),

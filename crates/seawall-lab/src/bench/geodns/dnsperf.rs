@@ -18,12 +18,12 @@ const QUERIES: usize = 100_000;
 const OUTSTANDING: &str = "64";
 const SOCKETS: &str = "8";
 
-/// Loads `side` for `seconds`, and blocks meanwhile. The summary has no percentiles.
-pub(super) fn run(side: &Side, seconds: u32, core: Option<u32>) -> Result<Summary, LabError> {
+/// Loads `side` for `duration`, and blocks meanwhile. The summary has no percentiles.
+pub(super) fn run(side: &Side, duration: Duration, core: Option<u32>) -> Result<Summary, LabError> {
     let file = tempfile::NamedTempFile::new().map_err(LabError::io("create a temporary file"))?;
     fs::write(&file, queries()).map_err(LabError::io("write dnsperf's queries"))?;
     let (ip, port, seconds) =
-        (side.address.ip().to_string(), side.address.port().to_string(), seconds.to_string());
+        (side.address.ip().to_string(), side.address.port().to_string(), duration.as_secs_f64().to_string());
     let path = file.path().to_string_lossy();
     let args = ["-s", &ip, "-p", &port, "-B", "-d", &path, "-l", &seconds, "-c", SOCKETS, "-q", OUTSTANDING];
     let (binary, args) = pinned(&DNSPERF.find()?, args.map(Into::into).to_vec(), core);

@@ -5,12 +5,13 @@ mod sides;
 
 use seawall_testkit::servers::program::Cores;
 
-use super::comparison::{Round, WARM_UP_SECONDS, measure_round};
+use super::comparison::{Round, WARM_UP, measure_round};
 use super::evaluation::{Verdict, evaluate, pair_up};
 use super::outcome::verdict_label;
 use super::targets::Target;
 use super::{InjectedFault, MISS_HINT, Options, Print, report};
 use crate::LabError;
+use crate::bench::schedule::turns;
 
 pub(super) async fn run(
     target: &Target,
@@ -25,7 +26,7 @@ pub(super) async fn run(
     print(&format!(
         "  {} alternating rounds of {} s per side; {}",
         options.rounds,
-        options.seconds,
+        options.duration.as_secs_f64(),
         cores.describe()
     ));
     options.print_faults(
@@ -41,13 +42,13 @@ pub(super) async fn run(
     for side in &sides {
         sides::verify(side).await?;
         if options.full {
-            dnsperf::run(side, WARM_UP_SECONDS, cores.load)?;
+            dnsperf::run(side, WARM_UP, cores.load)?;
         }
     }
-    for _ in 0..options.rounds {
-        for (side, rounds) in sides.iter().zip(&mut rounds) {
+    for round in 0..options.rounds {
+        for (side, rounds) in turns(round, sides.iter().zip(&mut rounds)) {
             rounds
-                .push(measure_round(side, async { dnsperf::run(side, options.seconds, cores.load) }).await?);
+                .push(measure_round(side, async { dnsperf::run(side, options.duration, cores.load) }).await?);
         }
     }
     if options.injects(InjectedFault::SlowServer) {
@@ -62,15 +63,10 @@ pub(super) async fn run(
     options.figures.rounds("seawall", &rounds[0]);
     options.figures.rounds("gdnsd", &rounds[1]);
     options.figures.evaluated("queries", Some("gdnsd"), target, &evaluation);
-    print(&format!("  queries per CPU-second, ours / gdnsd, by round: {}", evaluation.by_round()));
     if evaluation.verdict == Verdict::Missed {
         print(MISS_HINT);
     }
-    let (label, ratio, spread) =
-        (verdict_label(evaluation.verdict), evaluation.ratio, evaluation.spread * 100.0);
-    print(&format!(
-        "geodns: {label}: {ratio:.2} × gdnsd, target ≥ {:.2}, spread {spread:.1} %",
-        target.limit
-    ));
+    let label = verdict_label(evaluation.verdict);
+    print(&format!("geodns: {label}: queries per CPU-second against gdnsd {}", evaluation.describe(target)));
     Ok(evaluation.verdict)
 }

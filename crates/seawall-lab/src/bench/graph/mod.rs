@@ -53,6 +53,7 @@ use super::outcome::Outcome;
 use super::targets::GraphTargets;
 use super::{InjectedFault, Options, Print, transport};
 use crate::LabError;
+use crate::bench::schedule::turns;
 use dataset::{Dataset, Mix, Scale};
 use microbench::Microbench;
 use rounds::RoundContext;
@@ -64,6 +65,8 @@ use staleness::StalenessTracker;
 /// Alternating slices per microbenchmark round, so that a noisy neighbour lasting a fifth of a second slows
 /// both sides.
 const SLICES: u32 = 10;
+/// Longer than the second after which a write is read back, so that staleness is also checked under load.
+const WARM_UP_ROUND: Duration = Duration::from_secs(2);
 
 /// Dataset size, concurrency, cache sizes and round duration.
 #[derive(Debug, Clone, Copy)]
@@ -83,7 +86,7 @@ const MIB: u64 = 1 << 20;
 
 impl RunSize {
     fn from_options(options: &Options) -> RunSize {
-        let seconds = Duration::from_secs(options.seconds.into());
+        let duration = options.duration;
         let memory = |follower, leader, mib| CacheSizes { follower, leader, bytes: mib * MIB };
         if !options.full {
             let scale = Scale { edges: 400, microbench_objects: 200, microbench_lists: 10 };
@@ -93,10 +96,10 @@ impl RunSize {
         if options.quick {
             let scale = Scale { edges: 100_000, microbench_objects: 10_000, microbench_lists: 200 };
             let memory = memory("6MiB", "2MiB", 8);
-            return RunSize { scale, clients: 64, memory, duration: seconds, warm_up: 1 };
+            return RunSize { scale, clients: 64, memory, duration, warm_up: 1 };
         }
         let scale = Scale { edges: 1_000_000, microbench_objects: 100_000, microbench_lists: 2_000 };
-        RunSize { scale, clients: 64, memory: memory("48MiB", "16MiB", 64), duration: seconds, warm_up: 2 }
+        RunSize { scale, clients: 64, memory: memory("48MiB", "16MiB", 64), duration, warm_up: 2 }
     }
 }
 
@@ -115,6 +118,15 @@ struct MixResults {
     sides: Vec<Vec<Outcome>>,
     /// Checked and stale reads, by side.
     checks: Vec<(u64, u64)>,
+}
+
+pub(super) fn rows() -> Vec<String> {
+    Microbench::ALL
+        .map(Microbench::name)
+        .into_iter()
+        .chain(Mix::ALL.map(Mix::name))
+        .map(str::to_owned)
+        .collect()
 }
 
 pub(super) async fn run(
@@ -139,6 +151,12 @@ async fn run_microbenches(
     options: &Options,
     cores: Cores,
 ) -> Result<Vec<MicrobenchResults>, LabError> {
+    let selected =
+        Vec::from_iter(Microbench::ALL.into_iter().filter(|row| options.only.includes(row.name())));
+    if selected.is_empty() {
+        return Ok(Vec::new());
+    }
+
     let seed_data = dataset::microbench_data(size.scale);
     let environment = (options, cores);
     let start = |kind| Side::start(kind, Limits::default(), &seed_data, size.clients, environment);
@@ -154,7 +172,7 @@ async fn run_microbenches(
     ours.warm_cache(&seed_data).await?;
     let clock = SystemClock::new();
     let mut all_results = Vec::new();
-    for microbench in Microbench::ALL {
+    for microbench in selected {
         let mut results = MicrobenchResults { microbench, ours: Vec::new(), baseline: Vec::new() };
         let is_write = microbench == Microbench::Add;
         let baseline = if is_write { &mut postgres } else { &mut redis };
@@ -191,6 +209,12 @@ async fn run_mixes(
     cores: Cores,
     print: Print<'_>,
 ) -> Result<Vec<MixResults>, LabError> {
+    let selected =
+        Vec::from_iter(Mix::ALL.into_iter().enumerate().filter(|(_, mix)| options.only.includes(mix.name())));
+    if selected.is_empty() {
+        return Ok(Vec::new());
+    }
+
     let limit = size.memory.bytes + NON_CACHE_MEMORY;
     let cgroups = [SideKind::Ours, SideKind::CacheAside]
         .map(|kind| Cgroup::create(&format!("{kind:?}").to_lowercase(), limit));
@@ -216,13 +240,14 @@ async fn run_mixes(
     let clock = SystemClock::new();
     let mut trackers: Vec<StalenessTracker> = sides.iter().map(|_| StalenessTracker::default()).collect();
     let mut all_results = Vec::new();
-    for (index, mix) in Mix::ALL.into_iter().enumerate() {
+    for (index, mix) in selected {
         let mut results = MixResults { mix, sides: vec![Vec::new(); sides.len()], checks: Vec::new() };
         let before: Vec<_> = trackers.iter().map(|tracker| (tracker.checked, tracker.stale)).collect();
         for round in 0..options.rounds + size.warm_up {
             let seed = 1_000 * (index as u64 + 1) + u64::from(round);
-            let context = RoundContext { clock: &clock, duration: size.duration, seed };
-            for (i, side) in sides.iter_mut().enumerate() {
+            let duration = if round < size.warm_up { WARM_UP_ROUND } else { size.duration };
+            let context = RoundContext { clock: &clock, duration, seed };
+            for (i, side) in turns(round, sides.iter_mut().enumerate()) {
                 let outcome = rounds::run_mix(side, mix, dataset, &mut trackers[i], &context).await?;
                 if round >= size.warm_up {
                     results.sides[i].push(outcome);

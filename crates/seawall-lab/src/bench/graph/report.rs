@@ -5,8 +5,9 @@ use super::op::AssocType;
 use super::side::{CacheSizes, Side};
 use super::{MicrobenchResults, MixResults, RunSize};
 use crate::LabError;
-use crate::bench::evaluation::{self, Evaluation, RoundPair, SPREAD_MAX, Verdict, median};
-use crate::bench::outcome::{Outcome, header_row, median_of, pairs, result_row, verdict_label};
+use crate::bench::estimate::Estimate;
+use crate::bench::evaluation::{self, Evaluation, RoundPair, Verdict};
+use crate::bench::outcome::{Outcome, header_row, pairs, result_row, verdict_label};
 use crate::bench::targets::{GraphTargets, Target};
 use crate::bench::{InjectedFault, MISS_HINT, Options, Print};
 use seawall_testkit::servers::memory::Cgroup;
@@ -58,15 +59,8 @@ pub(super) fn microbenches(
         options.figures.evaluated(id, Some(server), target, &evaluation);
         options.figures.outcomes(&format!("{id}/seawall"), ours);
         options.figures.outcomes(&format!("{id}/baseline"), baseline);
-        let Target { limit, goal, .. } = target;
-        print(&format!(
-            "    {}: {:.2} × in operations per CPU-second, target ≥ {limit:.2}{}, spread {:.1} %; by round: {}",
-            verdict_label(evaluation.verdict),
-            evaluation.ratio,
-            goal.map(|goal| format!(", goal {goal:.2}")).unwrap_or_default(),
-            evaluation.spread * 100.0,
-            evaluation.by_round()
-        ));
+        let label = verdict_label(evaluation.verdict);
+        print(&format!("    {label}: ratio of operations per CPU-second {}", evaluation.describe(target)));
         evaluations.push((*microbench, evaluation));
     }
     evaluations
@@ -122,11 +116,8 @@ pub(super) fn mix(results: &MixResults, sides: &[Side], print: Print<'_>) {
     }
     let compare_with = |other: usize| {
         let ratio = |pair: RoundPair| pair.ours.per_cpu_second() / pair.baseline.per_cpu_second();
-        let mut ratios: Vec<f64> = pairs(&outcomes[0], &outcomes[other]).into_iter().map(ratio).collect();
-        ratios.sort_by(f64::total_cmp);
-        let spread = (ratios[ratios.len() - 1] - ratios[0]) / median(&ratios);
-        let caveat = if spread > SPREAD_MAX { ", INCONCLUSIVE" } else { "" };
-        format!("{:.2} × {} (spread {:.0} %{caveat})", median(&ratios), sides[other].name, spread * 100.0)
+        let ratios: Vec<f64> = pairs(&outcomes[0], &outcomes[other]).into_iter().map(ratio).collect();
+        format!("{} × {}", Estimate::of(&ratios), sides[other].name)
     };
     let ratios: Vec<String> = (1..sides.len()).map(compare_with).collect();
     print(&format!("    ours in operations per CPU-second: {}", ratios.join(", ")));
@@ -142,9 +133,6 @@ pub(super) fn record_mix(results: &MixResults, sides: &[Side], options: &Options
         figures.plain(&format!("{id}/checked"), "reads", [*checked as f64]);
         figures.plain(&format!("{id}/stale"), "reads", [*stale as f64]);
     }
-
-    let p99 = p99_ratio(results);
-    figures.limited(&format!("{mix}/p99"), "× time", &[p99], 1.0, Verdict::of(p99 <= 1.0, options.full));
 }
 
 fn hit_rate(outcomes: &[Outcome]) -> Option<f64> {
@@ -176,25 +164,28 @@ fn staleness_totals(mixes: &[MixResults], side: usize) -> (u64, u64) {
     mixes.iter().map(|mix| mix.checks[side]).fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1))
 }
 
-/// Our p99 latency as a multiple of that of cache-aside, which is the second side.
-fn p99_ratio(mix: &MixResults) -> f64 {
-    let p99 = |side: usize| median_of(mix.sides[side].iter().map(|outcome| outcome.latency(0.99)));
-    p99(0) / p99(1)
-}
-
-/// Prints and records each mix's rate against that of cache-aside, and returns the verdicts.
-fn mix_rates(target: &Target, mixes: &[MixResults], options: &Options, print: Print<'_>) -> Vec<Verdict> {
-    let mut cells = Vec::new();
+/// Prints and records each mix's rate and p99 against cache-aside, which is the second side. Returns the verdicts.
+fn evaluate_mixes(
+    targets: &GraphTargets,
+    mixes: &[MixResults],
+    options: &Options,
+    print: Print<'_>,
+) -> Vec<Verdict> {
     let mut verdicts = Vec::new();
     for MixResults { mix, sides, .. } in mixes {
-        let evaluation = evaluation::evaluate(target, &pairs(&sides[0], &sides[1]), options.full);
-        options.figures.evaluated(mix.name(), None, target, &evaluation);
-        cells.push(format!("{} {:.2} ×", mix.name(), evaluation.ratio));
-        verdicts.push(evaluation.verdict);
-    }
+        let rate = evaluation::evaluate(&targets.mix, &pairs(&sides[0], &sides[1]), options.full);
+        let p99 =
+            sides[0].iter().zip(&sides[1]).map(|(ours, theirs)| ours.latency(0.99) / theirs.latency(0.99));
+        let p99 = evaluation::evaluate_ratios(&targets.mix_p99, p99.collect(), None, options.full);
 
-    let limit = target.limit;
-    print(&format!("  rate against Redis + PostgreSQL, target ≥ {limit:.2}: {}", cells.join(", ")));
+        for (suffix, target, evaluation) in [("", &targets.mix, rate), ("/p99", &targets.mix_p99, p99)] {
+            let id = format!("{}{suffix}", mix.name());
+            let label = verdict_label(evaluation.verdict);
+            options.figures.evaluated(&id, None, target, &evaluation);
+            print(&format!("  {id} against Redis + PostgreSQL {}: {label}", evaluation.describe(target)));
+            verdicts.push(evaluation.verdict);
+        }
+    }
     verdicts
 }
 
@@ -206,7 +197,7 @@ pub(super) fn summary(
     options: &Options,
     print: Print<'_>,
 ) -> Verdict {
-    let of_mixes = mix_rates(&targets.mix, mixes, options, print);
+    let of_mixes = evaluate_mixes(targets, mixes, options, print);
     let verdicts =
         || microbenches.iter().map(|(_, evaluation)| evaluation.verdict).chain(of_mixes.iter().copied());
     let met = verdicts().filter(|verdict| *verdict == Verdict::Met).count();
@@ -216,15 +207,11 @@ pub(super) fn summary(
     let is_stale = stale > targets.stale.at_most && !options.faults.contains(&InjectedFault::Itself);
     let stale_max = targets.stale.at_most as f64;
     options.figures.limited("stale", "reads", &[stale as f64], stale_max, Verdict::of(!is_stale, true));
-    let cells = Vec::from_iter(mixes.iter().map(|mix| format!("{} {:.2} ×", mix.mix.name(), p99_ratio(mix))));
-    print(&format!("  p99 against Redis + PostgreSQL, target ≤ 1.00: {}", cells.join(", ")));
-    let slow = mixes.iter().filter(|mix| p99_ratio(mix) > 1.0).count() as u64;
-    let is_slow = slow > targets.slow_mixes.at_most && !options.faults.contains(&InjectedFault::Itself);
     let verdict = match inconclusive {
         // A stale read is a failure even in a smoke run.
         _ if is_stale => Verdict::Missed,
         _ if !options.full => Verdict::NotEvaluated,
-        _ if missed > 0 || is_slow => Verdict::Missed,
+        _ if missed > 0 => Verdict::Missed,
         Some(inconclusive) => inconclusive,
         None => Verdict::Met,
     };
@@ -234,7 +221,7 @@ pub(super) fn summary(
     };
     let ratios: Vec<String> = microbenches
         .iter()
-        .map(|(microbench, evaluation)| format!("{} {:.2} ×", microbench.name(), evaluation.ratio))
+        .map(|(microbench, evaluation)| format!("{} {:.2} ×", microbench.name(), evaluation.ratio.mean))
         .collect();
     if verdict == Verdict::Missed {
         print(MISS_HINT);
@@ -282,7 +269,7 @@ mod tests {
         assert_eq!(verdict, Verdict::Met);
         assert_eq!(
             lines.last().unwrap(),
-            "graph: met: 2 of 2 targets met, 0 missed; OBJ.GET 1.00 ×; stale reads 0 of 100, target ≤ 0"
+            "graph: met: 3 of 3 targets met, 0 missed; OBJ.GET 1.00 ×; stale reads 0 of 100, target ≤ 0"
         );
         assert!(lines.iter().any(|line| line.contains("Redis + PostgreSQL 7 of 100")), "{lines:?}");
         assert_eq!(render([99_000; 3], 0, true).0, Verdict::Missed);
@@ -308,8 +295,8 @@ mod tests {
     #[test]
     fn noisy_rounds_and_smoke_runs_give_no_verdict() {
         let (verdict, lines) = render([100_000, 120_000, 150_000], 0, true);
-        assert_eq!(verdict, Verdict::Inconclusive(InconclusiveReason::Spread));
-        assert!(lines.last().unwrap().starts_with("graph: INCONCLUSIVE: 1 of 2"), "{lines:?}");
+        assert_eq!(verdict, Verdict::Inconclusive(InconclusiveReason::NearTarget));
+        assert!(lines.last().unwrap().starts_with("graph: INCONCLUSIVE: 2 of 3"), "{lines:?}");
         let (verdict, lines) = render([50_000; 3], 0, false);
         assert_eq!(verdict, Verdict::NotEvaluated);
         assert!(lines.last().unwrap().starts_with("graph: not evaluated (smoke): "), "{lines:?}");

@@ -11,6 +11,8 @@ mod dataset;
 mod history;
 mod report;
 
+use std::time::Duration;
+
 use seawall_testkit::servers::nginx::{self, Role};
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::seawall::{Seawall, System};
@@ -18,13 +20,14 @@ use seawall_testkit::servers::seawall::{Seawall, System};
 use self::api::Api;
 use self::dataset::{Dataset, HOST};
 use self::report::Finding;
-use super::comparison::{Round, Side, WARM_UP_SECONDS, measure_round};
+use super::comparison::{Round, Side, WARM_UP, measure_round};
 use super::cpu::{self, CpuTime};
 use super::evaluation::Verdict;
 use super::targets::LinksTargets;
 use super::wrk::{CONNECTIONS, Wrk};
 use super::{InjectedFault, Options, Print};
 use crate::LabError;
+use crate::bench::schedule::turns;
 
 #[derive(Debug, Clone, Copy)]
 struct RunSize {
@@ -91,9 +94,9 @@ pub(super) async fn run(
         None => Ok(Default::default()),
     };
     let (before, cpu_before) = (settle().await?, ours.side.cpu_time()?);
-    for _ in 0..options.rounds {
-        for contender in [&mut ours, &mut baseline] {
-            let round = contender.run(options.seconds).await?;
+    for number in 0..options.rounds {
+        for contender in turns(number, [&mut ours, &mut baseline]) {
+            let round = contender.run(options.duration).await?;
             contender.rounds.push(round);
         }
     }
@@ -131,13 +134,13 @@ impl Contender {
         let mut contender =
             Contender { side, load, rounds: Vec::new(), received: paths.len() as u64, in_flight_max: 0 };
         if options.full {
-            contender.run(WARM_UP_SECONDS).await?;
+            contender.run(WARM_UP).await?;
         }
         Ok(contender)
     }
 
-    async fn run(&mut self, seconds: u32) -> Result<Round, LabError> {
-        let round = measure_round(&self.side, self.load.run(self.side.address, seconds)).await?;
+    async fn run(&mut self, duration: Duration) -> Result<Round, LabError> {
+        let round = measure_round(&self.side, self.load.run(self.side.address, duration)).await?;
         self.received += round.load.requests;
         self.in_flight_max += u64::from(CONNECTIONS);
         Ok(round)
@@ -166,8 +169,6 @@ fn check_clicks(clicks: u64, served: u64, received: u64, in_flight_max: u64) -> 
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::super::wrk::Summary;
     use super::*;
 

@@ -22,7 +22,9 @@ pub(super) struct Finding {
 }
 
 pub(super) fn header(size: RunSize, options: &Options, cores: Cores, print: Print<'_>) {
-    let (RunSize { links, visited, history }, Options { rounds, seconds, .. }) = (size, options);
+    let RunSize { links, visited, history } = size;
+    let rounds = options.rounds;
+    let seconds = options.duration.as_secs_f64();
     print(&format!(
         "links: Seawall with its defaults against an nginx map of {links} links; one operation is a browser's visit \
          to one of {visited} links, chosen at random"
@@ -52,12 +54,9 @@ pub(super) fn redirects(
         options.figures.plain(&format!("{}/memory", side.name), "bytes", [resident as f64]);
     }
     let pairs = pair_up(ours.rounds.iter().map(Round::cost).zip(baseline.rounds.iter().map(Round::cost)));
-    let (evaluation, measure) = (evaluate(target, &pairs, options.full), target.measure.label());
-    print(&format!("  {measure}, ours / theirs, by round: {}", evaluation.by_round()));
+    let evaluation = evaluate(target, &pairs, options.full);
     options.figures.evaluated("redirects", Some("nginx"), target, &evaluation);
-    let goal = target.goal.map(|goal| format!(", goal {goal:.2}")).unwrap_or_default();
-    let (ratio, limit, spread) = (evaluation.ratio, target.limit, evaluation.spread * 100.0);
-    let text = format!("{ratio:.2} × nginx in {measure}, target ≥ {limit:.2}{goal}, spread {spread:.1} %");
+    let text = format!("{} against nginx {}", target.measure.label(), evaluation.describe(target));
     Ok(Finding { name: "redirects", verdict: evaluation.verdict, text })
 }
 

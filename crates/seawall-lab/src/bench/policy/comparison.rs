@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::burst::{Round, Runner, Subject, Timing};
 use super::{baselines, mechanisms};
 use crate::LabError;
-use crate::bench::evaluation::{self, Evaluation, InconclusiveReason, SPREAD_MAX, Verdict};
-use crate::bench::targets::{Measure, PolicyTargets, Target};
+use crate::bench::evaluation::{self, Evaluation, InconclusiveReason};
+use crate::bench::targets::{PolicyTargets, Target};
 use crate::bench::{InjectedFault, Options};
 use seawall_testkit::servers::program::Cores;
 
@@ -210,37 +210,23 @@ fn timing_of(round: &Round, (id, threads): Series) -> Timing {
 
 /// Evaluates the per-round ratios of `ours` to `baseline`.
 fn compare(target: &Target, rounds: &[Round], ours: Series, baseline: Series, enforce: bool) -> Evaluation {
-    let has_few_bursts =
-        |round: &Round| [ours, baseline].iter().any(|series| !timing_of(round, *series).has_enough_bursts());
-    let ratios =
-        rounds.iter().map(|round| nanos_per_call(round, ours) / nanos_per_call(round, baseline)).collect();
-    let inconclusive = rounds.iter().any(has_few_bursts).then_some(InconclusiveReason::TooFewBursts);
-    resolve_unanimous(target, evaluation::evaluate_by_median(target, ratios, inconclusive, enforce))
-}
+    let is_valid =
+        |round: &&Round| [ours, baseline].iter().all(|series| timing_of(round, *series).has_enough_bursts());
+    let mut valid = Vec::from_iter(rounds.iter().filter(is_valid));
+    let mut inconclusive = None;
+    if 2 * valid.len() < rounds.len() {
+        valid = rounds.iter().collect();
+        inconclusive = Some(InconclusiveReason::TooFewBursts);
+    }
 
-/// Against a baseline, what matters is which is faster, not by how much. A contended lock can take 60 ns in
-/// one round and 200 in the next, so the spread is ignored if *every* round is on the same side of the target
-/// with a 10 % margin.
-fn resolve_unanimous(target: &Target, evaluation: Evaluation) -> Evaluation {
-    let every = |predicate: &dyn Fn(f64) -> bool| evaluation.ratios.iter().all(|ratio| predicate(*ratio));
-    let verdict = match evaluation.verdict {
-        Verdict::Inconclusive(InconclusiveReason::Spread) if target.measure == Measure::TimePerOperation => {
-            if every(&|ratio| ratio * (1.0 + SPREAD_MAX) <= target.limit) {
-                Verdict::Met
-            } else if every(&|ratio| ratio >= target.limit * (1.0 + SPREAD_MAX)) {
-                Verdict::Missed
-            } else {
-                evaluation.verdict
-            }
-        }
-        verdict => verdict,
-    };
-    Evaluation { verdict, ..evaluation }
+    let ratios = valid.iter().map(|round| nanos_per_call(round, ours) / nanos_per_call(round, baseline));
+    evaluation::evaluate_ratios(target, ratios.collect(), inconclusive, enforce)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bench::evaluation::Verdict;
     use crate::bench::targets::Targets;
 
     /// Synthetic rounds: a floor of 6 ns (18 ns when two threads share the word) and 3 ns for everything
@@ -319,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn unanimous_rounds_decide_against_noisy_baseline() {
+    fn interval_decides_against_noisy_baseline() {
         let targets = Targets::read().unwrap().policy;
         let comparison = Comparison::new(&targets, &options(&[]));
         let baseline_id = (comparison.rows[0].baselines[0], Threads::Two);
@@ -327,8 +313,7 @@ mod tests {
         for (baseline, expected) in [
             ([60.0, 200.0], Verdict::Met),
             ([4.0, 3.31], Verdict::Met),
-            ([4.0, 3.2], Verdict::Inconclusive(InconclusiveReason::Spread)),
-            ([2.0, 40.0], Verdict::Inconclusive(InconclusiveReason::Spread)),
+            ([2.0, 40.0], Verdict::Inconclusive(InconclusiveReason::NearTarget)),
             ([1.0, 2.0], Verdict::Missed),
             ([2.9, 2.95], Verdict::Missed),
             ([3.1, 3.05], Verdict::Met),
@@ -340,23 +325,17 @@ mod tests {
             let kind = CheckKind::Baseline(baseline_id.0, baseline_id.1);
             assert_eq!(verdict(&checks, kind), expected, "{baseline:?}");
         }
-        // Against the floor the usual rule applies: a spread above 10 % is inconclusive.
-        let mut rounds = rounds(&comparison);
-        let breaker = (comparison.rows[0].with_now, Threads::One);
-        set(&mut rounds[3..], breaker, 4.0);
-        let checks = comparison.evaluate(&rounds, true);
-        assert_eq!(
-            verdict(&checks, CheckKind::Floor(breaker.0, breaker.1)),
-            Verdict::Inconclusive(InconclusiveReason::Spread)
-        );
     }
 
     #[test]
-    fn too_few_bursts_are_inconclusive() {
+    fn rounds_with_few_bursts_are_left_out_unless_they_are_most() {
         let targets = Targets::read().unwrap().policy;
         let comparison = Comparison::new(&targets, &options(&[]));
         let mut rounds = rounds(&comparison);
-        rounds[2].two_threads[comparison.floor.own] = Timing::from_bursts(vec![6.0; 3]);
+        rounds[0].one_thread[comparison.floor.shared] = Timing::from_bursts(vec![0.001; 3]);
+        for round in &mut rounds[2..] {
+            round.two_threads[comparison.floor.own] = Timing::from_bursts(vec![6.0; 3]);
+        }
         let checks = comparison.evaluate(&rounds, true);
         let breaker = comparison.rows[0].with_now;
         let verdict_with = |threads| verdict(&checks, CheckKind::Floor(breaker, threads));

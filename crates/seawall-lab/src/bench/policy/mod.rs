@@ -57,7 +57,7 @@ pub(super) fn run(
     print: Print<'_>,
 ) -> Result<Verdict, LabError> {
     let comparison = Comparison::new(targets, options);
-    let duration = if options.full { Duration::from_secs(options.seconds.into()) } else { SMOKE_ROUND };
+    let duration = if options.full { options.duration } else { SMOKE_ROUND };
     report::header(options, duration, cores, print);
     // Use a dedicated thread: it gets pinned to a core, and it must be outside the runtime, where tokio's
     // locks would block a task that never yields forever.

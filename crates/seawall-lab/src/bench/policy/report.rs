@@ -125,7 +125,7 @@ fn summarize(checks: &[Check<'_>]) -> (Verdict, String) {
     let describe = |check: &&Check<'_>| {
         let Check { label, target, evaluation, .. } = check;
         let sign = target.measure.comparison_sign();
-        format!("{label} {:.2}, target {sign} {:.2}", evaluation.ratio, target.limit)
+        format!("{label} {:.2}, target {sign} {:.2}", evaluation.ratio.mean, target.limit)
     };
     let all = checks.len();
     if checks.iter().any(|check| check.evaluation.verdict == Verdict::NotEvaluated) {
@@ -179,15 +179,15 @@ impl Table<'_> {
 }
 
 fn column_headers(ratio: &str) -> [String; 2] {
-    ["1 thread", "2 threads"].map(|threads| format!("{threads:>9} {ratio:>14}, spread"))
+    ["1 thread", "2 threads"].map(|threads| format!("{threads:>9} {ratio:>14} (interval)"))
 }
 
 fn line(name: &str, [one, two]: [String; 2]) -> String {
-    format!("  {name:<36}{one:<40}{two}").trim_end().to_owned()
+    format!("  {name:<36}{one:<48}{two}").trim_end().to_owned()
 }
 
 fn format_evaluation(evaluation: &Evaluation) -> String {
-    let Evaluation { ratio, spread, verdict, .. } = evaluation;
+    let Evaluation { ratio, verdict, .. } = evaluation;
     let label = match verdict {
         Verdict::Met => "met",
         Verdict::Missed => "MISSED",
@@ -195,12 +195,13 @@ fn format_evaluation(evaluation: &Evaluation) -> String {
         Verdict::Inconclusive(_) => "INCONCLUSIVE",
         Verdict::NotEvaluated => "",
     };
-    format!("{ratio:>7.2} {:>6.1} %  {label}", spread * 100.0)
+    format!("  {ratio}  {label}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bench::estimate::Estimate;
     use crate::bench::targets::Targets;
 
     fn summary_of(verdicts: &[(&str, Verdict)]) -> (Verdict, String) {
@@ -209,14 +210,14 @@ mod tests {
             kind: CheckKind::SecondThread(0),
             label: (*label).to_owned(),
             target: &targets.breaker,
-            evaluation: Evaluation { ratios: vec![2.41], ratio: 2.41, spread: 0.02, verdict: *verdict },
+            evaluation: Evaluation { ratios: vec![2.41], ratio: Estimate::of(&[2.41]), verdict: *verdict },
         };
         summarize(&verdicts.iter().map(check).collect::<Vec<_>>())
     }
 
     #[test]
     fn summary_lists_misses_before_inconclusive_checks() {
-        let inconclusive = Verdict::Inconclusive(InconclusiveReason::Spread);
+        let inconclusive = Verdict::Inconclusive(InconclusiveReason::NearTarget);
         let (a, b, c) = (("a", Verdict::Met), ("b", Verdict::Missed), ("c", inconclusive));
         let (verdict, line) = summary_of(&[a, b, c]);
         assert_eq!(verdict, Verdict::Missed);
@@ -228,12 +229,19 @@ mod tests {
     }
 
     #[test]
-    fn cell_shows_ratio_spread_and_verdict() {
+    fn cell_shows_ratio_interval_and_verdict() {
         let cell = |verdict| {
-            format_evaluation(&Evaluation { ratios: Vec::new(), ratio: 1.114, spread: 0.0234, verdict })
+            format_evaluation(&Evaluation {
+                ratios: Vec::new(),
+                ratio: Estimate { mean: 1.114, interval: Some([1.1, 1.13]) },
+                verdict,
+            })
         };
-        assert_eq!(cell(Verdict::Met), "   1.11    2.3 %  met");
-        assert_eq!(cell(Verdict::Inconclusive(InconclusiveReason::Spread)), "   1.11    2.3 %  INCONCLUSIVE");
-        assert_eq!(cell(Verdict::NotEvaluated).trim_end(), "   1.11    2.3 %");
+        assert_eq!(cell(Verdict::Met), "  1.11 (1.10 to 1.13)  met");
+        assert_eq!(
+            cell(Verdict::Inconclusive(InconclusiveReason::NearTarget)),
+            "  1.11 (1.10 to 1.13)  INCONCLUSIVE"
+        );
+        assert_eq!(cell(Verdict::NotEvaluated).trim_end(), "  1.11 (1.10 to 1.13)");
     }
 }

@@ -22,6 +22,7 @@ use super::report::{self, Finding};
 use super::{RunSize, SEED};
 use crate::LabError;
 use crate::bench::outcome::{Outcome, UsageSnapshot, header_row};
+use crate::bench::schedule::turns;
 use crate::bench::targets::RegistryTargets;
 use crate::bench::{InjectedFault, Options, Print, cpu};
 
@@ -77,8 +78,8 @@ pub(super) async fn run(
     let mut findings = Vec::new();
     for (name, lookup) in LOOKUPS {
         let mut rounds: [Vec<Outcome>; 3] = Default::default();
-        for _ in 0..options.rounds + u32::from(options.full) {
-            for (side, rounds) in sides.iter().zip(&mut rounds) {
+        for round in 0..options.rounds + u32::from(options.full) {
+            for (side, rounds) in turns(round, sides.iter().zip(&mut rounds)) {
                 rounds.push(side.round(lookup, duration).await?);
             }
         }
@@ -125,8 +126,8 @@ async fn with_acls(
 
     let duration = RunSize::from_options(options).duration;
     let mut rounds: [Vec<Outcome>; 2] = Default::default();
-    for _ in 0..options.rounds + u32::from(options.full) {
-        for (side, rounds) in [&secured, open].into_iter().zip(&mut rounds) {
+    for round in 0..options.rounds + u32::from(options.full) {
+        for (side, rounds) in turns(round, [&secured, open].into_iter().zip(&mut rounds)) {
             rounds.push(side.round(Lookup::Health, duration).await?);
         }
     }

@@ -34,6 +34,7 @@ use super::outcome::{Outcome, UsageSnapshot};
 use super::targets::{RegistryTargets, Target};
 use super::{InjectedFault, Options, Print};
 use crate::LabError;
+use crate::bench::schedule::turns;
 use report::Finding;
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::seawall::{Seawall, System};
@@ -61,7 +62,7 @@ struct RunSize {
 
 impl RunSize {
     fn from_options(options: &Options) -> RunSize {
-        let duration = Duration::from_secs(options.seconds.into());
+        let duration = options.duration;
         match () {
             () if !options.full => RunSize { keys: 1_000, duration: Duration::from_millis(100) },
             () if options.quick => RunSize { keys: 20_000, duration },
@@ -95,6 +96,12 @@ struct Case {
     operation: Operation,
     clients: usize,
     target: fn(&RegistryTargets) -> &Target,
+}
+
+impl Case {
+    fn name(self) -> String {
+        format!("{}, {} clients", self.operation.name(), self.clients)
+    }
 }
 
 const CASES: [Case; 4] = [
@@ -147,6 +154,10 @@ struct Results {
     baseline: Vec<Outcome>,
 }
 
+pub(super) fn rows() -> Vec<String> {
+    CASES.map(Case::name).into_iter().chain(["lookups", "watchers"].map(str::to_owned)).collect()
+}
+
 pub(super) async fn run(
     targets: &RegistryTargets,
     options: &Options,
@@ -156,8 +167,12 @@ pub(super) async fn run(
     let mut findings = against_etcd(targets, options, cores, print).await?;
     // These have no baseline that could stand in for our side.
     if !options.injects(InjectedFault::Itself) {
-        findings.extend(lookups::run(targets, options, cores, print).await?);
-        findings.extend(watchers::run(targets, options, cores, print).await?);
+        if options.only.includes("lookups") {
+            findings.extend(lookups::run(targets, options, cores, print).await?);
+        }
+        if options.only.includes("watchers") {
+            findings.extend(watchers::run(targets, options, cores, print).await?);
+        }
     }
     Ok(report::summary(&findings, print))
 }
@@ -168,6 +183,13 @@ async fn against_etcd(
     cores: Cores,
     print: Print<'_>,
 ) -> Result<Vec<Finding>, LabError> {
+    let cases = CASES.into_iter().filter(|case| options.only.includes(&case.name()));
+    let mut results =
+        Vec::from_iter(cases.map(|case| Results { case, ours: Vec::new(), baseline: Vec::new() }));
+    if results.is_empty() {
+        return Ok(Vec::new());
+    }
+
     let (size, clock) = (RunSize::from_options(options), SystemClock::new());
     report::header(options, size, cores, print);
     let mut baseline = Side::etcd("etcd", cores).await?;
@@ -187,10 +209,9 @@ async fn against_etcd(
     }
 
     let rng = RefCell::new(Rng::new(SEED));
-    let mut results = CASES.map(|case| Results { case, ours: Vec::new(), baseline: Vec::new() });
     for round in 0..options.rounds + u32::from(options.full) {
         for Results { case, ours: our_rounds, baseline: baseline_rounds } in &mut results {
-            for (side, rounds) in [(&mut ours, our_rounds), (&mut baseline, baseline_rounds)] {
+            for (side, rounds) in turns(round, [(&mut ours, our_rounds), (&mut baseline, baseline_rounds)]) {
                 let deadline = clock.now().0 + size.duration.as_nanos() as u64;
                 let key =
                     || (clock.now().0 < deadline).then(|| rng.borrow_mut().below(size.keys as u64) as usize);

@@ -48,7 +48,7 @@ pub(super) fn cases(
 ) -> Vec<Finding> {
     print(&header_row(""));
     let mut finding = |Results { case, ours, baseline }: &Results| {
-        let name = format!("{}, {} clients", case.operation.name(), case.clients);
+        let name = case.name();
         comparison(&name, (case.target)(targets), [(&name, ours), ("etcd", baseline)], options, print)
     };
     results.iter().map(&mut finding).collect()
@@ -73,7 +73,7 @@ pub(super) fn comparison(
     print(&format!("    {}", comparison_line(target, &evaluation, median_of(per_second))));
     Finding {
         verdict: evaluation.verdict,
-        summary: format!("{name} {:.2} × {baseline_name}", evaluation.ratio),
+        summary: format!("{name} {:.2} × {baseline_name}", evaluation.ratio.mean),
     }
 }
 
@@ -100,15 +100,10 @@ fn per_second(outcome: &Outcome) -> f64 {
 
 fn comparison_line(target: &Target, evaluation: &Evaluation, per_second: f64) -> String {
     format!(
-        "{}: {:.2} × in {}, target {} {:.2}{}, spread {:.1} %; by round: {}; {per_second:.2} × per second",
+        "{}: ratio of {} {}; {per_second:.2} × per second",
         verdict_label(evaluation.verdict),
-        evaluation.ratio,
         target.measure.label(),
-        target.measure.comparison_sign(),
-        target.limit,
-        target.goal.map(|goal| format!(", goal {goal:.2}")).unwrap_or_default(),
-        evaluation.spread * 100.0,
-        evaluation.by_round()
+        evaluation.describe(target)
     )
 }
 
@@ -160,6 +155,6 @@ mod tests {
             "registry: MISSED: 3 of 4 targets met; put, 64 clients 2.00 × etcd; put, 256 clients 2.00 × etcd; \
              linearizable read, 64 clients 2.00 × etcd; stale read, 64 clients 5.00 × etcd"
         );
-        assert_eq!(render([2_000, 3_000, 4_000]).0, Verdict::Inconclusive(InconclusiveReason::Spread));
+        assert_eq!(render([2_000, 3_000, 4_000]).0, Verdict::Inconclusive(InconclusiveReason::NearTarget));
     }
 }

@@ -14,6 +14,7 @@ use super::clients::{Http, index_of, send_all};
 use super::report::{self, Finding};
 use crate::LabError;
 use crate::bench::outcome::{Outcome, UsageSnapshot, header_row};
+use crate::bench::schedule::turns;
 use crate::bench::targets::RegistryTargets;
 use crate::bench::{Options, Print, cpu};
 
@@ -50,8 +51,8 @@ pub(super) async fn run(
         let put = |key| (format!("/v1/kv/{prefix}/{}/{key}", key % DIRECTORIES), "value".to_owned());
         send_all(server.address(), "PUT", keys, put).await?;
     }
-    for _ in 0..options.rounds {
-        for ((prefix, _), rounds) in prefixes.iter().zip(&mut rounds) {
+    for round in 0..options.rounds {
+        for ((prefix, _), rounds) in turns(round, prefixes.iter().zip(&mut rounds)) {
             rounds.push(wake_ups(&server, prefix, duration).await?);
         }
     }

@@ -10,11 +10,10 @@ use seawall_backup::sink::Sink;
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
 
-use super::{
-    CheckResult, RunSize, SLICES, open, report_rounds, store_error, temp_dir, without_faults, writers,
-};
+use super::{CheckResult, RunSize, open, report_rounds, store_error, temp_dir, without_faults, writers};
 use crate::LabError;
 use crate::bench::evaluation::evaluate_ratios;
+use crate::bench::schedule::turns;
 use crate::bench::targets::Target;
 use crate::bench::{Options, Print};
 
@@ -29,17 +28,22 @@ pub(super) fn run(
     print: Print<'_>,
 ) -> Result<CheckResult, LabError> {
     let (mut ratios, mut sums) = (Vec::new(), [0.0; 3]);
-    for _ in 0..options.rounds {
-        let (mut archived, mut alone) = (0.0, 0.0);
-        for _ in 0..SLICES {
-            let (rows, bytes) = archived_rates(size.duration, options)?;
-            (archived, sums[2]) = (archived + rows, sums[2] + bytes);
-            alone += writers::rate(&temp_dir(None)?, size.duration, &without_faults(options))?;
+    for round in 0..options.rounds {
+        let mut archived = 0.0;
+        let mut alone = 0.0;
+        for is_archiving in turns(round, [true, false]) {
+            if is_archiving {
+                let (rows, bytes) = archived_rates(size.duration, options)?;
+                archived = rows;
+                sums[2] += bytes;
+            } else {
+                alone = writers::rate(&temp_dir(None)?, size.duration, &without_faults(options))?;
+            }
         }
         ratios.push(archived / alone);
         (sums[0], sums[1]) = (sums[0] + archived, sums[1] + alone);
     }
-    let [archived, alone, bytes] = sums.map(|sum| sum / f64::from(options.rounds * SLICES));
+    let [archived, alone, bytes] = sums.map(|sum| sum / f64::from(options.rounds));
     print(&format!(
         "  SQLite: {archived:.0} rows/s while {:.1} MB/s of changed pages are archived, {alone:.0} without archiving",
         bytes / 1e6

@@ -14,7 +14,7 @@
 mod archiving;
 mod cache;
 mod migration;
-mod pgbench;
+pub(super) mod pgbench;
 mod writers;
 
 use std::path::Path;
@@ -25,11 +25,13 @@ use seawall_net::clock::SystemClock;
 use seawall_store::{Failpoints, Files, Migration, Options as StoreOptions, ShardSet};
 use tempfile::TempDir;
 
+use super::estimate::Estimate;
 use super::evaluation::{Evaluation, Verdict, evaluate_ratios};
 use super::outcome::verdict_label;
 use super::targets::{StoreTargets, Target};
 use super::{InjectedFault, Options, Print};
 use crate::LabError;
+use crate::bench::schedule::turns;
 use seawall_testkit::servers::program::Cores;
 
 use writers::WRITERS;
@@ -37,9 +39,6 @@ pub use writers::write;
 
 /// A tmpfs directory, where fsync is free.
 const TMPFS_DIR: &str = "/dev/shm";
-/// Alternations between disk and tmpfs within a round. A shared machine's speed varies by a quarter from one
-/// to the next.
-const SLICES: u32 = 4;
 /// Rows migrated in a full run.
 const MIGRATED_ROWS: u64 = 1_000_000;
 
@@ -60,7 +59,7 @@ struct RunSize {
 
 impl RunSize {
     fn from_options(options: &Options) -> RunSize {
-        let duration = Duration::from_secs(options.seconds.into());
+        let duration = options.duration;
         match () {
             () if !options.full => RunSize { duration: Duration::from_millis(200), rows: 2_000 },
             () if options.quick => RunSize { duration, rows: MIGRATED_ROWS / 10 },
@@ -111,17 +110,21 @@ fn synced_throughput(
     print: Print<'_>,
 ) -> Result<CheckResult, LabError> {
     let (mut ratios, mut rates) = (Vec::new(), [0.0, 0.0]);
-    for _ in 0..options.rounds {
-        let (mut disk, mut memory) = (0.0, 0.0);
-        for _ in 0..SLICES {
-            disk += writers::rate(&temp_dir(None)?, size.duration, options)?;
-            let tmpfs = temp_dir(Some(Path::new(TMPFS_DIR)))?;
-            memory += writers::rate(&tmpfs, size.duration, &without_faults(options))?;
+    for round in 0..options.rounds {
+        let mut disk = 0.0;
+        let mut memory = 0.0;
+        for is_on_disk in turns(round, [true, false]) {
+            if is_on_disk {
+                disk = writers::rate(&temp_dir(None)?, size.duration, options)?;
+            } else {
+                let tmpfs = temp_dir(Some(Path::new(TMPFS_DIR)))?;
+                memory = writers::rate(&tmpfs, size.duration, &without_faults(options))?;
+            }
         }
         ratios.push(disk / memory);
         rates = [rates[0] + disk, rates[1] + memory];
     }
-    let [disk, memory] = rates.map(|sum| sum / f64::from(options.rounds * SLICES));
+    let [disk, memory] = rates.map(|sum| sum / f64::from(options.rounds));
     let sync = writers::sync_time(&temp_dir(None)?)?.as_secs_f64();
     print(&format!(
         "  SQLite: {disk:.0} rows/s on disk, {memory:.0} on tmpfs, where fsync is free; one fsync takes {:.1} ms here, which limits {WRITERS} writers to {:.0} rows/s",
@@ -161,16 +164,12 @@ fn report_rounds(
     print: Print<'_>,
 ) -> CheckResult {
     print(&format!(
-        "    {}: {name} {:.2} × in {}, target {} {:.2}, spread {:.1} %; by round: {}",
+        "    {}: {name}, ratio of {} {}",
         verdict_label(evaluation.verdict),
-        evaluation.ratio,
         target.measure.label(),
-        target.measure.comparison_sign(),
-        target.limit,
-        evaluation.spread * 100.0,
-        evaluation.by_round()
+        evaluation.describe(target)
     ));
-    CheckResult { name, verdict: evaluation.verdict, value: evaluation.ratio }
+    CheckResult { name, verdict: evaluation.verdict, value: evaluation.ratio.mean }
 }
 
 /// Evaluates and prints a measurement that needs only one round.
@@ -182,7 +181,7 @@ fn report_single(
     print: Print<'_>,
 ) -> CheckResult {
     let verdict = Verdict::of(target.measure.meets(value, target.limit), options.full);
-    let evaluation = Evaluation { ratios: vec![value], ratio: value, spread: 0.0, verdict };
+    let evaluation = Evaluation { ratios: vec![value], ratio: Estimate::of(&[value]), verdict };
     options.figures.evaluated(name, None, target, &evaluation);
     let (label, sign) = (verdict_label(verdict), target.measure.comparison_sign());
     print(&format!("    {label}: {name} {value:.2}, target {sign} {:.2}", target.limit));

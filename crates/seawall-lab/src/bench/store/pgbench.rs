@@ -16,9 +16,9 @@ use seawall_testkit::servers::Server;
 use seawall_testkit::servers::postgres::{self, USER};
 use seawall_testkit::servers::program::{Cores, Program, pinned};
 
-const PGBENCH: Program = Program { name: "pgbench" };
+pub(crate) const PGBENCH: Program = Program { name: "pgbench" };
 /// Inserts the same row at a random position in the same table.
-const SCRIPT: &str = "\\set hk random(-4000000000000000000, 4000000000000000000)\n\
+pub(crate) const SCRIPT: &str = "\\set hk random(-4000000000000000000, 4000000000000000000)\n\
                       \\set id random(1, 4611686018427387903)\n\
                       INSERT INTO bench_0.written (hk, id, body) VALUES (:hk, :id, repeat('v', 100));\n";
 
@@ -100,7 +100,7 @@ fn measure_cpu<T>(
 }
 
 /// Parses pgbench's transaction count and rate. Returns `None` if any transaction failed.
-fn parse_pgbench(text: &str) -> Option<(u64, f64)> {
+pub(crate) fn parse_pgbench(text: &str) -> Option<(u64, f64)> {
     let after =
         |label: &str| text.lines().find_map(|line| line.strip_prefix(label))?.split_whitespace().next();
     let rows = after("number of transactions actually processed:")?.split('/').next()?.parse().ok()?;

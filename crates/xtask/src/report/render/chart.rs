@@ -59,8 +59,7 @@ pub(super) fn svg(chart: &Chart, results: &Results) -> String {
 
 fn marks(chart: &Chart, summary: &Summary<'_>, y: usize) -> Option<String> {
     let x = position(chart, summary.value()?);
-    let low = position(chart, *summary.values.first()?);
-    let high = position(chart, *summary.values.last()?);
+    let [low, high] = summary.range()?.map(|end| position(chart, end));
     let color = match summary.figure.verdict {
         Some(Verdict::Met) => "var(--met)",
         _ if summary.is_miss() => "var(--missed)",

@@ -64,12 +64,22 @@ impl<'a> Summary<'a> {
         Some(Summary { figure, values, kind: job.kind, runs })
     }
 
-    /// The value that is judged: a drill's worst, and otherwise the median.
+    /// The value that is judged: a drill's worst, the geometric mean of paired ratios, and otherwise the median.
     pub(super) fn value(&self) -> Option<f64> {
         let worst = *self.values.last().filter(|_| !self.figure.never)?;
         let count = self.values.len();
+        if self.figure.interval.is_some() {
+            return Some((self.values.iter().map(|value| value.ln()).sum::<f64>() / count as f64).exp());
+        }
         let median = f64::midpoint(self.values[(count - 1) / 2], self.values[count / 2]);
         Some(if self.kind == Kind::Drill { worst } else { median })
+    }
+
+    /// What the confidence intervals of all runs span, or else the lowest and the highest value.
+    pub(super) fn range(&self) -> Option<[f64; 2]> {
+        let intervals = self.runs.iter().filter_map(|(_, figure)| figure.interval);
+        let span = intervals.reduce(|span, [low, high]| [span[0].min(low), span[1].max(high)]);
+        span.or_else(|| Some([*self.values.first()?, *self.values.last()?]))
     }
 
     pub(super) fn is_quick(&self) -> bool {
@@ -101,7 +111,7 @@ impl<'a> Summary<'a> {
 
     /// The value with its unit and range.
     pub(super) fn result(&self) -> String {
-        let (Some(value), [low, .., high]) = (self.value(), self.values.as_slice()) else {
+        let Some((value, [low, high])) = self.value().zip(self.range()) else {
             return self.quantity();
         };
         let (divisor, _) = scale(value, &self.figure.unit);
@@ -139,7 +149,8 @@ impl<'a> Summary<'a> {
         if self.figure.verdict == Some(Verdict::Inconclusive) {
             let met = self.values.iter().filter(|value| self.meets_target(**value)).count();
             let rounds = format!("{text}: met in {met} of {} rounds", self.values.len());
-            if self.is_miss() { format!("**median missed**; {rounds}") } else { rounds }
+            let average = if self.figure.interval.is_some() { "mean" } else { "median" };
+            if self.is_miss() { format!("**{average} missed**; {rounds}") } else { rounds }
         } else if self.misses_goal() && self.figure.verdict != Some(Verdict::Missed) {
             text + "; goal missed"
         } else {
@@ -147,7 +158,7 @@ impl<'a> Summary<'a> {
         }
     }
 
-    /// Noise must not hide a miss, so an inconclusive result counts by its median.
+    /// Noise must not hide a miss, so an inconclusive result counts by its value.
     pub(super) fn is_miss(&self) -> bool {
         match self.figure.verdict {
             Some(Verdict::Inconclusive) => self.value().is_some_and(|value| !self.meets_target(value)),

@@ -40,6 +40,13 @@ fn repeating_a_run_widens_the_range_and_keeps_the_miss() {
 }
 
 #[test]
+fn paired_ratio_shows_its_geometric_mean_and_interval() {
+    let mut run = queries(&[1.0, 1.0, 8.0], "met");
+    run["figures"][0]["interval"] = json!([1.5, 2.5]);
+    assert_shows("geodns", &results("geodns", "benchmark", &[run]), "| 2 × rate (1.5 to 2.5) |");
+}
+
+#[test]
 fn miss_is_listed_even_if_no_table_has_its_figure() {
     assert_shows(
         "benchmark-misses",
