@@ -95,7 +95,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "bench",
-        usage: "NAME [--quick] [--seawall PATH] [--workload NAME,...] | --smoke",
+        usage: "NAME [--quick] [--seawall PATH] [--only ROW,...] | --smoke",
         description: "benchmark against a baseline; exits 3 if a target is missed (--smoke gives no verdict)",
         run: bench::run,
     },
