@@ -2,7 +2,8 @@
 //!
 //! Mentions are not counted as messages arrive, which would cost one write per member for `@everyone`. They are found
 //! on request, and so stay right after edits and deletions. Partial indexes hold only the messages that mention
-//! anyone, so other messages cost a request nothing.
+//! anyone. Most of those name one user and are indexed under that user, so they cost other members' requests nothing.
+//! The engines maintain these indexes, so no write needs to know of them.
 
 use seawall_store::{Sql, Value};
 
@@ -11,34 +12,75 @@ use super::rows::{id, to_json};
 use super::{Storage, StorageError, hk_direct, hk_guild};
 use crate::id::Id;
 
-/// The newest messages with any mention that are searched: in one channel, and in a whole guild.
+/// The newest messages that are searched under each `mention_key!`: in one channel, and in a whole guild.
 const CHANNEL_SCAN_MAX: i64 = 1000;
 const GUILD_SCAN_MAX: i64 = 5000;
 /// Mentions reported for one channel. Clients show "99+".
 pub(crate) const MENTIONS_MAX: usize = 100;
 
-pub(super) const SCHEMA: &str = "
-    CREATE INDEX chat_messages_channel_mentions ON chat_messages (hk, channel_id, id)
-        WHERE mention_everyone OR mentions IS NOT NULL OR mention_roles IS NOT NULL;
-    CREATE INDEX chat_messages_guild_mentions ON chat_messages (hk, id)
-        WHERE mention_everyone OR mentions IS NOT NULL OR mention_roles IS NOT NULL;";
+/// SQLite uses an index only if a query repeats its condition and its expressions exactly.
+macro_rules! has_mention {
+    () => {
+        "(mention_everyone OR mentions IS NOT NULL OR mention_roles IS NOT NULL)"
+    };
+}
 
-/// `$2` to `$6` are a [`Mentioned`]. SQLite uses an index only if the query repeats its condition exactly.
+/// The id of the user, as text, if a message mentions only that one. Otherwise it is empty, which is always correct.
+macro_rules! mention_key {
+    () => {
+        r#"(CASE WHEN NOT mention_everyone AND mention_roles IS NULL
+                AND substr(mentions, 1, 8) = '[{"id":"' AND mentions NOT LIKE '%},{%'
+            THEN substr(mentions, 9, length(mentions) - 8 - length(ltrim(substr(mentions, 9), '0123456789')))
+            ELSE '' END)"#
+    };
+}
+
+pub(super) const SCHEMA: &str = concat!(
+    "CREATE INDEX chat_messages_channel_mentions ON chat_messages (hk, channel_id, ",
+    mention_key!(),
+    ", id) WHERE ",
+    has_mention!(),
+    "; CREATE INDEX chat_messages_guild_mentions ON chat_messages (hk, ",
+    mention_key!(),
+    ", id) WHERE ",
+    has_mention!(),
+    ";"
+);
+
+/// The table `m`: the newest messages that have a key.
+macro_rules! newest {
+    ($scope:literal, $key:literal) => {
+        concat!(
+            "(SELECT channel_id, id, author_id, mention_everyone, mentions, mention_roles FROM chat_messages
+              WHERE hk = $1 AND id > $8 AND ",
+            $scope,
+            " AND ",
+            has_mention!(),
+            " AND ",
+            mention_key!(),
+            " = ",
+            $key,
+            " ORDER BY id DESC LIMIT $9) AS m"
+        )
+    };
+}
+
+/// `$2` to `$6` and `$11` are a [`Mentioned`]. Each half has its own limit, so that it stops early.
 macro_rules! mentions_where {
     ($scope:literal) => {
         concat!(
-            "SELECT m.channel_id, m.id
-             FROM (SELECT channel_id, id, author_id, mention_everyone, mentions, mention_roles FROM chat_messages
-                   WHERE hk = $1 AND ",
-            $scope,
-            r#" AND id > $8 AND (mention_everyone OR mentions IS NOT NULL OR mention_roles IS NOT NULL)
-                   ORDER BY id DESC LIMIT $9) AS m
-             WHERE m.author_id <> $3 AND (($6 AND m.mention_everyone) OR m.mentions LIKE $4
+            "SELECT channel_id, id FROM (SELECT m.channel_id, m.id FROM ",
+            newest!($scope, "$11"),
+            " WHERE m.author_id <> $3 ORDER BY m.id DESC LIMIT $10) AS alone
+             UNION ALL SELECT channel_id, id FROM (SELECT m.channel_id, m.id FROM ",
+            newest!($scope, "''"),
+            r#" WHERE m.author_id <> $3 AND (($6 AND m.mention_everyone) OR m.mentions LIKE $4
                  OR (m.mention_roles IS NOT NULL AND EXISTS (
                      SELECT r.id FROM chat_roles AS r WHERE r.hk = $1 AND r.guild_id = $2
                          AND m.mention_roles LIKE ('%"' || CAST(r.id AS TEXT) || '"%')
                          AND CAST($5 AS TEXT) LIKE ('%"' || CAST(r.id AS TEXT) || '"%'))))
-             ORDER BY m.id DESC LIMIT $10"#
+             ORDER BY m.id DESC LIMIT $10) AS among_others
+             ORDER BY id DESC LIMIT $10"#
         )
     };
 }
@@ -118,6 +160,7 @@ impl Storage {
             member.everyone.into(),
         ];
         args.extend(scope);
+        args.push(member.user.to_string().into());
 
         let found = self.read(sql, hk_guild(member.guild), args).await?;
         found.rows.iter().map(|row| Ok(Mention { channel: id(row, 0)?, message: id(row, 1)? })).collect()
@@ -130,9 +173,19 @@ mod tests {
     use seawall_testkit::clock::TestClock;
 
     use super::*;
+    use crate::model::User;
+
+    const KEY: Sql = Sql {
+        name: "key",
+        text: concat!(
+            "SELECT ",
+            mention_key!(),
+            " FROM (SELECT $1 AS mentions, $2 AS mention_everyone, NULL AS mention_roles)"
+        ),
+    };
 
     #[tokio::test]
-    async fn queries_read_only_messages_with_mentions() {
+    async fn queries_seek_by_the_mentioned_user() {
         const CHANNEL: Sql = Sql {
             name: "channel plan",
             text: concat!("EXPLAIN QUERY PLAN ", mentions_where!("channel_id = $7")),
@@ -149,9 +202,17 @@ mod tests {
         for (sql, index) in
             [(&CHANNEL, "chat_messages_channel_mentions"), (&GUILD, "chat_messages_guild_mentions")]
         {
-            let rows = set.get(0).read(Freshness::Primary, sql, vec![Value::Int(1); 10]).await.unwrap().rows;
+            let rows = set.get(0).read(Freshness::Primary, sql, vec![Value::Int(1); 11]).await.unwrap().rows;
             let plan = Vec::from_iter(rows.iter().map(|row| row.text(3).unwrap())).join("\n");
-            assert!(plan.contains(index), "{plan}");
+            let seeks = plan.lines().filter(|step| step.contains(index) && step.contains("<expr>=?"));
+            assert_eq!(seeks.count(), 2, "{plan}");
+        }
+
+        let user: User = serde_json::from_str(r#"{"id": "42", "username": "ada"}"#).unwrap();
+        for (users, everyone, key) in [(1, false, "42"), (2, false, ""), (1, true, "")] {
+            let args = vec![to_json(&vec![&user; users]), everyone.into()];
+            let rows = set.get(0).read(Freshness::Primary, &KEY, args).await.unwrap().rows;
+            assert_eq!(rows[0].text(0).unwrap(), key);
         }
     }
 }
