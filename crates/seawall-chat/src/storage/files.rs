@@ -12,7 +12,7 @@ use crate::attachments;
 use crate::id::Id;
 use crate::model::{Message, User};
 
-/// `chat_history` is `chat_said` with attachments. The old view stays for the old processes of a rolling upgrade.
+/// `chat_history` is `chat_said` with attachments. Both views stay for the old processes of a rolling upgrade.
 pub(super) const SCHEMA: &str = "
     ALTER TABLE chat_messages ADD COLUMN attachments TEXT;
     CREATE VIEW chat_history AS

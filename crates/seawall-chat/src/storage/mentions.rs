@@ -7,9 +7,11 @@
 
 use seawall_store::{Sql, Value};
 
+use super::boundary::{Order, Span};
+use super::channel_reader::ChannelReader;
 use super::deletions::json_pattern;
 use super::rows::{id, to_json};
-use super::{Storage, StorageError, hk_direct, hk_guild};
+use super::{ChannelLocation, Storage, StorageError, hk_guild};
 use crate::id::Id;
 
 /// The newest messages that are searched under each `mention_key!`: in one channel, and in a whole guild.
@@ -17,6 +19,8 @@ const CHANNEL_SCAN_MAX: i64 = 1000;
 const GUILD_SCAN_MAX: i64 = 5000;
 /// Mentions reported for one channel. Clients show "99+".
 pub(crate) const MENTIONS_MAX: usize = 100;
+/// The newest messages of a DM that are searched. The user's own are rarely unread, so twice the limit is enough.
+pub(super) const DIRECT_SCAN_MAX: u32 = 2 * MENTIONS_MAX as u32;
 
 /// SQLite uses an index only if a query repeats its condition and its expressions exactly.
 macro_rules! has_mention {
@@ -34,6 +38,8 @@ macro_rules! mention_key {
             ELSE '' END)"#
     };
 }
+
+pub(super) use {has_mention, mention_key};
 
 pub(super) const SCHEMA: &str = concat!(
     "CREATE INDEX chat_messages_channel_mentions ON chat_messages (hk, channel_id, ",
@@ -65,15 +71,32 @@ macro_rules! newest {
     };
 }
 
+/// Like `newest!`, including the messages in the history tier.
+macro_rules! newest_with_moved {
+    ($scope:literal, $key:literal) => {
+        concat!(
+            "(SELECT * FROM ",
+            newest!($scope, $key),
+            " UNION ALL SELECT * FROM
+                (SELECT channel_id, id, author_id, mention_everyone, mentions, mention_roles FROM chat_moved_mentions
+                 WHERE hk = $1 AND id > $8 AND ",
+            $scope,
+            " AND mention_key = ",
+            $key,
+            " ORDER BY id DESC LIMIT $9) AS moved ORDER BY 2 DESC LIMIT $9) AS m"
+        )
+    };
+}
+
 /// `$2` to `$6` and `$11` are a [`Mentioned`]. Each half has its own limit, so that it stops early.
 macro_rules! mentions_where {
-    ($scope:literal) => {
+    ($newest:ident, $scope:literal) => {
         concat!(
             "SELECT channel_id, id FROM (SELECT m.channel_id, m.id FROM ",
-            newest!($scope, "$11"),
+            $newest!($scope, "$11"),
             " WHERE m.author_id <> $3 ORDER BY m.id DESC LIMIT $10) AS alone
              UNION ALL SELECT channel_id, id FROM (SELECT m.channel_id, m.id FROM ",
-            newest!($scope, "''"),
+            $newest!($scope, "''"),
             r#" WHERE m.author_id <> $3 AND (($6 AND m.mention_everyone) OR m.mentions LIKE $4
                  OR (m.mention_roles IS NOT NULL AND EXISTS (
                      SELECT r.id FROM chat_roles AS r WHERE r.hk = $1 AND r.guild_id = $2
@@ -85,14 +108,21 @@ macro_rules! mentions_where {
     };
 }
 
-const IN_CHANNEL: Sql = Sql { name: "the mentions in a channel", text: mentions_where!("channel_id = $7") };
-const IN_GUILD: Sql = Sql { name: "the mentions in a guild", text: mentions_where!("id < $7") };
-/// The user's own messages are rarely unread, so twice the limit is enough.
+const IN_CHANNEL: Sql =
+    Sql { name: "the mentions in a channel", text: mentions_where!(newest, "channel_id = $7") };
+const IN_GUILD: Sql = Sql { name: "the mentions in a guild", text: mentions_where!(newest, "id < $7") };
+const IN_CHANNEL_WITH_MOVED: Sql = Sql {
+    name: "the mentions in a channel, also moved ones",
+    text: mentions_where!(newest_with_moved, "channel_id = $7"),
+};
+const IN_GUILD_WITH_MOVED: Sql = Sql {
+    name: "the mentions in a guild, also moved ones",
+    text: mentions_where!(newest_with_moved, "id < $7"),
+};
 const IN_DIRECT: Sql = Sql {
     name: "the unread messages of a DM",
-    text: "SELECT m.id FROM (SELECT id, author_id FROM chat_messages WHERE hk = $1 AND channel_id = $2 AND id > $3
-                             ORDER BY id DESC LIMIT $4) AS m
-           WHERE m.author_id <> $5 ORDER BY m.id DESC",
+    text: "SELECT id, author_id FROM chat_messages WHERE hk = $1 AND channel_id = $2 AND id > $3
+           ORDER BY id DESC LIMIT $4",
 };
 
 /// A member, and the mentions that count besides those by name.
@@ -118,7 +148,8 @@ impl Storage {
         after: Id,
     ) -> Result<Vec<Id>, StorageError> {
         let scope = [channel.into(), after.into(), CHANNEL_SCAN_MAX.into(), (MENTIONS_MAX as i64).into()];
-        let found = self.find_mentions(&IN_CHANNEL, member, scope).await?;
+        let sql = if self.has_tier() { &IN_CHANNEL_WITH_MOVED } else { &IN_CHANNEL };
+        let found = self.find_mentions(sql, member, scope).await?;
         Ok(found.iter().map(|mention| mention.message).collect())
     }
 
@@ -131,7 +162,8 @@ impl Storage {
     ) -> Result<Vec<Mention>, StorageError> {
         let before = before.map_or(i64::MAX, Id::to_sql);
         let scope = [before.into(), after.into(), GUILD_SCAN_MAX.into(), GUILD_SCAN_MAX.into()];
-        self.find_mentions(&IN_GUILD, member, scope).await
+        let sql = if self.has_tier() { &IN_GUILD_WITH_MOVED } else { &IN_GUILD };
+        self.find_mentions(sql, member, scope).await
     }
 
     /// In a DM, every message of another user counts as a mention.
@@ -141,9 +173,14 @@ impl Storage {
         channel: Id,
         after: Id,
     ) -> Result<Vec<Id>, StorageError> {
-        let args = vec![channel.into(), after.into(), (2 * MENTIONS_MAX as i64).into(), user.into()];
-        let found = self.read(&IN_DIRECT, hk_direct(channel), args).await?;
-        found.rows.iter().take(MENTIONS_MAX).map(|row| id(row, 0)).collect()
+        let source = self.reader(ChannelLocation::Direct, channel);
+        let span = Span { order: Order::NewestFirst, ..Span::after(after, DIRECT_SCAN_MAX) };
+        let snapshot = source.snapshot(span, || unread_in_sql(&source, after)).await?;
+        let unread =
+            source.merge(span, snapshot, |(id, _)| *id, |moved| Ok((moved.id, moved.author_id))).await?;
+
+        let of_others = unread.into_iter().filter(|(_, author)| *author != user);
+        Ok(of_others.take(MENTIONS_MAX).map(|(id, _)| id).collect())
     }
 
     async fn find_mentions(
@@ -167,6 +204,12 @@ impl Storage {
     }
 }
 
+/// The id and author of a DM's newest messages.
+async fn unread_in_sql(source: &ChannelReader<'_>, after: Id) -> Result<Vec<(Id, Id)>, StorageError> {
+    let rows = source.read(&IN_DIRECT, vec![after.into(), i64::from(DIRECT_SCAN_MAX).into()]).await?;
+    rows.iter().map(|row| Ok((id(row, 0)?, id(row, 1)?))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use seawall_store::{Files, Freshness, Options};
@@ -188,10 +231,12 @@ mod tests {
     async fn queries_seek_by_the_mentioned_user() {
         const CHANNEL: Sql = Sql {
             name: "channel plan",
-            text: concat!("EXPLAIN QUERY PLAN ", mentions_where!("channel_id = $7")),
+            text: concat!("EXPLAIN QUERY PLAN ", mentions_where!(newest, "channel_id = $7")),
         };
-        const GUILD: Sql =
-            Sql { name: "guild plan", text: concat!("EXPLAIN QUERY PLAN ", mentions_where!("id < $7")) };
+        const GUILD: Sql = Sql {
+            name: "guild plan",
+            text: concat!("EXPLAIN QUERY PLAN ", mentions_where!(newest, "id < $7")),
+        };
 
         let dir = tempfile::tempdir().unwrap();
         let clock = TestClock::new();

@@ -13,7 +13,7 @@ use crate::id::Id;
 use crate::model::{CountDetails, Emoji, Message, MessageReference, Origin, Reaction, iso};
 use crate::{attachments, rich};
 
-/// Columns per message in the view `chat_history`. After `hk` and `channel_id` it has them twice: for the
+/// Columns per message in the view `chat_pages`. After `hk` and `channel_id` it has them twice: for the
 /// message and for the one it replies to.
 const COLUMNS: usize = 14;
 pub(super) const FIRST_COLUMN: usize = 2;
@@ -22,16 +22,14 @@ pub(super) const PINNED_AT: usize = 12;
 
 const BEFORE: Sql = Sql {
     name: "messages before",
-    text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND id < $3 ORDER BY id DESC LIMIT $4",
+    text: "SELECT * FROM chat_pages WHERE hk = $1 AND channel_id = $2 AND id < $3 ORDER BY id DESC LIMIT $4",
 };
 const SINCE: Sql = Sql {
     name: "messages since",
-    text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND id >= $3 ORDER BY id LIMIT $4",
+    text: "SELECT * FROM chat_pages WHERE hk = $1 AND channel_id = $2 AND id >= $3 ORDER BY id LIMIT $4",
 };
-const MESSAGE: Sql = Sql {
-    name: "a message",
-    text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND id = $3",
-};
+const MESSAGE: Sql =
+    Sql { name: "a message", text: "SELECT * FROM chat_pages WHERE hk = $1 AND channel_id = $2 AND id = $3" };
 const REACTIONS: Sql = Sql {
     name: "reactions of some messages",
     text:
@@ -105,7 +103,7 @@ impl ChannelReader<'_> {
         self.merge(span, snapshot, |message| message.id, convert).await
     }
 
-    /// Parses a moved message, without its reactions, as the row of `chat_history` that it was.
+    /// Parses a moved message, without its reactions, as the row of `chat_pages` that it was.
     pub(super) fn parse_moved(&self, moved: &StoredMessage) -> Result<Message, StorageError> {
         let columns: [Value; FIRST_COLUMN + COLUMNS] = [
             self.location.hk(self.channel).into(),
@@ -194,7 +192,7 @@ fn missing_reference(message: &Message) -> Option<Id> {
     message.message_reference.as_ref()?.message_id.filter(|_| message.referenced_message.is_none())
 }
 
-/// Reduces a message to what the join in `chat_history` returns.
+/// Reduces a message to what the join in `chat_pages` returns.
 fn as_reference(message: Message) -> Box<Message> {
     Box::new(Message {
         reactions: Vec::new(),
@@ -247,7 +245,7 @@ pub(super) fn parse_with_reference(row: &Row, location: ChannelLocation) -> Resu
     Ok(message)
 }
 
-/// Parses the message whose columns start at `first`, in the order of `chat_history`.
+/// Parses the message whose columns start at `first`, in the order of `chat_pages`.
 pub(super) fn parse_message(
     row: &Row,
     first: usize,

@@ -19,7 +19,7 @@ pub const PAGE_MAX: u32 = 100;
 /// Messages per read in a search by author that reaches the history tier.
 const AUTHOR_SCAN_ROWS: u32 = 1000;
 
-/// The columns of `chat_history`, without the referenced message.
+/// The columns of `chat_pages`, without the referenced message.
 const WITHOUT_REFERENCES: Sql = Sql {
     name: "messages without references",
     text: "SELECT hk, channel_id, id, author, content, edited_at, kind, flags, reply_to, mention_everyone, mentions,
@@ -28,7 +28,7 @@ const WITHOUT_REFERENCES: Sql = Sql {
 };
 const PINS: Sql = Sql {
     name: "pinned messages",
-    text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND pinned_at IS NOT NULL
+    text: "SELECT * FROM chat_pages WHERE hk = $1 AND channel_id = $2 AND pinned_at IS NOT NULL
            AND pinned_at < $3 ORDER BY pinned_at DESC LIMIT $4",
 };
 const AUTHOR: Sql = Sql {

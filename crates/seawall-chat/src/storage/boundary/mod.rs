@@ -3,9 +3,11 @@
 //! A read merges the two. A write first brings the message's segment back, so every change is an ordinary SQL commit.
 
 mod kept;
+mod mentions;
 mod reads;
 #[cfg(test)]
 mod tests;
 mod writes;
 
+pub(super) use self::mentions::{SCHEMA, mentions_copy, mentions_delete, mentions_trim};
 pub(super) use self::reads::{Order, Snapshot, Span};
