@@ -28,6 +28,7 @@ mod overview;
 mod ownership;
 mod pages;
 mod restarts;
+mod round_trips;
 mod search;
 mod site;
 mod store_failures;
