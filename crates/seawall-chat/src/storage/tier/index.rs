@@ -47,7 +47,8 @@ pub(in crate::storage) const SCHEMA: &str = "
         FROM chat_messages AS m LEFT JOIN chat_messages AS r
             ON r.hk = m.hk AND r.channel_id = m.channel_id AND r.id = m.reply_to;
     -- Older releases read these two views, and would show moved history as empty. So both fail once the shard has a
-    -- segment. An integer overflow is an error that a view can raise on both engines.
+    -- segment. An integer overflow is an error that a view can raise on both engines. SQLite raises it only for a page
+    -- that has a row, as the newest of a channel does.
     DROP VIEW chat_said;
     DROP VIEW chat_history;
     CREATE VIEW chat_history AS

@@ -117,7 +117,7 @@ impl Loader {
 }
 
 /// Replaces a segment by its rows. The first statement conflicts if it is no longer indexed.
-pub(crate) fn restore_ops(segment: &Segment, messages: &[StoredMessage]) -> Vec<Op> {
+fn restore_ops(segment: &Segment, messages: &[StoredMessage]) -> Vec<Op> {
     let mut ops = discard_ops(segment);
     ops.extend(messages.iter().flat_map(|message| message.insert_ops(segment.hk, segment.channel)));
     ops

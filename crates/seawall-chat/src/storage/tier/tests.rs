@@ -229,6 +229,7 @@ async fn moved_history_never_reads_as_empty() {
     }
 
     let segment = fixture.move_all().await[0];
+    fixture.insert(&[message(2, 1, 0)]).await;
     without_key.detect_tier().await;
     assert!(without_key.has_tier());
     for sql in &RELEASED_READS {
