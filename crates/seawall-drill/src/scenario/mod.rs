@@ -448,6 +448,7 @@ pub fn list() -> &'static [Scenario] {
             hosts::anycast::SCENARIO,
             hosts::operator_loss::SCENARIO,
             hosts::app_loss::SCENARIO,
+            hosts::history::SCENARIO,
             hosts::scale::scale_out::SCENARIO,
             hosts::scale::chat_loss::SCENARIO,
             hosts::scale::storm::SCENARIO,

@@ -17,6 +17,7 @@ pub(super) mod datacenter_loss;
 mod dns_clients;
 mod fencing;
 pub(super) mod geodns_failover;
+pub(super) mod history;
 mod journal;
 pub(super) mod lifecycle;
 mod load;
