@@ -2,6 +2,7 @@
 
 mod deploy;
 mod features;
+mod history;
 
 use std::fs;
 use std::path::Path;
@@ -19,10 +20,13 @@ const TIME_LIMIT: Duration = Duration::from_secs(9 * 60 * 60);
 pub(crate) const DRILL_NEEDS: &[&Need] = {
     use catalog::*;
     &[
-        HOSTS, MACHINES, DISK, BIRD, CURL, FAKETIME, NFTABLES, OPENSSL, PATRONI, PGBACKREST, REDIS,
-        SEAWEEDFS, TCPDUMP,
+        HOSTS, MACHINES, DISK, BIRD, CASSANDRA, CURL, FAKETIME, NFTABLES, OPENSSL, PATRONI, PGBACKREST,
+        REDIS, SEAWEEDFS, TCPDUMP,
     ]
 };
+
+/// Tells a drill where Cassandra is.
+pub(crate) const CASSANDRA_JARS_VARIABLE: &str = "SEAWALL_CASSANDRA_JARS";
 
 struct Check {
     stage: Stage,
@@ -45,6 +49,7 @@ const CHECKS: &[Check] = &[
     check!("consul", consul),
     check!("discord", discord),
     check!("graph", graph),
+    check!("history", history::verify),
     check!("deploy", deploy::verify),
     check!("scenarios", scenarios),
     check!("restores", restores),
@@ -159,6 +164,7 @@ fn drills() -> Result<(), Failure> {
         run::cargo(["test", "--workspace", "--test", "drill_matrix", "--", "--nocapture"])
             .env("SEAWALL_BINARY", binary)
             .env("SEAWALL_LAST_RELEASE", last_release::build()?)
+            .env(CASSANDRA_JARS_VARIABLE, catalog::CASSANDRA.dir())
             .env("PATH", setup::search_path()),
     )
 }

@@ -78,6 +78,7 @@ pub(super) fn execute(
         run.seed = Some(seed);
         command
             .args(["drill", "run", &job.name, "--json", "--seed", &seed.to_string()])
+            .env(verify::CASSANDRA_JARS_VARIABLE, seawall_needs::catalog::CASSANDRA.dir())
             .stdout(append(&json)?);
         if job.name == last_release::DRILL {
             command.arg("--upgrade-from").arg(last_release::build()?);

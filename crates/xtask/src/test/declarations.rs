@@ -10,15 +10,15 @@ const IGNORE: &str = "#[ignore = \"cargo xtask verify ";
 
 /// A test function.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Declaration<'a> {
-    pub(super) package: &'a str,
-    pub(super) function: &'a str,
-    pub(super) needs: Vec<&'static Need>,
+pub(crate) struct Declaration<'a> {
+    pub(crate) package: &'a str,
+    pub(crate) function: &'a str,
+    pub(crate) needs: Vec<&'static Need>,
     /// The check of `cargo xtask verify` that runs it, if it is in the long tier.
-    pub(super) check: Option<&'a str>,
+    pub(crate) check: Option<&'a str>,
 }
 
-pub(super) fn all(tree: &Tree) -> Vec<Declaration<'_>> {
+pub(crate) fn all(tree: &Tree) -> Vec<Declaration<'_>> {
     tree.with_suffix(".rs").flat_map(|(path, text)| in_file(path, text)).collect()
 }
 
