@@ -124,7 +124,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let (relay, tasks) = (Relay::new(service.storage.shards(), &host).with_client_keys(), host.tasks.clone());
     if !config.redirect_only && !host.node().is_isolated {
         host.tasks.critical("links-abuse", abuse::sweep::run(service.clone(), host.tasks.clone()));
-        host.tasks.critical("links-search", service.storage.clone().sign_remaining(host.tasks.clone()));
+        host.tasks.critical("links-search", service.storage.clone().keep_indexing(host.tasks.clone()));
     }
     let served = service.clone();
     host.tasks.critical("links-http", async move {

@@ -7,7 +7,7 @@ use super::{LinkError, Service};
 use crate::caller::Caller;
 use crate::link::{LinkId, LinkState, StoredLink, Verdict};
 use crate::name::Name;
-use crate::storage::{Cursor, Index};
+use crate::storage::{Cursor, Index, Search, Term};
 use crate::{redirect, safety};
 
 /// Rows per shard and step once a first step has not filled the page: the store cannot apply the whole filter.
@@ -91,17 +91,8 @@ impl Service {
             return Ok(Page { links: Vec::new(), next: None });
         }
 
-        let owner = caller.key_id.as_ref().filter(|_| caller.own_links_only).or(filter.owner.as_ref());
-        let index = match (owner, filter.state) {
-            _ if wants_deleted => Index::Deleted,
-            (Some(owner), _) => Index::Owner(owner),
-            (_, Some(LinkState::Held)) => Index::Review(Verdict::Held),
-            (_, Some(LinkState::Blocked)) if !self.abuse.has_blocklist() => Index::Review(Verdict::Blocked),
-            _ => Index::All,
-        };
-        let (text, tag) =
-            (filter.text.to_lowercase(), filter.tag.as_deref().map(|tag| tag.trim().to_lowercase()));
-        let words = format!("{text} {} {}", tag.as_deref().unwrap_or_default(), filter.url.to_lowercase());
+        let text = filter.text.to_lowercase();
+        let tag = filter.tag.as_deref().map(|tag| tag.trim().to_lowercase());
         let now = self.clock.wall();
         let matches = |link: &StoredLink| {
             caller.may_access(link, now)
@@ -120,14 +111,18 @@ impl Service {
             return Ok(Page { links: found.into_iter().filter(matches).collect(), next: None });
         }
         let matches = |link: &StoredLink| matches(link) && contains_words(link, &text);
+        let mut search = self.plan_search(filter, caller);
         let mut links = Vec::new();
         let mut rows = limit + 1;
         let mut examined = 0;
 
         loop {
-            let scan = self.storage.scan(index, &words, &filter.url, after.as_ref(), rows).await?;
+            let scan = self.storage.scan(&mut search, after.as_ref(), rows).await?;
             examined += scan.examined;
             after = scan.next;
+            if scan.links.len() >= rows {
+                rows = rows.max(SCAN_ROWS);
+            }
 
             links.extend(scan.links.into_iter().map(|link| self.abuse.with_blocklist(link)).filter(matches));
             if links.len() > limit {
@@ -142,8 +137,34 @@ impl Service {
             if examined >= EXAMINED_MIN && self.clock.now() >= stop_at {
                 return Ok(Page { links, next: Some(self.cursors.seal(&position.to_string())?) });
             }
-            rows = rows.max(SCAN_ROWS);
         }
+    }
+
+    fn plan_search<'a>(&self, filter: &'a Filter, caller: &'a Caller) -> Search<'a> {
+        let owner = caller.key_id.as_deref().filter(|_| caller.own_links_only).or(filter.owner.as_deref());
+        let index = match (owner, filter.state) {
+            (_, Some(LinkState::Deleted)) => Index::Deleted,
+            (Some(owner), _) => Index::Owner(owner),
+            (_, Some(LinkState::Held)) => Index::Review(Verdict::Held),
+            (_, Some(LinkState::Blocked)) if !self.abuse.has_blocklist() => Index::Review(Verdict::Blocked),
+            _ => Index::All,
+        };
+        let tag = filter.tag.as_deref().map(str::trim);
+        let domain = filter.domain.as_deref().or(caller.domain.as_deref());
+
+        let mut terms = Vec::new();
+        terms.extend((!filter.url.is_empty()).then(|| Term::url(&filter.url)));
+        terms.extend(tag.map(Term::tag));
+        terms.extend(filter.state.and_then(Term::state));
+        terms.extend(Term::of_search(&filter.text.to_lowercase()));
+        terms.extend(domain.filter(|_| domain != self.domains.all().next()).map(Term::domain));
+        // An owner alone has an index of its own.
+        if caller.is_anonymous || caller.is_local() || (owner.is_some() && !terms.is_empty()) {
+            terms.push(Term::owner(owner));
+        }
+
+        let words = format!("{} {} {}", filter.text, tag.unwrap_or_default(), filter.url).to_lowercase();
+        Search { index, terms, words, url: &filter.url, uses_segments: false }
     }
 
     /// The host and the code, if `text` is a URL on one of this service's domains. It needs no scheme.

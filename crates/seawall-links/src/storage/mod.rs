@@ -1,18 +1,24 @@
 //! Database access: the shards behind their guards. The submodules hold the tables and statements.
 
+mod candidates;
 mod counters;
+mod counts;
 mod follow_ups;
+mod indexer;
 mod links;
 mod revocable;
 mod row;
 mod schema;
 mod search;
+mod segment;
 mod signature;
+mod terms;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::host::Failpoints;
+use seawall_net::tasks::Panicked;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
 use seawall_policy::{Clock, Mono, Outcome};
@@ -33,7 +39,9 @@ use crate::name::Name;
 pub use links::Written;
 pub use revocable::CREDENTIALS;
 pub use schema::{SCHEMA, SET};
+pub(crate) use search::Search;
 pub use search::{Cursor, Index, Scan};
+pub(crate) use terms::Term;
 
 /// A slower read counts as a store failure. A point read takes microseconds; after a second a stale cache
 /// entry serves the client better.
@@ -102,6 +110,12 @@ impl From<GuardRejection> for StorageError {
 
 impl From<LoadAborted> for StorageError {
     fn from(error: LoadAborted) -> StorageError {
+        StorageError::Internal(error.to_string())
+    }
+}
+
+impl From<Panicked> for StorageError {
+    fn from(error: Panicked) -> StorageError {
         StorageError::Internal(error.to_string())
     }
 }

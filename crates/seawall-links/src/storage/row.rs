@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::signature::Signature;
-use super::{StorageError, follow_ups};
+use super::{StorageError, Term, follow_ups};
 use crate::link::{LinkId, Review, StoredLink, Verdict};
 
 /// What [`parse`] reads.
@@ -41,7 +41,7 @@ pub(super) fn values(hk: i64, link: &StoredLink) -> Vec<Value> {
         link.follow_up.map(|follow_up| follow_up.due_at.0).into(),
         link.follow_up.map(follow_ups::encode).into(),
     ];
-    values.extend(Signature::of(&link.searched_text()).values());
+    values.extend(Signature::of(&Term::of_link(link)).values());
     values
 }
 

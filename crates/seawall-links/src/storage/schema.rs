@@ -67,4 +67,5 @@ pub const SCHEMA: &[Migration] = &[
     },
     Migration { version: 3, sql: seawall_store::outbox::SCHEMA },
     Migration { version: 4, sql: super::signature::MIGRATION },
+    Migration { version: 5, sql: super::indexer::MIGRATION },
 ];

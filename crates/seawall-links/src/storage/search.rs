@@ -1,21 +1,27 @@
 //! Reads of many links: in key order, or newest first with a text filter.
 //!
-//! A search walks an index that has each link's [`Signature`]. It takes a bounded window of rows per statement, so
-//! that no statement comes near the read timeout and opens the breaker that redirects depend on.
+//! A search first walks the links by age, which soon fills a page if many match. If few do, it goes on in the
+//! [segments](super::candidates), and walks only the links that are [pending](super::indexer). A walk takes a bounded
+//! window of rows per statement, so that none comes near the read timeout and opens the breaker that redirects depend on.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use seawall_policy::Wall;
 use seawall_policy::priority::Priority;
 use seawall_store::{Shard, Sql, Value};
 
+use super::indexer::is_pending;
 use super::row::{self, columns};
+use super::segment::SortKey;
 use super::signature::Signature;
-use super::{Storage, StorageError};
+use super::{Storage, StorageError, Term};
 use crate::link::{LinkId, StoredLink, Verdict};
 
 /// Rows that one statement examines, in about 20 ms if no signature rules any out.
 const WINDOW: i64 = 5000;
+/// The segments are faster than a walk that finds less than one link in this many rows.
+const ROWS_PER_MATCH_MAX: i64 = 16;
 
 const PAGE: Sql = Sql {
     name: "a page of links",
@@ -34,7 +40,7 @@ struct Statements {
 }
 
 macro_rules! statements {
-    ($prefix:literal) => {
+    ($prefix:expr) => {
         Statements {
             window_end: Sql {
                 name: "the end of a search window",
@@ -80,6 +86,7 @@ macro_rules! statements {
 
 static ALL: Statements = statements!("$1 = ''");
 static DELETED: Statements = statements!("$1 = '' AND deleted_at IS NOT NULL");
+static PENDING: Statements = statements!(concat!("$1 = '' AND ", is_pending!()));
 static BY_OWNER: Statements = statements!("owner = $1");
 static BY_REVIEW: Statements = statements!("review = $1");
 
@@ -91,6 +98,8 @@ pub enum Index<'a> {
     Review(Verdict),
     /// The only one with deleted links.
     Deleted,
+    /// Those that the segments do not have in their current version.
+    Pending,
 }
 
 impl<'a> Index<'a> {
@@ -99,10 +108,24 @@ impl<'a> Index<'a> {
         match self {
             Index::All => (&ALL, ""),
             Index::Deleted => (&DELETED, ""),
+            Index::Pending => (&PENDING, ""),
             Index::Owner(owner) => (&BY_OWNER, owner),
             Index::Review(verdict) => (&BY_REVIEW, verdict.as_str()),
         }
     }
+}
+
+/// What the store can do of a search. It may return links that do not match, and even some outside of `index`.
+pub(crate) struct Search<'a> {
+    pub(crate) index: Index<'a>,
+    /// Terms that every match has. Rare ones should come first.
+    pub(crate) terms: Vec<Term>,
+    /// Text that every match contains, in lower case, for what `terms` cannot rule out.
+    pub(crate) words: String,
+    /// The exact target, unless it is empty.
+    pub(crate) url: &'a str,
+    /// Whether a step has found too few links to go on walking.
+    pub(crate) uses_segments: bool,
 }
 
 /// Up to [`WINDOW`] consecutive entries of an index.
@@ -172,47 +195,69 @@ impl Storage {
         Ok(links)
     }
 
-    /// Scans one window of each shard for at most `max` links each that are older than `after` and may contain
-    /// all of `words`, which are in lower case. `url` is their exact target, unless it is empty.
-    pub async fn scan(
+    /// The next step of a search: about `max` links of each shard that are older than `after`.
+    pub(crate) async fn scan(
         &self,
-        index: Index<'_>,
-        words: &str,
-        url: &str,
+        search: &mut Search<'_>,
         after: Option<&Cursor>,
         max: usize,
     ) -> Result<Scan, StorageError> {
+        let has_segments = !search.terms.is_empty() && matches!(search.index, Index::All | Index::Owner(_));
+        let index = if search.uses_segments { Index::Pending } else { search.index };
+        let is_trial = has_segments && !search.uses_segments;
+        let rows = if is_trial { WINDOW.min(ROWS_PER_MATCH_MAX * max as i64) } else { WINDOW };
+
         let mut scans = Vec::new();
         for shard in 0..self.shards.len() {
-            scans.push(self.scan_shard(shard, index, words, url, after, max).await?);
+            let shard = self.shards.get(shard);
+            scans.push(self.walk(shard, index, search, after, rows, max).await?);
+            // In this order, because a link enters a segment before it stops being pending.
+            if search.uses_segments {
+                scans.push(self.scan_segments(shard, search, after, max).await?);
+            }
         }
-        // Rows that tie have the same hash, and so come from one shard and keep its order.
-        let order = |created_at: Wall, id: &LinkId| (created_at, self.hk(&id.code));
-        // The result is complete only as far back as every shard was scanned.
-        let next = scans
-            .iter()
-            .filter_map(|scan| scan.next.clone())
-            .max_by_key(|end| order(end.created_at, &end.id));
-        let end = next.as_ref().map(|end| order(end.created_at, &end.id));
-        let examined = scans.iter().map(|scan| scan.examined).sum();
-        let mut links: Vec<_> = scans.into_iter().flat_map(|scan| scan.links).collect();
-        links.retain(|link| Some(order(link.created_at, &link.id)) >= end);
-        links.sort_by_key(|link| std::cmp::Reverse(order(link.created_at, &link.id)));
-        Ok(Scan { links, next, examined })
+
+        let scan = self.merge(scans);
+        search.uses_segments |= has_segments && scan.links.len() < max;
+        Ok(scan)
     }
 
-    async fn scan_shard(
+    /// The result is complete only as far back as every scan has got.
+    fn merge(&self, scans: Vec<Scan>) -> Scan {
+        let next = scans.iter().filter_map(|scan| scan.next.clone()).max_by_key(|end| self.order(end));
+        let end = next.as_ref().map(|end| self.order(end));
+        let examined = scans.iter().map(|scan| scan.examined).sum();
+
+        let links = scans.into_iter().flat_map(|scan| scan.links);
+        let mut links: BTreeMap<_, _> = links.map(|link| (self.order(&Cursor::from(&link)), link)).collect();
+        if let Some(end) = &end {
+            links = links.split_off(end);
+        }
+        Scan { links: links.into_values().rev().collect(), next, examined }
+    }
+
+    pub(super) fn sort_key(&self, at: &Cursor) -> SortKey {
+        (at.created_at, self.hk(&at.id.code))
+    }
+
+    /// Sorts as the indexes do.
+    pub(super) fn order(&self, at: &Cursor) -> (SortKey, String) {
+        (self.sort_key(at), at.id.to_string())
+    }
+
+    /// At most `max` links among the next `rows` of `index`.
+    async fn walk(
         &self,
-        shard: u32,
+        shard: &Shard,
         index: Index<'_>,
-        words: &str,
-        url: &str,
+        search: &Search<'_>,
         after: Option<&Cursor>,
+        rows: i64,
         max: usize,
     ) -> Result<Scan, StorageError> {
-        let shard = self.shards.get(shard);
+        let Search { terms, words, url, .. } = search;
         let (statements, _) = index.statements();
-        let Window { mut args, end } = self.window(shard, index, after).await?;
+        let Window { mut args, end } = self.window(shard, index, after, rows).await?;
 
         // The databases agree on the case of ASCII only, and this needs no escaping.
         let word =
@@ -220,16 +265,16 @@ impl Storage {
         args.push(format!("%{word}%").into());
         args.push(Value::Int(max as i64));
         args.push(matches!(index, Index::Deleted).into());
-        args.extend(Signature::of(words).values());
-        args.push(url.into());
+        args.extend(Signature::of(terms).values());
+        args.push(Value::from(*url));
 
         let links = row::parse_all(&self.read(Priority::P3, shard, &statements.matches, args).await?.rows)?;
-        let examined = if end.is_some() && links.len() < max { WINDOW as usize } else { links.len() };
+        let examined = if end.is_some() && links.len() < max { rows as usize } else { links.len() };
         let next = links.last().filter(|_| links.len() == max).map(Cursor::from).or(end);
         Ok(Scan { links, next, examined })
     }
 
-    /// The number of links in `index`, without deleted ones.
+    /// The number of links in `index`, without deleted ones. It walks them all; prefer [`Storage::count_by_domain`].
     pub(crate) async fn count_links(&self, index: Index<'_>) -> Result<usize, StorageError> {
         let (statements, _) = index.statements();
         let mut count = 0;
@@ -237,7 +282,7 @@ impl Storage {
             let shard = self.shards.get(shard);
             let mut after = None;
             loop {
-                let Window { args, end } = self.window(shard, index, after.as_ref()).await?;
+                let Window { args, end } = self.window(shard, index, after.as_ref(), WINDOW).await?;
                 let found = self.read(Priority::P3, shard, &statements.count, args).await?;
                 count += found.rows.first().map_or(Ok(0), |row| row.int(0))? as usize;
 
@@ -255,6 +300,7 @@ impl Storage {
         shard: &Shard,
         index: Index<'_>,
         after: Option<&Cursor>,
+        rows: i64,
     ) -> Result<Window, StorageError> {
         let (statements, prefix) = index.statements();
         let bound = |cursor: Option<&Cursor>, open: i64| -> [Value; 3] {
@@ -265,7 +311,7 @@ impl Storage {
         };
         let start = || std::iter::once(prefix.into()).chain(bound(after, i64::MAX));
 
-        let args = start().chain([Value::Int(WINDOW - 1)]).collect();
+        let args = start().chain([Value::Int(rows - 1)]).collect();
         let end = match self.read(Priority::P3, shard, &statements.window_end, args).await?.rows.first() {
             Some(row) => Some(Cursor { created_at: Wall(row.int(0)?), id: row::parse_id(row.text(1)?)? }),
             None => None,

@@ -1,15 +1,11 @@
 //! Searching and filtering the list.
 
-use seawall_store::{Batch, Freshness, Op, Sql};
 use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
-use seawall_testkit::wait::{HANG, eventually};
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
-use crate::client::{create_code, get};
 use crate::site::{Site, URL, outcome};
-use crate::support::{config, open_service, start, start_fresh};
 
 /// The codes on all pages.
 async fn find(site: &Site, query: &str) -> Vec<String> {
@@ -125,14 +121,16 @@ async fn pages_across_shards_neither_skip_nor_repeat_links_of_one_age() {
 async fn search_continues_beyond_one_window_of_rows() {
     needs!(POSTGRES);
     let site = Site::start(tempdir().unwrap(), Some(Cluster::start_new(&[]).await.unwrap()), 1).await;
-    // A window is 5,000 rows, so these are the first and the last row of two windows.
+    // A search for 1,000 links walks windows of 5,000 rows, so these are the first and the last row of two.
     let url = |n| if [0, 99, 100, 5099].contains(&n) { "https://example.org/needle" } else { URL };
     import(
         &site,
         (0..5100).map(|n| json!({"code": format!("c{n}"), "url": url(n), "created_at_ms": n})).collect(),
     )
     .await;
-    assert_eq!(find(&site, "q=needle").await, ["c5099", "c100", "c99", "c0"]);
+    for query in ["q=needle", "q=needle&limit=1000", "q=dl"] {
+        assert_eq!(find(&site, query).await, ["c5099", "c100", "c99", "c0"], "{query}");
+    }
 }
 
 #[tokio::test]
@@ -160,27 +158,4 @@ async fn pages_neither_skip_nor_repeat_while_links_change() {
         seen.sort();
         assert_eq!(seen, expected, "{order}");
     }
-}
-
-#[tokio::test]
-async fn edit_by_an_earlier_release_is_found_before_and_after_it_is_indexed() {
-    const EDIT: Sql =
-        Sql { name: "edit", text: "UPDATE links SET title = 'Marzipan', version = version + 1" };
-    const SIGNED: Sql = Sql { name: "signed", text: "SELECT code FROM links WHERE text_version = version" };
-
-    let (data, first) = start_fresh(config()).await;
-    let code = create_code(first.addr, URL).await;
-    let found = async || get(first.addr, "/api/v1/links?q=marzipan").await.json()["links"][0]["code"].take();
-
-    let service = open_service(&config(), data.path()).await;
-    let shard = service.storage.shards().get(0);
-    let edit = Batch::new(shard.hk_min(), vec![Op::any(&EDIT, Vec::new())]);
-    shard.commit(edit, service.clock.now() + HANG).await.unwrap();
-    assert_eq!(found().await, code);
-
-    let _second = start(data.path()).await;
-    let is_signed =
-        async || shard.read(Freshness::Primary, &SIGNED, Vec::new()).await.unwrap().rows.len() == 1;
-    eventually("the link is indexed", is_signed).await;
-    assert_eq!(found().await, code);
 }

@@ -61,9 +61,10 @@ pub(super) async fn list(call: Call) -> Result<Json<Value>, Problem> {
     let paging = Paging::of(&call.query, Some(PAGE_DEFAULT))?;
     let ranked = paging.end().min(RANKED_MAX);
     let query = Query { selection: selection(&call)?, order: order(&call)?, ranked, ..Query::default() };
-    let is_unfiltered = query.selection == Selection::default() && call.client.caller.domain.is_none();
-    if is_unfiltered && query.order == Order::default() {
-        return Ok(Json(json!({"shortUrls": newest(&call.client, &paging).await?})));
+    if let Some(filter) = counted_filter(&query)
+        && let Some(total) = count(&call.client, &filter).await.map_err(|error| problem(error.into()))?
+    {
+        return Ok(Json(json!({"shortUrls": newest(&call.client, &filter, total, &paging).await?})));
     }
 
     let summary = call.client.summary(query).await?;
@@ -81,11 +82,42 @@ pub(super) async fn list(call: Call) -> Result<Json<Value>, Problem> {
     Ok(Json(json!({"shortUrls": page})))
 }
 
+/// `None` unless the store has both the order and the length of this list.
+fn counted_filter(query: &Query) -> Option<Filter> {
+    let Selection { tags, domain, .. } = &query.selection;
+    let rest = Selection { tags: Vec::new(), needs_all_tags: false, domain: None, ..query.selection.clone() };
+
+    let is_counted = query.order == Order::default() && tags.len() <= 1 && rest == Selection::default();
+    is_counted.then(|| Filter { tag: tags.first().cloned(), domain: domain.clone(), ..Filter::default() })
+}
+
+/// `None` if that takes a summary.
+async fn count(client: &Client, filter: &Filter) -> Result<Option<usize>, StorageError> {
+    let Client { service, caller, .. } = client;
+    let owner = caller.key_id.as_deref().filter(|_| caller.own_links_only);
+    let required = [filter.domain.as_deref(), caller.domain.as_deref()];
+
+    let Some(counts) = service.storage.count_by_domain(owner, filter.tag.as_deref()).await? else {
+        if filter.tag.is_some() || required != [None, None] {
+            return Ok(None);
+        }
+        let index = owner.map_or(Index::All, Index::Owner);
+        return service.storage.count_links(index).await.map(Some);
+    };
+
+    let mut total = 0_i64;
+    for (domain, links) in counts {
+        let host = if domain.is_empty() { service.domains.all().next() } else { Some(domain.as_str()) };
+        if required.iter().all(|required| required.is_none() || *required == host) {
+            total += links;
+        }
+    }
+    Ok(usize::try_from(total).ok())
+}
+
 /// The list that apps open with. It reads no link after the page, which a summary would.
-async fn newest(client: &Client, paging: &Paging) -> Result<Value, Problem> {
+async fn newest(client: &Client, filter: &Filter, total: usize, paging: &Paging) -> Result<Value, Problem> {
     let Client { service, caller, deadline, .. } = client;
-    let index = caller.key_id.as_deref().filter(|_| caller.own_links_only).map_or(Index::All, Index::Owner);
-    let total = service.storage.count_links(index).await.map_err(|error| problem(error.into()))?;
     let wanted = paging.count(total)?;
 
     let mut links: Vec<StoredLink> = Vec::new();
@@ -97,8 +129,7 @@ async fn newest(client: &Client, paging: &Paging) -> Result<Value, Problem> {
         }
 
         let limit = (skipped + wanted - links.len()).min(LIMIT_MAX);
-        let page =
-            service.search(&Filter::default(), after, limit, caller, *deadline).await.map_err(problem)?;
+        let page = service.search(filter, after, limit, caller, *deadline).await.map_err(problem)?;
         let passed = skipped.min(page.links.len());
         skipped -= passed;
         links.extend(page.links.into_iter().skip(passed));

@@ -1,7 +1,7 @@
 //! A list that runs out of time among links that the caller cannot read.
 
 use seawall_links::caller::Caller;
-use seawall_links::link::{LinkId, StoredLink};
+use seawall_links::link::{LinkId, Settings, StoredLink};
 use seawall_links::service::Filter;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
@@ -16,7 +16,7 @@ async fn cursor_at_a_hidden_link_shows_nothing_and_works_on_another_process() {
     let data = tempdir().unwrap();
     let service = open_service(&config(), data.path()).await;
     let link = |n: i64| StoredLink {
-        owner: (n % 100 != 0).then(|| "key".to_owned()),
+        settings: Settings { disabled: n % 100 != 0, ..Settings::default() },
         ..StoredLink::new(
             LinkId::parse(&format!("a-code-{n}")).unwrap(),
             "https://example.org/".to_owned(),

@@ -44,6 +44,10 @@ const TRANSIENT: &[&str] = &[
     "chat_moved_mentions",
     "chat_segment_versions",
     "chat_segments",
+    // Written once a shard has thousands of links.
+    "links_counts",
+    "links_index_lease",
+    "links_segments",
     // Written after a restore.
     "graph_verified",
 ];
