@@ -14,7 +14,7 @@ use super::{HOUR_MS, StatsError};
 /// Counters in memory, at about 100 bytes each.
 const COUNTERS_MAX: usize = 250_000;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Visits {
     /// By the start of the hour. Each hour has the same sum in both.
     countries: BTreeMap<(Wall, [u8; 2]), u64>,

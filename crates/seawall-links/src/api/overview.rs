@@ -75,7 +75,7 @@ struct TopLink {
 }
 
 /// The links with one tag, or on one domain.
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Clone, Default, Serialize, ToSchema)]
 pub(crate) struct Group {
     pub(crate) name: String,
     pub(crate) links: u64,

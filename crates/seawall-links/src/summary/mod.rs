@@ -1,9 +1,10 @@
 //! Counts and ranks many links, for the overview and for Shlink's and YOURLS's lists.
 //!
-//! Links and clicks may be in different databases, and tags and owners change, so no total is stored: a summary reads
-//! the caller's links page by page. That can outlast a request. It then goes on, and a retry collects the result.
+//! Links and clicks may be in different databases, and tags and owners change, so no sum of clicks is stored: a summary
+//! reads the selected links page by page. That can outlast a request. It then goes on, and a retry collects the result.
 
 mod query;
+mod recent;
 mod scan;
 
 use std::collections::VecDeque;
@@ -18,6 +19,7 @@ use seawall_policy::deadline::Deadline;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
+use self::recent::Recent;
 use crate::caller::Caller;
 use crate::service::Service;
 
@@ -43,6 +45,7 @@ pub struct Summaries {
     tasks: Tasks,
     permits: Semaphore,
     parked: Mutex<VecDeque<Parked>>,
+    recent: Recent,
 }
 
 struct Parked {
@@ -54,7 +57,12 @@ struct Parked {
 
 impl Summaries {
     pub(crate) fn new(tasks: Tasks) -> Summaries {
-        Summaries { tasks, permits: Semaphore::new(RUNNING_MAX), parked: Mutex::default() }
+        Summaries {
+            tasks,
+            permits: Semaphore::new(RUNNING_MAX),
+            parked: Mutex::default(),
+            recent: Recent::default(),
+        }
     }
 
     fn park(&self, scan: Parked) {
@@ -83,6 +91,10 @@ pub(crate) async fn read(
 ) -> Result<Summary, Problem> {
     let now = service.clock.now();
     let resumed = service.summaries.resume(&query, caller, now);
+    if let Some(summary) = reuse(service, &query, caller).await {
+        return Ok(summary);
+    }
+
     let mut outcome = resumed.unwrap_or_else(|| start(service.clone(), query.clone(), caller.clone()));
 
     if let Ok(ended) = timeout(deadline.remaining(now) * 4 / 5, &mut outcome).await {
@@ -91,6 +103,18 @@ pub(crate) async fn read(
 
     service.summaries.park(Parked { caller: caller.clone(), query, since: service.clock.now(), outcome });
     Err(Problem::unavailable("the links are still being counted; repeat the request").with_code(PENDING))
+}
+
+/// A recent summary, unless one of its links has changed: the caller may have lost access to that.
+async fn reuse(service: &Service, query: &Query, caller: &Caller) -> Option<Summary> {
+    let summary = service.summaries.recent.get(query, caller, service.clock.now())?;
+    for entry in &summary.ranked {
+        let link = service.storage.find(&entry.link.id).await.ok()??;
+        if link.version != entry.link.version || link.deleted_at.is_some() {
+            return None;
+        }
+    }
+    Some(summary)
 }
 
 /// Dropping the result cancels the scan.
@@ -107,6 +131,10 @@ fn start(service: Arc<Service>, query: Query, caller: Caller) -> Outcome {
             ended = timeout(SCAN_TIMEOUT, scan) => ended,
             () = sender.closed() => return,
         };
+
+        if let Ok(Ok(summary)) = &ended {
+            service.summaries.recent.offer(&query, &caller, summary, service.clock.now());
+        }
 
         let message = "there is too much to count; choose a tag or a shorter period";
         drop(sender.send(ended.unwrap_or_else(|_| Err(Problem::deadline_exceeded(message)))));

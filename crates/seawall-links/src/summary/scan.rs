@@ -17,6 +17,7 @@ use crate::storage::Cursor;
 /// Tags that a summary tells apart.
 pub(crate) const TAGS_MAX: usize = 10_000;
 
+#[derive(Clone)]
 pub(crate) struct Entry {
     pub(crate) link: StoredLink,
     /// In the period of [`Detail::Stats`].
@@ -24,7 +25,7 @@ pub(crate) struct Entry {
     pub(crate) total_clicks: u64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Summary {
     pub(crate) all: Group,
     pub(crate) ranked: Vec<Entry>,
@@ -131,9 +132,10 @@ async fn page(
     let bad_cursor = || Problem::internal("a page of links has an invalid cursor");
     let tag = selection.tags.first().filter(|_| selection.needs_all_tags || selection.tags.len() == 1);
     let is_one_owner = caller.own_links_only && caller.key_id.is_some();
+    let domain = selection.domain.clone().or_else(|| caller.domain.clone());
 
-    let page = if is_one_owner || tag.is_some() || !selection.text.is_empty() {
-        let filter = Filter { text: selection.text.clone(), tag: tag.cloned(), ..Filter::default() };
+    let page = if is_one_owner || tag.is_some() || domain.is_some() || !selection.text.is_empty() {
+        let filter = Filter { text: selection.text.clone(), tag: tag.cloned(), domain, ..Filter::default() };
         let after = after.map(|text| service.cursors.parse(&text, Cursor::parse).ok_or_else(bad_cursor));
         service.search(&filter, after.transpose()?, LIMIT_MAX, caller, deadline).await
     } else {
