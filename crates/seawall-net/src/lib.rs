@@ -49,4 +49,5 @@ pub mod tls;
 pub mod trace;
 pub mod transport;
 pub mod varint;
+pub mod wake_batch;
 pub mod ws;

@@ -14,7 +14,7 @@
 //!
 //! Connections that are ready together are all read, then all served, then all written. Each phase runs a lot
 //! of code, which stays in the CPU caches this way, and clients are woken once for many replies. A round
-//! never waits to fill up.
+//! never waits to fill up. The threads that it passes work to are woken once, at its end.
 //!
 //! ## Limits
 //!
@@ -26,6 +26,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Wake, Waker};
+use std::time::Duration;
 
 use mio::{Events, Interest, Token};
 use slab::Slab;
@@ -34,6 +35,7 @@ use tokio::sync::oneshot;
 use super::stream::{BufferPool, ROUND_MAX, Socket, Stream};
 use crate::host::{End, Fault};
 use crate::tasks::Tasks;
+use crate::wake_batch;
 
 const EVENTS_MAX: usize = 1024;
 /// The token of the inbox waker. Connection tokens count up from 0.
@@ -49,6 +51,10 @@ pub(super) struct EventLoops(Vec<Arc<LoopHandle>>);
 /// The part of an event loop that other threads share.
 struct LoopHandle {
     inbox: Mutex<Inbox>,
+    /// A sender sets this and then reads `is_sleeping`. The loop does the reverse, so one of them sees the other.
+    has_messages: AtomicBool,
+    /// Only a loop that may be waiting for events takes a system call to wake.
+    is_sleeping: AtomicBool,
     waker: mio::Waker,
     open: AtomicUsize,
 }
@@ -73,7 +79,13 @@ impl EventLoops {
         for _ in 0..count {
             let poll = mio::Poll::new()?;
             let waker = mio::Waker::new(poll.registry(), INBOX)?;
-            let handle = Arc::new(LoopHandle { inbox: Mutex::default(), waker, open: AtomicUsize::new(0) });
+            let handle = Arc::new(LoopHandle {
+                inbox: Mutex::default(),
+                has_messages: AtomicBool::new(false),
+                is_sleeping: AtomicBool::new(false),
+                waker,
+                open: AtomicUsize::new(0),
+            });
             loops.0.push(handle.clone());
             let supervisor = tasks.clone();
             tasks.critical("resp-event-loop", async move {
@@ -106,14 +118,15 @@ impl EventLoops {
         handle.notify(|inbox| inbox.accepted.push((stream, start)));
     }
 
-    /// Sends a probe to every event loop and waits until all have processed it.
+    /// Sends a probe to every event loop that has connections, and waits until all have processed it.
     pub(super) async fn probe(&self) {
         let send_probe = |handle: &Arc<LoopHandle>| {
             let (probe_tx, probe_rx) = oneshot::channel();
             handle.notify(|inbox| inbox.probes.push(probe_tx));
             probe_rx
         };
-        let receivers: Vec<_> = self.0.iter().map(send_probe).collect();
+        let in_use = self.0.iter().filter(|handle| handle.open.load(Ordering::Relaxed) > 0);
+        let receivers: Vec<_> = in_use.map(send_probe).collect();
         for probe_rx in receivers {
             // An event loop stops only with its port or the whole system.
             drop(probe_rx.await);
@@ -128,9 +141,25 @@ impl Drop for EventLoops {
 }
 
 impl LoopHandle {
-    fn notify(&self, update: impl FnOnce(&mut Inbox)) {
+    fn notify(self: &Arc<Self>, update: impl FnOnce(&mut Inbox)) {
         update(&mut self.inbox.lock().unwrap_or_else(PoisonError::into_inner));
-        if let Err(error) = self.waker.wake() {
+        self.has_messages.store(true, Ordering::SeqCst);
+        self.wake_if_sleeping();
+    }
+
+    fn wake_if_sleeping(self: &Arc<Self>) {
+        if self.is_sleeping.load(Ordering::SeqCst) {
+            wake_batch::wake(self.clone().into());
+        }
+    }
+}
+
+impl Wake for LoopHandle {
+    fn wake(self: Arc<Self>) {
+        if self.has_messages.load(Ordering::SeqCst)
+            && self.is_sleeping.swap(false, Ordering::SeqCst)
+            && let Err(error) = self.waker.wake()
+        {
             // Not expected: the descriptor lives as long as `self`.
             tracing::error!(%error, "cannot wake a RESP event loop");
         }
@@ -150,7 +179,10 @@ impl Wake for ConnectionWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !self.is_queued.swap(true, Ordering::AcqRel) {
+        if self.is_queued.swap(true, Ordering::AcqRel) {
+            // The thread that queued it may still hold the wake-up, and be stuck on a disk.
+            self.handle.wake_if_sleeping();
+        } else {
             self.handle.notify(|inbox| inbox.woken.push(self.id));
         }
     }
@@ -176,13 +208,11 @@ impl EventLoop {
     fn run(mut self) -> io::Result<()> {
         let (mut events, mut ready) = (Events::with_capacity(EVENTS_MAX), Vec::with_capacity(EVENTS_MAX));
         loop {
-            match self.poll.poll(&mut events, None) {
+            match self.wait(&mut events) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 done => done?,
             }
-            let mut has_messages = false;
             for event in &events {
-                has_messages |= event.token() == INBOX;
                 if let Some(entry) = self.connections.get(event.token().0) {
                     entry.socket.on_event(event);
                     ready.push(event.token().0);
@@ -190,10 +220,19 @@ impl EventLoop {
             }
             self.serve(&ready);
             ready.clear();
-            if has_messages && !self.process_inbox() {
+            if self.handle.has_messages.swap(false, Ordering::SeqCst) && !self.process_inbox() {
                 return Ok(());
             }
         }
+    }
+
+    /// Collects events, and waits for one unless the inbox has messages.
+    fn wait(&mut self, events: &mut Events) -> io::Result<()> {
+        self.handle.is_sleeping.store(true, Ordering::SeqCst);
+        let timeout = self.handle.has_messages.load(Ordering::SeqCst).then_some(Duration::ZERO);
+        let result = self.poll.poll(events, timeout);
+        self.handle.is_sleeping.store(false, Ordering::SeqCst);
+        result
     }
 
     /// Processes the inbox. Returns false on shutdown.
@@ -240,16 +279,20 @@ impl EventLoop {
     /// harmless.
     fn serve(&mut self, ready: &[usize]) {
         for round in ready.chunks(ROUND_MAX) {
-            // Batching gains nothing for a single connection.
-            if round.len() > 1 {
-                for entry in round.iter().filter_map(|id| self.connections.get(*id)) {
-                    entry.socket.begin_round(&mut self.pool);
-                }
-            }
-            round.iter().for_each(|id| self.poll_connection(*id));
+            wake_batch::run(|| self.serve_round(round));
+        }
+    }
+
+    fn serve_round(&mut self, round: &[usize]) {
+        // Batching gains nothing for a single connection.
+        if round.len() > 1 {
             for entry in round.iter().filter_map(|id| self.connections.get(*id)) {
-                entry.socket.end_round(&mut self.pool);
+                entry.socket.begin_round(&mut self.pool);
             }
+        }
+        round.iter().for_each(|id| self.poll_connection(*id));
+        for entry in round.iter().filter_map(|id| self.connections.get(*id)) {
+            entry.socket.end_round(&mut self.pool);
         }
     }
 
@@ -267,7 +310,6 @@ mod tests {
     use std::future::poll_fn;
     use std::task::Poll;
     use std::thread::{self, ThreadId};
-    use std::time::Duration;
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
@@ -375,6 +417,13 @@ mod tests {
         tx.send(7).unwrap();
         assert_eq!(client.read_u8().await.unwrap(), 7);
         assert_eq!(client.read(&mut [0]).await.unwrap(), 0, "the connection is closed");
+    }
+
+    #[tokio::test]
+    async fn probe_wakes_no_loop_without_connections() {
+        let loops = EventLoops::start(2, &Tasks::new(Handle::current())).unwrap();
+        let probe = std::pin::pin!(loops.probe());
+        assert!(probe.poll(&mut Context::from_waker(Waker::noop())).is_ready());
     }
 
     #[tokio::test]
