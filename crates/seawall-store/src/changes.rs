@@ -35,6 +35,12 @@ const EVENTS_OF_KEYS: Sql = Sql {
 };
 
 impl Shard {
+    /// The position that [`Shard::changed`] last reported. Unlike a new subscription, this causes no poll.
+    #[must_use]
+    pub fn newest_known(&self) -> Position {
+        *self.running.core.newest.borrow()
+    }
+
     /// A time before which [`Shard::changed`] has reported every commit: when the last successful poll began.
     #[must_use]
     pub fn last_polled_at(&self) -> Mono {

@@ -4,12 +4,15 @@
 //! be bounded by bytes as well as by length.
 
 use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::Wake;
 use std::time::Duration;
+
+use seawall_net::wake_batch;
 
 pub(crate) struct Queue<T> {
     state: Mutex<State<T>>,
-    filled: Condvar,
+    filled: Arc<Filled>,
     ended: Condvar,
     len_max: usize,
     bytes_max: usize,
@@ -20,8 +23,25 @@ struct State<T> {
     bytes: usize,
     /// The item count or byte count at which a waiting consumer is woken.
     wake_threshold: (usize, usize),
+    /// Waits that no push has ended. One that timed out stays counted, and costs one needless notification.
+    sleepers: usize,
+    /// The number of items ever pushed.
+    pushed: u64,
     closed: bool,
 }
+
+#[derive(Default)]
+struct Filled(Condvar);
+
+impl Wake for Filled {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+/// Separates the items pushed so far from later ones.
+#[derive(Clone, Copy)]
+pub(crate) struct Mark(u64);
 
 /// The result of [`Queue::take`].
 pub(crate) enum TakeResult<T> {
@@ -35,8 +55,15 @@ pub(crate) enum TakeResult<T> {
 
 impl<T> Queue<T> {
     pub(crate) fn new(len_max: usize, bytes_max: usize) -> Queue<T> {
-        let state = State { items: VecDeque::new(), bytes: 0, wake_threshold: (0, 0), closed: false };
-        Queue { state: Mutex::new(state), filled: Condvar::new(), ended: Condvar::new(), len_max, bytes_max }
+        let state = State {
+            items: VecDeque::new(),
+            bytes: 0,
+            wake_threshold: (0, 0),
+            sleepers: 0,
+            pushed: 0,
+            closed: false,
+        };
+        Queue { state: Mutex::new(state), filled: Arc::default(), ended: Condvar::new(), len_max, bytes_max }
     }
 
     /// # Errors
@@ -48,10 +75,13 @@ impl<T> Queue<T> {
         }
         state.bytes += bytes;
         state.items.push_back((bytes, item));
-        let is_enough = state.is_enough();
-        drop(state);
-        if is_enough {
-            self.filled.notify_one();
+        state.pushed += 1;
+
+        // A notification is a system call even if nobody waits.
+        if state.sleepers > 0 && state.is_enough() {
+            state.sleepers -= 1;
+            drop(state);
+            wake_batch::wake(self.filled.clone().into());
         }
         Ok(())
     }
@@ -61,9 +91,7 @@ impl<T> Queue<T> {
     pub(crate) fn gather(&self, items: usize, bytes: usize, timeout: Duration) {
         let mut state = self.lock();
         state.wake_threshold = (items, bytes);
-        let is_short = |s: &mut State<T>| !s.is_enough() && !s.closed;
-        let (mut state, _) =
-            self.filled.wait_timeout_while(state, timeout, is_short).unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.wait_until(state, timeout, State::is_enough);
         state.wake_threshold = (0, 0);
     }
 
@@ -74,11 +102,7 @@ impl<T> Queue<T> {
     /// Waits up to `timeout` for an item, then takes up to `len` items and `bytes` bytes. The first item is
     /// always taken, whatever its size.
     pub(crate) fn take(&self, len: usize, bytes: usize, timeout: Duration) -> TakeResult<T> {
-        let state = self.lock();
-        let (mut state, _) = self
-            .filled
-            .wait_timeout_while(state, timeout, |s| s.items.is_empty() && !s.closed)
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.wait_until(self.lock(), timeout, |s| !s.items.is_empty());
         let mut taken = Vec::new();
         let mut bytes_left = bytes;
         while let Some((size, _)) = state.items.front() {
@@ -97,6 +121,23 @@ impl<T> Queue<T> {
         }
     }
 
+    /// Marks the end of the queue, unless it is empty.
+    pub(crate) fn mark(&self) -> Option<Mark> {
+        let state = self.lock();
+        (!state.items.is_empty()).then_some(Mark(state.pushed))
+    }
+
+    /// Takes the next item if it was pushed before `mark`.
+    pub(crate) fn take_before(&self, mark: Mark) -> Option<T> {
+        let mut state = self.lock();
+        if state.pushed - state.items.len() as u64 >= mark.0 {
+            return None;
+        }
+        let (size, item) = state.items.pop_front()?;
+        state.bytes -= size;
+        Some(item)
+    }
+
     /// Takes all items without waiting.
     pub(crate) fn take_all(&self) -> Vec<T> {
         let mut state = self.lock();
@@ -107,7 +148,7 @@ impl<T> Queue<T> {
     /// Rejects further pushes. Queued items can still be taken.
     pub(crate) fn close(&self) {
         self.lock().closed = true;
-        self.filled.notify_all();
+        self.filled.0.notify_all();
         self.ended.notify_all();
     }
 
@@ -115,6 +156,20 @@ impl<T> Queue<T> {
     pub(crate) fn closes_within(&self, timeout: Duration) -> bool {
         let waited = self.ended.wait_timeout_while(self.lock(), timeout, |s| !s.closed);
         waited.unwrap_or_else(PoisonError::into_inner).0.closed
+    }
+
+    fn wait_until<'a>(
+        &self,
+        state: MutexGuard<'a, State<T>>,
+        timeout: Duration,
+        is_ready: impl Fn(&State<T>) -> bool,
+    ) -> MutexGuard<'a, State<T>> {
+        let must_sleep = |state: &mut State<T>| {
+            let sleeps = !is_ready(state) && !state.closed;
+            state.sleepers += usize::from(sleeps);
+            sleeps
+        };
+        self.filled.0.wait_timeout_while(state, timeout, must_sleep).unwrap_or_else(PoisonError::into_inner).0
     }
 
     /// Ignores poisoning: no code panics under this lock, and a partial push would at worst lose one item.
@@ -162,6 +217,19 @@ mod tests {
         assert_eq!(items(q.take(9, 6, NOW)), ['a']);
         assert_eq!(items(q.take(9, 6, NOW)), ['b', 'c']);
         assert_eq!(items(q.take(9, 6, NOW)), ['d']);
+    }
+
+    #[test]
+    fn take_before_leaves_later_items_whoever_took_the_earlier_ones() {
+        let q = Queue::new(9, 99);
+        assert!(q.mark().is_none());
+        ['a', 'b'].into_iter().for_each(|item| q.push(item, 1).unwrap());
+        let mark = q.mark().unwrap();
+        q.push('c', 1).unwrap();
+
+        assert_eq!(items(q.take(1, 99, NOW)), ['a']);
+        assert_eq!([q.take_before(mark), q.take_before(mark)], [Some('b'), None]);
+        assert_eq!(q.take_all(), ['c']);
     }
 
     #[test]

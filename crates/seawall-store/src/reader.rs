@@ -1,4 +1,5 @@
-//! A shard's reader threads, which run one short read transaction per request.
+//! A shard's reader threads, which run one short read transaction per request. On SQLite, requests that are queued
+//! together share one.
 //!
 //! The transaction keeps a result consistent with its position. A deadline bounds it, so that a query with a
 //! missing index cannot hold a reader or its snapshot for long.
@@ -12,10 +13,11 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
+use seawall_net::wake_batch;
 use seawall_policy::Mono;
 
 use crate::limits;
-use crate::queue::TakeResult;
+use crate::queue::{Mark, TakeResult};
 use crate::read_request::{ChangesError, ReadError, ReadKind, ReadRequest};
 use crate::shard_core::Core;
 use crate::sql::{postgres, sqlite};
@@ -26,6 +28,8 @@ pub(crate) use standbys::{StandbyReader, StandbyRoute, Standbys};
 
 /// Queue timeout of an idle reader. Closing the queue wakes it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// No further read joins a shared snapshot after this long, because the callers of the first may not have been woken.
+const SHARE_TIME_MAX: Duration = Duration::from_millis(1);
 
 impl ReadRequest {
     /// Passes the request to a standby if one is ready and the freshness allows it; otherwise returns it.
@@ -109,6 +113,16 @@ impl Engine {
         })
     }
 
+    fn share_snapshot(&mut self, is_shared: bool) {
+        if let Engine::Sqlite(connection, _) = self {
+            connection.share_snapshot(is_shared);
+        }
+    }
+
+    fn is_file(&self) -> bool {
+        matches!(self, Engine::Sqlite(_, None))
+    }
+
     /// How often to recheck reads that wait for an uncommitted position.
     fn recheck_interval(&self) -> Duration {
         match self {
@@ -149,7 +163,12 @@ impl Reader {
         loop {
             let timeout = if self.parked.is_empty() { IDLE_TIMEOUT } else { self.engine.recheck_interval() };
             match self.core.reads.take(1, usize::MAX, timeout) {
-                TakeResult::Items(requests) => self.handle_all(requests),
+                TakeResult::Items(requests) => match self.core.reads.mark() {
+                    Some(mark) if self.engine.is_file() => {
+                        wake_batch::run(|| self.handle_together(requests, mark))
+                    }
+                    _ => self.handle_all(requests),
+                },
                 TakeResult::TimedOut => {}
                 // Parked reads are dropped, so their callers get `ReadError::Lost`.
                 TakeResult::Closed => return,
@@ -175,8 +194,25 @@ impl Reader {
         self.parked.extract_if(.., is_ready).map(|(_, request)| request).collect()
     }
 
+    /// Handles `first` and the requests before `mark` in one snapshot. All were made before it begins, so it has every
+    /// commit that their callers can know of. They are taken one by one, so that a slow one leaves the rest to other
+    /// readers.
+    fn handle_together(&mut self, first: Vec<ReadRequest>, mark: Mark) {
+        let until = self.core.clock.now() + SHARE_TIME_MAX;
+        self.engine.share_snapshot(true);
+        self.handle_all(first);
+
+        while self.engine.is_file()
+            && self.core.clock.now() < until
+            && let Some(request) = self.core.reads.take_before(mark)
+        {
+            self.handle_all([request]);
+        }
+        self.engine.share_snapshot(false);
+    }
+
     /// A panic loses only the requests being handled.
-    fn handle_all(&mut self, requests: Vec<ReadRequest>) {
+    fn handle_all(&mut self, requests: impl IntoIterator<Item = ReadRequest>) {
         let round = AssertUnwindSafe(|| requests.into_iter().for_each(|request| self.handle(request)));
         if catch_unwind(round).is_err() {
             tracing::error!(shard = self.core.name, "reader panicked; continuing with the next request");

@@ -162,7 +162,7 @@ impl Storage {
         let shard = self.set.get(index);
         let max = max.min(CHANGE_BATCH_MAX);
         // Read this before the changes: if they are then exhausted, everything up to here is covered.
-        let newest = *self.watch_position(index).borrow();
+        let newest = shard.newest_known();
         let events = match shard.timeout(READ_TIMEOUT, shard.changes(from, max)).await {
             Err(_) => return Err(StorageError::Timeout),
             Ok(Err(ChangesError::TooOld { .. })) => {

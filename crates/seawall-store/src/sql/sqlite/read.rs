@@ -1,10 +1,11 @@
-//! SQLite reads: one snapshot each, with the deadline checked from SQLite's progress handler.
+//! SQLite reads: each in one snapshot, with the deadline checked from SQLite's progress handler.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rusqlite::{Connection, ErrorCode};
+use seawall_net::wake_batch;
 use seawall_policy::{Mono, Rng};
 
 use super::locked::lock_backoff;
@@ -25,6 +26,9 @@ pub(crate) struct ReadConnection {
     /// The running read's deadline, shared with the progress handler.
     stop_at: Arc<AtomicU64>,
     rng: Rng,
+    /// The position of the snapshot that the last read left open for the next.
+    snapshot_at: Option<Position>,
+    is_sharing: bool,
     /// The last query found the shard inactive here.
     pub(crate) was_inactive: bool,
 }
@@ -35,10 +39,29 @@ impl ReadConnection {
         configure_reader(&connection)?;
         let stop_at = Arc::new(AtomicU64::new(u64::MAX));
         let (clock, limit) = (core.clock.clone(), stop_at.clone());
-        let is_expired = move || clock.now().0 >= limit.load(Ordering::Relaxed);
+        let is_expired = move || {
+            // A slow read must not delay the callers of earlier ones.
+            wake_batch::flush();
+            clock.now().0 >= limit.load(Ordering::Relaxed)
+        };
         connection.progress_handler(limits::READ_STEPS, Some(is_expired))?;
         let rng = Rng::new(core.seed ^ (index as u64 + 1));
-        Ok(ReadConnection { core: core.clone(), connection, stop_at, rng, was_inactive: false })
+        Ok(ReadConnection {
+            core: core.clone(),
+            connection,
+            stop_at,
+            rng,
+            snapshot_at: None,
+            is_sharing: false,
+            was_inactive: false,
+        })
+    }
+
+    /// While this is on, reads use the snapshot of the first, until one fails.
+    pub(crate) fn share_snapshot(&mut self, is_shared: bool) {
+        self.is_sharing = is_shared;
+        // The next read tries again, and reports the error.
+        drop(self.end_snapshot());
     }
 
     pub(crate) fn rows(
@@ -47,8 +70,7 @@ impl ReadConnection {
         sql: &Sql,
         args: &[Value],
     ) -> Result<ReadResponse<Rows>, ReadError> {
-        self.transaction(deadline, |connection| {
-            let at = changes::newest(connection)?;
+        self.transaction(deadline, |connection, at| {
             let rows = query(connection, sql, args, &mut ResultBudget::new())?;
             Ok(ReadResponse { rows, at })
         })
@@ -60,11 +82,11 @@ impl ReadConnection {
         from: Position,
         max: usize,
     ) -> Result<Vec<(Position, Event)>, ChangesError> {
-        self.transaction(deadline, |connection| changes::after(connection, from, max))?
+        self.transaction(deadline, |connection, _| changes::after(connection, from, max))?
     }
 
     pub(crate) fn newest(&mut self, deadline: Mono) -> Result<Position, ReadError> {
-        self.transaction(deadline, |connection| Ok(changes::newest(connection)?))
+        self.transaction(deadline, |_, at| Ok(at))
     }
 
     /// A connection to the location that the shard has moved to, or `None` if it is still here.
@@ -87,21 +109,53 @@ impl ReadConnection {
     fn transaction<T>(
         &mut self,
         deadline: Mono,
-        mut work: impl FnMut(&Connection) -> Result<T, Failure>,
+        mut work: impl FnMut(&Connection, Position) -> Result<T, Failure>,
     ) -> Result<T, ReadError> {
-        self.stop_at.store(deadline.0, Ordering::Relaxed);
         loop {
             if self.core.clock.now() >= deadline {
                 return Err(ReadError::Deadline);
             }
-            match snapshot(&self.connection, &mut work) {
+            match self.attempt(deadline, &mut work) {
                 Ok(result) => return Ok(result),
                 Err(Failure::Engine(error)) if is_busy(&error) => {
+                    wake_batch::flush();
                     std::thread::sleep(lock_backoff(&mut self.rng));
                 }
                 Err(failure) => return Err(self.classify_failure(failure)),
             }
         }
+    }
+
+    fn attempt<T>(
+        &mut self,
+        deadline: Mono,
+        work: impl FnOnce(&Connection, Position) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let at = self.snapshot_at.take().map_or_else(|| self.begin_snapshot(), Ok);
+        self.stop_at.store(deadline.0, Ordering::Relaxed);
+        let result = at.and_then(|at| Ok((at, work(&self.connection, at)?)));
+
+        match &result {
+            Ok((at, _)) if self.is_sharing => self.snapshot_at = Some(*at),
+            _ => self.end_snapshot()?,
+        }
+        result.map(|(_, value)| value)
+    }
+
+    fn begin_snapshot(&mut self) -> Result<Position, Failure> {
+        // A panic may have left one open.
+        self.end_snapshot()?;
+        self.connection.prepare_cached("BEGIN")?.execute([])?;
+        Ok(changes::newest(&self.connection)?)
+    }
+
+    fn end_snapshot(&mut self) -> rusqlite::Result<()> {
+        self.snapshot_at = None;
+        self.stop_at.store(u64::MAX, Ordering::Relaxed);
+        if !self.connection.is_autocommit() {
+            self.connection.prepare_cached("ROLLBACK")?.execute([])?;
+        }
+        Ok(())
     }
 
     fn classify_failure(&mut self, failure: Failure) -> ReadError {
@@ -131,19 +185,4 @@ impl ReadConnection {
             }
         }
     }
-}
-
-fn snapshot<T>(
-    connection: &Connection,
-    work: &mut impl FnMut(&Connection) -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    if !connection.is_autocommit() {
-        // Left open by a panic, or by a ROLLBACK that was interrupted at its deadline.
-        connection.prepare_cached("ROLLBACK")?.execute([])?;
-    }
-    connection.prepare_cached("BEGIN")?.execute([])?;
-    let result = work(connection);
-    // Nothing was written, so ending the snapshot cannot change the result.
-    connection.prepare_cached("ROLLBACK")?.execute([])?;
-    result
 }

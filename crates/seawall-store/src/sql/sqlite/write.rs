@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rusqlite::Connection;
+use seawall_net::wake_batch;
 use seawall_policy::Rng;
 
 use super::checkpoint::{AUTOMATIC_FRAMES, Checkpointer};
@@ -312,8 +313,6 @@ impl Transaction<'_> {
     }
 
     fn send_replies(&self, replies: impl IntoIterator<Item = PendingReply>) {
-        for reply in replies {
-            self.core.send_reply(reply);
-        }
+        wake_batch::run(|| replies.into_iter().for_each(|reply| self.core.send_reply(reply)));
     }
 }
