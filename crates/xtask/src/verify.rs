@@ -49,6 +49,7 @@ const CHECKS: &[Check] = &[
     check!("consul", consul),
     check!("discord", discord),
     check!("graph", graph),
+    check!("growth", growth),
     check!("history", history::verify),
     check!("deploy", deploy::verify),
     check!("scenarios", scenarios),
@@ -140,6 +141,18 @@ fn graph() -> Result<(), Failure> {
             .args(["-B", "-m", "graph_checks.run"])
             .env("SEAWALL_BINARY", run::build_release()?)
             .env("PYTHONPATH", format!("crates/seawall/tests:{}", REDIS_PY.dir().display()))
+            .env("PATH", setup::search_path()),
+    )
+}
+
+/// Compares the CPU of reads at two sizes of data, on both engines.
+fn growth() -> Result<(), Failure> {
+    setup::require(&[catalog::POSTGRES, catalog::PYTHON])?;
+    run::checked(
+        run::command("python3")
+            .args(["-B", "-m", "growth_checks.run"])
+            .env("SEAWALL_BINARY", run::build_release()?)
+            .env("PYTHONPATH", "crates/seawall/tests")
             .env("PATH", setup::search_path()),
     )
 }

@@ -30,6 +30,7 @@ mod pages;
 mod restarts;
 mod round_trips;
 mod search;
+mod search_index;
 mod site;
 mod store_failures;
 mod support;
