@@ -69,6 +69,9 @@ pub trait UploadBackup: Send + Sync {
 
     /// Returns whether the backups can do without the original. If not, ask again later.
     fn before_deletion(&self, file: StoredFile) -> BoxFuture<'static, bool>;
+
+    /// Stores an object that is in no file store, under the one key of `file`. Returns whether the backups have it.
+    fn store(&self, file: StoredFile, contents: Vec<u8>) -> BoxFuture<'static, bool>;
 }
 
 /// A file in a system's file store.
@@ -192,6 +195,56 @@ impl Shards {
                 shard.location.control(clock, |shard| shard.run(&sql))?;
             }
             Ok(())
+        })
+    }
+
+    /// Passes the rows of `query` on each shard with `table` to `visit`, which returns `None` for a malformed one.
+    /// Returns the identity of the shards. Blocks.
+    ///
+    /// The first `key_len` columns are integers. `query` sorts by them, and selects the rows above its arguments.
+    /// Without a key, one page is read.
+    pub fn scan(
+        &self,
+        set: &str,
+        table: &str,
+        query: &str,
+        key_len: usize,
+        clock: &Arc<dyn Clock>,
+        visit: &mut dyn FnMut(&Row) -> Option<()>,
+    ) -> Result<Option<Identity>, MoveError> {
+        let mut identity: Option<Identity> = None;
+        self.each_shard(set, table, clock, &mut |shard| {
+            if identity.is_none() {
+                identity = shard.meta.0.get(META_KEY).and_then(|text| serde_json::from_str(text).ok());
+            }
+
+            let mut reader = Reader::open(&shard.location, clock)?;
+            let mut after = vec![Value::Int(i64::MIN); key_len];
+            loop {
+                let rows = reader.page(query, &after, PAGE_ROWS, clock)?;
+                let Some(last) = rows.last() else { return Ok(()) };
+                after = last.values()[..key_len].to_vec();
+                for row in &rows {
+                    visit(row).ok_or_else(|| MoveError::Strange { asked: query.to_owned() })?;
+                }
+                if key_len == 0 {
+                    return Ok(());
+                }
+            }
+        })?;
+        Ok(identity)
+    }
+
+    /// Runs `sql` in one transaction on each shard with `table`. Blocks.
+    pub fn execute(
+        &self,
+        set: &str,
+        table: &str,
+        sql: &str,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<(), MoveError> {
+        self.each_shard(set, table, clock, &mut |shard| {
+            Ok(shard.location.control(clock, |shard| shard.run(sql))?)
         })
     }
 

@@ -47,6 +47,8 @@ struct Status {
 
 struct Job {
     file: StoredFile,
+    /// `None` if they are in the file store.
+    contents: Option<Vec<u8>>,
     /// The clean-up repeats a deletion by itself, and must not be kept waiting.
     is_retried: bool,
     is_done: watch::Sender<bool>,
@@ -88,11 +90,17 @@ impl Copier {
         }
     }
 
-    fn submit(&self, file: StoredFile, is_retried: bool) -> watch::Receiver<bool> {
+    fn submit(&self, file: StoredFile, contents: Option<Vec<u8>>, is_retried: bool) -> watch::Receiver<bool> {
         let (is_done, outcome) = watch::channel(false);
         if is_retried || !self.status.is_failing.load(Ordering::Relaxed) {
             self.status.pending.fetch_add(1, Ordering::Relaxed);
-            drop(self.queue.try_send(Job { file, is_retried, is_done, status: self.status.clone() }));
+            drop(self.queue.try_send(Job {
+                file,
+                contents,
+                is_retried,
+                is_done,
+                status: self.status.clone(),
+            }));
         }
         outcome
     }
@@ -100,11 +108,16 @@ impl Copier {
 
 impl UploadBackup for Copier {
     fn stored(&self, file: StoredFile) {
-        self.submit(file, true);
+        self.submit(file, None, true);
     }
 
     fn before_deletion(&self, file: StoredFile) -> BoxFuture<'static, bool> {
-        let mut outcome = self.submit(file, false);
+        let mut outcome = self.submit(file, None, false);
+        Box::pin(async move { outcome.wait_for(|is_done| *is_done).await.is_ok() })
+    }
+
+    fn store(&self, file: StoredFile, contents: Vec<u8>) -> BoxFuture<'static, bool> {
+        let mut outcome = self.submit(file, Some(contents), false);
         Box::pin(async move { outcome.wait_for(|is_done| *is_done).await.is_ok() })
     }
 }
@@ -113,7 +126,7 @@ struct Worker<'a> {
     uploads: &'a Uploads,
     session: &'a Session,
     /// The file store and the pool, by marker. Kept for their connections.
-    open: HashMap<String, (Directory<'a>, Pool<'a>)>,
+    open: HashMap<String, (Option<Directory<'a>>, Pool<'a>)>,
     claimed_at: Option<Mono>,
 }
 
@@ -139,7 +152,10 @@ impl Worker<'_> {
         for attempt in 1..=policy.attempts {
             let Err(error) = self.copy_all(&batch) else { return };
             if !status.is_failing.swap(true, Ordering::Relaxed) {
-                tracing::error!(error = chain(&error), "cannot back up uploaded files; their deletion waits");
+                tracing::error!(
+                    error = chain(&error),
+                    "cannot back up uploaded files; their deletion waits, as do moves to the history tier"
+                );
             }
             batch.retain(|job| job.is_retried && !*job.is_done.borrow());
 
@@ -154,14 +170,20 @@ impl Worker<'_> {
     fn copy_all(&mut self, batch: &[Job]) -> Result<(), Error> {
         // Without the claim this directory has no backups that could refer to the files. A round follows the claim.
         if batch.is_empty() || !self.may_write()? {
-            batch.iter().for_each(|job| _ = job.is_done.send_replace(true));
+            let files = batch.iter().filter(|job| job.contents.is_none());
+            files.for_each(|job| _ = job.is_done.send_replace(true));
             return Ok(());
         }
 
-        for Job { file, .. } in batch {
+        for Job { file, contents, .. } in batch {
             if !self.open.contains_key(&file.marker) {
                 let unknown = || Error::Refused(format!("{} has no file store", file.system));
-                let source = self.session.file_store(self.uploads.store(file.system).ok_or_else(unknown)?)?;
+                let source = match contents {
+                    Some(_) => None,
+                    None => {
+                        Some(self.session.file_store(self.uploads.store(file.system).ok_or_else(unknown)?)?)
+                    }
+                };
                 self.open.insert(
                     file.marker.clone(),
                     (source, Pool::open(self.session, file.system, &file.marker)?),
@@ -175,8 +197,13 @@ impl Worker<'_> {
     fn copy(&self, job: &Job) -> Result<(), Error> {
         let (source, pool) = &self.open[&job.file.marker];
         for key in &job.file.keys {
+            if let Some(contents) = &job.contents {
+                pool.add(key, job.file.history, contents)?;
+            }
             // An object is absent if its upload failed, or its deletion has already copied it.
-            if let Some(contents) = optional(source.read(key))? {
+            if let Some(source) = source
+                && let Some(contents) = optional(source.read(key))?
+            {
                 pool.add(key, job.file.history, &contents)?;
             }
         }
