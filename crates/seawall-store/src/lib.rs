@@ -52,6 +52,7 @@ pub mod moving;
 mod options;
 pub mod outbox;
 mod outdated;
+mod prefetch;
 mod queue;
 mod read_only;
 mod read_request;

@@ -13,9 +13,12 @@
 //! headers returns the bodies in those slots. A wrong bit is cleared, so a reader gets about as many bodies in vain as
 //! it has needed at worst, and none while each key is either needed or not.
 //!
+//! One reader of a shard can have the poll [prefetch](crate::prefetch) its predicted bodies, and then needs no query.
+//!
 //! SQLite has no network to spare, so there every body is read.
 
 use crate::headers::{Header, SLOTS, WINDOW, window_end};
+use crate::prefetch::SharedState;
 use crate::read_request::{ChangesError, ReadError};
 use crate::shard::Shard;
 use crate::types::{Event, Position, ReadResponse, Sql};
@@ -65,19 +68,28 @@ pub struct ChangePage {
 /// One follower's reader of a shard.
 pub struct SelectiveReader {
     shard: Shard,
-    prediction: Vec<u8>,
+    state: SharedState,
 }
 
 impl SelectiveReader {
     /// A reader that has needed nothing so far.
     #[must_use]
     pub fn new(shard: &Shard) -> SelectiveReader {
-        SelectiveReader { shard: shard.clone(), prediction: vec![0; SLOTS / 8] }
+        SelectiveReader { shard: shard.clone(), state: SharedState::default() }
+    }
+
+    /// Has the poll that finds other processes' events also bring the bodies that this reader is likely to need. A read
+    /// then waits for a poll that is under way. Only one reader of a shard gets this at a time: the first to ask.
+    #[must_use]
+    pub fn with_prefetch(self) -> SelectiveReader {
+        self.shard.running.core.prefetcher.register(&self.state);
+        self
     }
 
     /// Returns up to 512 events after `from`, with at least the bodies that are needed. Repeat it until `through`
     /// reaches the position that [`Shard::changed`] reports.
     pub async fn read(&mut self, from: Position, needs: NeedsBody<'_>) -> Result<ChangePage, ChangesError> {
+        let mut state = self.state.lock().await;
         let core = &self.shard.running.core;
         let newest = *core.newest.borrow();
         if !self.shard.is_on_postgres() || core.is_outdated() {
@@ -85,15 +97,16 @@ impl SelectiveReader {
         }
         let (headers, bodies, through) = match core.headers.after(from) {
             Some((headers, through)) => (headers, Vec::new(), through),
-            None => match self.read_headers(from, newest).await {
+            None => match self.read_headers(from, newest, &state.prediction).await {
                 Err(ChangesError::Read(ReadError::TooMany)) => return self.read_whole(from, newest).await,
                 found => found?,
             },
         };
         let (mut changes, mut missing, mut bodies) = (Vec::new(), Vec::new(), bodies.into_iter());
         for Header { at, slot, topic, key } in headers {
-            let (is_needed, body) = (needs(&topic, &key), bodies.next().flatten());
-            let byte = &mut self.prediction[slot / 8];
+            let is_needed = needs(&topic, &key);
+            let body = bodies.next().flatten().or_else(|| state.bodies.remove(&at));
+            let byte = &mut state.prediction[slot / 8];
             *byte = *byte & !(1 << (slot % 8)) | u8::from(is_needed) << (slot % 8);
             missing.push(is_needed && body.is_none());
             let has_body = body.is_some();
@@ -106,6 +119,7 @@ impl SelectiveReader {
         let unread = missing.iter().find(|change| !change.has_body).map(|change| change.at);
         let through = unread.map_or(through, |at| Position(at.0 - 1));
         changes.retain(|change| change.at <= through);
+        state.advance_to(through);
         Ok(ChangePage { changes, through })
     }
 
@@ -114,11 +128,12 @@ impl SelectiveReader {
         &self,
         from: Position,
         newest: Position,
+        prediction: &[u8],
     ) -> Result<(Vec<Header>, Vec<Option<Vec<u8>>>, Position), ChangesError> {
         let mut found = Vec::new();
         let mut through = newest.max(from);
         if !self.shard.is_end_of_changes(from, newest) {
-            let args = vec![from.to_sql().into(), self.prediction.clone().into()];
+            let args = vec![from.to_sql().into(), prediction.to_vec().into()];
             let ReadResponse { rows, at } =
                 self.shard.read(self.shard.freshness_local(), &HEADERS, args).await?;
             if let Some(row) = rows.iter().find(|row| row.is_null(2)) {

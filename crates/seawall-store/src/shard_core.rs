@@ -13,6 +13,7 @@ use crate::headers::RecentHeaders;
 use crate::job::Job;
 use crate::metrics::Metrics;
 use crate::outdated::{Outdated, OutdatedFlag, Parent};
+use crate::prefetch::Prefetcher;
 use crate::queue::Queue;
 use crate::read_request::ReadRequest;
 use crate::reader::StandbyRoute;
@@ -49,6 +50,7 @@ pub(crate) struct Core {
     pub(crate) databases: Arc<Databases>,
     pub(crate) tail: Tail,
     pub(crate) headers: RecentHeaders,
+    pub(crate) prefetcher: Prefetcher,
     /// The newest position this process knows to be committed.
     pub(crate) newest: watch::Sender<Position>,
     /// See [`crate::Shard::last_polled_at`].

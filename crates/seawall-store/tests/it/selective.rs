@@ -81,6 +81,38 @@ async fn events_of_other_processes_cost_a_query_only_if_needed() {
 }
 
 #[tokio::test]
+async fn poll_brings_the_predicted_bodies_up_to_its_limit() {
+    needs!(PGBOUNCER);
+    let (server, direct) = start_engine().await;
+    crate::postgres::database(&server, "pooled");
+    let pooler = PgBouncer::start(&server, &[]).await.unwrap();
+
+    for e in [direct, Engine::on(Some(pooler.url("pooled")), 1)] {
+        let other = e.other_process();
+        let mut changed = e.shard().changed();
+        let mut reader = SelectiveReader::new(e.shard()).with_prefetch();
+        let mut from = Position(0);
+
+        for (key, bytes, expected) in [(WANTED, 100, 3), (OTHER, 100, 0), (WANTED, 50 << 10, 2)] {
+            // A poll that began during a read prefetches nothing.
+            eventually(&format!("{expected} bodies of {bytes} bytes are prefetched"), async || {
+                let taught = commit(&e, other.get(0), events(WANTED, 1, 1)).await;
+                changed.wait_for(|newest| *newest >= taught).await.unwrap();
+                read_to(&mut reader, from, taught).await;
+
+                from = commit(&e, other.get(0), events(key, 3, bytes)).await;
+                changed.wait_for(|newest| *newest >= from).await.unwrap();
+                // A reader that needs nothing gets only the bodies that are already here.
+                let page = reader.read(taught, &|_, _| false).await.unwrap();
+                let whole = page.changes.iter().filter(|change| change.event.body == vec![key; bytes]);
+                whole.count() == expected
+            })
+            .await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn reader_that_is_behind_gets_every_event_and_can_read_skipped_bodies_until_they_are_deleted() {
     needs!(POSTGRES);
     let (_server, e) = start_engine().await;

@@ -11,7 +11,8 @@
 //! - otherwise every [`limits::HEARTBEAT_EVERY`], or [`limits::POLL_EVERY`] if notifications do not arrive or the
 //!   primary is in another region.
 //!
-//! For shards with selective readers, the same query returns the [headers](crate::headers) of the new events.
+//! For shards with selective readers, the same query returns the [headers](crate::headers) of the new events, and
+//! [some bodies](crate::prefetch).
 //!
 //! A notification is only a hint, so a lost one delays changes and never hides them.
 //!
@@ -36,6 +37,7 @@ use super::pool::Pool;
 use super::replica;
 use super::session::Session;
 use super::transaction::Abort;
+use crate::prefetch::Prefetch;
 use crate::shard_core::Core;
 use crate::types::Position;
 use crate::value::{Row, Rows, Value};
@@ -74,6 +76,20 @@ struct Watched {
     schema: String,
     /// Its last poll failed, so it is polled alone, where it cannot fail the others.
     is_isolated: AtomicBool,
+}
+
+/// What one poll reads of a shard's new events.
+struct EventRequest {
+    headers_after: Option<Position>,
+    bodies: Option<Prefetch>,
+}
+
+impl EventRequest {
+    /// Nothing is prefetched from another region, because the reader may have a standby in its own.
+    fn new(core: &Core, pool: &Pool) -> EventRequest {
+        let bodies = if pool.server.is_remote() { None } else { core.prefetcher.begin() };
+        EventRequest { headers_after: core.headers.end(), bodies }
+    }
 }
 
 /// A shard's registration with a monitor.
@@ -300,8 +316,9 @@ impl Poller {
         for shards in healthy.chunks(SHARDS_PER_QUERY).chain(isolated.chunks(1)) {
             let end = if announce { format!("{NOTIFY}; {COMMIT}") } else { COMMIT.to_owned() };
             let started = self.pool.clock.now();
-            let headers_after = Vec::from_iter(shards.iter().map(|shard| shard.core.headers.end()));
-            let (text, args) = positions_query(shards, &headers_after);
+            let requests =
+                Vec::from_iter(shards.iter().map(|shard| EventRequest::new(&shard.core, &self.pool)));
+            let (text, args) = positions_query(shards, &requests);
             let result = session.query_between(BEGIN, (&text, &args), &end, deadline());
             let rows = match result.map_err(no_response)? {
                 Ok(rows) => rows,
@@ -316,7 +333,7 @@ impl Poller {
                 }
             };
             announce = false;
-            has_new_events |= record(shards, &headers_after, &rows, started, &mut unadmitted);
+            has_new_events |= record(shards, requests, &rows, started, &mut unadmitted);
             if is_renewal_due {
                 let renew = |shard: &&Watched| history::heartbeat_sql(&shard.schema, &shard.core.witness);
                 update_registrations(
@@ -361,19 +378,24 @@ fn no_response(_: TimedOut) -> String {
     "the server does not respond".to_owned()
 }
 
-/// A query for each shard's stamp, followed by its index in `shards`, the position of its last event, and the headers
-/// after its position in `headers_after`.
-fn positions_query(shards: &[&Watched], headers_after: &[Option<Position>]) -> (String, Vec<Value>) {
+/// A query for each shard's stamp, followed by its index in `shards`, the position of its last event, and the
+/// requested headers and bodies.
+fn positions_query(shards: &[&Watched], requests: &[EventRequest]) -> (String, Vec<Value>) {
     let mut args = Vec::new();
     let select = |(index, Watched { core, schema, .. }): (usize, &Watched)| {
         let stamp_sql =
             if core.replica.is_some() { replica::poll_stamp_sql } else { history::poll_stamp_sql };
-        let headers = headers_after[index].map_or("NULL::bytea".to_owned(), |from| {
+        let EventRequest { headers_after, bodies } = &requests[index];
+        let headers = headers_after.map_or("NULL::bytea".to_owned(), |from| {
             args.push(from.to_sql().into());
             headers::poll_sql(schema, args.len())
         });
+        let bodies = bodies
+            .as_ref()
+            .map_or("NULL::bytea".to_owned(), |bodies| bodies.sql(schema, shards.len(), &mut args));
         format!(
-            r#"SELECT {}, {index}, greatest(trimmed, (SELECT max(l.seq) FROM "{schema}".sw_log AS l)), {headers}
+            r#"SELECT {}, {index}, greatest(trimmed, (SELECT max(l.seq) FROM "{schema}".sw_log AS l)),
+                      {headers}, {bodies}
                FROM "{schema}".sw_shard"#,
             stamp_sql(schema)
         )
@@ -386,19 +408,19 @@ fn positions_query(shards: &[&Watched], headers_after: &[Option<Position>]) -> (
 /// they have not admitted. Returns whether any has new events.
 fn record<'a>(
     shards: &[&'a Watched],
-    headers_after: &[Option<Position>],
+    mut requests: Vec<EventRequest>,
     rows: &Rows,
     started: Mono,
     unadmitted: &mut Vec<(&'a Watched, Source)>,
 ) -> bool {
     let parse = |row: &Row| {
         let position = |column| Some(Position(row.int(column).ok()? as u64));
-        let last = row.values().len().checked_sub(3)?;
+        let last = row.values().len().checked_sub(4)?;
         let index = row.int(last).ok()? as usize;
-        Some((*shards.get(index)?, position(0)?, position(last + 1)?, headers_after[index]))
+        Some((*shards.get(index)?, position(0)?, position(last + 1)?, index))
     };
     let mut has_new_events = false;
-    for ((shard, newest, last_event, from), row) in rows.iter().filter_map(|row| Some((parse(row)?, row))) {
+    for ((shard, newest, last_event, index), row) in rows.iter().filter_map(|row| Some((parse(row)?, row))) {
         shard.is_isolated.store(false, Ordering::Relaxed);
         let is_usable = match (&shard.core.replica, Stamp::parse(row)) {
             (Some(replica), _) => replica.record_poll(&shard.core, row, started),
@@ -414,8 +436,11 @@ fn record<'a>(
             shard.core.tail.record_failure();
             continue;
         }
-        if let Some(from) = from {
-            shard.core.headers.record_poll(from, newest, row.blob(row.values().len() - 1).ok());
+        if let Some(from) = requests[index].headers_after {
+            shard.core.headers.record_poll(from, newest, row.blob(row.values().len() - 2).ok());
+        }
+        if let Some(bodies) = requests[index].bodies.take() {
+            bodies.finish(row.blob(row.values().len() - 1).ok());
         }
         has_new_events |= shard.core.tail.record_poll(started, last_event, newest);
         if let Some(standbys) = &shard.core.standbys {
