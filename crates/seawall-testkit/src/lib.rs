@@ -12,6 +12,7 @@
 //! * [`hosts`]: several hosts on a private network, which can go silent.
 //! * [`tls`], [`node`]: a certificate authority, and the certificate of a Seawall process.
 //! * [`mmdb`]: small geolocation databases.
+//! * [`round_trips`]: counts the round trips that an operation takes.
 //! * [`text`]: awkward but ordinary text for every text field.
 //! * [`wait`]: polling with a timeout.
 //! * [`webdriver`], [`layout`]: a headless browser, and what must hold for every page in it.
@@ -26,6 +27,7 @@ pub mod layout;
 pub mod mmdb;
 pub mod needs;
 pub mod node;
+pub mod round_trips;
 pub mod servers;
 pub mod text;
 pub mod tls;
