@@ -75,7 +75,8 @@ impl Client {
         sender: &FeedSender,
     ) -> Result<(), SubscriberGone> {
         let (storage, silence) = (&self.0.storage, &self.0.silences[shard as usize]);
-        let (mut changed, mut reader) = (storage.changed(shard), storage.change_reader(shard));
+        let mut changed = storage.changed(shard);
+        let mut reader = storage.change_reader(shard).with_prefetch();
         let mut backlog = Backlog::default();
         loop {
             let as_of = storage.shards.get(shard).last_polled_at();

@@ -43,6 +43,11 @@ pub struct ChangeReader {
 }
 
 impl ChangeReader {
+    /// See [`SelectiveReader::with_prefetch`].
+    pub(crate) fn with_prefetch(self) -> ChangeReader {
+        ChangeReader { shard: self.shard, reader: self.reader.with_prefetch() }
+    }
+
     /// The next changes after `from` in commit order, and the position to continue from.
     ///
     /// # Errors

@@ -10,6 +10,7 @@ use seawall_cluster::ownership::Range;
 use seawall_testkit::http::receiver::Receiver;
 use seawall_testkit::http::request;
 use seawall_testkit::needs;
+use seawall_testkit::round_trips::RoundTrips;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::servers::redis::nodes::Node;
 use seawall_testkit::wait::eventually;
@@ -201,4 +202,27 @@ async fn messages_that_are_read_together_with_a_join_are_delivered() {
     for number in 0..=5 {
         assert_eq!(session.next_content().await, number.to_string());
     }
+}
+
+/// The commit with its notification, the poll with the payload, and the gateway's journal.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_reaches_a_session_on_another_process_in_three_round_trips() {
+    needs!(POSTGRES);
+    let postgres = postgres().await;
+    let relay = RoundTrips::start(postgres.address()).await.unwrap();
+    let url = postgres.url().replace(&postgres.address().to_string(), &relay.address().to_string());
+    let data = [(); 2].map(|()| tempfile::tempdir().unwrap());
+
+    let owner = Process::start_on(data[0].path(), config(), Some(&url)).await;
+    let ann = owner.create_user("ann").await;
+    let guild = owner.create_guild(&ann).await;
+    let follower = Config { follower_only: true, ..config() };
+    let gateway = Process::start_on(data[1].path(), follower, Some(&url)).await;
+    let mut session = gateway.session(&ann, ALL_INTENTS).await;
+
+    let deliver = async || {
+        let (_, content) = tokio::join!(owner.send_message(&guild, &ann, "hello"), session.next_content());
+        assert_eq!(content, "hello");
+    };
+    relay.assert_at_most(3, "a delivery", deliver).await;
 }
