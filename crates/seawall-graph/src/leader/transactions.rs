@@ -18,13 +18,13 @@ use super::writes::{report_outcome, write_error};
 use super::{Leader, Upstream};
 use crate::call::{GraphError, Idempotency, Placement, Write, WriteResult};
 use crate::id::{Id, LogicalShard};
-use crate::message::Changeset;
+use crate::message::{Changeset, ObjectState};
 use crate::metrics::WriteOutcome;
 use crate::peer::{Request, Response};
 use crate::schema::Schema;
 use crate::storage::{Attempt, IdPair, ShardError, StorageError, shard_for_key};
 use crate::transaction::{
-    Access, Operation, OperationResult, RowKey, Transaction, TransactionResult, Workspace,
+    Access, Operation, OperationResult, Row, RowKey, Transaction, TransactionResult, Workspace,
 };
 
 /// Maximum concurrent store reads per transaction.
@@ -162,13 +162,14 @@ impl Coordinator<'_> {
         let rows = self.rows();
         let mut guards = Vec::new();
         let mut backoff = BACKOFF_MIN;
+        let mut created = self.transaction.created();
         while !self.deadline.is_past(leader.clock.now()) {
             // Writes in this process then queue instead of conflicting.
             if guards.is_empty() && (rows.len() <= EAGER_LOCKS_MAX || backoff > BACKOFF_MIN) {
                 guards = leader.locks.lock_all(self.stripes(&rows), &*leader.clock, self.deadline).await?;
             }
 
-            match self.attempt(&rows).await? {
+            match self.attempt(&rows, std::mem::take(&mut created)).await? {
                 Attempt::Done(done) => {
                     for record in &done.changes {
                         leader.cache.apply(&record.change);
@@ -203,9 +204,24 @@ impl Coordinator<'_> {
         if self.leader.storage.skips_validation { BTreeSet::new() } else { rows.iter().map(stripe).collect() }
     }
 
-    async fn attempt(&self, rows: &[RowKey]) -> Result<Attempt, GraphError> {
+    /// The `created` objects and their edges are assumed to be absent, which saves reading them. They are validated like
+    /// rows that were read, so a wrong assumption is a conflict.
+    async fn attempt(&self, rows: &[RowKey], created: BTreeSet<Id>) -> Result<Attempt, GraphError> {
         let mut workspace = Workspace::new(&self.schema);
-        self.load(&mut workspace, rows).await?;
+        let mut unknown = Vec::new();
+        for row in rows {
+            match *row {
+                RowKey::Object(id) if created.contains(&id) => {
+                    workspace.load(Row::Object(id, ObjectState::default()))?;
+                }
+                RowKey::Edge(edge) if created.contains(&edge.id1) || created.contains(&edge.id2) => {
+                    workspace.load(Row::Edge(edge, None))?;
+                }
+                row => unknown.push(row),
+            }
+        }
+        self.load(&mut workspace, &unknown).await?;
+
         let operations = &self.transaction.ops;
         let mut evaluation: Evaluation = operations.iter().map(|op| workspace.evaluate(op)).collect();
 

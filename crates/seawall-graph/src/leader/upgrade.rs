@@ -1,7 +1,6 @@
 //! Transactions during a rolling upgrade. A process of an earlier release cannot coordinate one, and its writes ignore
 //! row locks. It cannot start on the migrated store, so the check ends once it has passed.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,9 +8,9 @@ use seawall_cluster::ownership::Range;
 use tokio::time::timeout;
 
 use super::Leader;
-use crate::call::{GraphError, Placement, Write};
+use crate::call::GraphError;
 use crate::peer::Request;
-use crate::transaction::{Access, Operation, RowKey, Transaction};
+use crate::transaction::{Access, RowKey, Transaction};
 
 /// The time to connect to a member, whose response to the connection tells what it supports.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -68,13 +67,7 @@ impl Leader {
 }
 
 fn are_new(transaction: &Transaction, rows: &[Access]) -> bool {
-    let mut created = BTreeSet::new();
-    for operation in &transaction.ops {
-        if let Operation::Write(Write::ObjectAdd { placement: Placement::Exactly(id), .. }) = operation {
-            created.insert(*id);
-        }
-    }
-
+    let created = transaction.created();
     rows.iter().all(|access| match access.effect.key {
         RowKey::Object(id) => created.contains(&id),
         RowKey::Edge(edge) => created.contains(&edge.id1) || created.contains(&edge.id2),

@@ -8,6 +8,8 @@ mod references;
 mod rows;
 mod workspace;
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::references::{References, Values};
@@ -95,6 +97,12 @@ impl Transaction {
 
     pub(crate) fn has_writes(&self) -> bool {
         self.ops.iter().any(Operation::is_write)
+    }
+
+    /// The objects that it adds.
+    pub(crate) fn created(&self) -> BTreeSet<Id> {
+        let is_add = |operation: &&Operation| matches!(operation, Operation::Write(Write::ObjectAdd { .. }));
+        self.ops.iter().filter(is_add).map(Operation::id).collect()
     }
 }
 
