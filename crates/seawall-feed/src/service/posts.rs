@@ -84,11 +84,17 @@ impl Service {
         let at = after_write(self.added_at(author, "authored", post, deadline).await)?
             .ok_or(FeedError::PostNotFound(post))?;
         let entry = Entry::new(post, author, None, at);
-        let queued = self.deps.storage.enqueue(&[self.fan_out_job(entry)], Some(key), deadline).await;
-        after_write(queued.map_err(FeedError::from))?;
-        self.push_to_own_feed(author, entry);
-        self.notify_mentioned(author, content.text, post, None, deadline).await?;
-        after_write(self.hydrate_one(entry, Some(author), deadline).await)
+        let deliver = async {
+            let queued = self.deps.storage.enqueue(&[self.fan_out_job(entry)], Some(key), deadline).await;
+            after_write(queued.map_err(FeedError::from))?;
+            self.push_to_own_feed(author, entry);
+            self.notify_mentioned(author, content.text, post, None, deadline).await
+        };
+
+        // A failed read must not cancel the delivery.
+        let (delivered, item) = tokio::join!(deliver, self.hydrate_one(entry, Some(author), deadline));
+        delivered?;
+        after_write(item)
     }
 
     async fn write_post(
