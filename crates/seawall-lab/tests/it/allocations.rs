@@ -1,24 +1,15 @@
 //! Holds the heap allocations of each system's typical requests, from the socket to the store, on all threads.
 
 use std::alloc::System as SystemAllocator;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 
-use seawall_cluster::{Deps, Settings, discovery};
-use seawall_lab::bench::operations::{Caller, HOST, Operation};
-use seawall_net::clock::SystemClock;
-use seawall_net::host::{Running, Starting};
-use seawall_store::{Files, Options};
-use seawall_testkit::servers::free_address;
+use seawall_lab::bench::operations::{Caller, Operation};
+use seawall_store::Files;
+use seawall_testkit::needs;
 use seawall_testkit::servers::nginx::{self, Role};
-use seawall_testkit::servers::seawall::System;
-use seawall_testkit::wait::eventually;
-use seawall_testkit::{http, needs};
-use serde::de::DeserializeOwned;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
-use tokio::sync::watch;
+
+use crate::systems::{prepare_caller, start_systems, store_options};
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<SystemAllocator> = &INSTRUMENTED_SYSTEM;
@@ -28,8 +19,6 @@ const ALONE: &str = "SEAWALL_TEST_ALONE";
 const SAMPLES_MIN: usize = 30;
 /// Reached only by an operation that exceeds its budget.
 const SAMPLES_MAX: usize = 500;
-const ANY_PORT: &str = "'127.0.0.1:0'";
-const UNLIMITED: &str = "{ rate = '1000/s', burst = 60000 }";
 
 /// Allocations and reallocations; SQLite's own are not included. A write's budget has a quarter to spare, because what
 /// follows its commit may run before its response is read.
@@ -58,14 +47,11 @@ async fn operations_stay_within_their_budgets() {
 
     let dir = tempfile::tempdir().unwrap();
     let origin = nginx::start(Role::Origin, None).await.unwrap();
-    let systems = start_systems(dir.path(), origin.address()).await;
+    let systems = start_systems(Files::new(store_options(dir.path())), dir.path(), origin.address()).await;
 
     let mut exceeded = Vec::new();
     for (number, operation) in (0..).zip(Operation::ALL) {
-        let (_, running) = systems.iter().find(|(system, _)| *system == operation.system()).unwrap();
-        // The graph's second port speaks RESP.
-        let address = running.endpoints[usize::from(operation.system() == System::Graph)].addr;
-        let mut caller = Caller::prepare(operation, address, number).await.unwrap();
+        let mut caller = prepare_caller(&systems, operation, number).await;
 
         let count = fewest_allocations(&mut caller, budget(operation)).await;
         println!("{}: {count} allocations, budget {}", operation.id(), budget(operation));
@@ -98,58 +84,4 @@ async fn fewest_allocations(caller: &mut Caller, budget: usize) -> usize {
         }
     }
     fewest
-}
-
-async fn start_systems(dir: &Path, origin: SocketAddr) -> [(System, Running); 6] {
-    let address = free_address().unwrap();
-    let clock = Arc::new(SystemClock::new());
-    let files = Files::new(Options { data: dir.to_owned(), clock, seed: 1, plants: Default::default() });
-    let config = discovery::Config { registry: vec![address], ..Default::default() };
-    let process =
-        Process { files, discovery: Settings { config, token: None, cache_dir: dir.join("discovery") } };
-
-    let common = format!("listen = {ANY_PORT}\ndeadline = '30s'\nshed.steps = [{{}}]");
-    let registry = format!("listen = '{address}'\ncluster.listen = {ANY_PORT}");
-    let route = format!("{{ host = '{HOST}', backends = ['{origin}'] }}");
-    let balancer = format!("listen = {ANY_PORT}\nadmin.listen = {ANY_PORT}\nworkers = 1\nroute = [{route}]");
-    let chat = format!("{common}\nrates.global = {UNLIMITED}\nrates.messages = {UNLIMITED}");
-    let graph = format!("{common}\nresp_listen = {ANY_PORT}");
-    let feed = format!("{common}\nranker_listen = {ANY_PORT}\nwrite_rate = {UNLIMITED}\nrank_timeout = '4s'");
-    [
-        (System::Registry, process.start("registry", seawall_registry::start, &registry).await),
-        (System::Balancer, process.start("balancer", seawall_balancer::start, &balancer).await),
-        (System::Links, process.start("links", seawall_links::start, &common).await),
-        (System::Chat, process.start("chat", seawall_chat::start, &chat).await),
-        (System::Graph, process.start("graph", seawall_graph::start, &graph).await),
-        (System::Feed, process.start("feed", seawall_feed::start, &feed).await),
-    ]
-}
-
-/// What the systems of a process share.
-struct Process {
-    files: Files,
-    discovery: Settings,
-}
-
-impl Process {
-    /// Starts a system with the given keys of its section, and waits until it is ready.
-    async fn start<C, E>(&self, name: &str, start: fn(C, Deps<C>) -> Starting<E>, keys: &str) -> Running
-    where
-        C: Clone + DeserializeOwned,
-        E: std::fmt::Debug,
-    {
-        let config: C = toml::from_str(keys).unwrap();
-        let deps = Deps {
-            host: seawall_testkit::host(name),
-            files: self.files.clone(),
-            discovery: self.discovery.clone(),
-            config: watch::channel(Arc::new(config.clone())).1,
-        };
-        let running = start(config, deps).await.unwrap();
-
-        let address = running.endpoints[0].addr;
-        let is_ready = async || http::request(address, "GET", "/-/ready", "", b"").await.status == 200;
-        eventually(&format!("{name} is ready"), is_ready).await;
-        running
-    }
 }
