@@ -32,6 +32,10 @@ pub enum Error {
     WrongIdentity { key: String },
     #[error("cannot use {system}'s table of uploaded files")]
     FileTable { system: &'static str, source: Box<seawall_store::moving::MoveError> },
+    #[error("cannot use chat's index of history segments")]
+    SegmentTable(#[source] Box<seawall_store::moving::MoveError>),
+    #[error(transparent)]
+    History(#[from] seawall_history::Error),
     #[error("there is no copy of {key}")]
     NoCopy { key: String },
     /// The data directory may not write to the repository.
@@ -55,6 +59,17 @@ impl Error {
     /// Recovers an `Error` that passed through a `Read` or `Write`, and applies `otherwise` to any other.
     pub(crate) fn from_io(error: io::Error, otherwise: impl FnOnce(io::Error) -> Error) -> Error {
         error.downcast().unwrap_or_else(otherwise)
+    }
+
+    /// Whether a request for any other object would fail too.
+    pub(crate) fn is_outage(&self) -> bool {
+        use seawall_history::Error::{Corrupt, Missing};
+
+        match self {
+            Error::Storage(error) => !error.is_not_found(),
+            Error::History(error) => !matches!(error, Missing(_) | Corrupt(_)),
+            _ => false,
+        }
     }
 
     pub(crate) fn is_not_found(&self) -> bool {

@@ -121,6 +121,9 @@ enum Noun {
     /// Repair the storage of uploaded files
     #[command(subcommand)]
     Files(cmd::files::Verb),
+    /// Repair chat's history tier on Cassandra or ScyllaDB
+    #[command(subcommand)]
+    History(cmd::history::Verb),
     /// Inject faults into a test fleet and measure recovery against targets
     #[command(subcommand)]
     Drill(cmd::drill::Verb),
@@ -256,6 +259,7 @@ impl Cli {
             Noun::Backup(args) => cmd::backup::run(args),
             Noun::Restore(args) => cmd::backup::restore(args),
             Noun::Files(verb) => cmd::files::run(verb),
+            Noun::History(verb) => cmd::history::run(verb),
             Noun::Drill(verb) => cmd::drill::run(verb),
             Noun::Load(args) => cmd::load::run(args),
             Noun::Completions { shell } => cmd::generate::completions(Cli::command(), shell),

@@ -2,6 +2,8 @@
 //!
 //! A read names one row by its full key, so it meets no empty bucket and no tombstone.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use scylla::statement::Consistency;
 use seawall_store::installation::Identity;
@@ -49,6 +51,18 @@ impl Client {
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeStatus> {
         self.connection.nodes()
+    }
+
+    /// The keyspace's replication factor in `datacenter`, or 0 if it has none there.
+    pub async fn replicas(&self, datacenter: &str) -> Result<u32, Error> {
+        let select = format!(
+            "SELECT replication FROM system_schema.keyspaces WHERE keyspace_name = '{}'",
+            self.keyspace
+        );
+        let rows = self.connection.read::<(HashMap<String, String>,)>(select, Consistency::LocalOne).await?;
+        let factor =
+            rows.first().and_then(|(options,)| options.get(datacenter).or(options.get("replication_factor")));
+        Ok(factor.and_then(|text| text.parse().ok()).unwrap_or(0))
     }
 
     /// Creates the keyspace and the tables that are missing. It looks first, because even `IF NOT EXISTS` needs the

@@ -16,11 +16,13 @@ pub enum Error {
     /// A table does not hold what this build writes.
     #[error("unexpected data in the history keyspace: {0}")]
     Malformed(String),
-    #[error("the history keyspace lacks segment {0}; check chat.history, or restore it from a backup")]
+    #[error("the history keyspace lacks segment {0}; check chat.history, or run `seawall history restore`")]
     Missing(String),
-    #[error("history segment {0} fails its checksum; restore it from a backup")]
+    #[error("history segment {0} fails its checksum; run `seawall history restore`")]
     Corrupt(String),
-    #[error("the history keyspace names no installation; check chat.history, or restore it from a backup")]
+    #[error(
+        "the history keyspace names no installation; check chat.history, or run `seawall history restore`"
+    )]
     Unclaimed,
     /// The keyspace belongs to another installation or generation.
     #[error(transparent)]

@@ -46,7 +46,7 @@ impl Client {
         let remedy = if holder.relation_to(own) == Relation::Foreign {
             "choose another chat.history.keyspace"
         } else {
-            "if that one is gone for good, send POST /api/admin/history/take-over to chat"
+            "if that one is gone for good, run `seawall history restore --take-over`"
         };
         Refusal::new("the chat database", own, format!("keyspace {}", self.keyspace), holder, remedy).into()
     }

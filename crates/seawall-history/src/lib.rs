@@ -8,7 +8,7 @@
 //! ## Where to start reading
 //!
 //! [`Client`] reads and writes segments. `catalog` lists them for garbage collection, `holder` records whose they are,
-//! and `connection` sets up the driver.
+//! and `connection` sets up the driver. [`index`] is what backups know of the index.
 //!
 //! ## What is absent
 //!
@@ -21,6 +21,7 @@ mod config;
 mod connection;
 mod error;
 mod holder;
+pub mod index;
 mod segment;
 
 pub use catalog::{CatalogCursor, CatalogEntry, CatalogPage, Unused};

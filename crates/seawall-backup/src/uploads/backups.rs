@@ -19,6 +19,14 @@ pub(super) fn read_ledger(host: &Directory<'_>, pool: &str) -> Result<Option<Led
     decode_document(&key, &pool::open(&Keys::default(), &key, &sealed)?).map(Some)
 }
 
+/// A new one if it is absent or damaged.
+pub(super) fn ledger_or_new(host: &Directory<'_>, pool: &str) -> Result<Ledger, Error> {
+    match read_ledger(host, pool) {
+        Err(Error::Damaged { .. }) => Ok(Ledger::default()),
+        ledger => Ok(ledger?.unwrap_or_default()),
+    }
+}
+
 /// Of two processes that write at once, either may win: a ledger without one round is only less precise.
 pub(super) fn write_ledger(host: &Directory<'_>, pool: &str, ledger: &Ledger) -> Result<(), Error> {
     let key = format!("{pool}{LEDGER_SUFFIX}");

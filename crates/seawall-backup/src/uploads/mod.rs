@@ -11,9 +11,12 @@
 //! adds a file when it is uploaded, and makes sure of it before it is deleted. A *round* compares all rows with the
 //! pool, copies what a crash or an outage has left out, and records in this host's *ledger* which files and backups
 //! exist. From the ledgers, `prune` knows which deleted files no backup can refer to.
+//!
+//! The segments of the `history` tier never change either, and have a pool of their own.
 
 mod backups;
 mod copier;
+mod history;
 mod ledger;
 mod pool;
 mod prune;
@@ -33,6 +36,7 @@ use serde::Serialize;
 use crate::{Config, Error};
 
 pub use copier::Copier;
+pub use history::{HistoryBackup, Repair};
 pub use prune::{Pruned, prune};
 pub use seawall_store::uploads::FileStore;
 
@@ -45,6 +49,8 @@ pub struct Uploads {
     config: Config,
     data: PathBuf,
     stores: Vec<FileStore>,
+    /// `None` in a build without chat.
+    history: Option<seawall_history::Config>,
     shards: Shards,
     clock: Arc<dyn Clock>,
 }
@@ -71,7 +77,19 @@ impl Uploads {
         clock: Arc<dyn Clock>,
     ) -> Uploads {
         let shards = shards.unwrap_or_else(|| Shards::Directory(data.to_owned()));
-        Uploads { config: config.clone(), data: data.to_owned(), stores, shards, clock }
+        Uploads { config: config.clone(), data: data.to_owned(), stores, history: None, shards, clock }
+    }
+
+    /// Includes the segments that chat's index names, whether or not `config` turns the tier on.
+    #[must_use]
+    pub fn with_history(self, config: &seawall_history::Config) -> Uploads {
+        Uploads { history: Some(config.clone()), ..self }
+    }
+
+    /// The backups of the history tier.
+    #[must_use]
+    pub fn history(&self) -> HistoryBackup<'_> {
+        HistoryBackup { uploads: self }
     }
 
     /// The systems that can have files.

@@ -129,7 +129,7 @@ impl Uploads {
             unconfirmed.iter().filter_map(|file| check_listed(&index, file).err()).collect();
         report.add_missing(store, "are in no backup", &failures);
         if reads_all {
-            report.problems.extend(read_all(&session, &pool, &index)?);
+            report.problems.extend(read_all(&session, &pool, &index, "uploaded files or thumbnails")?);
         }
         Ok(report)
     }
@@ -240,7 +240,12 @@ fn check_listed(index: &Index, file: &FileRow) -> Result<(), Error> {
 }
 
 /// Describes the objects, of any restorable moment, that have no readable copy.
-fn read_all(session: &Session, pool: &Pool<'_>, index: &Index) -> Result<Option<String>, Error> {
+pub(super) fn read_all(
+    session: &Session,
+    pool: &Pool<'_>,
+    index: &Index,
+    what: &str,
+) -> Result<Option<String>, Error> {
     let ledger = optional(session.own_backups())?.map(|host| backups::read_ledger(&host, &pool.path));
     let ledger = ledger.transpose()?.flatten().unwrap_or_default();
     let needed = index.references.iter().filter(|(id, _)| ledger.needs(id) != Some(false));
@@ -253,7 +258,7 @@ fn read_all(session: &Session, pool: &Pool<'_>, index: &Index) -> Result<Option<
         Err(Error::NoCopy { .. }) if ledger.needs(file_id(key)).is_none() => Ok(()),
         contents => optional(contents).map(drop),
     })?;
-    Ok(failures.first().map(|(_, first)| {
-        format!("{} uploaded files or thumbnails have no readable copy: {}", failures.len(), chain(first))
-    }))
+    Ok(failures
+        .first()
+        .map(|(_, first)| format!("{} {what} have no readable copy: {}", failures.len(), chain(first))))
 }

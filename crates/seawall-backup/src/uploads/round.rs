@@ -7,7 +7,7 @@ use seawall_store::installation::Identity;
 use seawall_store::objects::Location;
 use seawall_store::uploads::{FileRow, Inventory};
 
-use super::ledger::{Ledger, Sighting};
+use super::ledger::Sighting;
 use super::pool::{Index, Pool, checksum};
 use super::session::{Directory, Session, for_each, optional};
 use super::{FileStore, Report, Uploads, backups};
@@ -32,6 +32,7 @@ impl Uploads {
             total.missing += report.missing;
             total.problems.extend(report.problems);
         }
+        total.problems.extend(self.history().back_up(repository).problems);
         Ok(total)
     }
 
@@ -44,10 +45,7 @@ impl Uploads {
         let session = Session::new(&self.config, &self.clock)?;
         let pool = Pool::open(&session, store.system, marker)?;
         let host = session.own_backups()?;
-        let mut ledger = match backups::read_ledger(&host, &pool.path) {
-            Err(Error::Damaged { .. }) => Ledger::default(),
-            ledger => ledger?.unwrap_or_default(),
-        };
+        let mut ledger = backups::ledger_or_new(&host, &pool.path)?;
 
         // The order matters. A file of a listed backup has a row in `before`, or else was deleted and has a reference.
         // A file with a reference has a row in `after`, or else is deleted.

@@ -40,6 +40,10 @@ impl Session {
         Ok(Session { config: config.clone(), keys, clock: clock.clone(), runtime })
     }
 
+    pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(future)
+    }
+
     /// The directory `path` below `backup.url`.
     pub(super) fn backups(&self, path: &[&str]) -> Result<Directory<'_>, Error> {
         let root = self.config.location().map_err(Error::Refused)?;
@@ -141,9 +145,9 @@ pub(super) fn for_each<T: Sync>(
         {
             match work(item) {
                 Ok(()) => {}
-                Err(Error::Storage(error)) if !error.is_not_found() => {
+                Err(error) if error.is_outage() => {
                     is_aborted.store(true, Ordering::Relaxed);
-                    return Err(Error::Storage(error));
+                    return Err(error);
                 }
                 Err(error) => failures.push((item, error)),
             }

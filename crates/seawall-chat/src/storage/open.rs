@@ -9,6 +9,7 @@ use super::Storage;
 use super::cache::{HOT_TTL, Lookups, Shared};
 use super::guard::Guards;
 use super::schema::{SCHEMA, SET};
+use super::tier::TierState;
 use crate::config::Config;
 
 impl Storage {
@@ -19,7 +20,9 @@ impl Storage {
 
     /// Like [`Storage::open`], with the configured breakers, Redis and history tier.
     pub async fn start(files: Files, config: &Config, host: &Host) -> Result<Arc<Storage>, Fault> {
+        let tier = TierState::new(&files, host);
         let mut storage = Storage::open_set(files, config.shards, host).await?;
+        storage.tier = tier;
         storage.lookups = Lookups::new(&host.metrics);
         if !config.redis.url.is_empty() {
             storage.shared = Some(Shared::open(&config.redis, &storage, host).await?);
@@ -28,6 +31,7 @@ impl Storage {
         storage.guards =
             storage.shards.iter().map(|shard| Guards::start(&config.store_breaker, shard, host)).collect();
         let storage = Arc::new(storage);
+        storage.monitor_tier(host);
         let (swept, tasks) = (storage.clone(), host.tasks.clone());
         host.tasks.critical("chat-hot-messages", async move {
             while tasks.sleep(HOT_TTL).await {

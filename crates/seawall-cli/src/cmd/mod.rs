@@ -18,6 +18,7 @@ pub(crate) mod files;
 pub(crate) mod generate;
 #[cfg(feature = "graph")]
 pub(crate) mod graph;
+pub(crate) mod history;
 mod http;
 pub(crate) mod installation;
 #[cfg(feature = "links")]

@@ -24,7 +24,7 @@ const REFILL_WAIT_MAX: Duration = Duration::from_secs(30);
 pub(crate) fn of(config: &Config, data: &Path) -> Result<Uploads, String> {
     let databases = config::databases(&config.store)?;
     let shards = (!databases.is_empty()).then_some(Shards::Databases(databases));
-    Ok(Uploads::new(&config.backup, data, stores(config, data), shards, Arc::new(SystemClock::new())))
+    Ok(build(config, data, stores(config, data), shards))
 }
 
 /// The files of the SQLite shards in a directory that is being restored.
@@ -42,7 +42,14 @@ pub(crate) fn in_directory(config: &Config, dir: &Path) -> Uploads {
         }
     }
     let shards = Some(Shards::Restored(dir.to_owned()));
-    Uploads::new(&config.backup, dir, stores, shards, Arc::new(SystemClock::new()))
+    build(config, dir, stores, shards)
+}
+
+fn build(config: &Config, data: &Path, stores: Vec<FileStore>, shards: Option<Shards>) -> Uploads {
+    let uploads = Uploads::new(&config.backup, data, stores, shards, Arc::new(SystemClock::new()));
+    #[cfg(feature = "chat")]
+    let uploads = uploads.with_history(&config.chat.history);
+    uploads
 }
 
 /// Has the files of this process backed up as they arrive, if `backup.url` is set.

@@ -14,6 +14,8 @@ pub(crate) enum TierError {
     Client(#[from] Error),
     #[error("waiting for {0}, which runs an older release or lacks chat.history.nodes")]
     MemberWithoutTier(String),
+    #[error("messages stay in SQL until backup.url accepts their copy; see `seawall doctor` and the log")]
+    NotBackedUp,
 }
 
 pub(super) fn unavailable(cause: impl std::fmt::Display) -> StorageError {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use seawall_history::{Client, Config};
@@ -16,6 +17,7 @@ use seawall_policy::{Clock, Outcome};
 use seawall_store::{Batch, Committed, Op};
 use tokio::sync::Semaphore;
 
+use super::backup::read_extracted;
 use super::error::{read_error, unavailable};
 use super::{Segment, StoredMessage, discard_ops, pack};
 use crate::storage::{HOT_TTL, Storage, StorageError};
@@ -43,6 +45,8 @@ pub(super) struct Loader {
     timeout: Duration,
     pub(super) reads: Counter,
     errors: Counter,
+    /// The last segment that was missing or corrupt, until the monitor finds it repaired.
+    pub(super) damaged: Mutex<Option<Segment>>,
     empty_failpoint: bool,
 }
 
@@ -58,6 +62,7 @@ impl Loader {
             timeout: config.timeout * 3,
             reads: host.metrics.counter("history_reads", "Segments requested from the history tier"),
             errors: host.metrics.counter("history_read_errors", "Reads of the history tier that failed"),
+            damaged: Mutex::default(),
             empty_failpoint: host.plants.has("history-error-as-empty"),
         }
     }
@@ -108,12 +113,19 @@ impl Loader {
             _ => {}
         }
 
-        // The parser's error could quote a message.
-        let messages: Vec<StoredMessage> = serde_json::from_slice(&body?).map_err(|_| {
-            StorageError::Failed(format!("history segment {} has an unknown format", segment.name()))
-        })?;
-        Ok(messages.into())
+        if matches!(body, Err(StorageError::Failed(_))) {
+            *self.damaged.lock() = Some(*segment);
+        }
+        decode(segment, &body?)
     }
+}
+
+fn decode(segment: &Segment, body: &[u8]) -> Result<Messages, StorageError> {
+    // The parser's error could quote a message.
+    let messages: Vec<StoredMessage> = serde_json::from_slice(body).map_err(|_| {
+        StorageError::Failed(format!("history segment {} has an unknown format", segment.name()))
+    })?;
+    Ok(messages.into())
 }
 
 /// Replaces a segment by its rows. The first statement conflicts if it is no longer indexed.
@@ -126,6 +138,9 @@ fn restore_ops(segment: &Segment, messages: &[StoredMessage]) -> Vec<Op> {
 impl Storage {
     /// A segment's messages, oldest first. Concurrent calls share a query.
     pub(crate) async fn load_segment(&self, segment: &Segment) -> Result<Messages, StorageError> {
+        if let Some(directory) = &self.tier.extracted {
+            return decode(segment, &read_extracted(directory, segment).await?);
+        }
         let tier = self.tier().ok_or_else(|| unavailable("this process lacks chat.history.nodes"))?;
 
         // Boxed, so that the driver's large futures are not part of every request's.

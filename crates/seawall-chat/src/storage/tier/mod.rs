@@ -10,16 +10,19 @@
 //! SQL may lie anywhere, also inside such a range. Every commit is conditional on what it was built from, so any step
 //! can be interrupted, repeated or run by two processes at once.
 
+mod backup;
 mod collect;
 mod error;
 mod index;
 mod load;
 mod message;
+mod monitor;
 mod move_in;
 mod pack;
 #[cfg(test)]
 mod tests;
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -28,7 +31,8 @@ use seawall_history::{Client, Config, Error};
 use seawall_net::host::{Fault, Host};
 use seawall_net::telemetry::Counter;
 use seawall_store::installation::Identity;
-use seawall_store::{Batch, Op, Sql};
+use seawall_store::uploads::UploadBackup;
+use seawall_store::{Batch, Files, Op, Sql};
 
 pub(crate) use self::error::{TierError, UNAVAILABLE, read_error};
 pub(super) use self::index::SCHEMA;
@@ -61,6 +65,21 @@ pub(super) struct TierState {
     configured: OnceLock<Arc<Tier>>,
     /// For a process without `chat.history.nodes`.
     is_used_by_others: AtomicBool,
+    /// `None` without `backup.url`.
+    backup: Option<Arc<dyn UploadBackup>>,
+    /// Where an opened backup has its segments.
+    extracted: Option<PathBuf>,
+}
+
+impl TierState {
+    pub(super) fn new(files: &Files, host: &Host) -> TierState {
+        let directory = files.data_dir().join(seawall_history::index::COPY_DIRECTORY);
+        TierState {
+            backup: files.upload_backup().get().cloned(),
+            extracted: host.node().is_isolated.then_some(directory),
+            ..TierState::default()
+        }
+    }
 }
 
 /// The configured tier.
@@ -141,7 +160,8 @@ impl Storage {
     /// Records whether messages may move, for the processes that join later.
     pub(crate) async fn mark_tier(&self, is_used: bool) -> Result<(), StorageError> {
         let op = Op::any(if is_used { &MARK } else { &UNMARK }, vec![MARKER_HK.into()]);
-        self.write_unannounced(Batch::new(MARKER_HK, vec![op])).await.map(drop)
+        let ops = vec![op, backup::create_marker()?];
+        self.write_unannounced(Batch::new(MARKER_HK, ops)).await.map(drop)
     }
 
     /// Checks that this generation holds the keyspace. It claims a new one only while no message has moved: otherwise

@@ -180,6 +180,7 @@ pub(super) fn verify(
         for system in System::ALL {
             result.problems.extend(upload_problems(uploads.verify(system.name(), !quick)));
         }
+        result.problems.extend(uploads.history().verify(!quick).problems);
     }
 
     let is_whole = coverage.in_postgres.is_empty() && config.store.url.is_empty();
@@ -207,8 +208,11 @@ pub(super) fn prune(config: &Config, dry_run: bool, json: bool) -> Result<(), Fa
         let (snapshots, bytes) = (pruned.snapshots.len(), HumanBytes(pruned.stored_bytes));
         let mut total = format!("{verb} {snapshots} snapshots and {} segments, {bytes}", pruned.segments);
         if uploads.files > 0 {
-            total +=
-                &format!("\n{verb} {} uploaded files, {}", uploads.files, HumanBytes(uploads.stored_bytes));
+            total += &format!(
+                "\n{verb} {} uploaded files or history segments, {}",
+                uploads.files,
+                HumanBytes(uploads.stored_bytes)
+            );
         }
         pruned.snapshots.iter().map(|id| format!("{verb} {id}\n")).chain([total]).collect()
     })

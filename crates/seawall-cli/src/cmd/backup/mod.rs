@@ -167,7 +167,7 @@ pub(crate) struct RestoreArgs {
     /// Restore these systems alone; in a stopped data directory, they replace the present ones
     #[arg(long, value_name = "SYSTEM", value_delimiter = ',', conflicts_with = "pgdata")]
     only: Vec<System>,
-    /// Take the backup location, file store and database over at once, even if the original still runs
+    /// Take the backup location, file store, history tier and database over at once, even if the original still runs
     #[arg(long, conflicts_with = "pgdata")]
     take_over: bool,
     /// Restore tokens, keys and passwords as they were, even those that were revoked or changed later

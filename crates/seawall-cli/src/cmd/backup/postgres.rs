@@ -21,6 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::data::describe_hold;
 use super::parts::Coverage;
+use crate::cmd::history;
 use crate::cmd::terminal::{escape, print};
 use crate::config::Config;
 use crate::config::sharded::{CREDENTIALS, SETS};
@@ -271,6 +272,7 @@ pub(super) fn restore(
             .to_owned(),
         "For a rehearsal, only start PostgreSQL.".to_owned(),
     ];
+    let lines = lines.into_iter().chain(history::is_enabled(config).then(|| history::NEXT_STEP.to_owned()));
     show(json, json!({ "snapshot": label, "last_commit": last_commit }), lines)
 }
 

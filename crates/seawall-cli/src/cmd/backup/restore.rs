@@ -6,12 +6,13 @@ use std::process::ExitCode;
 use seawall_backup::catalog::Target;
 use seawall_backup::restore::Restored;
 use seawall_backup::snapshot::CONFIG_DIR;
-use seawall_net::systems::{FEED, GRAPH};
+use seawall_net::systems::{CHAT, FEED, GRAPH};
 use seawall_store::claim::Probation;
 
 use super::data::{failed, open};
 use super::progress::with_bar;
 use super::{replace, revocations};
+use crate::cmd::history;
 use crate::cmd::terminal::{escape, print};
 use crate::config::Config;
 use crate::exit::Failure;
@@ -27,6 +28,12 @@ pub(crate) struct Request {
     pub(crate) only: Vec<System>,
     pub(crate) takes_over: bool,
     pub(crate) undoes_revocations: bool,
+}
+
+impl Request {
+    fn includes_chat(&self) -> bool {
+        self.only.is_empty() || self.only.iter().any(|system| system.name() == CHAT.name)
+    }
 }
 
 pub(super) fn run(config: &Config, request: &Request, data: &Path, json: bool) -> Result<ExitCode, Failure> {
@@ -49,6 +56,9 @@ pub(super) fn run(config: &Config, request: &Request, data: &Path, json: bool) -
                 "the data is restored, but `seawall installation take-over` is left to do: {error}"
             ))
         })?;
+        if request.includes_chat() {
+            history::take_over_restored(config, data)?;
+        }
     }
     Ok(if restored.finished.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -117,6 +127,12 @@ fn next_steps(
 
     if !restored.finished.in_postgres.is_empty() || !config.store.url.is_empty() {
         lines.push("This does not include PostgreSQL. Restore it with --pgdata, or at its provider.".into());
+    }
+    let is_in_postgres =
+        restored.finished.in_postgres.contains_key(CHAT.name) || !config.store.url.is_empty();
+    let takes_keyspace = request.takes_over && history::is_enabled(config) && !is_in_postgres;
+    if request.includes_chat() && !takes_keyspace && history::is_used(config, data) {
+        lines.push(history::NEXT_STEP.to_owned());
     }
     let is_named = |name: &str| request.only.iter().any(|system| system.name() == name);
     if is_named(FEED.name) != is_named(GRAPH.name) {

@@ -7,9 +7,11 @@ use std::{fs, io};
 
 use seawall_backup::finish::{FinishError, Report, Set, shard_files};
 use seawall_backup::restore::Finished;
+use seawall_backup::uploads::HistoryBackup;
 use seawall_backup::verify::Extent;
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
+use seawall_net::systems::CHAT;
 use seawall_store::installation::{Engine, Installation, InstallationError};
 use serde_json::json;
 
@@ -113,10 +115,23 @@ impl Job<'_> {
             };
             // A lost bucket must not cost the shards.
             problems.extend(upload_problems(files));
+            if system.name() == CHAT.name {
+                problems.extend(self.history_problems(&uploads.history()));
+            }
         }
 
         let contents = json!({ "shards": report.shards, "registry": registry });
         Ok(Finished { contents, problems, in_postgres: report.in_postgres })
+    }
+
+    /// Leaves the keyspace alone: the restore may yet fail, or be a rehearsal.
+    fn history_problems(&self, history: &HistoryBackup<'_>) -> Vec<String> {
+        let report = match self.purpose {
+            Purpose::Restore { .. } if self.config.origin.is_isolated => history.extract(),
+            Purpose::Restore { .. } => history.verify(false),
+            Purpose::Verify(extent) => history.verify(extent == Extent::All),
+        };
+        report.problems
     }
 
     fn damage(&self, system: System, report: &Report) -> Option<String> {

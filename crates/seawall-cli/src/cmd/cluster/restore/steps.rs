@@ -58,6 +58,15 @@ pub(super) fn next(roles: &Roles, args: &RestoreArgs) -> Vec<String> {
                 &[format!("seawall installation take-over --data {}", args.data.display())],
             );
         }
+        if crate::cmd::history::is_enabled(&role.config) {
+            add(
+                "Unless this is a rehearsal, complete the history tier from one host, as Seawall's user:",
+                &[format!(
+                    "seawall history restore --take-over --config {file} --data {}",
+                    args.data.display()
+                )],
+            );
+        }
         add("Check the cluster.", &[format!("seawall status --config {file} --wait 15m")]);
     }
     lines

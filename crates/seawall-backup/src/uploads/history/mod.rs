@@ -1,0 +1,162 @@
+//! Backs up the segments of chat's history tier.
+//!
+//! The rows of `chat_segments` say which segments a moment has. The mover has the copier store a segment before it
+//! commits that row, so no backup names a segment without a copy. A round copies from the keyspace what moved while
+//! backups were off or had other keys, and keeps the ledger for pruning.
+
+mod repair;
+mod round;
+
+use std::collections::HashSet;
+use std::fs;
+
+use seawall_history::index::{self, COPY_DIRECTORY, POOL, backup_key};
+use seawall_history::{Client, Segment};
+use seawall_net::host::chain;
+use seawall_store::installation::Identity;
+
+use super::pool::{Index, Pool};
+use super::restore::read_all;
+use super::session::{Session, for_each};
+use super::{Report, Uploads};
+use crate::Error;
+
+pub use repair::Repair;
+
+/// All methods block. Their reports count segments, and have any error as a problem.
+pub struct HistoryBackup<'a> {
+    pub(super) uploads: &'a Uploads,
+}
+
+/// The index of an installation that has used the tier.
+pub(super) struct Indexed {
+    identity: Option<Identity>,
+    pub(super) marker: String,
+    pub(super) segments: Vec<Segment>,
+}
+
+impl HistoryBackup<'_> {
+    /// Whether `chat.history.nodes` is set.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        self.uploads.history.as_ref().is_some_and(seawall_history::Config::is_enabled)
+    }
+
+    /// Whether the shards can be read, and name a segment.
+    #[must_use]
+    pub fn has_segments(&self) -> bool {
+        self.index().ok().flatten().is_some_and(|indexed| !indexed.segments.is_empty())
+    }
+
+    /// Checks that every indexed segment has a copy. With `reads_all`, reads the copies, also those of earlier moments.
+    /// Does not need the cluster.
+    #[must_use]
+    pub fn verify(&self, reads_all: bool) -> Report {
+        self.report(|indexed| {
+            let session = self.session()?;
+            let pool = Pool::open(&session, POOL, &indexed.marker)?;
+            let copies = pool.index()?;
+
+            let keys = indexed.segments.iter().map(backup_key);
+            let absent = keys.filter(|key| copies.copies(key).next().is_none());
+            let errors: Vec<Error> = absent.map(|key| Error::NoCopy { key }).collect();
+            let mut report = indexed.report("are in no backup (`seawall backup run` copies them)", &errors);
+            if reads_all {
+                report.problems.extend(read_all(&session, &pool, &copies, "history segments")?);
+            }
+            Ok(report)
+        })
+    }
+
+    /// Writes the segments into the data directory, for a copy that may not connect to the cluster.
+    #[must_use]
+    pub fn extract(&self) -> Report {
+        self.report(|indexed| {
+            let session = self.session()?;
+            let pool = Pool::open(&session, POOL, &indexed.marker)?;
+            let copies = pool.index()?;
+            let directory = self.uploads.data.join(COPY_DIRECTORY);
+            fs::create_dir_all(&directory).map_err(Error::file("create", &directory))?;
+
+            let failures = for_each(&indexed.segments, |segment| {
+                let path = directory.join(segment.name());
+                fs::write(&path, read_copy(&pool, &copies, segment)?).map_err(Error::file("write", &path))
+            })?;
+            Ok(indexed.report("cannot be restored", &errors(failures)))
+        })
+    }
+
+    fn report(&self, work: impl FnOnce(Indexed) -> Result<Report, Error>) -> Report {
+        let result = self.index().and_then(|indexed| indexed.map_or_else(|| Ok(Report::default()), work));
+        result.unwrap_or_else(|error| Report {
+            problems: vec![format!("the history tier: {}", chain(&error))],
+            ..Report::default()
+        })
+    }
+
+    /// `None` if the tier was never used.
+    pub(super) fn index(&self) -> Result<Option<Indexed>, Error> {
+        if self.uploads.history.is_none() {
+            return Ok(None);
+        }
+        let index = index::Index::read(&self.uploads.shards, &self.uploads.clock).map_err(table_error)?;
+        match index.marker {
+            Some(marker) => Ok(Some(Indexed { identity: index.identity, marker, segments: index.segments })),
+            None if index.segments.is_empty() => Ok(None),
+            None => Err(Error::Refused(
+                "chat's first shard has lost the name of the segments' backups; the mover's next pass creates one".to_owned(),
+            )),
+        }
+    }
+
+    fn same_index(&self, marker: &str) -> Result<Indexed, Error> {
+        let indexed = self.index()?.filter(|indexed| indexed.marker == marker);
+        indexed.ok_or_else(|| Error::Refused("the shards of chat were replaced; try again".to_owned()))
+    }
+
+    /// Drops the failures of segments that have left the index meanwhile.
+    fn retain_indexed(&self, marker: &str, failures: &mut Vec<(&Segment, Error)>) -> Result<(), Error> {
+        if !failures.is_empty() {
+            let current: HashSet<Segment> = self.same_index(marker)?.segments.into_iter().collect();
+            failures.retain(|(segment, _)| current.contains(*segment));
+        }
+        Ok(())
+    }
+
+    fn session(&self) -> Result<Session, Error> {
+        Session::new(&self.uploads.config, &self.uploads.clock)
+    }
+
+    fn client(&self) -> Result<Client, Error> {
+        match &self.uploads.history {
+            Some(config) if config.is_enabled() => Ok(Client::new(config)?),
+            _ => Err(Error::Refused("chat.history.nodes is not set; pass chat's --config".to_owned())),
+        }
+    }
+}
+
+impl Indexed {
+    /// One problem for all `errors`, with the first as its cause.
+    fn report(&self, state: &str, errors: &[Error]) -> Report {
+        let files = self.segments.len();
+        let missing = errors.len();
+        let problem = errors
+            .first()
+            .map(|first| format!("{missing} of {files} history segments {state}: {}", chain(first)));
+        Report { files, copied: 0, missing, problems: problem.into_iter().collect() }
+    }
+}
+
+fn read_copy(pool: &Pool<'_>, copies: &Index, segment: &Segment) -> Result<Vec<u8>, Error> {
+    let key = backup_key(segment);
+    let body = pool.get(copies, &key)?;
+    if segment.matches(&body) { Ok(body) } else { Err(Error::damaged(&key, "it does not match the index")) }
+}
+
+fn errors(failures: Vec<(&Segment, Error)>) -> Vec<Error> {
+    failures.into_iter().map(|(_, error)| error).collect()
+}
+
+fn table_error(source: seawall_store::moving::MoveError) -> Error {
+    Error::SegmentTable(Box::new(source))
+}
