@@ -85,8 +85,7 @@ pub trait Exchange: Send + Sync + 'static {
     }
 
     /// Whether most requests are GETs that get a response from memory. The server then has a cheaper path for them, and
-    /// other requests cost a little more. Without [`half_close`](crate::server::Limits::half_close), a connection leaves
-    /// that path for good at its first other request.
+    /// other requests cost a little more.
     fn is_mostly_inline(&self) -> bool {
         false
     }

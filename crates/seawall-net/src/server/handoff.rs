@@ -4,14 +4,19 @@
 //! after a request that has no body. With `half_close`, hyper's next read is then for another head, and comes after it
 //! has buffered the whole response. That read stays pending, and the flush that follows ends hyper's work with an
 //! error. Whatever hyper has read of the next head is still in its buffer.
+//!
+//! Without `half_close`, hyper also reads during a request, to notice a disconnect. Those reads pass until it drops the
+//! response's body, which it does once it has buffered all of it.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
+use axum::body::Body;
 use bytes::Bytes;
+use http_body_util::BodyExt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::transport::Stream;
@@ -22,10 +27,55 @@ pub(super) struct Socket {
     pub(super) unread: Bytes,
 }
 
+/// Says when the connection returns. Requests are numbered from 1, because hyper may begin a pipelined request before it
+/// drops the previous response's body.
+#[derive(Default)]
+pub(super) struct ReturnPoint {
+    current: AtomicU64,
+    last: AtomicU64,
+}
+
+impl ReturnPoint {
+    /// Returns the request's number, and cancels a return after an earlier request.
+    pub(super) fn begin_request(&self) -> u64 {
+        self.current.fetch_add(1, Ordering::AcqRel) + 1
+    }
+
+    /// Takes the connection back at hyper's next read, unless a later request has begun.
+    pub(super) fn set(&self, request: u64) {
+        self.last.store(request, Ordering::Release);
+    }
+
+    /// Like [`ReturnPoint::set`], once `body` is dropped.
+    pub(super) fn set_after(self: Arc<Self>, request: u64, body: Body) -> Body {
+        let guard = SetOnDrop { point: self, request };
+        // Unlike `map_frame`, this keeps the body's length.
+        Body::new(body.map_err(move |error| {
+            let _held = &guard;
+            error
+        }))
+    }
+
+    fn is_reached(&self) -> bool {
+        let last = self.last.load(Ordering::Acquire);
+        last > 0 && last == self.current.load(Ordering::Acquire)
+    }
+}
+
+struct SetOnDrop {
+    point: Arc<ReturnPoint>,
+    request: u64,
+}
+
+impl Drop for SetOnDrop {
+    fn drop(&mut self) {
+        self.point.set(self.request);
+    }
+}
+
 pub(super) struct HandoffStream {
     socket: Socket,
-    /// Set by the service for each request: whether the connection returns after it.
-    is_last: Arc<AtomicBool>,
+    return_point: Arc<ReturnPoint>,
     state: State,
 }
 
@@ -37,8 +87,8 @@ enum State {
 }
 
 impl HandoffStream {
-    pub(super) fn new(socket: Socket, is_last: Arc<AtomicBool>) -> HandoffStream {
-        HandoffStream { socket, is_last, state: State::Lent }
+    pub(super) fn new(socket: Socket, return_point: Arc<ReturnPoint>) -> HandoffStream {
+        HandoffStream { socket, return_point, state: State::Lent }
     }
 
     pub(super) fn is_returned(&self) -> bool {
@@ -58,7 +108,7 @@ impl AsyncRead for HandoffStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.is_last.load(Ordering::Acquire) {
+        if self.return_point.is_reached() {
             if self.state == State::Lent {
                 self.state = State::Flushing;
                 cx.waker().wake_by_ref();

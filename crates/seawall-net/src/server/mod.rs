@@ -31,7 +31,7 @@ use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, SERVER};
+use http::header::{CONNECTION, CONTENT_LENGTH, SERVER};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
@@ -60,7 +60,7 @@ use crate::transport::{Connector, Stream};
 pub use connected::Connected;
 use connected::Connections;
 use guard::{Guard, Verdict};
-use handoff::{HandoffStream, Socket};
+use handoff::{HandoffStream, ReturnPoint, Socket};
 use handshake::Remote;
 pub use metrics::RequestMetrics;
 use metrics::Untimed;
@@ -253,19 +253,32 @@ async fn serve_http<E: Exchange>(
     upgrade: &UpgradeSlot,
 ) -> hyper::Result<Option<Socket>> {
     let limits = &port.server.limits;
-    let (has_request, is_last) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let stream = ParseErrorStream::new(HandoffStream::new(socket, is_last.clone()), has_request.clone());
+    let has_request = Arc::new(AtomicBool::new(false));
+    let return_point = Arc::new(ReturnPoint::default());
+    let stream = ParseErrorStream::new(HandoffStream::new(socket, return_point.clone()), has_request.clone());
     let prepared = Cell::new(prepared);
     let service = service_fn(move |request: Request<Incoming>| {
         has_request.store(true, Ordering::Release);
-        is_last.store(port.returns_to_simple_path() && simple::is_simple(&request), Ordering::Release);
+        let number = return_point.begin_request();
+        let is_last = port.server.exchange.is_mostly_inline() && simple::is_simple(&request);
+        if is_last && limits.half_close {
+            return_point.set(number);
+        }
+        let deferred = (is_last && !limits.half_close).then(|| return_point.clone());
+
         let mut request =
             request.map(|body| if body.is_end_stream() { Body::empty() } else { Body::new(body) });
         let prepared = prepared.take();
         async move {
-            Ok::<_, Infallible>(match prepared {
+            let response = match prepared {
                 Some(response) => response,
                 None => port.handle(&mut request, remote, upgrade).await,
+            };
+            // If the response closes the connection, hyper must do that.
+            let deferred = deferred.filter(|_| !response.headers().contains_key(CONNECTION));
+            Ok::<_, Infallible>(match deferred {
+                Some(point) => response.map(|body| point.set_after(number, body)),
+                None => response,
             })
         }
     });
@@ -296,11 +309,6 @@ async fn serve_http<E: Exchange>(
 }
 
 impl<E: Exchange> Port<E> {
-    /// Without `half_close`, hyper reads during a request, so a connection cannot return from it.
-    fn returns_to_simple_path(&self) -> bool {
-        self.server.limits.half_close && self.server.exchange.is_mostly_inline()
-    }
-
     fn is_draining(&self) -> bool {
         self.is_draining.load(Ordering::Acquire)
     }

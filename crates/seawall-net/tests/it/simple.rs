@@ -30,6 +30,7 @@ use tokio::time::timeout;
 use crate::{HANG, host};
 
 const FAST: &str = "GET /fast HTTP/1.1\r\nHost: a\r\n\r\n";
+const ECHO: &str = "POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi";
 /// More than a socket's buffers hold.
 const LARGE: usize = 16 << 20;
 
@@ -120,9 +121,17 @@ fn start(is_mostly_inline: bool, limits: Limits, extra: Router) -> (SocketAddr, 
 }
 
 /// Sends `input` in pieces. Returns the responses without dates, with the lines of each head sorted.
-async fn transcript(is_mostly_inline: bool, input: &str, piece_len: usize) -> Vec<Vec<String>> {
-    let (addr, _host) =
-        start(is_mostly_inline, Limits { head_timeout: HANG, ..Limits::default() }, Router::new());
+async fn transcript(
+    is_mostly_inline: bool,
+    half_close: bool,
+    input: &str,
+    piece_len: usize,
+) -> Vec<Vec<String>> {
+    let (addr, _host) = start(
+        is_mostly_inline,
+        Limits { half_close, head_timeout: HANG, ..Limits::default() },
+        Router::new(),
+    );
     let mut stream = TcpStream::connect(addr).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let (mut reader, mut writer) = stream.split();
@@ -131,7 +140,9 @@ async fn transcript(is_mostly_inline: bool, input: &str, piece_len: usize) -> Ve
             drop(writer.write_all(piece).await);
             tokio::task::yield_now().await;
         }
-        drop(writer.shutdown().await);
+        if half_close {
+            drop(writer.shutdown().await);
+        }
     };
     let mut output = Vec::new();
     drop(timeout(HANG, async { tokio::join!(writing, reader.read_to_end(&mut output)) }).await.unwrap());
@@ -149,13 +160,16 @@ proptest! {
     fn fuzz_responses_equal_those_of_hyper(
         requests in proptest::collection::vec(select(OPEN), 1..12),
         last in select(CLOSING),
+        half_close in any::<bool>(),
         piece_len in prop_oneof![1..200_usize, Just(FAST.len()), Just(usize::MAX)],
     ) {
+        // Without a closing request, the client has to end the connection.
+        let half_close = half_close || last.is_empty();
         let input = requests.concat() + last;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let expected = runtime.block_on(transcript(false, &input, usize::MAX));
+        let expected = runtime.block_on(transcript(false, half_close, &input, usize::MAX));
         prop_assert!(expected.len() > requests.len());
-        prop_assert_eq!(runtime.block_on(transcript(true, &input, piece_len)), expected);
+        prop_assert_eq!(runtime.block_on(transcript(true, half_close, &input, piece_len)), expected);
     }
 }
 
@@ -172,10 +186,13 @@ async fn call(stream: &mut TcpStream, request: &str, end: &str) -> String {
 /// hyper's parse errors have a JSON body only on its first request, which shows that it had returned the connection.
 #[tokio::test]
 async fn connection_leaves_hyper_after_the_next_simple_request() {
-    for (is_mostly_inline, has_json) in [(true, true), (false, false)] {
-        let (addr, _host) = start(is_mostly_inline, Limits::default(), Router::new());
+    for (is_mostly_inline, half_close, has_json) in
+        [(true, true, true), (true, false, true), (false, true, false)]
+    {
+        let (addr, _host) =
+            start(is_mostly_inline, Limits { half_close, ..Limits::default() }, Router::new());
         let mut stream = TcpStream::connect(addr).await.unwrap();
-        call(&mut stream, "POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi", "hi").await;
+        call(&mut stream, ECHO, "hi").await;
         call(&mut stream, FAST, "}.").await;
         let response = call(
             &mut stream,
@@ -196,6 +213,17 @@ async fn large_response_is_complete_before_the_next_one() {
     let (first, last) = (output.find('~').unwrap(), output.rfind('~').unwrap());
     assert_eq!(last + 1 - first, LARGE);
     assert!(output[last..].starts_with("~HTTP/1.1 302 Found\r\n"));
+}
+
+#[tokio::test]
+async fn large_response_is_complete_before_hyper_returns_the_connection() {
+    let (addr, _host) = start(true, Limits { half_close: false, ..Limits::default() }, Router::new());
+    let mut stream = TcpStream::connect(addr).await.unwrap();
+    let input = format!("{ECHO}GET /large HTTP/1.1\r\nHost: a\r\n\r\n");
+
+    let first = call(&mut stream, &input, "~").await;
+    let output = first + &call(&mut stream, ECHO, "\r\n\r\nhi").await;
+    assert_eq!(output.rfind('~').unwrap() + 1 - output.find('~').unwrap(), LARGE);
 }
 
 #[tokio::test]
@@ -266,11 +294,16 @@ fn start_waiting() -> (SocketAddr, Host, [Arc<Notify>; 3]) {
 #[tokio::test]
 async fn waiting_request_is_cancelled_when_its_client_disconnects() {
     let (addr, _host, [entered, _, ended]) = start_waiting();
-    let mut stream = TcpStream::connect(addr).await.unwrap();
-    stream.write_all(b"GET /wait HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
-    entered.notified().await;
-    drop(stream);
-    timeout(HANG, ended.notified()).await.unwrap();
+    for is_lent_to_hyper in [false, true] {
+        let mut stream = TcpStream::connect(addr).await.unwrap();
+        if is_lent_to_hyper {
+            call(&mut stream, ECHO, "hi").await;
+        }
+        stream.write_all(b"GET /wait HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+        entered.notified().await;
+        drop(stream);
+        timeout(HANG, ended.notified()).await.unwrap();
+    }
 }
 
 #[tokio::test]
