@@ -298,6 +298,7 @@ impl Failpoints {
         ),
         ("empty-stale-reads", "a restarted registry server serves stale reads before it has its state"),
         ("forget-watchers", "the registry skips waking watchers for one change in eight: they miss it"),
+        ("history-error-as-empty", "chat leaves out the messages that it cannot read from its history tier"),
         ("keep-comments", "the feed leaves the comments of a deleted post in the graph"),
         ("keep-lost-voters", "an empty registry server does not replace the lost one at its address"),
         ("no-backup-handover", "a reinstalled host may not continue its backups"),
