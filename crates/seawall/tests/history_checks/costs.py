@@ -28,6 +28,8 @@ PAGE_RATIO_MAX = 1.2
 GROWTH_MAX = 2
 # The change stream and the idempotency records expire, whatever the size of the history.
 EXPIRING_TABLES = ("sw_log", "sw_idem")
+# An import keeps a row for each message, so that it can be run again. A message that is sent has none.
+IMPORT_TABLE = "chat_import_ids"
 
 SENDS = 5000
 SEND_RATIO_MAX = 1.2
@@ -76,13 +78,12 @@ def table_bytes(chat: Chat) -> dict[str, int]:
     return sizes
 
 
-def sql_is_level(small: Chat, large: Chat) -> bool:
-    before = table_bytes(small)
-    growth = {table: (size - before[table]) / (LARGE - SMALL) for table, size in table_bytes(large).items()}
-    lasting = sum(size for table, size in growth.items() if table not in EXPIRING_TABLES)
+def sql_is_level(before: dict[str, int], chat: Chat, messages: int, uncounted: tuple[str, ...]) -> bool:
+    growth = {table: (size - before[table]) / messages for table, size in table_bytes(chat).items()}
+    lasting = sum(size for table, size in growth.items() if table not in uncounted)
     print(f"SQL keeps {lasting:.2f} bytes for each further message, at most {GROWTH_MAX}")
     for table in filter(growth.get, growth):
-        print(f"  {table}: {growth[table]:.2f}{' (expires; not counted)' if table in EXPIRING_TABLES else ''}")
+        print(f"  {table}: {growth[table]:.2f}{' (not counted)' if table in uncounted else ''}")
     return lasting <= GROWTH_MAX
 
 
@@ -100,7 +101,7 @@ def scale(node: Cassandra) -> None:
             sides.append((chat, path, size))
 
         rounds = [[page_cost(node, *side, seed) for side in sides] for seed in range(ROUNDS + 1)]
-        verdicts = [sql_is_level(small, large)]
+        verdicts = [sql_is_level(table_bytes(small), large, LARGE - SMALL, (*EXPIRING_TABLES, IMPORT_TABLE))]
 
     for name in rounds[0][0]:
         pairs = [(at_small[name], at_large[name]) for at_small, at_large in rounds]
@@ -123,6 +124,7 @@ def send(node: Cassandra) -> None:
     rng = random.Random(1)
     with server.start() as plain, server.start(*server.tier(node)) as tiered:
         paths = {chat: load(chat, range(100)) for chat in (plain, tiered)}
+        tables = table_bytes(tiered)
         pairs = []
         for number in range(1, ROUNDS + 2):
             before = {chat: cpu_seconds(chat.process.pid) for chat in paths}
@@ -135,4 +137,6 @@ def send(node: Cassandra) -> None:
             costs = {chat: (cpu_seconds(chat.process.pid) - before[chat]) / SENDS for chat in paths}
             pairs.append((costs[plain], costs[tiered]))
 
-    assert is_within("a send without and with the tier", pairs, SEND_RATIO_MAX)
+        is_level = sql_is_level(tables, tiered, len(pairs) * SENDS, EXPIRING_TABLES)
+
+    assert is_within("a send without and with the tier", pairs, SEND_RATIO_MAX) and is_level

@@ -89,7 +89,11 @@ class Chat:
         url = f"/api/v10{path}" if user else f"/api/admin{path}"
         self.connection.request(method, url, None if body is None else json.dumps(body).encode(), headers)
         response = self.connection.getresponse()
-        return response.status, response.read().decode()
+        text = response.read().decode()
+        # The server may close a connection on which it has refused a request without reading the body.
+        if response.status >= 400:
+            self.connection.close()
+        return response.status, text
 
     def ok(self, user: str | None, method: str, path: str, body: object = None) -> Any:
         status, text = self.call(user, method, path, body)

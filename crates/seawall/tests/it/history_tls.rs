@@ -71,11 +71,11 @@ fn old_messages_need_the_right_authority_and_password() {
     let right = settings(&site, &node, &authority);
 
     let chat = start(&site, &[]);
-    let token = chat.user("alice");
+    let authorization = format!("Authorization: {}", chat.user("alice"));
     let (_, channel) = chat.guild("harbour", "alice");
     let call = |method: &str, query: &str, body: &str| {
         let path = format!("/api/v10/channels/{channel}/messages{query}");
-        let headers = [("Authorization", token.as_str()), ("Content-Type", "application/json")];
+        let headers = [authorization.as_str(), "Content-Type: application/json"];
         request(site.chat, method, &path, "localhost", &headers, body.as_bytes())
     };
     let send = |text: &str| call("POST", "", &json!({"content": text}).to_string()).status;
