@@ -4,3 +4,5 @@
 
 mod allocations;
 mod bench;
+mod round_trips;
+mod systems;
