@@ -551,6 +551,24 @@ groups:
           summary: "{{ $labels.instance }}: chat cannot use Redis, so its reads go to the database"
           action: "Find the cause in the log; check the server, the password and the ACL rule. See docs/troubleshooting.md#features-are-off-or-chat-disconnects"
 
+      - alert: SeawallChatHistory
+        expr: |
+          seawall_chat_history_stalled > 0 or seawall_chat_history_nodes_up < seawall_chat_history_nodes
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a node of the history tier is down, or its mover or collector is stalled"
+          action: "Run `seawall doctor`. See docs/troubleshooting.md#features-are-off-or-chat-disconnects"
+
+      - alert: SeawallChatHistory
+        expr: |
+          seawall_chat_history_unavailable + seawall_chat_history_damaged > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: chat cannot read all of its old messages"
+          action: "Run `seawall doctor`. See docs/troubleshooting.md#features-are-off-or-chat-disconnects"
+
       - alert: SeawallLinksHeld
         expr: |
           increase(seawall_links_holds_total[1h]) > 0

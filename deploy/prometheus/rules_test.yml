@@ -270,6 +270,24 @@ tests:
         exp_samples:
           - {labels: '{alertname="SeawallTrafficSpike", instance="b", severity="warning"}', value: 1}
 
+  - name: history tier
+    interval: 1m
+    input_series:
+      - {series: 'seawall_chat_history_nodes{instance="a"}', values: '3x40'}
+      - {series: 'seawall_chat_history_nodes_up{instance="a"}', values: '3x35 2x5'}
+      - {series: 'seawall_chat_history_nodes{instance="b"}', values: '3x40'}
+      - {series: 'seawall_chat_history_nodes_up{instance="b"}', values: '2x40'}
+      - {series: 'seawall_chat_history_stalled{instance="c"}', values: '1x40'}
+      - {series: 'seawall_chat_history_unavailable{instance="d"}', values: '0x40'}
+      - {series: 'seawall_chat_history_damaged{instance="d"}', values: '1x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="SeawallChatHistory", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallChatHistory", instance="c", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallChatHistory", instance="d", severity="critical"}', value: 1}
+
   - name: balancer certificates
     interval: 1m
     input_series:

@@ -38,6 +38,8 @@ const PER_HOST: &[&str] = &[
     "balancer.rate_peers",
     "balancer.workers",
     "balancer.zone",
+    "chat.history.datacenter",
+    "chat.history.nodes",
     "links.redirect_only",
     "feed.role",
 ];

@@ -17,6 +17,7 @@ use super::page::Page;
 use super::view::{self, Badge, Tone, items, text};
 use super::{series, topology};
 use crate::backups::Backups;
+use crate::health::history::HistoryTier;
 
 /// Each instance knows all owners. Several are asked, so that a silent one delays nothing.
 const ASKED_MAX: usize = 3;
@@ -31,6 +32,8 @@ struct StoragePage<'a> {
     stale: Vec<String>,
     ownerships: Vec<(&'static str, Result<Ownership, String>)>,
     backups: Vec<Backups>,
+    /// By the address of each chat process that has it.
+    history: Vec<(String, HistoryTier)>,
     /// Hosts whose metrics cannot be read.
     silent: BTreeSet<String>,
 }
@@ -69,12 +72,34 @@ pub(super) async fn show(page: &Arc<Page>) -> Result<Response, Problem> {
             charts: panels.map(chart),
             stale: labels(page, "seawall_links_shards_behind > 0", "instance").into_iter().collect(),
             ownerships,
+            history: history(page),
             backups: page.observation().backups().into_iter().cloned().collect(),
             silent: labels(page, "max by (host) (up) == 0", "host"),
         };
         page.live("Storage", &content)
     })
     .await
+}
+
+fn history(page: &Page) -> Vec<(String, HistoryTier)> {
+    let seen = page.observation();
+    let views =
+        seen.instance_signals().map(|(instance, signals)| (instance.address.clone(), signals.history));
+    views.filter(|(_, tier)| tier.is_used()).collect()
+}
+
+fn history_badge(tier: &HistoryTier) -> Badge {
+    match tier {
+        HistoryTier { is_unavailable: true, .. } => Tone::Bad.badge("unavailable"),
+        HistoryTier { is_damaged: true, .. } => Tone::Bad.badge("damaged"),
+        HistoryTier { is_stalled: true, .. } => Tone::Warn.badge("stalled"),
+        _ if tier.nodes_up < tier.nodes => Tone::Warn.badge("node down"),
+        _ => Tone::Good.badge("healthy"),
+    }
+}
+
+fn history_size(tier: &HistoryTier) -> String {
+    crate::plan::Bytes(tier.bytes as f64).into()
 }
 
 fn labels(page: &Page, query: &str, label: &str) -> BTreeSet<String> {

@@ -58,6 +58,14 @@ checks! {
         "Read the log, then run `seawall files restore` or `seawall installation take-over`.";
     FILE_STORE_UNREACHABLE = "file-store-unreachable", IfDataAtRisk,
         "Read that host's log, and check the storage at `chat.files.url` or `feed.files.url`.";
+    HISTORY_UNAVAILABLE = "history-unavailable", IfDataAtRisk,
+        "Run `nodetool status` and start the missing nodes. Check `[chat.history]` on that host, and read its log.";
+    HISTORY_DAMAGED = "history-damaged", IfDataAtRisk,
+        "Check `chat.history.nodes` and `chat.history.keyspace`, then run `seawall history restore`.";
+    HISTORY_NODE_DOWN = "history-node-down", IfDataAtRisk,
+        "Run `nodetool status`, and start or replace that node before you stop another.";
+    HISTORY_STALLED = "history-stalled", IfDataAtRisk,
+        "Read `error` in chat's `/api/admin/history`. After a restore, run `seawall history restore --take-over`.";
     SHARD_MISSING = "shard-missing", AsProblem,
         "Put the file back, or restore a backup. See docs/storage/restore.md.";
     REGISTRY_UNREADABLE = "registry-unreadable", AsProblem,

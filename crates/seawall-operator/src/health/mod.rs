@@ -2,7 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`facts`], [`signals`], [`services`], [`database`] | read a process's facts, its metrics, and each PostgreSQL server |
+//! | [`facts`], [`signals`], [`services`], [`history`], [`database`] | read a process's facts, its metrics, and each PostgreSQL server |
 //! | `assess` | turns an [`Observation`] into findings, without I/O |
 //! | [`checks`] | the code and the remedy of each kind of finding |
 //! | [`gate`] | whether a host may stop, and whether it is back |
@@ -14,6 +14,7 @@ pub mod database;
 pub mod facts;
 mod finding;
 pub mod gate;
+pub mod history;
 pub(crate) mod monitor;
 mod observation;
 pub mod services;

@@ -2,6 +2,7 @@
 
 use seawall_policy::Wall;
 
+use super::history::{self, HistoryTier};
 use super::services::Services;
 use crate::backups::Backups;
 
@@ -10,6 +11,7 @@ pub struct Signals {
     pub backups: Vec<Backups>,
     /// Empty in release 0.2.0.
     pub services: Services,
+    pub history: HistoryTier,
     pub is_file_store_blocked: bool,
     pub is_file_store_unreachable: bool,
     pub is_balancer_config_rejected: bool,
@@ -32,6 +34,8 @@ impl Signals {
                 signals.are_writes_held |= value == "1";
             } else if series.starts_with("seawall_balancer_config_rejected") {
                 signals.is_balancer_config_rejected |= value == "1";
+            } else if let Some(gauge) = series.strip_prefix(history::PREFIX) {
+                signals.history.record(gauge, value.parse().unwrap_or(0));
             } else if series.ends_with("_files_blocked") {
                 signals.is_file_store_blocked |= value == "1";
             } else if series.ends_with("_files_unreachable") {

@@ -65,6 +65,7 @@ impl Sources {
 
         let services = inventory::list(tsdb, &self.scaling.apps(), now);
         live.add_services(&services, &Series { tsdb, now, window }, &self.data_dir);
+        live.add_history(super::history::views(tsdb, now));
         live
     }
 }

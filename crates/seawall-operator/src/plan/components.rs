@@ -3,7 +3,7 @@
 use super::pool::{Pool, Resource, Sizing};
 use super::published::{self, CACHE_REQUESTS, CHAT_CONNECTIONS, REPLICA_READS, SHARD_WRITES};
 use super::units::{Bytes, number, percent};
-use super::workload::{Cache, Database, Instance, Registry, Service, Workload, within};
+use super::workload::{Cache, Database, History, Instance, Registry, Service, Workload, within};
 
 /// Cores of an instance whose size is not given.
 const CORES: f64 = 4.0;
@@ -143,6 +143,18 @@ impl Builder<'_> {
             ("requests", "requests", cache.requests, requests),
         ];
         Ok(Pool { copies, ..self.pool(name, (instance, cache.safety_factor), resources)? })
+    }
+
+    /// Each replica is a rack of equal size.
+    pub(super) fn history(&self, history: &History) -> Result<Pool, String> {
+        let replicas = history.replication_factor.unwrap_or(3);
+        within("history nodes: replication_factor", Some(replicas.into()), 1.0, 100.0)?;
+
+        let instance = &history.instance;
+        let resources =
+            vec![("storage", "storage", bytes(history.storage), instance.given(bytes(instance.storage)))];
+        let pool = self.pool("history nodes", (instance, history.safety_factor.or(Some(2.0))), resources)?;
+        Ok(Pool { copies: replicas * self.workload.regions.unwrap_or(1), ..pool })
     }
 
     /// Voters follow from a table, because adding them adds fault tolerance and not throughput.

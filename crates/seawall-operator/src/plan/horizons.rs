@@ -50,6 +50,9 @@ pub fn plan(workload: &Workload) -> Result<Plan, String> {
         for cache in &workload.cache {
             components.push(builder.cache(cache)?.size()?.1);
         }
+        if let Some(history) = &workload.history {
+            components.push(builder.history(history)?.size()?.1);
+        }
         components.extend(workload.registry.as_ref().map(|registry| builder.registry(registry)).transpose()?);
         let monthly_cost: Option<f64> = components.iter().map(|sizing| sizing.monthly_cost).sum();
         let millions = workload.mean_requests.map(|rate| rate * growth * MONTH_SECONDS / 1e6);
@@ -107,6 +110,9 @@ impl Plan {
             let count = database.shards.map_or_else(|| shards.size().map(|(count, _)| count), Ok)?;
             self.review(workload, &today.replicas(database, count)?, database.replicas, false)?;
             self.notes.extend(database.describe_caches());
+        }
+        if let Some(history) = &workload.history {
+            self.review(workload, &today.history(history)?, None, true)?;
         }
         workload
             .cache

@@ -26,6 +26,16 @@ fn shares<const N: usize>(shares: [Option<f64>; N]) -> [String; N] {
 }
 
 #[test]
+fn history_nodes_hold_every_replica_with_room_for_compaction() {
+    let history = "[history]\nstorage = '1TB'\ninstance.storage = '4TB'\n";
+    assert_eq!(counts(&planned(history)), [[3], [3], [15]]);
+    assert_eq!(
+        counts(&planned(&format!("regions = 2\n{history}replication_factor = 5"))),
+        [[10], [10], [50]]
+    );
+}
+
+#[test]
 fn five_million_connections_need_75_gateways() {
     let plan = planned(&format!("regions = 3\n{GATEWAYS}safety_factor = 1.5"));
     let now = &plan.horizons[0].components[0];

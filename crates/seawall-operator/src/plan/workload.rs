@@ -29,6 +29,9 @@ pub struct Workload {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cache: Vec<Cache>,
     pub registry: Option<Registry>,
+    /// Left out if absent, since older commands reject unknown fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<History>,
 }
 
 /// Instances that share a load, and take over that of a failed one.
@@ -92,6 +95,19 @@ pub struct Registry {
     pub price: Option<f64>,
 }
 
+/// The Cassandra or ScyllaDB nodes of chat's history tier.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct History {
+    /// Before replication.
+    pub storage: Option<Bytes>,
+    /// In each region; by default 3.
+    pub replication_factor: Option<u32>,
+    /// By default 2, since a compaction can need as much space as its input.
+    pub safety_factor: Option<f64>,
+    pub instance: Instance,
+}
+
 /// What one instance can do when it is fully used.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -130,7 +146,7 @@ impl Workload {
     /// Checks what concerns the whole workload. Each part is checked when it is sized.
     pub(super) fn check(&self) -> Result<(), String> {
         let counts = [self.service.len(), self.database.len(), self.cache.len()];
-        if counts == [0; 3] && self.registry.is_none() {
+        if counts == [0; 3] && self.registry.is_none() && self.history.is_none() {
             return Err(
                 "the workload is empty; add a [[service]], [[database]], [[cache]] or [registry]".to_owned()
             );

@@ -2,6 +2,7 @@
 
 mod backups;
 mod databases;
+mod history;
 mod hosts;
 mod instances;
 mod services;
@@ -27,9 +28,15 @@ impl Findings {
 /// Each of `ignore` is `CODE` or `CODE:SUBJECT`.
 pub fn assess(seen: &Observation, ignore: &[String]) -> Assessment {
     let mut found = Findings::default();
-    for check in
-        [instances::check, services::check, databases::check, backups::check, hosts::check, settings::check]
-    {
+    for check in [
+        instances::check,
+        services::check,
+        databases::check,
+        history::check,
+        backups::check,
+        hosts::check,
+        settings::check,
+    ] {
         check(seen, &mut found);
     }
     found.0.sort_by_key(|finding| Reverse(finding.level));
