@@ -16,17 +16,17 @@ use crate::chat_server::{ChatServer, string};
 use crate::harness::{CHAT_NO_SHEDDING, Site, assert_contains, eventually, json_of, seawall, stdout_of};
 
 /// A data directory and its configuration.
-struct Host {
-    site: Site,
-    settings: Vec<String>,
+pub(super) struct Host {
+    pub(super) site: Site,
+    pub(super) settings: Vec<String>,
 }
 
 impl Host {
-    fn new(settings: &[String]) -> Host {
+    pub(super) fn new(settings: &[String]) -> Host {
         Host { site: Site::temporary(), settings: settings.iter().map(|it| format!("--set={it}")).collect() }
     }
 
-    fn data(&self) -> PathBuf {
+    pub(super) fn data(&self) -> PathBuf {
         self.site.dir.join("data")
     }
 
@@ -34,16 +34,16 @@ impl Host {
         args.iter().copied().chain(self.settings.iter().map(String::as_str)).collect()
     }
 
-    fn start(&self) -> ChatServer {
+    pub(super) fn start(&self) -> ChatServer {
         let up = self.site.start(&self.args(&[&CHAT_NO_SHEDDING[..], &UNLIMITED].concat()));
         ChatServer { addr: self.site.chat, up }
     }
 
-    fn run(&self, args: &[&str]) -> Output {
+    pub(super) fn run(&self, args: &[&str]) -> Output {
         self.site.run(&self.args(&[args, &["--data", self.data().to_str().unwrap()]].concat()))
     }
 
-    fn verify(&self) -> Output {
+    pub(super) fn verify(&self) -> Output {
         self.site.run(&self.args(&["backup", "verify", "--only", "data"]))
     }
 }
@@ -82,7 +82,7 @@ fn key_of(message: &Value) -> String {
 }
 
 #[track_caller]
-fn assert_fails(output: &Output, part: &str) {
+pub(super) fn assert_fails(output: &Output, part: &str) {
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert_contains(&text, &[part]);

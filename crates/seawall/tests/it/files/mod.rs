@@ -3,6 +3,7 @@
 mod backups;
 mod chat;
 mod feed;
+mod history;
 mod hosts;
 
 use std::fs;

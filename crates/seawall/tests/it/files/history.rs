@@ -1,0 +1,226 @@
+//! The history tier's segments in backups, which keep them like uploaded files. A new keyspace stands for a new cluster.
+
+use std::fs;
+use std::path::Path;
+
+use seawall_net::clock::SystemClock;
+use seawall_policy::Clock;
+use seawall_testkit::needs;
+use seawall_testkit::servers::cassandra::{Cassandra, unique_keyspace};
+use seawall_testkit::servers::postgres::Cluster;
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use super::backups::{Host, assert_fails};
+use super::chat::Member;
+use crate::chat_server::{ChatServer, string};
+use crate::harness::{assert_contains, eventually, http_get, json_of, request, seawall, stdout_of};
+
+/// A channel's newest messages, which stay in SQL.
+const RECENT: usize = 100;
+/// The messages before them. Every other one is Bob's.
+const OLD: usize = 20;
+
+impl Host {
+    fn on(node: &Cassandra) -> Host {
+        Host::new(&[
+            format!("chat.history.nodes=['{}']", node.address()),
+            format!("chat.history.keyspace={}", unique_keyspace()),
+            "chat.history.replication_factor=1".to_owned(),
+            "chat.history.move_after=1s".to_owned(),
+            "chat.rates.reads.burst=1000".to_owned(),
+        ])
+    }
+
+    fn set(&mut self, key: &str, value: impl std::fmt::Display) {
+        let prefix = format!("--set={key}=");
+        self.settings.retain(|setting| !setting.starts_with(&prefix));
+        self.settings.push(format!("{prefix}{value}"));
+    }
+
+    fn lose_cluster(&mut self) {
+        self.set("chat.history.keyspace", unique_keyspace());
+    }
+
+    /// An empty directory with the same settings.
+    fn successor(&self) -> Host {
+        Host { settings: self.settings.clone(), ..Host::new(&[]) }
+    }
+
+    /// Returns how many segments were put back.
+    fn restore_history(&self) -> u64 {
+        json_of(&self.run(&["history", "restore", "--json"]))["restored"].as_u64().unwrap()
+    }
+}
+
+struct Channel {
+    token: String,
+    bob: String,
+    old_page: String,
+}
+
+impl Channel {
+    fn fill(chat: &ChatServer) -> Channel {
+        let tokens = [chat.user("alice"), chat.user("bob")];
+        let members = tokens.each_ref().map(|token| Member::new(chat, token));
+        let bob = string(&members[1].call("GET", "/users/@me", &Value::Null)["id"]);
+        let (guild, channel) = chat.guild("crew", "alice");
+        let join = format!("/api/admin/guilds/{guild}/members/{bob}");
+        assert_eq!(request(chat.addr, "PUT", &join, "localhost", &[], b"").status, 201);
+
+        let path = format!("/channels/{channel}/messages");
+        let send = |n: usize| {
+            let author = &members[if n < OLD { n % 2 } else { 0 }];
+            string(&author.call("POST", &path, &json!({ "content": n.to_string() }))["id"])
+        };
+        let ids: Vec<String> = (0..OLD + RECENT).map(send).collect();
+        Channel { token: tokens[0].clone(), bob, old_page: format!("/api/v10{path}?before={}", ids[OLD]) }
+    }
+
+    /// The number of old messages; `None` if the page fails.
+    fn old(&self, chat: &ChatServer) -> Option<usize> {
+        let authorization = format!("Authorization: {}", self.token);
+        let response = request(chat.addr, "GET", &self.old_page, "localhost", &[&authorization], b"");
+        response.json().as_array().map(Vec::len)
+    }
+
+    fn wait_for(&self, chat: &ChatServer, count: usize) {
+        eventually("the old messages are in the tier", || {
+            status(chat)["messages"] == count && self.old(chat) == Some(count)
+        });
+    }
+
+    fn erase_bob(&self, chat: &ChatServer) {
+        chat.run_ok(None, &["user", "delete", &self.bob, "--yes"]);
+        self.wait_for(chat, OLD / 2);
+    }
+}
+
+fn status(chat: &ChatServer) -> Value {
+    http_get(chat.addr, "/api/admin/history").json()
+}
+
+fn is_damaged(chat: &ChatServer) -> bool {
+    String::from_utf8_lossy(&http_get(chat.addr, "/metrics").body)
+        .contains("\nseawall_chat_history_damaged 1")
+}
+
+/// Lets the archiver upload its last checkpoint.
+fn stop(mut chat: ChatServer) {
+    chat.up.process.terminate().unwrap();
+    chat.up.wait_exit();
+}
+
+fn verify_needs_the_copies(host: &Host, backups: &Path) {
+    stdout_of(&host.verify());
+    fs::remove_dir_all(backups.join("uploads")).unwrap();
+    assert_fails(&host.verify(), "history segments are in no backup");
+    stdout_of(&host.run(&["backup", "run", "--only", "data"]));
+    stdout_of(&host.verify());
+}
+
+#[test]
+#[ignore = "cargo xtask verify history"]
+fn each_moment_comes_back_on_a_new_cluster_and_can_be_erased_again() {
+    needs!(CASSANDRA);
+    let runtime = Runtime::new().unwrap();
+    let node = runtime.block_on(Cassandra::shared());
+    let backups = tempfile::tempdir().unwrap();
+    let mut original = Host::on(&node);
+    original.set("backup.url", backups.path().display());
+
+    let chat = original.start();
+    let channel = Channel::fill(&chat);
+    channel.wait_for(&chat, OLD);
+    eventually("the archive has begun", || original.verify().status.success());
+    stop(chat);
+    let before_erasure = SystemClock::new().wall().to_string();
+    let chat = original.start();
+    channel.erase_bob(&chat);
+    stop(chat);
+    stdout_of(&original.run(&["backup", "run"]));
+
+    let mut newest = original.successor();
+    assert_contains(&stdout_of(&newest.run(&["restore"])), &["history restore --take-over"]);
+    assert_fails(&newest.run(&["history", "restore"]), "--take-over");
+    newest.lose_cluster();
+    assert_eq!(newest.restore_history(), 1);
+    channel.wait_for(&newest.start(), OLD / 2);
+
+    // The keyspace is another generation's, and lacks the earlier segment as if it had been collected.
+    let earlier = newest.successor();
+    fs::remove_dir_all(original.data()).unwrap();
+    stdout_of(&earlier.run(&["restore", "--until", &before_erasure, "--take-over"]));
+    let chat = earlier.start();
+    channel.wait_for(&chat, OLD);
+    channel.erase_bob(&chat);
+    assert_eq!(earlier.restore_history(), 0);
+    channel.wait_for(&chat, OLD / 2);
+}
+
+#[test]
+#[ignore = "cargo xtask verify history"]
+fn backups_catch_up_and_refill_a_lost_cluster_after_a_move_to_postgresql() {
+    needs!(CASSANDRA);
+    needs!(POSTGRES);
+    let runtime = Runtime::new().unwrap();
+    let node = runtime.block_on(Cassandra::shared());
+    let database = runtime.block_on(Cluster::start_new(&[])).unwrap().unwrap();
+    let backups = tempfile::tempdir().unwrap();
+    let mut host = Host::on(&node);
+
+    let chat = host.start();
+    let channel = Channel::fill(&chat);
+    channel.wait_for(&chat, OLD);
+    stop(chat);
+    host.set("backup.url", backups.path().display());
+    stdout_of(&host.run(&["backup", "run"]));
+    verify_needs_the_copies(&host, backups.path());
+
+    let from = format!("sqlite:{}", host.data().display());
+    for step in ["--json", "--complete"] {
+        stdout_of(&seawall(&["store", "move", "--from", &from, "--to", &database.url(), step]));
+    }
+    host.set("store.url", database.url());
+    stdout_of(&host.run(&["backup", "run", "--only", "data"]));
+    verify_needs_the_copies(&host, backups.path());
+
+    host.lose_cluster();
+    let chat = host.start();
+    eventually("the loss is reported", || is_damaged(&chat));
+    assert_eq!(channel.old(&chat), None);
+    assert_eq!(host.restore_history(), 1);
+    channel.wait_for(&chat, OLD);
+    eventually("the repair is reported", || !is_damaged(&chat));
+    channel.erase_bob(&chat);
+}
+
+#[test]
+#[ignore = "cargo xtask verify history"]
+fn nothing_moves_past_broken_backups_and_lost_segments_go_only_on_request() {
+    needs!(CASSANDRA);
+    let runtime = Runtime::new().unwrap();
+    let node = runtime.block_on(Cassandra::shared());
+    let backups = tempfile::tempdir().unwrap();
+    let pools = backups.path().join("uploads");
+    let mut host = Host::on(&node);
+    host.set("backup.url", backups.path().display());
+
+    fs::write(&pools, "not a directory").unwrap();
+    let chat = host.start();
+    let channel = Channel::fill(&chat);
+    eventually("the mover waits", || status(&chat)["error"].to_string().contains("backup.url"));
+    assert_eq!(status(&chat)["messages"], 0);
+    fs::remove_file(&pools).unwrap();
+    channel.wait_for(&chat, OLD);
+    stop(chat);
+
+    fs::remove_dir_all(&pools).unwrap();
+    host.lose_cluster();
+    let chat = host.start();
+    assert_fails(&host.run(&["history", "restore"]), "--forget-missing");
+    assert_fails(&host.run(&["history", "restore", "--forget-missing"]), "--take-over");
+    assert_eq!(channel.old(&chat), None);
+    stdout_of(&host.run(&["history", "restore", "--forget-missing", "--take-over"]));
+    channel.wait_for(&chat, 0);
+}
