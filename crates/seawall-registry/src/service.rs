@@ -233,6 +233,11 @@ impl Registry {
     pub fn evaluate(&self, read: &ReadQuery) -> (u64, ReadResult) {
         let (index, records) = {
             let machine = self.catalog.machine();
+            if let ReadQuery::Key(key) = read
+                && let Some(entry) = machine.key(key)
+            {
+                return (machine.index_of_entry(&entry), ReadResult::Entries(vec![(key.clone(), entry)]));
+            }
             (self.catalog.index_of(&machine, &machine.watched(&read.topic())), collect(&machine, read))
         };
         // A filter can take long, and must not hold up writes.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use http::header::ALLOW;
@@ -226,6 +226,9 @@ async fn read_body(
     max: usize,
     timeout: Duration,
 ) -> Result<Vec<u8>, ApiError> {
+    if body.is_end_stream() {
+        return Ok(Vec::new());
+    }
     match tokio::time::timeout(timeout, read_limited(headers, body, max)).await {
         Ok(Ok(bytes)) => Ok(bytes.into()),
         Ok(Err(BodyError::TooLarge)) => Err(too_large(max)),

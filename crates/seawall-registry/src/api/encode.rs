@@ -28,6 +28,9 @@ static NO_DEFINITION: LazyLock<Value> = LazyLock::new(|| serde_json::json!({}));
 /// The Consul version reported to clients, some of which check for a known API version.
 pub(super) const VERSION: &str = "1.15.4";
 
+/// Space reserved for the field names and numbers of a small object.
+const OBJECT_BYTES: usize = 128;
+
 #[derive(Debug, Clone)]
 pub struct Encoded {
     /// 200, or 404 for keys that do not exist.
@@ -37,8 +40,24 @@ pub struct Encoded {
 
 #[must_use]
 pub fn json<T: Serialize + ?Sized>(value: &T, pretty: bool) -> Bytes {
-    let result = if pretty { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
-    Bytes::from(result.expect("responses have only string keys, so they always serialize"))
+    json_with_capacity(value, pretty, OBJECT_BYTES)
+}
+
+fn json_with_capacity<T: Serialize + ?Sized>(value: &T, pretty: bool, capacity: usize) -> Bytes {
+    let mut body = Vec::with_capacity(capacity);
+    let result = if pretty {
+        serde_json::to_writer_pretty(&mut body, value)
+    } else {
+        serde_json::to_writer(&mut body, value)
+    };
+    result.expect("responses have only string keys, so they always serialize");
+    Bytes::from(body)
+}
+
+/// Reserves the whole body at once. Values are in base64.
+fn entries_json(entries: &[(String, Shared<Entry>)], pretty: bool) -> Bytes {
+    let sizes = entries.iter().map(|(key, e)| OBJECT_BYTES + key.len() + e.value.len().div_ceil(3) * 4);
+    json_with_capacity(&list(entries, |(key, e)| entry(key, e)), pretty, sizes.sum())
 }
 
 #[must_use]
@@ -61,7 +80,7 @@ pub fn read_result(result: &ReadResult, pretty: bool) -> Encoded {
         ReadResult::HealthService(instances) => found(json(&list(instances, health_service), pretty)),
         ReadResult::Checks(checks) => found(json(&list(checks, |c| check(c)), pretty)),
         ReadResult::Entries(entries) if entries.is_empty() => missing(),
-        ReadResult::Entries(entries) => found(json(&list(entries, |(key, e)| entry(key, e)), pretty)),
+        ReadResult::Entries(entries) => found(entries_json(entries, pretty)),
         // The root prefix always returns a list, even an empty one.
         ReadResult::Keys(prefix, keys) if keys.is_empty() && !prefix.is_empty() => missing(),
         ReadResult::Keys(_, keys) => found(json(keys, pretty)),

@@ -135,6 +135,9 @@ impl Query {
 /// # Errors
 /// 400 for a `%` without two hex digits, or invalid UTF-8.
 pub fn decode(text: &str, plus_is_space: bool) -> Result<String, ApiError> {
+    if !text.bytes().any(|byte| matches!(byte, b'%' | b'+')) {
+        return Ok(text.to_owned());
+    }
     String::from_utf8(decode_bytes(text, plus_is_space)?)
         .map_err(|_| ApiError::bad_request("The URL does not decode to UTF-8 text"))
 }

@@ -1,5 +1,8 @@
 //! The routing table: paths and their allowed methods.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use super::error::ApiError;
 use super::query::decode;
 use crate::filter::Kind;
@@ -94,8 +97,11 @@ pub const SNAPSHOT: &str = "/v1/snapshot";
 /// admits the request without one.
 pub(crate) const CALLER: &str = "/v1/internal/caller";
 
+/// A path, its methods and its endpoint.
+type Route = (&'static str, &'static str, Endpoint);
+
 /// Exact paths, and prefixes (with a trailing slash). An exact match wins, then the first matching prefix.
-const TABLE: &[(&str, &str, Endpoint)] = &[
+const TABLE: &[Route] = &[
     ("/v1/acl/bootstrap", "PUT", Acl),
     ("/v1/acl/policies", "GET", Acl),
     ("/v1/acl/policy", "PUT", Acl),
@@ -176,9 +182,24 @@ const TABLE: &[(&str, &str, Endpoint)] = &[
     (SNAPSHOT, "GET,PUT", Snapshot),
 ];
 
-fn find(path: &str) -> Option<&'static (&'static str, &'static str, Endpoint)> {
-    let exact = TABLE.iter().find(|(pattern, ..)| *pattern == path);
-    exact.or_else(|| TABLE.iter().find(|(pattern, ..)| pattern.ends_with('/') && path.starts_with(pattern)))
+/// [`TABLE`] by [`initial`], so that a request does not pay for the routes of other sections.
+static SECTIONS: LazyLock<BTreeMap<Option<u8>, Vec<Route>>> = LazyLock::new(|| {
+    let mut sections: BTreeMap<_, Vec<Route>> = BTreeMap::new();
+    for route in TABLE {
+        sections.entry(initial(route.0)).or_default().push(*route);
+    }
+    sections
+});
+
+/// The first letter after `/v1/`.
+fn initial(path: &str) -> Option<u8> {
+    path.strip_prefix("/v1/")?.bytes().next()
+}
+
+fn find(path: &str) -> Option<&'static Route> {
+    let section = SECTIONS.get(&initial(path))?;
+    let exact = section.iter().find(|(pattern, ..)| *pattern == path);
+    exact.or_else(|| section.iter().find(|(pattern, ..)| pattern.ends_with('/') && path.starts_with(pattern)))
 }
 
 /// The endpoint's path, with `{*name}` in place of what follows a prefix.
@@ -248,6 +269,14 @@ mod tests {
         ] {
             let method = if path.contains("kv") { "GET" } else { "PUT" };
             assert_eq!(route(method, path).unwrap().1, rest);
+        }
+    }
+
+    #[test]
+    fn every_route_is_reachable() {
+        for (pattern, ..) in TABLE {
+            let name = if pattern.ends_with('/') { "x" } else { "" };
+            assert_eq!(find(&format!("{pattern}{name}")).map(|route| route.0), Some(*pattern));
         }
     }
 

@@ -223,6 +223,11 @@ impl Machine {
         changed.max(self.floor)
     }
 
+    /// [`Machine::index_of`] the key that has this entry, without a second search for it.
+    pub(crate) fn index_of_entry(&self, entry: &Entry) -> u64 {
+        entry.modified.max(self.floor)
+    }
+
     /// The Raft log index of the last applied command.
     #[must_use]
     pub fn log_index(&self) -> u64 {
