@@ -29,6 +29,14 @@ struct Subjects {
     posts: Vec<Id>,
 }
 
+impl Subjects {
+    fn covers(&self, entry: &Entry) -> bool {
+        self.posts.contains(&entry.post)
+            && self.users.contains(&entry.author)
+            && entry.shared_by.is_none_or(|sharer| self.users.contains(&sharer))
+    }
+}
+
 impl ReaderState {
     pub(super) fn is_blocked(&self, user: Id) -> bool {
         self.blocked.contains(&user)
@@ -60,7 +68,12 @@ pub(super) struct ReaderQuery {
 impl ReaderQuery {
     /// Returns `None` if `known` covers the page.
     pub(super) fn new(known: &ReaderState, page: &[Entry]) -> Option<ReaderQuery> {
-        let (users, posts) = (users_on_page(page), Vec::from_iter(page.iter().map(|entry| entry.post)));
+        if page.iter().all(|entry| known.covered.covers(entry)) {
+            return None;
+        }
+
+        let users = users_on_page(page);
+        let posts = Vec::from_iter(page.iter().map(|entry| entry.post));
         let outside =
             |ids: &[Id], set: &[Id]| Vec::from_iter(ids.iter().filter(|id| !set.contains(id)).copied());
         let within =
@@ -69,9 +82,6 @@ impl ReaderQuery {
             users: outside(&users, &known.covered.users),
             posts: outside(&posts, &known.covered.posts),
         };
-        if unknown.users.is_empty() && unknown.posts.is_empty() {
-            return None;
-        }
         let state = ReaderState {
             blocked: within(&known.blocked, &users),
             hidden: within(&known.hidden, &posts),
@@ -135,6 +145,8 @@ mod tests {
         let first = query(&ReaderState::default(), &[(10, 1), (11, 2), (12, 1)]).unwrap();
         let first = decode(first, "*1 *3 :2 :0 *0 *1 *3 :12 :0 *0 *1 *3 :10 :0 *2 $8 reaction $3 wow ");
         assert!(query(&first, &[(12, 1), (11, 2)]).is_none());
+        let shared = Entry::new(id(10), id(1), Some(id(3)), Timestamp::default());
+        assert_eq!(ReaderQuery::new(&first, &[shared]).unwrap().unknown.users, [id(3)]);
 
         let second = query(&first, &[(13, 1), (10, 1), (11, 2)]).unwrap();
         assert_eq!((&second.unknown.users, &second.unknown.posts), (&vec![], &vec![id(13)]));
