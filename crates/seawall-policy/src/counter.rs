@@ -4,6 +4,9 @@
 //! counter per thread stays at 6 ns. Threads are therefore spread over a few padded shards. The policy sets
 //! the number: four when all threads call one dependency, one when there is a counter for each of 50,000
 //! instances. A single shard is not padded, which would waste 120 of its 128 bytes (6 MB at 50,000).
+//!
+//! With several shards, each has a word that only one thread ever writes, which needs no locked instruction. These
+//! words go to the first threads of the process that count anything: in a server, its workers.
 
 use std::cell::Cell;
 
@@ -19,7 +22,15 @@ pub(crate) struct Counter(Shards);
 enum Shards {
     One(AtomicU64),
     /// The length is a power of two, so a thread finds its shard with a mask instead of a division.
-    Many(Box<[CachePadded<AtomicU64>]>),
+    Many(Box<[CachePadded<Shard>]>),
+}
+
+#[derive(Debug, Default)]
+struct Shard {
+    /// Written only by the thread whose index is the shard's.
+    exclusive: AtomicU64,
+    /// Written by threads with higher indexes.
+    shared: AtomicU64,
 }
 
 impl Counter {
@@ -28,16 +39,32 @@ impl Counter {
         let shards = shards.clamp(1, SHARDS_MAX).next_power_of_two();
         Counter(match shards {
             1 => Shards::One(AtomicU64::new(0)),
-            _ => Shards::Many((0..shards).map(|_| CachePadded(AtomicU64::new(0))).collect()),
+            _ => Shards::Many((0..shards).map(|_| CachePadded(Shard::default())).collect()),
         })
     }
 
     /// Adds one. Relaxed, because the count does not order any other memory access.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn add(&self) {
+        self.add_from(thread_index);
+    }
+
+    /// `thread` must not return the same index on two threads.
+    #[inline(always)]
+    fn add_from(&self, thread: impl FnOnce() -> usize) {
         let counter = match &self.0 {
             Shards::One(counter) => counter,
-            Shards::Many(shards) => &shards[thread_index() & (shards.len() - 1)].0,
+            Shards::Many(shards) => {
+                let index = thread();
+                // Loom runs all of its threads on one real thread, so they have the same index.
+                if cfg!(not(loom))
+                    && let Some(CachePadded(Shard { exclusive, .. })) = shards.get(index)
+                {
+                    exclusive.store(exclusive.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
+                    return;
+                }
+                &shards[index & (shards.len() - 1)].0.shared
+            }
         };
         counter.fetch_add(1, Ordering::Relaxed);
     }
@@ -47,13 +74,14 @@ impl Counter {
         match &self.0 {
             Shards::One(counter) => counter.load(Ordering::Relaxed),
             Shards::Many(shards) => {
-                shards.iter().fold(0, |sum, shard| sum.wrapping_add(shard.0.load(Ordering::Relaxed)))
+                let words = shards.iter().flat_map(|shard| [&shard.0.exclusive, &shard.0.shared]);
+                words.fold(0, |sum, word| sum.wrapping_add(word.load(Ordering::Relaxed)))
             }
         }
     }
 }
 
-/// A stable per-thread index, assigned on first use.
+/// A stable per-thread index, assigned on first use and never reused.
 #[inline]
 fn thread_index() -> usize {
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -84,6 +112,17 @@ mod tests {
             });
             assert_eq!(counter.sum(), 40_000);
         }
+    }
+
+    #[test]
+    fn further_threads_share_a_shard_without_loss() {
+        let counter = &Counter::new(2);
+        std::thread::scope(|s| {
+            for index in [0, 2, 4] {
+                s.spawn(move || (0..200_000).for_each(|_| counter.add_from(|| index)));
+            }
+        });
+        assert_eq!(counter.sum(), 600_000);
     }
 
     #[test]

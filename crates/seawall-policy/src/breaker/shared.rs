@@ -110,7 +110,7 @@ impl Breaker {
 
     /// Reports a call's outcome. Returns the resulting state change, if any, for logging. The change from
     /// open to half-open happens in [`Breaker::admit`] and is not returned.
-    #[inline]
+    #[inline(always)]
     pub fn report(&self, permit: Permit, outcome: Outcome, now: Mono) -> Option<Transition> {
         let state_word = self.state_word.load(Ordering::Acquire);
         if (state_word >> 1) as u32 != permit.generation {
@@ -121,7 +121,7 @@ impl Breaker {
 
     /// Like [`Breaker::report`], but does not call `clock` for a stale permit or, while closed, for an
     /// outcome whose time no rule needs.
-    #[inline]
+    #[inline(always)]
     pub fn report_by(
         &self,
         permit: Permit,
@@ -145,7 +145,8 @@ impl Breaker {
         self.report_at(state_word, permit, outcome, clock())
     }
 
-    #[inline]
+    /// With several callers the compiler would not inline this, which nearly doubles the cost of a success.
+    #[inline(always)]
     fn report_at(&self, state_word: u64, permit: Permit, outcome: Outcome, now: Mono) -> Option<Transition> {
         match (state_word & 1, self.classifier.classify(outcome, now.0.saturating_sub(permit.issued_at.0))) {
             (1, CallClass::Success) => {
