@@ -177,7 +177,7 @@ fn backups_catch_up_and_refill_a_lost_cluster_after_a_move_to_postgresql() {
     stdout_of(&host.run(&["backup", "run"]));
     verify_needs_the_copies(&host, backups.path());
 
-    let from = format!("sqlite:{}", host.data().display());
+    let from = format!("sqlite://{}", host.data().display());
     for step in ["--json", "--complete"] {
         stdout_of(&seawall(&["store", "move", "--from", &from, "--to", &database.url(), step]));
     }
