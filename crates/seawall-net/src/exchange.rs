@@ -5,6 +5,7 @@
 //! without changing them. These callbacks must not block: a request that needs to wait returns
 //! [`Next::General`].
 
+use std::cell::Cell;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -163,7 +164,23 @@ impl Default for InlineResponse {
 impl InlineResponse {
     /// Sets a header.
     pub fn header(&mut self, name: HeaderName, value: HeaderValue) {
+        if self.headers.capacity() == 0 {
+            self.headers = SPARE_HEADERS.take().unwrap_or_default();
+        }
         self.headers.insert(name, value);
+    }
+}
+
+/// A larger map is not kept, since clearing it takes longer.
+const SPARE_HEADERS_MAX: usize = 24;
+
+thread_local!(static SPARE_HEADERS: Cell<Option<HeaderMap>> = const { Cell::new(None) });
+
+/// Keeps the memory of a written response's headers for this thread's next [`InlineResponse`].
+pub(crate) fn recycle_headers(mut headers: HeaderMap) {
+    if headers.capacity() <= SPARE_HEADERS_MAX {
+        headers.clear();
+        SPARE_HEADERS.set(Some(headers));
     }
 }
 
@@ -312,3 +329,20 @@ pub type Out = InlineResponse;
 #[doc(hidden)]
 #[deprecated = "use `RouterOnly`"]
 pub use self::RouterOnly as AllGeneral;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recycled_headers_keep_their_memory_but_no_value() {
+        let mut written = HeaderMap::with_capacity(10);
+        written.insert(http::header::SET_COOKIE, HeaderValue::from_static("session=1"));
+        recycle_headers(written);
+
+        let mut next = InlineResponse::default();
+        next.header(http::header::LOCATION, HeaderValue::from_static("/"));
+        assert_eq!(next.headers.len(), 1);
+        assert!(next.headers.capacity() >= 10);
+    }
+}

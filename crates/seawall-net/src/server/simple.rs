@@ -29,7 +29,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::handoff::Socket;
 use super::{Port, Remote, UpgradeSlot, serve_http};
-use crate::exchange::Exchange;
+use crate::exchange::{Exchange, recycle_headers};
 use crate::transport::Stream;
 
 /// The size of one read. It holds a browser's head with a few cookies.
@@ -94,6 +94,7 @@ pub(super) async fn serve<E: Exchange>(
                     if len < socket.unread.len() { socket.unread.slice(len..) } else { Bytes::new() };
                 let (head, body) = response.into_parts();
                 encode(&head, body_len, date.now(&*port.clock), &mut buffers.output);
+                recycle_headers(head.headers);
                 if body_len > BODY_BYTES_MAX as u64 {
                     write_large(&mut socket.stream, &buffers.output, body, body_len).await?;
                 } else {
