@@ -105,6 +105,19 @@ impl Buffer {
         }
     }
 
+    /// Like [`Buffer::poll_read`], for at most `max` bytes.
+    pub(crate) fn poll_read_up_to(
+        &mut self,
+        cx: &mut Context<'_>,
+        stream: &mut Stream,
+        max: u64,
+    ) -> Poll<io::Result<usize>> {
+        let mut limited = stream.take(max);
+        let result = pin!(limited.read_buf(self.tail())).poll(cx);
+        self.release();
+        result
+    }
+
     /// Returns the memory to the pool if the buffer is empty.
     pub(crate) fn release(&mut self) {
         if self.is_empty() && self.bytes.capacity() > 0 {

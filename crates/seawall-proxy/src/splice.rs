@@ -100,6 +100,7 @@ impl Splice {
                 Ok(len @ 1..) => {
                     let left = unread - len as u64;
                     from.decoder = if left == 0 { Decoder::Done } else { Decoder::Length(left) };
+                    from.was_spliced = true;
                     (to.encoder, to.has_written) = (Encoder::Length(unsent - len as u64), true);
                     (self.pipe, self.has_moved) = (Some(pipe), true);
                 }

@@ -4,19 +4,22 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use rustix::io::ioctl_fionread;
 use rustix::net::{SendFlags, send};
 use tokio::io::AsyncWrite;
 
 use super::decode::Decoder;
 use super::encode;
 use crate::body::{Frame, Sink, Source, invalid};
-use crate::buffer::Buffer;
+use crate::buffer::{Buffer, CAPACITY};
 use crate::message::BodyLength;
 use crate::stream::Stream;
 
 /// Smaller frames are copied, so that several go out in one write. Larger ones are written from where they
 /// are.
 const COPY_MAX: usize = 8 * 1024;
+/// Holds most heads.
+const SHORT_READ_BYTES: u64 = 4 * 1024;
 
 /// How the outgoing body is framed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +51,8 @@ pub(crate) struct Connection {
     pub(crate) encoder: Encoder,
     /// Set by every successful write.
     pub(crate) has_written: bool,
+    /// Whether the last incoming body was moved by `splice`.
+    pub(crate) was_spliced: bool,
 }
 
 impl Connection {
@@ -59,6 +64,7 @@ impl Connection {
             decoder: Decoder::Done,
             encoder: Encoder::Length(0),
             has_written: false,
+            was_spliced: false,
         }
     }
 
@@ -69,6 +75,27 @@ impl Connection {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
             result => Poll::Ready(result),
         }
+    }
+
+    /// Like [`Connection::poll_fill`], but the first read after a spliced body is short. The next body is probably
+    /// large too, and whatever is read with its head must be copied.
+    pub(crate) fn poll_fill_response(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if !self.was_spliced {
+            return self.poll_fill(cx);
+        }
+
+        let result = ready!(self.input.poll_read_up_to(cx, &mut self.stream, SHORT_READ_BYTES));
+        self.was_spliced = false;
+        Poll::Ready(result)
+    }
+
+    /// Whether enough of a large body has arrived to fill `input`, counting what is still in the socket.
+    pub(crate) fn could_fill_input(&self) -> bool {
+        let (Stream::Tcp(socket), Decoder::Length(length)) = (&self.stream, self.decoder) else {
+            return false;
+        };
+        length > CAPACITY as u64
+            && ioctl_fionread(socket).is_ok_and(|queued| queued + self.input.len() as u64 >= CAPACITY as u64)
     }
 
     /// Writes the queued output, and lets the kernel put it into one packet with the data that must follow.
@@ -184,5 +211,51 @@ impl Sink for Connection {
             _ if matches!(self.stream, Stream::Tcp(_)) => Poll::Ready(Ok(())),
             _ => Pin::new(&mut self.stream).poll_flush(cx),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    const QUEUED: usize = 10_000;
+
+    /// A connection with [`QUEUED`] bytes in its socket.
+    async fn connection() -> Connection {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut sender = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (socket, _) = listener.accept().await.unwrap();
+
+        let mut bytes = vec![0; QUEUED];
+        sender.write_all(&bytes).await.unwrap();
+        while socket.peek(&mut bytes).await.unwrap() < QUEUED {}
+        Connection::new(Stream::Tcp(socket))
+    }
+
+    #[tokio::test]
+    async fn only_the_first_read_after_a_spliced_body_is_short() {
+        for (was_spliced, reads) in [(false, [QUEUED, 0]), (true, [4096, QUEUED - 4096])] {
+            let mut connection = connection().await;
+            connection.was_spliced = was_spliced;
+            for expected in reads {
+                assert_eq!(poll_fn(|cx| connection.poll_fill_response(cx)).await.unwrap(), expected);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn bytes_in_the_socket_count_as_arrived() {
+        let mut connection = connection().await;
+        connection.decoder = Decoder::Length(1 << 20);
+        connection.input.tail().resize(CAPACITY - QUEUED - 1, 0);
+        assert!(!connection.could_fill_input());
+
+        connection.input.tail().push(0);
+        assert!(connection.could_fill_input());
     }
 }

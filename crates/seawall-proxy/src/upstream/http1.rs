@@ -78,7 +78,7 @@ impl Client {
     }
 
     fn poll_more(&mut self, cx: &mut Context<'_>, closed: &'static str) -> Poll<io::Result<()>> {
-        if ready!(self.connection.poll_fill(cx))? == 0 {
+        if ready!(self.connection.poll_fill_response(cx))? == 0 {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, closed)));
         }
         self.has_received = true;
@@ -134,6 +134,7 @@ impl Upstream for Client {
         while let Decoder::Length(length) = self.connection.decoder
             && (self.connection.input.len() as u64) < length
             && !self.connection.input.is_full()
+            && !self.connection.could_fill_input()
         {
             ready!(self.poll_more(cx, "the response is shorter than its Content-Length"))?;
             if any {
