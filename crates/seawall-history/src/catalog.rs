@@ -14,28 +14,31 @@ use crate::{Client, Error, Segment};
 
 /// Partitions. A billion messages in full segments put about 15,000 entries in each.
 const SLOTS: i32 = 256;
+/// Clusters limit the partitions that one query may name.
+const SLOTS_PER_QUERY: usize = 16;
 const PAGE_ENTRIES: usize = 500;
-/// Consecutive passes that must find a segment unused, so that a jump of the clock alone deletes nothing.
-const PASSES_MIN: i32 = 4;
+/// `keep_unused` is counted in this many periods, at most one per observation. So a step of the clock, or time in which
+/// no collector ran, shortens it by one period at most.
+const PERIODS: i32 = 5;
 
 /// For how long a segment has been without an index row. The default means that it is in use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Unused {
+    /// The start of the current period.
     since_ms: i64,
-    passes: i32,
+    /// The current period, from 1.
+    period: i32,
 }
 
 impl Unused {
-    /// The state after one more pass has found the segment unused.
+    /// The state after the segment has been found unused again; `None` once that has lasted for `keep`.
     #[must_use]
-    pub fn observed_at(self, now: Wall) -> Unused {
-        let since_ms = if self.passes == 0 { now.0 } else { self.since_ms.min(now.0) };
-        Unused { since_ms, passes: self.passes.saturating_add(1).min(PASSES_MIN) }
-    }
-
-    #[must_use]
-    pub fn has_expired(self, keep: Duration, now: Wall) -> bool {
-        self.passes >= PASSES_MIN && now.0.saturating_sub(self.since_ms) >= keep.as_millis() as i64
+    pub fn observed_at(self, now: Wall, keep: Duration) -> Option<Unused> {
+        let period_ms = keep.as_millis() as i64 / i64::from(PERIODS);
+        if self.period > 0 && now.0.saturating_sub(self.since_ms) < period_ms {
+            return Some(Unused { since_ms: self.since_ms.min(now.0), ..self });
+        }
+        (self.period < PERIODS).then(|| Unused { since_ms: now.0, period: self.period + 1 })
     }
 }
 
@@ -63,7 +66,7 @@ pub struct CatalogPage {
 impl Client {
     pub async fn catalog(&self, owner: &Identity, cursor: CatalogCursor) -> Result<CatalogPage, Error> {
         let select = format!(
-            "SELECT segment, unused_since, unused_passes FROM {} WHERE {}{} LIMIT {PAGE_ENTRIES}",
+            "SELECT segment, unused_since, unused_period FROM {} WHERE {}{} LIMIT {PAGE_ENTRIES}",
             self.table("catalog"),
             partition(owner, cursor.slot),
             cursor.after.map(|id| format!(" AND id > {id}")).unwrap_or_default(),
@@ -71,9 +74,9 @@ impl Client {
         let rows = self.connection.read::<(String, i64, i32)>(select, Consistency::LocalQuorum).await?;
 
         let mut entries = Vec::with_capacity(rows.len());
-        for (segment, since_ms, passes) in rows {
+        for (segment, since_ms, period) in rows {
             let segment = serde_json::from_str(&segment).map_err(Error::malformed)?;
-            entries.push(CatalogEntry { segment, unused: Unused { since_ms, passes } });
+            entries.push(CatalogEntry { segment, unused: Unused { since_ms, period } });
         }
 
         let next = match entries.get(PAGE_ENTRIES - 1) {
@@ -83,15 +86,31 @@ impl Client {
         Ok(CatalogPage { entries, next: (next.slot < SLOTS).then_some(next) })
     }
 
+    pub async fn is_catalog_empty(&self, owner: &Identity) -> Result<bool, Error> {
+        let slots = Vec::from_iter((0..SLOTS).map(|slot| slot.to_string()));
+        for some in slots.chunks(SLOTS_PER_QUERY) {
+            let select = format!(
+                "SELECT id FROM {} WHERE installation = '{}' AND slot IN ({}) LIMIT 1",
+                self.table("catalog"),
+                owner.installation(),
+                some.join(", ")
+            );
+            if !self.connection.read::<(i64,)>(select, Consistency::LocalQuorum).await?.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Writes a segment's whole entry, so that a race with its deletion leaves no partial row.
     pub async fn mark(&self, owner: &Identity, segment: &Segment, unused: Unused) -> Result<(), Error> {
         let insert = format!(
-            "INSERT INTO {} (installation, slot, id, segment, unused_since, unused_passes) VALUES (?, ?, ?, ?, ?, ?)",
+            "INSERT INTO {} (installation, slot, id, segment, unused_since, unused_period) VALUES (?, ?, ?, ?, ?, ?)",
             self.table("catalog")
         );
         let installation = owner.installation().to_string();
         let description = serde_json::to_string(segment).map_err(Error::malformed)?;
-        let values = (installation, slot(segment), segment.id, description, unused.since_ms, unused.passes);
+        let values = (installation, slot(segment), segment.id, description, unused.since_ms, unused.period);
         self.connection.write(insert, values).await
     }
 
@@ -116,19 +135,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expiry_needs_both_time_and_passes() {
-        let cases: [(&[i64], bool); 5] = [
-            (&[10, 40, 80, 110], true),
-            (&[10, 40, 80, 109], false),
-            (&[10, 11, 12, 13, 14, 15], false),
-            // The clock jumps ahead, or was ahead.
-            (&[10, 1_000_000], false),
-            (&[1_000_000, 10, 60, 110], true),
+    fn expiry_survives_retries_and_clock_steps() {
+        let cases: [(&[i64], bool); 6] = [
+            (&[10, 30, 50, 70, 90, 110], true),
+            (&[10, 30, 50, 70, 90, 109], false),
+            // A pass is retried, and the clock jumps ahead.
+            (&[10, 11, 12, 13, 14, 15, 9000, 9001], false),
+            // The clock was behind for a moment.
+            (&[9000, 9010, 10, 9030, 9040, 9050], false),
+            // It was ahead.
+            (&[9000, 10, 30, 50, 70, 90], false),
+            (&[9000, 10, 30, 50, 70, 90, 110], true),
         ];
-        for (passes, expected) in cases {
-            let unused = passes.iter().fold(Unused::default(), |unused, at| unused.observed_at(Wall(*at)));
-            let now = Wall(*passes.last().unwrap());
-            assert_eq!(unused.has_expired(Duration::from_millis(100), now), expected, "{passes:?}");
+        let keep = Duration::from_millis(100);
+        for (times, has_expired) in cases {
+            let unused =
+                times.iter().try_fold(Unused::default(), |unused, at| unused.observed_at(Wall(*at), keep));
+            assert_eq!(unused.is_none(), has_expired, "{times:?}");
         }
     }
 }

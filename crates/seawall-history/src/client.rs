@@ -16,7 +16,7 @@ const TABLES: [(&str, &str); 3] = [
     ("segments", "channel bigint, bucket bigint, id bigint, body blob, PRIMARY KEY ((channel, bucket), id)"),
     (
         "catalog",
-        "installation text, slot int, id bigint, segment text, unused_since bigint, unused_passes int,
+        "installation text, slot int, id bigint, segment text, unused_since bigint, unused_period int,
          PRIMARY KEY ((installation, slot), id)",
     ),
     ("settings", "name text PRIMARY KEY, value text"),

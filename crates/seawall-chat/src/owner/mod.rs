@@ -133,7 +133,7 @@ pub(crate) async fn join(
     let ownership = Ownership::new(host)?;
     let mut settings =
         Settings::new(crate::config::NAME, &storage.shards, OWNERSHIP, reachable(own_address).to_string());
-    if storage.tier().is_some() {
+    if storage.tier().is_some_and(|tier| !tier.config.move_back) {
         settings = settings.with_capability(crate::storage::tier::CAPABILITY);
     }
     let terms = Arc::new_cyclic(|terms| {

@@ -8,7 +8,7 @@ use super::boundary::{Order, Snapshot, Span};
 use super::channel_reader::ChannelReader;
 use super::rows::{id, json, list, opt_id, opt_text};
 use super::tier::{StoredMessage, StoredReaction};
-use super::{ChannelLocation, StorageError};
+use super::{ChannelLocation, READ_TIMEOUT, StorageError};
 use crate::id::Id;
 use crate::model::{CountDetails, Emoji, Message, MessageReference, Origin, Reaction, iso};
 use crate::{attachments, rich};
@@ -77,7 +77,7 @@ impl ChannelReader<'_> {
             let mut found = messages.iter().find(|message| message.id == target).cloned();
 
             if found.is_none() && !has_failed {
-                match self.message(target, Id(0)).await {
+                match self.referenced(target).await {
                     Ok(message) => found = message,
                     Err(error) => {
                         tracing::debug!(%error, "cannot read a referenced message");
@@ -89,6 +89,15 @@ impl ChannelReader<'_> {
             messages[at].is_reference_unavailable = found.is_none() && has_failed;
             messages[at].referenced_message = found.map(as_reference);
         }
+    }
+
+    /// Waits for one attempt only, because recent history and a guild's actor depend on it.
+    async fn referenced(&self, id: Id) -> Result<Option<Message>, StorageError> {
+        let limit = self.storage.tier().map_or(READ_TIMEOUT, |tier| tier.config.timeout);
+        let span = Span::only(id);
+        let snapshot = self.snapshot(span, || self.message_in_sql(id, Id(0))).await?;
+        let merged = tokio::time::timeout(limit, self.merge_messages(span, snapshot, Id(0))).await;
+        Ok(merged.unwrap_or(Err(StorageError::Timeout))?.pop())
     }
 
     async fn merge_messages(

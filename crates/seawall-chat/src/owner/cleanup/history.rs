@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use seawall_history::{CatalogCursor, Error};
+use seawall_history::CatalogCursor;
 use seawall_policy::{Mono, Wall};
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,10 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(86_400);
 /// The most work that a new owner repeats.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
-const CHANNELS_PER_READ: usize = 100;
+/// The mover's pause while a sweep or `move_back` brings messages back.
+const SHORT_INTERVAL: Duration = Duration::from_secs(10);
+/// Channels or segments.
+const ROWS_PER_READ: usize = 100;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum HistoryJob {
@@ -85,7 +88,8 @@ pub(super) fn start(term: &Arc<OwnershipTerm>) {
     }
 }
 
-/// For a process without the tier: looks whether the others use it, now and whenever it has joined them again.
+/// For a process without the tier: finds out whether the others use it. Nothing moves while a mover knows of this
+/// member, so it reads SQL only when it joins. A member with the tier counts too, since its view may be late.
 pub(in crate::owner) async fn watch_for_tier(client: &Client) {
     let storage = client.0.storage.clone();
     let tasks = client.0.tasks.clone();
@@ -93,13 +97,17 @@ pub(in crate::owner) async fn watch_for_tier(client: &Client) {
     let mut known = view.borrow().own().map(|member| member.number());
     storage.detect_tier().await;
 
+    view.mark_changed();
     let watch = async move {
         while view.changed().await.is_ok() {
             let number = view.borrow_and_update().own().map(|member| member.number());
-            if number != known {
-                known = number;
+            let has_mover = view.borrow().members().iter().any(|member| member.has_capability(CAPABILITY));
+            if has_mover {
+                storage.expect_tier();
+            } else if number != known {
                 storage.detect_tier().await;
             }
+            known = number;
         }
     };
     client.0.tasks.critical("chat-history-watch", async move {
@@ -150,11 +158,12 @@ impl Worker<'_> {
         let mut delay = self.first_delay(interval);
         let mut backoff = BACKOFF_MIN;
         loop {
-            tokio::time::sleep(delay).await;
+            self.pause(delay).await;
             self.job.working_since = self.job.term.clock.now();
             self.saved_at = self.job.working_since;
 
             let result = match self.kind {
+                HistoryJob::Mover if self.tier.config.move_back => self.recall_all().await,
                 HistoryJob::Mover => self.move_all().await,
                 HistoryJob::Collector => self.collect_all().await,
             };
@@ -173,6 +182,17 @@ impl Worker<'_> {
         }
     }
 
+    async fn pause(&self, delay: Duration) {
+        tokio::time::sleep(delay.min(SHORT_INTERVAL)).await;
+
+        let rest = delay.saturating_sub(SHORT_INTERVAL);
+        match self.kind {
+            HistoryJob::Mover if self.tier.config.move_back => {}
+            HistoryJob::Mover => drop(tokio::time::timeout(rest, self.tier.wake_mover.notified()).await),
+            HistoryJob::Collector => tokio::time::sleep(rest).await,
+        }
+    }
+
     /// What is left of the previous owner's pause.
     fn first_delay(&self, interval: Duration) -> Duration {
         match self.progress {
@@ -184,25 +204,19 @@ impl Worker<'_> {
     }
 
     async fn move_all(&mut self) -> Result<(), TierError> {
-        if !self.tier.config.move_back {
-            self.storage.claim_tier(self.tier).await?;
-        }
-        self.storage.mark_tier(!self.tier.config.move_back).await?;
+        self.storage.claim_tier(self.tier).await?;
+        self.storage.mark_tier(true).await?;
 
         loop {
             let after = self.pass().channel.unwrap_or(ScanKey::START);
-            let channels = self.storage.channels_after(after, CHANNELS_PER_READ).await?;
+            let channels = self.storage.channels_after(after, ROWS_PER_READ).await?;
             if channels.is_empty() {
                 return Ok(());
             }
 
             for (key, location) in channels {
-                if self.tier.config.move_back {
-                    self.recall_channel(location, key.id).await?;
-                } else {
-                    let result = self.move_channel(location, key.id).await;
-                    self.skip_damage(result)?;
-                }
+                let result = self.move_channel(location, key.id).await;
+                self.skip_damage(result)?;
                 self.pass().channel = Some(key);
                 self.after_step().await;
             }
@@ -220,24 +234,30 @@ impl Worker<'_> {
         Ok(())
     }
 
-    async fn recall_channel(&mut self, location: ChannelLocation, channel: Id) -> Result<(), TierError> {
-        let mut before = i64::MAX;
-        while let Some(segment) =
-            self.storage.segments_before(location.hk(channel), channel, before, 1).await?.pop()
-        {
-            let result = self.storage.recall_segment(&segment).await;
-            self.skip_damage(result.map_err(TierError::from))?;
-            before = segment.first_id;
-            self.after_step().await;
+    /// Needs no saved position: the index lists what is left.
+    async fn recall_all(&mut self) -> Result<(), TierError> {
+        self.storage.mark_tier(false).await?;
+
+        let mut after = None;
+        loop {
+            let segments = self.storage.segments_after(after, ROWS_PER_READ).await?;
+            if segments.is_empty() {
+                return Ok(());
+            }
+
+            for segment in segments {
+                let result = self.storage.recall_segment(&segment).await;
+                self.skip_damage(result.map_err(TierError::from))?;
+                after = Some(segment);
+                self.after_step().await;
+            }
         }
-        Ok(())
     }
 
     async fn collect_all(&mut self) -> Result<(), TierError> {
-        match self.tier.client.check_holder(&self.tier.identity).await {
-            // The mover claims it, or reports why not.
-            Err(Error::Unclaimed) => return Ok(()),
-            checked => checked?,
+        // The mover claims the keyspace, or reports why not.
+        if !self.storage.has_ever_used_tier().await? || self.tier.client.holder().await?.is_none() {
+            return Ok(());
         }
 
         let mut cursor = self.pass().catalog;
@@ -249,7 +269,7 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// A process without the tier could neither show nor erase what moves.
+    /// A process without the tier could neither show nor erase what moves, and one with `move_back` is about to lose it.
     fn check_members(&self) -> Result<(), TierError> {
         let view = self.job.term.ownership.view();
         let unable = view.members().iter().find(|member| !member.has_capability(CAPABILITY));

@@ -54,6 +54,11 @@ impl Sweep {
 
     /// Saves the state under `name`, unless it was saved recently.
     pub(super) async fn checkpoint(&mut self, job: &mut Job, name: &str) -> JobResult {
+        // Otherwise the segments that a sweep brings back could fill the shards before the mover's next pass.
+        if let Some(tier) = job.term.storage.tier() {
+            tier.wake_mover.notify_one();
+        }
+
         job.throttle(0).await;
         let now = job.term.clock.now();
         if self.saved_at.is_none_or(|at| now.since(at) >= SAVE_INTERVAL) {

@@ -2,9 +2,10 @@
 //! those whose move never committed or was lost.
 //!
 //! The marks are in the keyspace, and a pass clears those of indexed segments. So an index row that a failover or a
-//! restore brings back saves its segment.
+//! restore brings back saves its segment. Only the holder marks and deletes, but every copy of the installation clears
+//! marks: a mistaken take-over must not cost a running original its messages.
 
-use seawall_history::{CatalogCursor, CatalogEntry, Unused};
+use seawall_history::{CatalogCursor, CatalogEntry, Error, Unused};
 use seawall_policy::Wall;
 use seawall_store::Batch;
 
@@ -29,23 +30,33 @@ impl Storage {
 
     async fn collect_entry(&self, tier: &Tier, entry: CatalogEntry, now: Wall) -> Result<(), TierError> {
         let segment = &entry.segment;
-        let is_indexed = self.is_segment_indexed(segment).await?;
-        let unused = if is_indexed { Unused::default() } else { entry.unused.observed_at(now) };
-        let has_expired = unused.has_expired(tier.config.keep_unused, now);
-        if unused == entry.unused && !has_expired {
+        if self.is_segment_indexed(segment).await? {
+            if entry.unused != Unused::default() {
+                tier.client.mark(&tier.identity, segment, Unused::default()).await?;
+            }
             return Ok(());
         }
 
-        tier.client.check_holder(&tier.identity).await?;
-        if !has_expired {
+        let unused = entry.unused.observed_at(now, tier.config.keep_unused);
+        if unused == Some(entry.unused) {
+            return Ok(());
+        }
+        match tier.client.check_holder(&tier.identity).await {
+            // The mover reports it.
+            Err(Error::NotHolder(_)) => return Ok(()),
+            checked => checked?,
+        }
+        if let Some(unused) = unused {
             return Ok(tier.client.mark(&tier.identity, segment, unused).await?);
         }
 
         // A commit also proves that the shard has not been split or replaced.
         match self.commit_tier(Batch::new(segment.hk, exclude_ops(segment))).await {
-            Ok(()) => Ok(tier.client.delete(&tier.identity, segment).await?),
-            Err(StorageError::Conflict { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
+            Err(StorageError::Conflict { .. }) => return Ok(()),
+            result => result?,
         }
+        tier.client.delete(&tier.identity, segment).await?;
+        tier.collected.inc();
+        Ok(())
     }
 }

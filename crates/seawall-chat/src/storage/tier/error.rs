@@ -12,8 +12,12 @@ pub(crate) enum TierError {
     Storage(#[from] StorageError),
     #[error(transparent)]
     Client(#[from] Error),
-    #[error("waiting for {0}, which runs an older release or lacks chat.history.nodes")]
+    #[error(
+        "waiting for {0}, which runs an older release, lacks chat.history.nodes or has chat.history.move_back"
+    )]
     MemberWithoutTier(String),
+    #[error("keyspace {0} holds messages of an earlier chat database; choose another chat.history.keyspace")]
+    EarlierDatabase(String),
     #[error("messages stay in SQL until backup.url accepts their copy; see `seawall doctor` and the log")]
     NotBackedUp,
 }

@@ -73,6 +73,11 @@ const SINCE: Sql = Sql {
                                          WHERE s.hk = $1 AND s.channel_id = $2 AND s.first_id <= $3), $3)
            ORDER BY first_id LIMIT $4",
 };
+const AFTER: Sql = Sql {
+    name: "a page of all segments",
+    text: "SELECT * FROM chat_segments WHERE (hk, channel_id, first_id) > ($1, $2, $3)
+           ORDER BY hk, channel_id, first_id LIMIT $4",
+};
 const FIND: Sql = Sql {
     name: "a segment",
     text: "SELECT id FROM chat_segments WHERE hk = $1 AND channel_id = $2 AND first_id = $3 AND id = $4",
@@ -182,6 +187,17 @@ impl Storage {
     ) -> Result<Vec<Segment>, StorageError> {
         let found = self.read(&SINCE, hk, vec![channel.into(), from.into(), i64::from(max).into()]).await?;
         found.rows.iter().map(|row| Ok(Segment::from_row(row)?)).collect()
+    }
+
+    /// The next `max` segments of all channels.
+    pub(crate) async fn segments_after(
+        &self,
+        after: Option<Segment>,
+        max: usize,
+    ) -> Result<Vec<Segment>, StorageError> {
+        let start = after.map_or([i64::MIN; 3], |segment| [segment.hk, segment.channel, segment.first_id]);
+        let rows = self.merged(&AFTER, start.map(Value::Int).into(), max).await?;
+        rows.iter().map(|row| Ok(Segment::from_row(row)?)).collect()
     }
 
     pub(super) async fn is_segment_indexed(&self, segment: &Segment) -> Result<bool, StorageError> {

@@ -151,10 +151,19 @@ impl Storage {
         })
     }
 
+    /// Loads a segment that is about to leave the index, when any message that it lacked would be lost.
+    pub(super) async fn load_to_replace(&self, segment: &Segment) -> Result<Messages, StorageError> {
+        let messages = self.load_segment(segment).await?;
+        if messages.len() as i64 != segment.messages {
+            return Err(StorageError::Failed(format!("history segment {} is incomplete", segment.name())));
+        }
+        Ok(messages)
+    }
+
     /// Brings a segment's messages back to SQL. Also succeeds if it has left the index, in which case they may be in
     /// another segment.
     pub(crate) async fn recall_segment(&self, segment: &Segment) -> Result<(), StorageError> {
-        let messages = self.load_segment(segment).await?;
+        let messages = self.load_to_replace(segment).await?;
         match self.commit_tier(Batch::new(segment.hk, restore_ops(segment, &messages))).await {
             Err(StorageError::Conflict { op: 0 }) => return Ok(()),
             Err(StorageError::Conflict { .. }) => return Err(duplicate(segment)),

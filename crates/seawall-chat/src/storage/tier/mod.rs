@@ -27,12 +27,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 pub(crate) use seawall_history::Segment;
+use seawall_history::index::MARKER_SETTING;
 use seawall_history::{Client, Config, Error};
 use seawall_net::host::{Fault, Host};
 use seawall_net::telemetry::Counter;
 use seawall_store::installation::Identity;
 use seawall_store::uploads::UploadBackup;
 use seawall_store::{Batch, Files, Op, Sql};
+use tokio::sync::Notify;
 
 pub(crate) use self::error::{TierError, UNAVAILABLE, read_error};
 pub(super) use self::index::SCHEMA;
@@ -41,14 +43,14 @@ use self::load::Loader;
 pub(crate) use self::message::{StoredMessage, StoredReaction};
 use super::{Storage, StorageError};
 
-/// What a process that can read the tier announces to the others.
+/// What a process announces to the others if messages may move.
 pub(crate) const CAPABILITY: &str = "history";
 
 const MARKER_HK: i64 = i64::MIN;
 
 const IN_USE: Sql = Sql {
     name: "whether the history tier is in use",
-    text: "SELECT hk FROM chat_settings WHERE hk = $1 AND name = 'history' UNION ALL SELECT hk FROM chat_segments LIMIT $2",
+    text: "SELECT hk FROM chat_settings WHERE hk = $1 AND name = $2 UNION ALL SELECT hk FROM chat_segments LIMIT $3",
 };
 const MARK: Sql = Sql {
     name: "mark the history tier as in use",
@@ -90,6 +92,9 @@ pub(crate) struct Tier {
     loader: Loader,
     moved: Counter,
     recalled: Counter,
+    collected: Counter,
+    /// Ends the mover's pause early.
+    pub(crate) wake_mover: Notify,
 }
 
 impl Tier {
@@ -105,6 +110,10 @@ impl Tier {
             recalled: host
                 .metrics
                 .counter("history_recalled_messages", "Messages brought back from the history tier"),
+            collected: host
+                .metrics
+                .counter("history_collected_segments", "Unused segments deleted from the history tier"),
+            wake_mover: Notify::new(),
         })
     }
 
@@ -149,18 +158,25 @@ impl Storage {
         self.tier().is_some() || self.tier.is_used_by_others.load(Ordering::Relaxed)
     }
 
-    /// Finds out whether other processes use the tier, and assumes so after an error. Nothing moves while a process
-    /// without the tier is a member, so it need only look whenever it becomes one.
+    /// Finds out whether other processes use the tier, and assumes so after an error.
     pub(crate) async fn detect_tier(&self) {
-        let found = self.merged(&IN_USE, vec![MARKER_HK.into()], 1).await;
-        let is_unused = found.is_ok_and(|rows| rows.is_empty());
-        self.tier.is_used_by_others.store(!is_unused, Ordering::Relaxed);
+        let is_used = self.has_setting_or_segments("history").await.unwrap_or(true);
+        self.tier.is_used_by_others.store(is_used, Ordering::Relaxed);
+    }
+
+    /// Notes that another process may start to move messages.
+    pub(crate) fn expect_tier(&self) {
+        self.tier.is_used_by_others.store(true, Ordering::Relaxed);
     }
 
     /// Records whether messages may move, for the processes that join later.
     pub(crate) async fn mark_tier(&self, is_used: bool) -> Result<(), StorageError> {
-        let op = Op::any(if is_used { &MARK } else { &UNMARK }, vec![MARKER_HK.into()]);
-        let ops = vec![op, backup::create_marker()?];
+        let args = vec![MARKER_HK.into()];
+        let ops = if is_used {
+            vec![Op::any(&MARK, args), backup::create_marker()?]
+        } else {
+            vec![Op::any(&UNMARK, args)]
+        };
         self.write_unannounced(Batch::new(MARKER_HK, ops)).await.map(drop)
     }
 
@@ -171,6 +187,21 @@ impl Storage {
         if checked == Err(Error::Unclaimed) && !self.has_segments().await? {
             return Ok(tier.take_over().await?);
         }
-        Ok(checked?)
+        checked?;
+
+        // After `installation forget`, an empty database has the same identity, and would collect every segment.
+        if self.has_ever_used_tier().await? || tier.client.is_catalog_empty(&tier.identity).await? {
+            return Ok(());
+        }
+        Err(TierError::EarlierDatabase(tier.config.keyspace.clone()))
+    }
+
+    /// Whether a mover has ever got past [`Storage::claim_tier`] on this database.
+    pub(crate) async fn has_ever_used_tier(&self) -> Result<bool, StorageError> {
+        self.has_setting_or_segments(MARKER_SETTING).await
+    }
+
+    async fn has_setting_or_segments(&self, name: &str) -> Result<bool, StorageError> {
+        Ok(!self.merged(&IN_USE, vec![MARKER_HK.into(), name.into()], 1).await?.is_empty())
     }
 }

@@ -106,7 +106,7 @@ impl Storage {
         let replaced = previous.filter(|segment| segment.last_id >= first || pack::is_small(segment));
         let mut merged = rows.clone();
         if let Some(segment) = &replaced {
-            merged.extend_from_slice(&self.load_segment(segment).await?);
+            merged.extend_from_slice(&self.load_to_replace(segment).await?);
             merged.sort_by_key(|message| message.id);
             if merged.windows(2).any(|pair| pair[0].id == pair[1].id) {
                 // Unless another mover has just taken these rows, the data is damaged.

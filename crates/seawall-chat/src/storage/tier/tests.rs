@@ -218,6 +218,25 @@ async fn segment_is_either_indexed_or_collected() {
 }
 
 #[tokio::test]
+async fn stalled_move_and_recall_do_not_undo_a_deletion() {
+    let fixture = Fixture::with(&[message(1, 1, 0), message(2, 1, 0)]).await;
+    let storage = &fixture.storage;
+    let old = fixture.move_all().await[0];
+    fixture.insert(&[message(3, 1, 0)]).await;
+    let stalled = storage.plan_in_memory(everything()).await.unwrap();
+
+    // The new segment starts at the same message as the old one.
+    storage.recall_segment(&old).await.unwrap();
+    fixture.write(ops::message_delete(LOCATION, CHANNEL, Id(2)).into()).await.unwrap();
+    storage.move_to_memory(hk(), CHANNEL, Id(1), Id(1)).await;
+
+    assert_eq!(storage.commit_move(everything(), &stalled).await, Ok(0));
+    storage.recall_segment(&old).await.unwrap();
+    let left = storage.message_users(LOCATION, CHANNEL, (Id(0), Id(9)), 9).await.unwrap();
+    assert_eq!(Vec::from_iter(left.iter().map(|message| message.id.0)), [1, 3]);
+}
+
+#[tokio::test]
 async fn moved_history_never_reads_as_empty() {
     let fixture = Fixture::with(&[message(1, 1, 0)]).await;
     let storage = &fixture.storage;
@@ -250,6 +269,8 @@ mod cluster {
     use super::*;
 
     const DAY_MS: i64 = 86_400_000;
+    /// Passes on these days delete an unused segment.
+    const EXPIRY_DAYS: [i64; 6] = [1, 3, 5, 7, 9, 11];
 
     fn tier(node: &Cassandra, keyspace: &str, identity: Identity) -> Tier {
         let config = Config {
@@ -300,14 +321,14 @@ mod cluster {
 
         // A promotion brings the index row back, and the next deletion starts a new period.
         fixture.write(discard_ops(&segment)).await.unwrap();
-        collect_on(&[1, 2, 3], storage, tier).await.unwrap();
+        collect_on(&[1, 3], storage, tier).await.unwrap();
         fixture.write(index::add_ops(&segment).into()).await.unwrap();
         collect_on(&[20], storage, tier).await.unwrap();
         fixture.write(discard_ops(&segment)).await.unwrap();
-        collect_on(&[21, 22, 23, 27], storage, tier).await.unwrap();
+        collect_on(&[21, 23, 25, 27, 29], storage, tier).await.unwrap();
         let body = tier.client.get(&segment).await.unwrap();
 
-        collect_on(&[28], storage, tier).await.unwrap();
+        collect_on(&[31], storage, tier).await.unwrap();
         tier.client.put(&tier.identity, &segment, &body).await.unwrap();
         assert_eq!(
             tier.client.get(&segment).await,
@@ -323,7 +344,7 @@ mod cluster {
 
     #[tokio::test]
     #[ignore = "cargo xtask verify history"]
-    async fn only_the_holder_changes_a_keyspace() {
+    async fn only_the_holder_adds_and_deletes_segments() {
         needs!(CASSANDRA);
         let node = Cassandra::shared().await;
         let (fixture, segment) = moved(&node).await;
@@ -340,11 +361,22 @@ mod cluster {
         let copy = tier(&node, &original.config.keyspace, original.identity.branch("").unwrap());
         copy.client.get(&segment).await.unwrap();
         assert!(is_refused(storage.claim_tier(&copy).await));
-        fixture.write(discard_ops(&segment)).await.unwrap();
-        assert!(is_refused(collect_on(&[1], storage, &copy).await));
+        // The copy was restored to a moment before the move.
+        let restored = Fixture::with(&[]).await;
+        collect_on(&EXPIRY_DAYS, &restored.storage, &copy).await.unwrap();
+        copy.client.get(&segment).await.unwrap();
 
         copy.take_over().await.unwrap();
         storage.claim_tier(&copy).await.unwrap();
         assert!(is_refused(storage.move_step(original, LOCATION, CHANNEL, 0, Id(999)).await.map(drop)));
+
+        // The original keeps its segment for as long as it runs.
+        for days in EXPIRY_DAYS.chunks(3) {
+            collect_on(days, &restored.storage, &copy).await.unwrap();
+            collect_on(&days[2..], storage, original).await.unwrap();
+        }
+        copy.client.get(&segment).await.unwrap();
+        collect_on(&EXPIRY_DAYS, &restored.storage, &copy).await.unwrap();
+        assert_eq!(copy.client.get(&segment).await, Err(Error::Missing(segment.name())));
     }
 }
