@@ -80,6 +80,7 @@ mod graph_crash;
 mod graph_reopened;
 mod harness;
 mod health;
+mod history_jobs;
 mod history_tls;
 mod imports;
 mod installation;
