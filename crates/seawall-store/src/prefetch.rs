@@ -61,6 +61,10 @@ impl Prefetcher {
         }
     }
 
+    pub(crate) fn has_reader(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).strong_count() > 0
+    }
+
     pub(crate) fn begin(&self) -> Option<Prefetch> {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade()?;
         Some(Prefetch(state.try_lock_owned().ok().filter(|state| state.wants_bodies())))

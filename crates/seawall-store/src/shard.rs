@@ -445,6 +445,12 @@ impl Shard {
         self.core().file.is_some()
     }
 
+    /// Whether the shard's database is a round trip of 5 ms or more away.
+    #[must_use]
+    pub fn is_distant(&self) -> bool {
+        self.core().is_distant.load(Ordering::Relaxed)
+    }
+
     /// Whether both shards are in one PostgreSQL database, or were both opened from files.
     #[must_use]
     pub fn shares_database(&self, other: &Shard) -> bool {

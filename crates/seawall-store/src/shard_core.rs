@@ -51,6 +51,8 @@ pub(crate) struct Core {
     pub(crate) tail: Tail,
     pub(crate) headers: RecentHeaders,
     pub(crate) prefetcher: Prefetcher,
+    /// See [`crate::Shard::is_distant`].
+    pub(crate) is_distant: AtomicBool,
     /// The newest position this process knows to be committed.
     pub(crate) newest: watch::Sender<Position>,
     /// See [`crate::Shard::last_polled_at`].

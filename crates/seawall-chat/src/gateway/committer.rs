@@ -10,6 +10,8 @@ use crate::storage::{FENCES_MAX, JOURNAL_ROW_BYTES, JournalRow};
 /// Minimum time between the starts of two commits. It limits a gateway to 50 transactions a second whatever the
 /// message rate, so that further gateways add little load. An event after a quiet period does not wait.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(20);
+/// The same for a distant database, whose round trips delay an event enough already. It keeps up with the store's polls.
+const COMMIT_INTERVAL_DISTANT: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs until the runtime is dropped, because sessions receive events during a drain too.
@@ -18,7 +20,9 @@ pub(super) async fn run(env: Arc<Env>, log: Arc<Log>) {
     loop {
         log.has_rows.notified().await;
         while let Some(row) = log.take_row() {
-            let pause = tokio::time::sleep(COMMIT_INTERVAL);
+            let is_distant = env.storage.is_journal_distant(&env.gateway);
+            let pause =
+                tokio::time::sleep(if is_distant { COMMIT_INTERVAL_DISTANT } else { COMMIT_INTERVAL });
             commit(&env, &log, &row, &mut last_fence).await;
             env.metrics.journal_commits.inc();
             log.publish(row.end);

@@ -16,7 +16,7 @@ const PAGE_ROWS: usize = 5000;
 pub const FENCES_MAX: usize = 5000;
 /// Rows of each table deleted in one step, so that no caller waits behind a long delete.
 const SWEEP_ROWS: usize = 250;
-/// Steps of one sweep on one shard. A gateway writes about 3,000 rows a minute.
+/// Steps of one sweep on one shard. A gateway writes up to 6,000 rows a minute.
 const SWEEP_STEPS_MAX: usize = 200;
 
 pub(super) const fn migration(version: u32) -> Migration {
@@ -129,6 +129,11 @@ impl Storage {
     /// Whether the shards were opened on PostgreSQL, where other machines can read them.
     pub(crate) fn is_shared(&self) -> bool {
         self.shards.iter().all(|shard| !shard.is_local())
+    }
+
+    /// See [`seawall_store::Shard::is_distant`].
+    pub(crate) fn is_journal_distant(&self, gateway: &str) -> bool {
+        self.shards.of(hk_journal(gateway)).is_distant()
     }
 
     /// Appends a row. Returns the fences committed before it whose id is above `after`, at most [`FENCES_MAX`].

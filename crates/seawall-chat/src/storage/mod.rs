@@ -241,7 +241,7 @@ impl Storage {
     /// One attempt at an idempotent batch. It takes no change stream position, and so wakes no follower.
     async fn write_unannounced(&self, batch: Batch) -> Result<Committed, StorageError> {
         let deadline = self.write_deadline(batch.hk);
-        let write = self.shards.of(batch.hk).write_repeatable(batch, deadline.at);
+        let write = self.shards.of(batch.hk).write_unannounced(batch, deadline.at);
         Committed::from_written(write.await)
     }
 

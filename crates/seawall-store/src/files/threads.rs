@@ -69,6 +69,7 @@ impl Inner {
             newest_as_of: AtomicU64::new(0),
             headers: Default::default(),
             prefetcher: Default::default(),
+            is_distant: Default::default(),
             newest: watch::Sender::new(replica.as_ref().map_or(Position(0), |replica| replica.position)),
             epoch: AtomicU64::new(0),
             backlog: AtomicUsize::new(0),

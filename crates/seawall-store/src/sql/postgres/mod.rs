@@ -22,6 +22,7 @@ mod move_source;
 mod move_target;
 pub(crate) mod neighbours;
 mod one_trip;
+mod poll_pace;
 mod pool;
 mod read;
 mod remote;

@@ -2,10 +2,10 @@
 //!
 //! Each round is one transaction that reads every shard's position. It doubles as the heartbeat: a round
 //! without a response discards the pool's connections that have had none either. Rounds are at least
-//! [`limits::WATCH_EVERY`] apart, and one runs
+//! [`limits::WATCH_EVERY`] apart, with one exception (see `poll_pace`), and one runs
 //!
 //! - when another process sends a notification, which it does after committing events;
-//! - to send that notification. Writers do not, because NOTIFY serializes commits on one lock;
+//! - to send that notification, if the writer has left it to the monitor;
 //! - at that minimum interval for a while after finding events that were not announced, as happens through a
 //!   pooler or beside an older build;
 //! - otherwise every [`limits::HEARTBEAT_EVERY`], or [`limits::POLL_EVERY`] if notifications do not arrive or the
@@ -33,6 +33,7 @@ use super::driver::TimedOut;
 use super::failure::{Failure, is_lock_timeout};
 use super::fast_poll::FastPoll;
 use super::history::{self, Source, Stamp};
+use super::poll_pace::PollPace;
 use super::pool::Pool;
 use super::replica;
 use super::session::Session;
@@ -146,6 +147,7 @@ impl Monitor {
             used_at: Mono(0),
             renew_at: Some(pool.clock.now() + limits::REGISTRATION_EVERY),
             fast_poll: FastPoll::default(),
+            pace: PollPace::default(),
             is_failing: false,
         };
         let thread = thread::Builder::new().name("store-monitor".to_owned()).spawn(|| poller.run())?;
@@ -195,6 +197,7 @@ struct Poller {
     /// When to renew the registrations; `None` while the process is idle and has ended them.
     renew_at: Option<Mono>,
     fast_poll: FastPoll,
+    pace: PollPace,
     is_failing: bool,
 }
 
@@ -204,7 +207,9 @@ impl Poller {
             self.pool.close_idle();
             let started = self.pool.clock.now();
             let interval = self.step(started);
-            thread::sleep(limits::WATCH_EVERY.saturating_sub(self.pool.clock.now().since(started)));
+            let prefetches = self.monitor.shards().iter().any(|shard| shard.core.prefetcher.has_reader());
+            thread::sleep(self.pace.pause(self.pool.clock.now().since(started), prefetches));
+
             let timeout = interval.saturating_sub(limits::WATCH_EVERY);
             match &mut self.session {
                 Some(session) => session.driver.wait_for_notification(&self.monitor.wake, timeout),
@@ -220,7 +225,7 @@ impl Poller {
         if statements.is_empty() {
             return;
         }
-        self.session = self.session.take().or_else(|| connect(&self.pool).ok());
+        self.session = self.session.take().or_else(|| connect(&self.pool, &mut self.pace).ok());
         let deadline = self.pool.clock.now() + limits::POLL_TIME_MAX;
         self.session.take_if(|session| {
             statements
@@ -270,6 +275,9 @@ impl Poller {
             }
             return limits::CONNECT_PAUSE_MAX;
         };
+        shards
+            .iter()
+            .for_each(|shard| shard.core.is_distant.store(self.pace.is_distant(), Ordering::Relaxed));
         let link = self.session.as_ref().map(|session| &session.driver.link);
         if is_notified || (announce && link.is_some_and(|link| link.has_echo)) {
             self.fast_poll.record_announcement(now);
@@ -302,7 +310,7 @@ impl Poller {
     fn round(&mut self, shards: &[Arc<Watched>], mut announce: bool) -> Result<bool, String> {
         let session = match &mut self.session {
             Some(session) => session,
-            none => none.insert(connect(&self.pool)?),
+            none => none.insert(connect(&self.pool, &mut self.pace)?),
         };
         let deadline = || self.pool.clock.now() + limits::POLL_TIME_MAX;
         let is_followed_here = |shard: &&Arc<Watched>| shard.core.is_direct_use() && shard.core.is_watched();
@@ -333,6 +341,7 @@ impl Poller {
                 }
             };
             announce = false;
+            self.pace.record(self.pool.clock.now().since(started));
             has_new_events |= record(shards, requests, &rows, started, &mut unadmitted);
             if is_renewal_due {
                 let renew = |shard: &&Watched| history::heartbeat_sql(&shard.schema, &shard.core.witness);
@@ -362,12 +371,16 @@ impl Poller {
 }
 
 /// Connects, and listens unless the connection leads through a pooler or may lead to a standby, which has no LISTEN.
-fn connect(pool: &Pool) -> Result<Session, String> {
+fn connect(pool: &Pool, pace: &mut PollPace) -> Result<Session, String> {
+    *pace = PollPace::default();
     let mut session = pool.connect().map_err(|error| chain(&error))?;
     if session.is_direct() && !pool.server.is_read_only() {
         // If this fails or its notification does not come back, the monitor polls more often.
-        let deadline = pool.clock.now() + limits::POLL_TIME_MAX;
+        let started = pool.clock.now();
+        let deadline = started + limits::POLL_TIME_MAX;
         drop(session.execute_by(&format!("{LISTEN}; {NOTIFY}"), deadline).map_err(no_response)?);
+        // A poll of many shards is slow even nearby.
+        pace.record(pool.clock.now().since(started));
     }
     let (server, is_direct, is_listening) = (&pool.server, session.is_direct(), session.driver.link.has_echo);
     tracing::info!(%server, is_direct, is_listening, "following the database's changes");
