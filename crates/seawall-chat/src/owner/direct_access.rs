@@ -13,9 +13,19 @@ use crate::id::Id;
 use crate::storage::Storage;
 
 pub(super) async fn check_can_reach(storage: &Storage, sender: Id, recipient: Id) -> Result<(), ApiError> {
-    let (share_a_guild, active) =
-        tokio::try_join!(storage.share_a_guild(sender, recipient), storage.active_user(recipient))?;
-    if share_a_guild && active.is_some() { Ok(()) } else { Err(ApiError::CannotMessageUser) }
+    guild_that_permits(storage, sender, recipient, None).await.map(drop)
+}
+
+/// A guild through which `sender` may write to `recipient`. The `likely` one is checked first.
+async fn guild_that_permits(
+    storage: &Storage,
+    sender: Id,
+    recipient: Id,
+    likely: Option<Id>,
+) -> Result<Id, ApiError> {
+    let (guild, active) =
+        tokio::try_join!(storage.shared_guild(sender, recipient, likely), storage.active_user(recipient))?;
+    active.and(guild).ok_or(ApiError::CannotMessageUser)
 }
 
 /// Whether a command shows something new to the other users.
@@ -51,8 +61,12 @@ impl GuildActor {
             if other.id == sender {
                 continue;
             }
-            match Box::pin(check_can_reach(&self.term.storage, sender, other.id)).await {
-                Ok(()) => return Ok(()),
+            let likely = *self.shared_guild.lock();
+            match Box::pin(guild_that_permits(&self.term.storage, sender, other.id, likely)).await {
+                Ok(guild) => {
+                    *self.shared_guild.lock() = Some(guild);
+                    return Ok(());
+                }
                 // An earlier error of the store leaves the question open.
                 Err(ApiError::CannotMessageUser) if result.is_err() => {}
                 Err(error) => result = Err(error),

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use seawall_net::trace::Scoped;
 use seawall_policy::Mono;
 use tokio::sync::mpsc;
@@ -47,6 +48,8 @@ pub(super) struct GuildActor {
     pub(super) last_posted: HashMap<(Id, Id), Mono>,
     /// For a DM: whether it is open for both users.
     pub(super) is_direct_open: bool,
+    /// For a DM: the guild that its users shared at the last check.
+    pub(super) shared_guild: Mutex<Option<Id>>,
     /// New ids exceed it, so that messages stay in order whatever any owner's clock did.
     newest_id: AtomicU64,
 }
@@ -132,6 +135,7 @@ impl GuildActor {
             pipeline: Pipeline::new(),
             last_posted: HashMap::new(),
             is_direct_open: false,
+            shared_guild: Mutex::new(None),
             newest_id: AtomicU64::new(newest.unwrap_or_default().0),
         }))
     }

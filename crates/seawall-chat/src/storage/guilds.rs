@@ -145,21 +145,36 @@ impl Storage {
         Ok(!self.read(&MEMBER, hk_guild(guild), vec![guild.into(), user.into()]).await?.rows.is_empty())
     }
 
-    /// Whether two users are members of one guild.
-    pub(crate) async fn share_a_guild(&self, one: Id, other: Id) -> Result<bool, StorageError> {
+    /// A guild that has both users as members. It takes one round trip less if the `likely` one does.
+    pub(crate) async fn shared_guild(
+        &self,
+        one: Id,
+        other: Id,
+        likely: Option<Id>,
+    ) -> Result<Option<Id>, StorageError> {
+        if let Some(guild) = likely
+            && matches!(self.are_members(guild, one, other).await, Ok(true))
+        {
+            return Ok(likely);
+        }
+
         let (mut guilds, of_other) = tokio::try_join!(self.guilds_of(one), self.guilds_of(other))?;
         guilds.retain(|guild| of_other.contains(guild));
 
         // A lookup row may be stale. An unavailable shard matters only if no other guild has both users.
-        let mut result = Ok(false);
+        let mut result = Ok(None);
         for guild in guilds {
-            match tokio::try_join!(self.is_member(guild, one), self.is_member(guild, other)) {
-                Ok((true, true)) => return Ok(true),
-                Ok(_) => {}
+            match self.are_members(guild, one, other).await {
+                Ok(true) => return Ok(Some(guild)),
+                Ok(false) => {}
                 Err(error) => result = Err(error),
             }
         }
         result
+    }
+
+    async fn are_members(&self, guild: Id, one: Id, other: Id) -> Result<bool, StorageError> {
+        Ok(tokio::try_join!(self.is_member(guild, one), self.is_member(guild, other))? == (true, true))
     }
 
     pub async fn is_banned(&self, guild: Id, user: Id) -> Result<bool, StorageError> {

@@ -136,8 +136,14 @@ impl ChannelReader<'_> {
     }
 
     async fn message_in_sql(&self, id: Id, reader: Id) -> Result<Vec<Message>, StorageError> {
-        let rows = self.read(&MESSAGE, vec![id.into()]).await?;
-        self.assemble(&rows, reader).await
+        // At once, because the guild's other messages wait while a reply reads its target.
+        let (rows, reactions) =
+            tokio::join!(self.read(&MESSAGE, vec![id.into()]), self.reactions_between(id, id, reader));
+        let Some(row) = rows?.pop() else { return Ok(Vec::new()) };
+
+        let mut message = parse_with_reference(&row, self.location)?;
+        message.reactions = reactions?.remove(&id).unwrap_or_default();
+        Ok(vec![message])
     }
 
     /// Scans a primary key range, in smaller steps if the result exceeds the store's size limit.
@@ -182,18 +188,27 @@ impl ChannelReader<'_> {
         reader: Id,
     ) -> Result<(), StorageError> {
         let Some((first, last)) = messages.first().zip(messages.last()) else { return Ok(()) };
-        let args = vec![first.id.min(last.id).into(), first.id.max(last.id).into(), reader.into()];
-
-        let mut all: HashMap<Id, Vec<Reaction>> = HashMap::new();
-        for row in &self.read(&REACTIONS, args).await? {
-            let found = reaction(row.text(1)?, row.int(2)?.cast_unsigned(), row.int(3)? == 1);
-            all.entry(id(row, 0)?).or_default().push(found);
-        }
+        let mut all = self.reactions_between(first.id.min(last.id), first.id.max(last.id), reader).await?;
 
         for message in messages {
             message.reactions = all.remove(&message.id).unwrap_or_default();
         }
         Ok(())
+    }
+
+    async fn reactions_between(
+        &self,
+        first: Id,
+        last: Id,
+        reader: Id,
+    ) -> Result<HashMap<Id, Vec<Reaction>>, StorageError> {
+        let args = vec![first.into(), last.into(), reader.into()];
+        let mut all: HashMap<Id, Vec<Reaction>> = HashMap::new();
+        for row in &self.read(&REACTIONS, args).await? {
+            let found = reaction(row.text(1)?, row.int(2)?.cast_unsigned(), row.int(3)? == 1);
+            all.entry(id(row, 0)?).or_default().push(found);
+        }
+        Ok(all)
     }
 }
 

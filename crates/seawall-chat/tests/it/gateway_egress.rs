@@ -204,9 +204,9 @@ async fn messages_that_are_read_together_with_a_join_are_delivered() {
     }
 }
 
-/// The commit with its notification, the poll with the payload, and the gateway's journal.
+/// The commit with its notification, the poll with the payload, and the gateway's journal. A reply or a DM reads once before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn message_reaches_a_session_on_another_process_in_three_round_trips() {
+async fn message_reaches_a_session_on_another_process_within_four_round_trips() {
     needs!(POSTGRES);
     let postgres = postgres().await;
     let relay = RoundTrips::start(postgres.address()).await.unwrap();
@@ -214,15 +214,26 @@ async fn message_reaches_a_session_on_another_process_in_three_round_trips() {
     let data = [(); 2].map(|()| tempfile::tempdir().unwrap());
 
     let owner = Process::start_on(data[0].path(), config(), Some(&url)).await;
-    let ann = owner.create_user("ann").await;
-    let guild = owner.create_guild(&ann).await;
+    let (ann, ben, guild) = owner.seed().await;
+    let first = owner.send_message(&guild, &ann, "first").await;
+    let direct =
+        owner.call_ok("POST", "v10/users/@me/channels", &ann.token, json!({"recipient_id": ben.id})).await;
     let follower = Config { follower_only: true, ..config() };
     let gateway = Process::start_on(data[1].path(), follower, Some(&url)).await;
     let mut session = gateway.session(&ann, ALL_INTENTS).await;
 
-    let deliver = async || {
-        let (_, content) = tokio::join!(owner.send_message(&guild, &ann, "hello"), session.next_content());
-        assert_eq!(content, "hello");
-    };
-    relay.assert_at_most(3, "a delivery", deliver).await;
+    let plain = json!({"content": "hello"});
+    let reply = json!({"content": "hello", "message_reference": {"message_id": first["id"]}});
+    for (name, channel, body, budget) in [
+        ("a message", &first["channel_id"], &plain, 3),
+        ("a reply", &first["channel_id"], &reply, 4),
+        ("a DM", &direct["id"], &plain, 4),
+    ] {
+        let path = format!("v10/channels/{}/messages", channel.as_str().unwrap());
+        let deliver = async || {
+            let send = owner.call_ok("POST", &path, &ann.token, body.clone());
+            assert_eq!(tokio::join!(send, session.next_content()).1, "hello");
+        };
+        relay.assert_at_most(budget, name, deliver).await;
+    }
 }
