@@ -153,6 +153,23 @@ impl Caller {
         Ok(())
     }
 
+    /// The same user with the same subject, on another connection.
+    pub(super) async fn duplicate(&mut self, address: SocketAddr) -> Result<Caller, LabError> {
+        Ok(Caller {
+            operation: self.operation,
+            transport: Transport::connect(address).await?,
+            rng: Rng::new(self.rng.next_u64()),
+            authorization: self.authorization.clone(),
+            subject: self.subject.clone(),
+        })
+    }
+
+    /// [`Operation::SendMessage`] with a text of the caller's choice.
+    pub(super) async fn send_message(&mut self, content: &str) -> Result<(), LabError> {
+        let path = format!("/api/v10/channels/{}/messages", self.subject);
+        self.call_json("POST", &path, json!({"content": content})).await.map(drop)
+    }
+
     pub(super) async fn call(&mut self) -> Result<(), LabError> {
         self.encode();
         self.exchange().await

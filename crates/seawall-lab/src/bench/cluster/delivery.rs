@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use futures_util::{SinkExt, StreamExt};
 use seawall_net::clock::SystemClock;
 use seawall_policy::{Clock, Rng};
@@ -14,7 +15,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{WebSocketStream, client_async};
 
 use super::database::Database;
-use super::{DELIVERY, fleet};
+use super::fleet;
 use crate::LabError;
 use crate::bench::evaluation::{Verdict, evaluate_ratios};
 use crate::bench::operations::{Caller, Operation};
@@ -27,8 +28,12 @@ use crate::bench::{Options, Print};
 const INTENTS: u32 = 1 | 1 << 9 | 1 << 15;
 /// Messages follow each other after a random pause, so that they do not fall into step with a poll.
 const PAUSE_MAX: Duration = Duration::from_millis(40);
+/// The content of the messages that are timed.
+const TIMED: &str = "timed";
 
 pub(super) async fn run(
+    id: &str,
+    other_clients: usize,
     database: &Database,
     target: &Target,
     options: &Options,
@@ -43,22 +48,42 @@ pub(super) async fn run(
     let session = Session::open(gateway.address(), sender.authorization.as_deref()).await;
     let mut session = session.map_err(LabError::io("open a session"))?;
 
+    let mut others = Vec::new();
+    for _ in 0..other_clients {
+        others.push(sender.duplicate(owner.address()).await?);
+    }
+
     let mut rng = Rng::new(1);
     let mut medians = Vec::new();
     for _ in 0..options.rounds {
-        medians.push(round(&mut sender, &mut session, &mut rng, options.duration).await?);
+        let load = try_join_all(
+            others.iter_mut().map(|other| keep_sending(other, rng.next_u64(), options.duration)),
+        );
+        let timed = round(&mut sender, &mut session, &mut rng, options.duration);
+        medians.push(tokio::try_join!(timed, load)?.0);
     }
 
     let round_trips = medians.iter().map(|seconds| seconds / database.round_trip).collect();
     let evaluation = evaluate_ratios(target, round_trips, None, options.full);
-    options.figures.evaluated(DELIVERY, Some("a round trip"), target, &evaluation);
+    options.figures.evaluated(id, Some("a round trip"), target, &evaluation);
     print(&format!(
-        "{DELIVERY}: to a session on another process, in round trips of {:.1} ms: {}: {}",
+        "{id}: to a session on another process, in round trips of {:.1} ms: {}: {}",
         database.round_trip * 1e3,
         evaluation.describe(target),
         verdict_label(evaluation.verdict)
     ));
     Ok(evaluation.verdict)
+}
+
+async fn keep_sending(sender: &mut Caller, seed: u64, duration: Duration) -> Result<(), LabError> {
+    let mut rng = Rng::new(seed);
+    let clock = SystemClock::new();
+    let end = clock.now() + duration;
+    while clock.now() < end {
+        tokio::time::sleep(PAUSE_MAX.mul_f64(rng.unit())).await;
+        sender.call().await?;
+    }
+    Ok(())
 }
 
 /// The median latency in seconds.
@@ -77,10 +102,10 @@ async fn round(
         tokio::time::sleep(PAUSE_MAX.mul_f64(rng.unit())).await;
         let sent_at = clock.now();
         let arrival = async {
-            session.wait_for("MESSAGE_CREATE").await.map_err(LabError::io("receive a message"))?;
+            session.wait_for("/d/content", TIMED).await.map_err(LabError::io("receive a message"))?;
             Ok::<_, LabError>(clock.now())
         };
-        let ((), arrived_at) = tokio::try_join!(sender.call(), arrival)?;
+        let ((), arrived_at) = tokio::try_join!(sender.send_message(TIMED), arrival)?;
         latencies.push(arrived_at.since(sent_at).as_secs_f64());
     }
     Ok(median_of(latencies.into_iter()))
@@ -100,7 +125,7 @@ impl Session {
         session
             .send(json!({"op": 2, "d": {"token": token, "intents": INTENTS, "properties": properties}}))
             .await?;
-        session.wait_for("GUILD_CREATE").await?;
+        session.wait_for("/t", "GUILD_CREATE").await?;
         Ok(session)
     }
 
@@ -108,10 +133,12 @@ impl Session {
         self.0.send(Message::text(payload.to_string())).await.map_err(io::Error::other)
     }
 
-    async fn wait_for(&mut self, event: &str) -> io::Result<()> {
+    /// Waits for a payload that has `text` at the JSON pointer `field`.
+    async fn wait_for(&mut self, field: &str, text: &str) -> io::Result<()> {
+        let is_awaited = |payload: Value| payload.pointer(field).and_then(Value::as_str) == Some(text);
         while let Some(message) = tokio::time::timeout(RESPONSE_TIMEOUT, self.0.next()).await? {
             let data = message.map_err(io::Error::other)?.into_data();
-            if serde_json::from_slice::<Value>(&data).is_ok_and(|payload| payload["t"] == event) {
+            if serde_json::from_slice::<Value>(&data).is_ok_and(is_awaited) {
                 return Ok(());
             }
         }

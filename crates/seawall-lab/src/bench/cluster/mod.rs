@@ -23,7 +23,8 @@ use super::{MISS_HINT, Options, Print};
 use crate::LabError;
 
 const CLIENTS_PER_PROCESS: usize = 4;
-const DELIVERY: &str = "delivery/10ms";
+/// Each row with the number of other clients that write to the channel.
+const DELIVERIES: [(&str, usize); 2] = [("delivery/10ms", 0), ("delivery/10ms-busy", CLIENTS_PER_PROCESS)];
 const WRITES: [(&str, Operation); 4] = [
     ("links", Operation::CreateLink),
     ("chat", Operation::SendMessage),
@@ -48,7 +49,7 @@ fn write_rows() -> Vec<Row> {
 }
 
 pub(super) fn rows() -> Vec<String> {
-    write_rows().into_iter().map(|row| row.id).chain([DELIVERY.to_owned()]).collect()
+    write_rows().into_iter().map(|row| row.id).chain(DELIVERIES.map(|(id, _)| id.to_owned())).collect()
 }
 
 pub(super) async fn run(
@@ -76,9 +77,9 @@ pub(super) async fn run(
     for row in write_rows().iter().step_by(step).filter(|row| options.only.includes(&row.id)) {
         verdicts.extend(writes::run(row, targets, options, print).await?);
     }
-    if options.only.includes(DELIVERY) {
+    for (id, others) in DELIVERIES.into_iter().step_by(step).filter(|(id, _)| options.only.includes(id)) {
         let database = Database::start(Distance::Far).await?;
-        verdicts.push(delivery::run(&database, &targets.delivery, options, print).await?);
+        verdicts.push(delivery::run(id, others, &database, &targets.delivery, options, print).await?);
     }
 
     if verdicts.is_empty() {
