@@ -20,6 +20,7 @@ mod moving;
 mod objects;
 mod outbox;
 mod pgbouncer;
+mod pipeline_faults;
 mod pipelining;
 mod pool;
 mod postgres;
