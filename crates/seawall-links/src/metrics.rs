@@ -82,6 +82,7 @@ pub struct Metrics {
     redirects: Family<RedirectLabels, Counter>,
     creates: Family<CreateLabels, Counter>,
     pub block_leases: Counter,
+    pub indexed: Counter,
     /// Store read latency, in seconds.
     pub store_read_seconds: Histogram,
     /// Store write latency, in seconds.
@@ -99,6 +100,7 @@ impl Metrics {
             redirects,
             creates: scope.counters("creates", "Requests to create a link, by outcome"),
             block_leases: scope.counter("block_leases", "Blocks of ids leased from the store"),
+            indexed: scope.counter("indexed", "Links that this process has added to the search index"),
             store_read_seconds: scope.seconds("store_read_seconds", "Latency of store reads"),
             store_write_seconds: scope.seconds("store_write_seconds", "Latency of store writes"),
         }

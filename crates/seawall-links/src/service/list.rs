@@ -158,8 +158,11 @@ impl Service {
         terms.extend(filter.state.and_then(Term::state));
         terms.extend(Term::of_search(&filter.text.to_lowercase()));
         terms.extend(domain.filter(|_| domain != self.domains.all().next()).map(Term::domain));
-        // An owner alone has an index of its own.
-        if caller.is_anonymous || caller.is_local() || (owner.is_some() && !terms.is_empty()) {
+
+        // An owner alone has an index of its own, and only a walk lets the store look for a word without a trigram.
+        let sees_no_owner = caller.is_anonymous || caller.is_local();
+        let prefers_walk = terms.is_empty() && (owner.is_some() || !filter.text.is_empty());
+        if (sees_no_owner || owner.is_some()) && !prefers_walk {
             terms.push(Term::owner(owner));
         }
 

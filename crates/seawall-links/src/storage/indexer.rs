@@ -202,6 +202,7 @@ impl Storage {
         // A failure keeps the lease, which delays the next attempt.
         let links = indexer.write_segment().await?;
         indexer.mark(&links).await?;
+        self.metrics.indexed.inc_by(links.len() as u64);
         indexer.write(vec![Op::any(&RELEASE, lease[..2].to_vec())]).await?;
         Ok(links.len())
     }

@@ -41,6 +41,7 @@ pub use revocable::CREDENTIALS;
 pub use schema::{SCHEMA, SET};
 pub(crate) use search::Search;
 pub use search::{Cursor, Index, Scan};
+pub use segment::LINKS_MAX as SEGMENT_LINKS_MAX;
 pub(crate) use terms::Term;
 
 /// A slower read counts as a store failure. A point read takes microseconds; after a second a stale cache

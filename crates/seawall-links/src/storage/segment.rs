@@ -14,7 +14,8 @@ use super::terms::Term;
 /// A chunk's links are the bits of one word of [`Matches`].
 const CHUNK_LINKS: usize = 64;
 const CHUNKS: usize = 64;
-pub(super) const LINKS_MAX: usize = CHUNKS * CHUNK_LINKS;
+/// The links of a full segment. Fewer than this stay pending.
+pub const LINKS_MAX: usize = CHUNKS * CHUNK_LINKS;
 /// They average little over 3 bytes at worst, which keeps a segment within the store's limit on a batch.
 const POSTINGS_MAX: usize = 300_000;
 

@@ -183,15 +183,17 @@ async fn results_equal_the_model(database: Option<&Cluster>) {
     fixture.change().await;
     fixture.check().await;
 
-    let split = Reshard {
+    let clock = fixture.host.clock.clone();
+    let reshard = |seed| Reshard {
         data: data.path().to_owned(),
         databases: Vec::from_iter(database.map(|database| Server::parse(&database.url(), None).unwrap())),
         sets: vec![(SET, SCHEMA)],
         plan: Plan::Split { shard: Some(0), to: None },
-        clock: fixture.host.clock.clone(),
-        seed: 1,
+        clock: clock.clone(),
+        seed,
         failpoints: Default::default(),
     };
+    let split = reshard(1);
     fixture.host.tasks.blocking(move || split.run(|_| ControlFlow::Continue(())).unwrap()).await.unwrap();
     (fixture.host, fixture.service) = open().await;
     assert_eq!(fixture.service.storage.shards().len(), 2);
@@ -199,6 +201,17 @@ async fn results_equal_the_model(database: Option<&Cluster>) {
     fixture.change().await;
     fixture.index().await;
     assert_eq!(fixture.index().await, 0);
+    fixture.check().await;
+
+    let undo = reshard(2);
+    fixture
+        .host
+        .tasks
+        .blocking(move || undo.roll_back(|_| ControlFlow::Continue(())).unwrap())
+        .await
+        .unwrap();
+    (fixture.host, fixture.service) = open().await;
+    assert_eq!(fixture.service.storage.shards().len(), 1);
     fixture.check().await;
 }
 
