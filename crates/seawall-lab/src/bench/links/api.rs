@@ -10,6 +10,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use seawall_links::analytics::Stats;
 use seawall_links::api::import::{ImportLink, ImportRequest, LINKS_MAX};
+use seawall_links::storage::SEGMENT_LINKS_MAX;
 use seawall_rig::Client;
 use tokio::time::{sleep, timeout};
 
@@ -22,6 +23,7 @@ const CLIENTS: usize = 16;
 /// These only catch a hang.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
+const INDEX_TIMEOUT: Duration = Duration::from_secs(3600);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(50);
 /// Folds that are requested between two looks at the metrics.
 const SETTLE_FOLDS: usize = 32;
@@ -40,6 +42,7 @@ pub(super) struct Counters {
     pub cache_misses: u64,
     /// Clicks that are in the statistics, or never will be.
     settled: u64,
+    indexed: u64,
 }
 
 impl Api {
@@ -62,6 +65,18 @@ impl Api {
         }
     }
 
+    /// Indexing belongs to the import of the `links`, and must not count as the cost of redirects.
+    pub(super) async fn wait_until_indexed(self, links: usize) -> Result<(), LabError> {
+        let mut client = self.client();
+        let indexing = async {
+            while Counters::read(&mut client).await?.indexed as usize + SEGMENT_LINKS_MAX <= links {
+                sleep(SETTLE_INTERVAL).await;
+            }
+            Ok::<_, LabError>(())
+        };
+        timeout(INDEX_TIMEOUT, indexing).await.map_err(LabError::io("wait for the search index"))?
+    }
+
     /// Returns once the click of every redirect so far is in the statistics.
     ///
     /// The server spreads that work over 100 s. Deleting a link's statistics makes it do the same work at once for
@@ -71,8 +86,7 @@ impl Api {
         let settling = async {
             loop {
                 sleep(SETTLE_INTERVAL).await;
-                let metrics = call(&mut client, Method::GET, "/metrics", Vec::new(), StatusCode::OK).await?;
-                let counters = Counters::parse(&String::from_utf8_lossy(metrics.body()));
+                let counters = Counters::read(&mut client).await?;
                 if counters.settled >= counters.served {
                     return Ok(counters);
                 }
@@ -98,6 +112,11 @@ impl Api {
 }
 
 impl Counters {
+    async fn read(client: &mut Client) -> Result<Counters, LabError> {
+        let metrics = call(client, Method::GET, "/metrics", Vec::new(), StatusCode::OK).await?;
+        Ok(Counters::parse(&String::from_utf8_lossy(metrics.body())))
+    }
+
     fn parse(metrics: &str) -> Counters {
         let sum = |name: &str| -> u64 {
             let samples =
@@ -109,6 +128,7 @@ impl Counters {
             served,
             cache_misses: served - sum("redirects_total{outcome=\"found\",tier=\"app\"}"),
             settled: sum("clicks_folded_total") + sum("clicks_dropped_total"),
+            indexed: sum("indexed_total"),
         }
     }
 }

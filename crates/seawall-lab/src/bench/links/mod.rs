@@ -81,6 +81,7 @@ pub(super) async fn run(
         let (data, side) = (seawall.data(), Side::new("seawall links", seawall.into_server()));
         let api = Api(side.address);
         api.import(&dataset.links).await?;
+        api.wait_until_indexed(size.links).await?;
         (side, Some((api, data)))
     };
     if options.injects(InjectedFault::SlowServer) {
