@@ -34,6 +34,8 @@ pub struct Admission {
     load: Gauge<f64, AtomicU64>,
     /// Wait time in queues outside the runtime, in nanoseconds.
     external_wait: AtomicU64,
+    /// How busy the threads outside the runtime are, as the bits of an `f64`.
+    external_use: AtomicU64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -69,6 +71,7 @@ impl Admission {
                 Gauge::default,
             ),
             external_wait: AtomicU64::new(0),
+            external_use: AtomicU64::new(0),
         })
     }
 
@@ -125,6 +128,14 @@ impl Admission {
     /// of the two.
     pub fn observe_external_wait(&self, wait: Duration) {
         self.external_wait.store(u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    pub(crate) fn observe_external_use(&self, share: f64) {
+        self.external_use.store(share.to_bits(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn external_use(&self) -> f64 {
+        f64::from_bits(self.external_use.load(Ordering::Relaxed))
     }
 
     /// The current load ratio, or `None` if shedding is off.

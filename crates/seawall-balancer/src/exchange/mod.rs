@@ -374,6 +374,7 @@ impl Handler for Router {
 
     fn on_queue_wait(&self, wait: Duration) {
         self.view().balancer.admission.observe_external_wait(wait);
+        seawall_net::load::report_thread(&self.view().balancer.admission);
         self.view().balancer.spike.count(self.requests.take());
         crate::static_files::close_recent();
     }
