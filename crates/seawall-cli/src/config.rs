@@ -42,10 +42,10 @@ use self::table::{apply_override, from_table, key_errors, take_section};
 use crate::exit::Failure;
 use crate::up::{Start, System};
 
-/// The shipped `seawall.toml`, which documents every key.
-// A symbolic link to the file in the repository's root: `cargo package` includes only files inside the crate.
 /// A RESP port's event loops take as many of a runtime's 512 blocking threads.
 pub(crate) const WORKERS_MAX: usize = 256;
+/// The shipped `seawall.toml`, which documents every key.
+// A symbolic link to the file in the repository's root: `cargo package` includes only files inside the crate.
 pub(crate) const SHIPPED: &str = include_str!("config/shipped.toml");
 /// Loaded if it exists and neither `--config` nor `SEAWALL_CONFIG` names a file.
 const DEFAULT_FILE: &str = "seawall.toml";

@@ -6,7 +6,9 @@
 use std::fmt;
 use std::fs;
 use std::path::Path;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 use std::thread::available_parallelism;
+use std::time::Duration;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -14,9 +16,17 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use rustix::process::{Resource, getrlimit};
+use seawall_policy::{Clock, Mono};
 
+use crate::clock::SystemClock;
 use crate::load::cpu_seconds;
 use crate::telemetry::{Family, Gauge};
+
+/// How long other systems may use a reading. The operator scrapes all systems of a process at once.
+const SHARED_FOR: Duration = Duration::from_millis(100);
+
+static CLOCK: LazyLock<SystemClock> = LazyLock::new(SystemClock::new);
+static LATEST: Mutex<Option<Arc<Reading>>> = Mutex::new(None);
 
 /// The process metrics. Add them to a system's `/metrics` with
 /// [`Scope::attach`](crate::telemetry::Scope::attach).
@@ -26,12 +36,53 @@ pub fn metrics() -> Registry {
     let build = Family::<[(&str, &str); 1], Gauge>::default();
     build.get_or_create(&[("version", env!("CARGO_PKG_VERSION"))]).set(1);
     registry.register("seawall_build_info", "Always 1, with the version as a label", build);
-    registry.register_collector(Box::new(Process));
+    registry.register_collector(Box::<Process>::default());
     registry
 }
 
+/// The values that are expensive to read.
 #[derive(Debug)]
-struct Process;
+struct Reading {
+    at: Mono,
+    cores: i64,
+    memory_max: Option<i64>,
+    status: String,
+    io: String,
+    network: Option<[u64; 2]>,
+}
+
+impl Reading {
+    fn take(at: Mono) -> Reading {
+        Reading {
+            at,
+            cores: available_parallelism().map_or(1, |n| n.get() as i64),
+            memory_max: memory_max(),
+            status: read("/proc/self/status"),
+            io: read("/proc/self/io"),
+            network: network(&read("/proc/self/net/netstat")),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Process {
+    reported: Mutex<Weak<Reading>>,
+}
+
+impl Process {
+    /// The latest reading, unless it is old or this system has reported it already.
+    fn reading(&self, latest: &Mutex<Option<Arc<Reading>>>, now: Mono) -> Arc<Reading> {
+        let mut latest = latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.take_if(|reading| {
+            now.since(reading.at) >= SHARED_FOR || reported.ptr_eq(&Arc::downgrade(reading))
+        });
+
+        let reading = latest.get_or_insert_with(|| Arc::new(Reading::take(now))).clone();
+        *reported = Arc::downgrade(&reading);
+        reading
+    }
+}
 
 impl Collector for Process {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
@@ -39,13 +90,12 @@ impl Collector for Process {
             metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)
         };
         put("process_cpu_seconds", "User and system CPU time spent", &ConstCounter::new(cpu_seconds()))?;
-        let cores = available_parallelism().map_or(1, |n| n.get() as i64);
-        put("process_cpu_cores", "CPU cores available to the process", &ConstGauge::new(cores))?;
-        let status = read("/proc/self/status");
-        if let Some(resident) = field(&status, "VmRSS:") {
+        let reading = self.reading(&LATEST, CLOCK.now());
+        put("process_cpu_cores", "CPU cores available to the process", &ConstGauge::new(reading.cores))?;
+        if let Some(resident) = field(&reading.status, "VmRSS:") {
             put("process_resident_memory_bytes", "Resident memory", &ConstGauge::new(resident * 1024))?;
         }
-        if let Some(limit) = memory_max() {
+        if let Some(limit) = reading.memory_max {
             let help = "Memory available to the process: its cgroup limit, or physical memory";
             put("process_memory_max_bytes", help, &ConstGauge::new(limit))?;
         }
@@ -55,16 +105,15 @@ impl Collector for Process {
         if let Some(limit) = getrlimit(Resource::Nofile).current {
             put("process_max_fds", "Limit on open file descriptors", &ConstGauge::new(limit))?;
         }
-        let io = read("/proc/self/io");
         for (key, name, help) in [
             ("read_bytes:", "process_disk_read_bytes", "Bytes fetched from disks"),
             ("write_bytes:", "process_disk_written_bytes", "Bytes sent to disks"),
         ] {
-            if let Some(bytes) = field(&io, key) {
+            if let Some(bytes) = field(&reading.io, key) {
                 put(name, help, &ConstCounter::new(bytes as u64))?;
             }
         }
-        if let Some([received, sent]) = network(&read("/proc/self/net/netstat")) {
+        if let Some([received, sent]) = reading.network {
             let help = "Bytes received over the network";
             put("process_network_receive_bytes", help, &ConstCounter::new(received))?;
             put("process_network_transmit_bytes", "Bytes sent over the network", &ConstCounter::new(sent))?;
@@ -136,6 +185,16 @@ mod tests {
         ] {
             let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
             assert!(value.is_some_and(|value| value >= 0.0), "{name}: {text}");
+        }
+    }
+
+    #[test]
+    fn systems_share_a_recent_reading_once() {
+        let latest = Mutex::default();
+        let systems = [Process::default(), Process::default()];
+        let at = |ms| Mono(0) + Duration::from_millis(ms);
+        for (system, now, read_at) in [(0, 0, 0), (1, 10, 0), (1, 20, 20), (0, 120, 120)] {
+            assert_eq!(systems[system].reading(&latest, at(now)).at, at(read_at), "at {now} ms");
         }
     }
 

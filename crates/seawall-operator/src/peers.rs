@@ -42,6 +42,11 @@ impl PeerClient {
         PeerClient { client, resolver: Resolver::new(clock), timeout }
     }
 
+    /// The same connections, for a request that the peer may hold for up to `wait`.
+    pub(crate) fn waiting(&self, wait: Duration) -> PeerClient {
+        PeerClient { timeout: self.timeout + wait, ..self.clone() }
+    }
+
     /// The addresses of `host`, IPv4 first. Never empty.
     pub async fn resolve(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         let address = with_port(host, 0);

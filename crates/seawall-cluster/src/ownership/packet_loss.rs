@@ -64,7 +64,7 @@ pub(super) async fn keep_measuring(ownership: &Ownership, own: &Member, host: &H
     let mut verdict = Verdict::default();
     let mut segments = Segments::default();
     loop {
-        sleep(CHECK_INTERVAL).await;
+        seawall_net::tick::next(CHECK_INTERVAL).await;
         let peers = peers(&ownership.view(), own);
         let is_due =
             verdict.is_lossy || verdict.is_suspect() || peers.len() >= PEERS_MIN && segments.show_loss();

@@ -110,7 +110,7 @@ impl<S: Signals> Driver<S> {
         host.tasks.critical(name, async move {
             loop {
                 driver.step(clock.now(), measure());
-                if !tasks.sleep(STEP_INTERVAL).await {
+                if !tasks.tick(STEP_INTERVAL).await {
                     return;
                 }
             }

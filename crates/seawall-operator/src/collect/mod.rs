@@ -22,6 +22,7 @@ use seawall_net::host::Host;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 
+use self::catalog::Watches;
 pub use self::catalog::{Catalog, Registered, registers};
 pub use self::cluster::{Cluster, Health, Instance, Member};
 pub use self::external::Job as ScrapeJob;
@@ -100,8 +101,13 @@ impl Collector {
     async fn discover(self: Arc<Self>, layout: Layout, forget_after: Duration) {
         let mut catalog = self.state().catalog.clone();
         self.list(&layout, &catalog).await;
+        let mut watches = Watches::default();
         loop {
-            let mut read = Catalog::read(&self.peers.client, &layout, self.peers.token().as_ref()).await;
+            let token = self.peers.token();
+            let (mut read, next) =
+                Catalog::read_after(&watches, &self.peers.client, &layout, token.as_ref()).await;
+            watches = next;
+
             let (members, mut error) = (read.members.clone(), read.error.clone());
             if error.is_none() {
                 read.instances.truncate(INSTANCES_MAX + 1);
@@ -117,8 +123,9 @@ impl Collector {
                 (state.members, state.error) = (members, error);
             }
             self.publish();
-            if !self.host.tasks.tick(DISCOVERY_INTERVAL).await {
-                return;
+            tokio::select! {
+                is_running = self.host.tasks.tick(DISCOVERY_INTERVAL) => if !is_running { return },
+                never = watches.run() => match never {},
             }
         }
     }

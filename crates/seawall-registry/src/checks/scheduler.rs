@@ -76,7 +76,12 @@ pub(super) async fn run(checker: &Arc<Checker>) {
         tokio::select! {
             changes = feed.next() => scheduler.on_changes(changes).await,
             Some(finished) = results.recv() => scheduler.on_finished(finished),
-            _ = ticks.tick() => if scheduler.update_placement() { scheduler.scan().await },
+            _ = ticks.tick() => {
+                ticks.reset_after(seawall_net::tick::until_next(PLACEMENT_INTERVAL));
+                if scheduler.update_placement() {
+                    scheduler.scan().await;
+                }
+            }
             () = tokio::time::sleep(wait) => {}
         }
         checker.metrics.assigned.set(scheduler.entries.len() as i64);

@@ -87,7 +87,7 @@ struct Watcher {
 
 impl Watcher {
     async fn run(mut self, tasks: Tasks) {
-        while tasks.sleep(CHECK_INTERVAL).await {
+        while tasks.tick(CHECK_INTERVAL).await {
             let polling = tasks.blocking(move || {
                 self.files.iter_mut().for_each(File::poll);
                 self.update_metrics();

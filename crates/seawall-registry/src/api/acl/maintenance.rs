@@ -18,7 +18,7 @@ pub(super) async fn run(acls: &Acls) {
     // Remembers the keys of the start, in case they are replaced at once.
     acls.keys();
 
-    while acls.registry.tasks.sleep(INTERVAL).await {
+    while acls.registry.tasks.tick(INTERVAL).await {
         // A restore or replication brings secrets without a request that would create the key.
         if acls.keys().current.is_none()
             && !acls.store().names(SECRETS).is_empty()
