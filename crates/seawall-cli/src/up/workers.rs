@@ -26,9 +26,9 @@ mod tests {
     fn systems_use_every_core_unless_the_key_is_set() {
         let default = Config::default().up.workers;
         for (system, configured, cores, expected) in [
-            (System::Links, default, 16, 16),
-            (System::Links, default, 384, WORKERS_MAX),
-            (System::Links, 1, 16, 1),
+            (System::Registry, default, 16, 16),
+            (System::Registry, default, 384, WORKERS_MAX),
+            (System::Registry, 1, 16, 1),
             (System::Operator, default, 16, 1),
             (System::Operator, 4, 2, 4),
         ] {
