@@ -501,7 +501,9 @@ impl HomeFeeds {
     /// Removes a post from the reader's fallback page.
     pub fn remove_post(&self, reader: Id, post: Id) {
         if let Some(last) = self.last_pages.get(&reader) {
-            self.last_pages.insert(reader, last.iter().filter(|item| item.id != post).cloned().collect());
+            let rest = last.iter().filter(|item| item.id != post).cloned().collect();
+            // Another thread may have dropped the page meanwhile, for a block or an erasure.
+            drop(self.last_pages.replace(reader, rest, false));
         }
     }
 
