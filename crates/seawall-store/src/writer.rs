@@ -207,6 +207,9 @@ impl Writer {
         if now < self.housekeeping_at || is_resting || self.core.is_outdated() {
             return;
         }
+        if matches!(&self.engine, Engine::Postgres(connection) if connection.is_housekeeping_due()) {
+            self.engine.drain(&self.core);
+        }
         let epoch = Epoch(self.core.epoch.load(Ordering::Acquire));
         let rows = self.engine.delete_expired(epoch, &Cutoffs::at(self.core.clock.wall(), &self.ages));
         self.batches_since_housekeeping = 0;

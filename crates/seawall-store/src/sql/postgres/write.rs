@@ -64,8 +64,7 @@ impl WriteConnection {
         if !group.is_empty() {
             self.send(group)?;
         }
-        // Housekeeping needs a moment with nothing in flight.
-        let failed = self.pipeline.receive(!self.housekeeping.is_due(self.core.clock.now()));
+        let failed = self.pipeline.receive(true);
         if failed.is_empty() { Ok(()) } else { self.commit_stepwise(failed) }
     }
 
@@ -267,7 +266,7 @@ impl WriteConnection {
         let has_events = group.iter().any(Job::has_events);
         self.schedule_housekeeping(&group);
         inserts.extend(self.pipeline.sequence.restart());
-        let has_changes = outcomes.iter().any(|w| matches!(w, WriteOutcome::Committed { again: false, .. }));
+        let has_changes = outcomes.iter().any(is_applied);
         // Only for client writes: a process that cannot trust its own leases would not even start.
         let ack_early = core.ack_before_commit && group.iter().all(Job::has_key);
         let deadline =
@@ -307,8 +306,11 @@ impl WriteConnection {
             return self.retry(group, error);
         }
         let is_durable = is_committed.is_some();
-        if is_durable {
+        // While large groups keep having conflicts, trying them in one round trip would only double the work.
+        if is_durable && (outcomes.len() < limits::GATHER_MIN || outcomes.iter().all(is_applied)) {
             self.pipeline.sequence.confirm();
+        }
+        if is_durable {
             core.tail.record_commit(Position(last.0.saturating_sub(positions)), last, has_events);
             if has_events {
                 self.database.monitor.announce();
@@ -332,6 +334,11 @@ impl WriteConnection {
         Vec::new()
     }
 
+    pub(crate) fn is_housekeeping_due(&self) -> bool {
+        self.housekeeping.is_due(self.core.clock.now())
+    }
+
+    /// Does nothing while groups are in flight.
     pub(crate) fn delete_expired(&mut self, epoch: Epoch, cutoffs: &Cutoffs) -> usize {
         let now = self.core.clock.now();
         if !self.housekeeping.is_due(now) || !self.pipeline.is_empty() {
@@ -380,6 +387,10 @@ fn transaction_len(jobs: &[Job]) -> usize {
             && job.batch().key.as_ref().is_none_or(|key| keys.insert((key.hk, key.key)))
     };
     jobs.iter().take(limits::GROUP_BATCHES_MAX).take_while(fits).count().max(1)
+}
+
+fn is_applied(outcome: &WriteOutcome) -> bool {
+    matches!(outcome, WriteOutcome::Committed { again: false, .. })
 }
 
 /// The outcome to report when the COMMIT may not be durable. Rejections that depend on stored data become

@@ -20,6 +20,7 @@ mod statements;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use seawall_policy::Mono;
 
@@ -45,6 +46,9 @@ use statements::Shapes;
 /// Follows the COMMIT, and so reaches other processes a round trip before the monitor's would. Inside the transaction, it would
 /// make the commits of all shards wait for each other.
 const NOTIFY: Sql = Sql { name: "announce events", text: "NOTIFY seawall_changes" };
+
+/// Each notification wakes every listening backend.
+const NOTIFY_INTERVAL_MIN: Duration = Duration::from_millis(5);
 
 /// A shard's groups in flight. Methods that return jobs return those that have not committed and never will, in order.
 pub(super) struct Pipeline {
@@ -122,7 +126,7 @@ impl Pipeline {
         let mut needs_announcement = jobs.iter().any(Job::has_events);
         if needs_announcement && session.is_direct() && sent_at >= self.notify_at {
             drop(session.send(vec![call_no_args(&NOTIFY)]));
-            self.notify_at = sent_at + limits::WATCH_EVERY;
+            self.notify_at = sent_at + NOTIFY_INTERVAL_MIN;
             needs_announcement = false;
         }
         self.groups.push_back(SentGroup { jobs, number, row_sources, pending, sent_at, needs_announcement });
@@ -194,7 +198,8 @@ impl Pipeline {
         }
         group.acknowledge(&self.core);
 
-        if gathers {
+        // The wait would delay the replies to other groups.
+        if gathers && self.groups.is_empty() {
             self.gather.after(last, |expected, timeout| {
                 writes.gather(expected, limits::GROUP_BYTES_MAX, timeout);
                 writes.len()

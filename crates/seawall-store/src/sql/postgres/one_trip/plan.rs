@@ -30,13 +30,15 @@ const INSERT_EVENT: Sql = Sql {
                    CASE WHEN $7 THEN $6 || decode(current_setting('seawall.numbers', true), 'hex') ELSE $6 END)",
 };
 
-/// Also the check of the key: one that is stored already violates the primary key.
+/// Fails if the key is stored already. A uniqueness violation would put the key into the server's log.
 const INSERT_KEY: Sql = Sql {
     name: "store an idempotency key",
-    text: "INSERT INTO sw_idem (hk, key, fingerprint, seq, answer, at)
-           VALUES ($1, $2, $3, current_setting('seawall.last')::int8 - $4,
-                   decode(current_setting('seawall.answer'), 'hex') || $5, $6)
-           RETURNING set_config('seawall.answer', '', true)",
+    text: "WITH inserted AS (
+               INSERT INTO sw_idem (hk, key, fingerprint, seq, answer, at)
+               VALUES ($1, $2, $3, current_setting('seawall.last')::int8 - $4,
+                       decode(current_setting('seawall.answer'), 'hex') || $5, $6)
+               ON CONFLICT DO NOTHING RETURNING 1)
+           SELECT 1 / count(*), set_config('seawall.answer', '', true) FROM inserted",
 };
 
 pub(super) struct Plan {
