@@ -2,6 +2,8 @@
 //!
 //! A standard channel does not fit: the writer takes a whole group at once, and a queue of large batches must
 //! be bounded by bytes as well as by length.
+//!
+//! Consumers are woken one at a time, the last to sleep first: its caches, including SQLite's, are the warmest.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -12,7 +14,6 @@ use seawall_net::wake_batch;
 
 pub(crate) struct Queue<T> {
     state: Mutex<State<T>>,
-    filled: Arc<Filled>,
     ended: Condvar,
     len_max: usize,
     bytes_max: usize,
@@ -23,17 +24,18 @@ struct State<T> {
     bytes: usize,
     /// The item count or byte count at which a waiting consumer is woken.
     wake_threshold: (usize, usize),
-    /// Waits that no push has ended. One that timed out stays counted, and costs one needless notification.
-    sleepers: usize,
+    sleepers: Vec<Arc<Sleeper>>,
+    /// The consumer that has been chosen to wake, until it runs.
+    waking: Option<Arc<Sleeper>>,
     /// The number of items ever pushed.
     pushed: u64,
     closed: bool,
 }
 
 #[derive(Default)]
-struct Filled(Condvar);
+struct Sleeper(Condvar);
 
-impl Wake for Filled {
+impl Wake for Sleeper {
     fn wake(self: Arc<Self>) {
         self.0.notify_one();
     }
@@ -59,11 +61,12 @@ impl<T> Queue<T> {
             items: VecDeque::new(),
             bytes: 0,
             wake_threshold: (0, 0),
-            sleepers: 0,
+            sleepers: Vec::new(),
+            waking: None,
             pushed: 0,
             closed: false,
         };
-        Queue { state: Mutex::new(state), filled: Arc::default(), ended: Condvar::new(), len_max, bytes_max }
+        Queue { state: Mutex::new(state), ended: Condvar::new(), len_max, bytes_max }
     }
 
     /// # Errors
@@ -76,14 +79,25 @@ impl<T> Queue<T> {
         state.bytes += bytes;
         state.items.push_back((bytes, item));
         state.pushed += 1;
-
-        // A notification is a system call even if nobody waits.
-        if state.sleepers > 0 && state.is_enough() {
-            state.sleepers -= 1;
-            drop(state);
-            wake_batch::wake(self.filled.clone().into());
-        }
+        Queue::wake_one(state);
         Ok(())
+    }
+
+    /// Wakes another consumer if items are waiting.
+    pub(crate) fn ask_for_help(&self) {
+        Queue::wake_one(self.lock());
+    }
+
+    fn wake_one(mut state: MutexGuard<'_, State<T>>) {
+        if state.waking.is_none()
+            && !state.items.is_empty()
+            && state.is_enough()
+            && let Some(sleeper) = state.sleepers.pop()
+        {
+            state.waking = Some(sleeper.clone());
+            drop(state);
+            wake_batch::wake(sleeper.into());
+        }
     }
 
     /// Waits up to `timeout` until the queue holds `items` items or `bytes` bytes. Only for a queue with a
@@ -102,6 +116,14 @@ impl<T> Queue<T> {
     /// Waits up to `timeout` for an item, then takes up to `len` items and `bytes` bytes. The first item is
     /// always taken, whatever its size.
     pub(crate) fn take(&self, len: usize, bytes: usize, timeout: Duration) -> TakeResult<T> {
+        let taken = self.take_alone(len, bytes, timeout);
+        self.ask_for_help();
+        taken
+    }
+
+    /// Like [`Queue::take`], but wakes nobody for the remaining items. The caller returns for them soon, or
+    /// [asks for help](Queue::ask_for_help).
+    pub(crate) fn take_alone(&self, len: usize, bytes: usize, timeout: Duration) -> TakeResult<T> {
         let mut state = self.wait_until(self.lock(), timeout, |s| !s.items.is_empty());
         let mut taken = Vec::new();
         let mut bytes_left = bytes;
@@ -147,8 +169,9 @@ impl<T> Queue<T> {
 
     /// Rejects further pushes. Queued items can still be taken.
     pub(crate) fn close(&self) {
-        self.lock().closed = true;
-        self.filled.0.notify_all();
+        let mut state = self.lock();
+        state.closed = true;
+        state.sleepers.iter().chain(&state.waking).for_each(|sleeper| sleeper.0.notify_one());
         self.ended.notify_all();
     }
 
@@ -164,12 +187,21 @@ impl<T> Queue<T> {
         timeout: Duration,
         is_ready: impl Fn(&State<T>) -> bool,
     ) -> MutexGuard<'a, State<T>> {
+        if is_ready(&state) {
+            return state;
+        }
+
+        let sleeper = Arc::new(Sleeper::default());
         let must_sleep = |state: &mut State<T>| {
-            let sleeps = !is_ready(state) && !state.closed;
-            state.sleepers += usize::from(sleeps);
-            sleeps
+            // Another consumer may have taken the item that this one was woken for.
+            state.remove_sleeper(&sleeper);
+            state.sleepers.push(sleeper.clone());
+            !is_ready(state) && !state.closed
         };
-        self.filled.0.wait_timeout_while(state, timeout, must_sleep).unwrap_or_else(PoisonError::into_inner).0
+        let (mut state, _) =
+            sleeper.0.wait_timeout_while(state, timeout, must_sleep).unwrap_or_else(PoisonError::into_inner);
+        state.remove_sleeper(&sleeper);
+        state
     }
 
     /// Ignores poisoning: no code panics under this lock, and a partial push would at worst lose one item.
@@ -179,6 +211,11 @@ impl<T> Queue<T> {
 }
 
 impl<T> State<T> {
+    fn remove_sleeper(&mut self, sleeper: &Arc<Sleeper>) {
+        self.sleepers.retain(|other| !Arc::ptr_eq(other, sleeper));
+        self.waking.take_if(|other| Arc::ptr_eq(other, sleeper));
+    }
+
     fn is_enough(&self) -> bool {
         self.items.len() >= self.wake_threshold.0 || self.bytes >= self.wake_threshold.1
     }
@@ -230,6 +267,21 @@ mod tests {
         assert_eq!(items(q.take(1, 99, NOW)), ['a']);
         assert_eq!([q.take_before(mark), q.take_before(mark)], [Some('b'), None]);
         assert_eq!(q.take_all(), ['c']);
+    }
+
+    #[test]
+    fn items_pushed_together_reach_all_sleeping_consumers() {
+        let q = Queue::new(9, 99);
+        std::thread::scope(|scope| {
+            for _ in 0..3 {
+                scope.spawn(|| assert_eq!(items(q.take(1, 99, Duration::from_secs(3600))), ['a']));
+            }
+            while q.lock().sleepers.len() < 3 {
+                std::thread::yield_now();
+            }
+
+            wake_batch::run(|| (0..3).for_each(|_| q.push('a', 1).unwrap()));
+        });
     }
 
     #[test]

@@ -17,7 +17,7 @@ use seawall_net::wake_batch;
 use seawall_policy::Mono;
 
 use crate::limits;
-use crate::queue::{Mark, TakeResult};
+use crate::queue::{Mark, Queue, TakeResult};
 use crate::read_request::{ChangesError, ReadError, ReadKind, ReadRequest};
 use crate::shard_core::Core;
 use crate::sql::{postgres, sqlite};
@@ -162,7 +162,9 @@ impl Reader {
     fn serve(&mut self) {
         loop {
             let timeout = if self.parked.is_empty() { IDLE_TIMEOUT } else { self.engine.recheck_interval() };
-            match self.core.reads.take(1, usize::MAX, timeout) {
+            // A read of a file usually takes less time than waking a second thread.
+            let take = if self.engine.is_file() { Queue::take_alone } else { Queue::take };
+            match take(&self.core.reads, 1, usize::MAX, timeout) {
                 TakeResult::Items(requests) => match self.core.reads.mark() {
                     Some(mark) if self.engine.is_file() => {
                         wake_batch::run(|| self.handle_together(requests, mark))
@@ -209,6 +211,7 @@ impl Reader {
             self.handle_all([request]);
         }
         self.engine.share_snapshot(false);
+        self.core.reads.ask_for_help();
     }
 
     /// A panic loses only the requests being handled.

@@ -266,3 +266,24 @@ async fn idle_shard_deletes_expired_rows_quickly() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn reads_queued_together_see_earlier_writes_and_fail_alone() {
+    const INVALID: Sql = Sql { name: "invalid", text: "SELECT missing FROM item" };
+    let e = &Engine::new(1);
+
+    let client = |number: i64| async move {
+        for id in number * 10..number * 10 + 10 {
+            let written_at = committed_at(&e.write(insert(id)).await);
+            let read = |sql| e.shard().read(Freshness::Primary, sql, vec![]);
+            let (before, invalid, after) = tokio::join!(read(&ITEMS), read(&INVALID), read(&ITEMS));
+
+            assert!(matches!(invalid, Err(ReadError::Invalid(_))), "{invalid:?}");
+            for found in [before.unwrap(), after.unwrap()] {
+                assert!(found.at >= written_at);
+                assert!(found.rows.iter().any(|row| row.int(0).unwrap() == id));
+            }
+        }
+    };
+    join_all((0..16).map(client)).await;
+}

@@ -38,11 +38,13 @@ impl ReadConnection {
         let mut connection = connect(path, false)?;
         configure_reader(&connection)?;
         let stop_at = Arc::new(AtomicU64::new(u64::MAX));
-        let (clock, limit) = (core.clock.clone(), stop_at.clone());
+        let shard = core.clone();
+        let limit = stop_at.clone();
         let is_expired = move || {
-            // A slow read must not delay the callers of earlier ones.
+            // A slow read must not delay the reads behind it, nor the callers of earlier ones.
+            shard.reads.ask_for_help();
             wake_batch::flush();
-            clock.now().0 >= limit.load(Ordering::Relaxed)
+            shard.clock.now().0 >= limit.load(Ordering::Relaxed)
         };
         connection.progress_handler(limits::READ_STEPS, Some(is_expired))?;
         let rng = Rng::new(core.seed ^ (index as u64 + 1));
