@@ -50,6 +50,8 @@ pub struct Ticket {
     evicted_at: Option<u32>,
     /// Whether a shard position was evicted. If so, reads bypass the caches while positions apply.
     shard_evicted: bool,
+    /// Every write went through the follower that serves the reads, and is in its cache ahead of the change stream.
+    is_local: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,6 +74,11 @@ struct ShardEntry {
 pub struct InvalidTicket;
 
 impl Ticket {
+    /// A ticket for writes and reads on one follower. It requires no position until another is merged into it.
+    pub(crate) fn local() -> Ticket {
+        Ticket { is_local: true, ..Ticket::default() }
+    }
+
     pub fn record(&mut self, changeset: &Changeset, wall: Wall) {
         self.record_changes(&changeset.changes, wall);
     }
@@ -100,6 +107,7 @@ impl Ticket {
         other.shards.iter().for_each(|entry| self.add_shard(*entry));
         self.evicted_at = self.evicted_at.max(other.evicted_at);
         self.shard_evicted |= other.shard_evicted;
+        self.is_local = false;
         self.evict_excess();
     }
 
@@ -108,7 +116,7 @@ impl Ticket {
     #[must_use]
     pub fn may_constrain(&self, key: Key) -> bool {
         let contains = |hash| self.keys.iter().any(|entry| entry.hash == hash);
-        self.evicted_at.is_some() || (!self.keys.is_empty() && contains(key.hash()))
+        (self.evicted_at.is_some() && !self.is_local) || (!self.keys.is_empty() && contains(key.hash()))
     }
 
     /// The minimum version that a read of `key` must see; 0 if any will do.
@@ -127,7 +135,7 @@ impl Ticket {
     #[must_use]
     pub fn position(&self, shard: u32, wall: Wall) -> Position {
         let now = seconds(wall);
-        if !self.evicted_at.is_some_and(|at| is_live(at, now)) {
+        if self.is_local || !self.evicted_at.is_some_and(|at| is_live(at, now)) {
             return Position(0);
         }
         if self.shard_evicted {
@@ -219,6 +227,7 @@ impl Ticket {
             shards: shards.collect::<Option<_>>()?,
             evicted_at: if eviction_age == NEVER { None } else { Some(time_of(eviction_age)?) },
             shard_evicted,
+            is_local: false,
         })
     }
 
@@ -335,6 +344,21 @@ mod tests {
         assert!(ticket.may_constrain(key(7)) && !ticket.may_constrain(key(8)));
         assert_eq!(ticket.version(Key::List(key(7).id(), AssocType(0)), NOW), Version(0));
         assert_eq!(ticket.position(0, NOW), Position(0), "no key was evicted");
+    }
+
+    #[test]
+    fn local_ticket_requires_positions_only_elsewhere_or_after_a_merge() {
+        let mut ticket = Ticket::local();
+        (1..=70).for_each(|n| ticket.record(&changeset(n, 5, 0, n), NOW));
+        assert_eq!(ticket.position(0, NOW), Position(0));
+        assert!(!ticket.may_constrain(key(99)));
+        assert_eq!(Ticket::parse(&ticket.text()).unwrap().position(0, NOW), Position(70));
+
+        let mut other = Ticket::default();
+        other.record(&changeset(99, 1, 0, 71), NOW);
+        ticket.merge(&other, NOW);
+        assert_eq!(ticket.position(0, NOW), Position(71));
+        assert!(ticket.may_constrain(key(99)));
     }
 
     #[test]

@@ -44,6 +44,9 @@ use self::transaction::Block;
 use self::watch::Watched;
 use self::write::WriteCommand;
 
+/// Initial buffer size for a deferred reply: enough for a typical object or association.
+const REPLY_CAPACITY: usize = 256;
+
 pub struct GraphCommands {
     service: Arc<Service>,
 }
@@ -62,7 +65,6 @@ pub fn server(service: Arc<Service>, admission: Arc<Admission>, config: &Config)
 }
 
 /// Per-connection state.
-#[derive(Default)]
 pub struct Session {
     /// What the connection wrote, so that it reads its own writes.
     ticket: Ticket,
@@ -71,6 +73,17 @@ pub struct Session {
     /// commands.
     chosen_ids: Option<IdFormat>,
     watched: Watched,
+}
+
+impl Default for Session {
+    fn default() -> Session {
+        Session {
+            ticket: Ticket::local(),
+            library_ids: IdFormat::default(),
+            chosen_ids: None,
+            watched: Watched::default(),
+        }
+    }
 }
 
 impl Session {
@@ -206,7 +219,7 @@ impl Commands for GraphCommands {
     }
 
     async fn wait<'a>(&'a self, deferred: Deferred, session: &'a Session, protocol: Protocol) -> Vec<u8> {
-        let mut output = Vec::new();
+        let mut output = Vec::with_capacity(REPLY_CAPACITY);
         let mut reply = Reply::new(&mut output, protocol);
         match deferred {
             Deferred::Read(read, deadline) => Box::pin(self.read(&read, session, deadline, &mut reply)).await,
@@ -223,7 +236,7 @@ impl Commands for GraphCommands {
         session: &'a mut Session,
         protocol: Protocol,
     ) -> Vec<u8> {
-        let mut output = Vec::new();
+        let mut output = Vec::with_capacity(REPLY_CAPACITY);
         let mut reply = Reply::new(&mut output, protocol);
         match deferred {
             Deferred::Read(read, deadline) => Box::pin(self.read(&read, session, deadline, &mut reply)).await,
