@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use seawall_backup::uploads::{Repair, Report};
+use seawall_backup::uploads::{Repair, Report, Uploads};
 use seawall_net::host::chain;
 use seawall_net::systems::CHAT;
 use serde_json::json;
 
+use super::backup::progress::with_bar;
 use super::terminal::{escape, print};
 use crate::cli::ConfigSource;
 use crate::config::Config;
@@ -53,17 +54,22 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
 
     let uploads = uploads::of(&config, &data).map_err(Failure::Failed)?;
     let options = Repair { takes_over: take_over, forgets_missing: forget_missing };
-    let Report { files, copied, missing, problems } = uploads.history().repair(options);
+    let Report { files, copied, missing, problems } = repair(&uploads, options);
 
     let report = json!({ "segments": files, "restored": copied, "missing": missing, "problems": problems });
     print(json, &report, || {
         if problems.is_empty() {
             format!("{files} segments, {copied} restored, {missing} forgotten")
         } else {
-            format!("problem: {}", escape(&problems.join("; ")))
+            let done = if copied > 0 { format!("{copied} segments restored\n") } else { String::new() };
+            format!("{done}problem: {}", escape(&problems.join("; ")))
         }
     })?;
     Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn repair(uploads: &Uploads, options: Repair) -> Report {
+    with_bar("restoring history", |progress| uploads.history().repair(options, progress))
 }
 
 pub(super) fn is_enabled(config: &Config) -> bool {
@@ -72,16 +78,17 @@ pub(super) fn is_enabled(config: &Config) -> bool {
 
 /// Also looks at the shards, since a restore often runs without the configuration, which is in the backup.
 pub(super) fn is_used(config: &Config, restored: &Path) -> bool {
-    is_enabled(config) || uploads::in_directory(config, restored).history().has_segments()
+    is_enabled(config) || uploads::in_directory(config, restored).history().was_used()
 }
 
 /// Takes the keyspace over and completes it, if chat's shards are in the directory.
 pub(super) fn take_over_restored(config: &Config, data: &Path) -> Result<(), Failure> {
-    if !is_enabled(config) || !config.store.url.is_empty() {
+    let uploads = uploads::in_directory(config, data);
+    if !is_enabled(config) || !config.store.url.is_empty() || !uploads.history().was_used() {
         return Ok(());
     }
     let options = Repair { takes_over: true, ..Repair::default() };
-    let report = uploads::in_directory(config, data).history().repair(options);
+    let report = repair(&uploads, options);
     if report.problems.is_empty() {
         return Ok(());
     }

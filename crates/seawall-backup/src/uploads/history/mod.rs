@@ -23,6 +23,8 @@ use crate::Error;
 
 pub use repair::Repair;
 
+type Failures<'a> = Vec<(&'a Segment, Error)>;
+
 /// All methods block. Their reports count segments, and have any error as a problem.
 pub struct HistoryBackup<'a> {
     pub(super) uploads: &'a Uploads,
@@ -42,10 +44,10 @@ impl HistoryBackup<'_> {
         self.uploads.history.as_ref().is_some_and(seawall_history::Config::is_enabled)
     }
 
-    /// Whether the shards can be read, and name a segment.
+    /// Whether the shards can be read, and a mover has run on them.
     #[must_use]
-    pub fn has_segments(&self) -> bool {
-        self.index().ok().flatten().is_some_and(|indexed| !indexed.segments.is_empty())
+    pub fn was_used(&self) -> bool {
+        matches!(self.index(), Ok(Some(_)))
     }
 
     /// Checks that every indexed segment has a copy. With `reads_all`, reads the copies, also those of earlier moments.
@@ -88,10 +90,7 @@ impl HistoryBackup<'_> {
 
     fn report(&self, work: impl FnOnce(Indexed) -> Result<Report, Error>) -> Report {
         let result = self.index().and_then(|indexed| indexed.map_or_else(|| Ok(Report::default()), work));
-        result.unwrap_or_else(|error| Report {
-            problems: vec![format!("the history tier: {}", chain(&error))],
-            ..Report::default()
-        })
+        result.unwrap_or_else(|error| failure(&error))
     }
 
     /// `None` if the tier was never used.
@@ -115,7 +114,7 @@ impl HistoryBackup<'_> {
     }
 
     /// Drops the failures of segments that have left the index meanwhile.
-    fn retain_indexed(&self, marker: &str, failures: &mut Vec<(&Segment, Error)>) -> Result<(), Error> {
+    fn retain_indexed(&self, marker: &str, failures: &mut Failures<'_>) -> Result<(), Error> {
         if !failures.is_empty() {
             let current: HashSet<Segment> = self.same_index(marker)?.segments.into_iter().collect();
             failures.retain(|(segment, _)| current.contains(*segment));
@@ -147,13 +146,17 @@ impl Indexed {
     }
 }
 
+fn failure(error: &Error) -> Report {
+    Report { problems: vec![format!("the history tier: {}", chain(error))], ..Report::default() }
+}
+
 fn read_copy(pool: &Pool<'_>, copies: &Index, segment: &Segment) -> Result<Vec<u8>, Error> {
     let key = backup_key(segment);
     let body = pool.get(copies, &key)?;
     if segment.matches(&body) { Ok(body) } else { Err(Error::damaged(&key, "it does not match the index")) }
 }
 
-fn errors(failures: Vec<(&Segment, Error)>) -> Vec<Error> {
+fn errors(failures: Failures<'_>) -> Vec<Error> {
     failures.into_iter().map(|(_, error)| error).collect()
 }
 

@@ -4,7 +4,7 @@ mod data;
 pub(crate) mod open;
 mod parts;
 pub(super) mod postgres;
-mod progress;
+pub(super) mod progress;
 mod replace;
 pub(crate) mod restore;
 pub(super) mod revocations;
