@@ -24,7 +24,7 @@ async fn guild_that_permits(
     likely: Option<Id>,
 ) -> Result<Id, ApiError> {
     let (guild, active) =
-        tokio::try_join!(storage.shared_guild(sender, recipient, likely), storage.active_user(recipient))?;
+        tokio::try_join!(storage.common_guild(sender, recipient, likely), storage.active_user(recipient))?;
     active.and(guild).ok_or(ApiError::CannotMessageUser)
 }
 
@@ -61,10 +61,10 @@ impl GuildActor {
             if other.id == sender {
                 continue;
             }
-            let likely = *self.shared_guild.lock();
+            let likely = *self.common_guild.lock();
             match Box::pin(guild_that_permits(&self.term.storage, sender, other.id, likely)).await {
                 Ok(guild) => {
-                    *self.shared_guild.lock() = Some(guild);
+                    *self.common_guild.lock() = Some(guild);
                     return Ok(());
                 }
                 // An earlier error of the store leaves the question open.

@@ -49,7 +49,7 @@ pub(super) struct GuildActor {
     /// For a DM: whether it is open for both users.
     pub(super) is_direct_open: bool,
     /// For a DM: the guild that its users shared at the last check.
-    pub(super) shared_guild: Mutex<Option<Id>>,
+    pub(super) common_guild: Mutex<Option<Id>>,
     /// New ids exceed it, so that messages stay in order whatever any owner's clock did.
     newest_id: AtomicU64,
 }
@@ -135,7 +135,7 @@ impl GuildActor {
             pipeline: Pipeline::new(),
             last_posted: HashMap::new(),
             is_direct_open: false,
-            shared_guild: Mutex::new(None),
+            common_guild: Mutex::new(None),
             newest_id: AtomicU64::new(newest.unwrap_or_default().0),
         }))
     }

@@ -146,7 +146,7 @@ impl Storage {
     }
 
     /// A guild that has both users as members. It takes one round trip less if the `likely` one does.
-    pub(crate) async fn shared_guild(
+    pub(crate) async fn common_guild(
         &self,
         one: Id,
         other: Id,
