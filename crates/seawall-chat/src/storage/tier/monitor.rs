@@ -14,7 +14,7 @@ use crate::owner::HistoryJob;
 use crate::storage::{Storage, StorageError};
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The size needs a scan of the index, and so is read about every 10 minutes.
+/// The size needs a scan of the index, and so is read about every 10 minutes, and after a pass of the mover.
 const PROBES_PER_SCAN: u32 = 120;
 
 struct Monitor {
@@ -26,6 +26,8 @@ struct Monitor {
     damaged: Gauge,
     stalled: Gauge,
     bytes: Gauge,
+    /// The end of the last pass that `bytes` includes.
+    measured_pass: Option<i64>,
 }
 
 impl Storage {
@@ -46,6 +48,7 @@ impl Storage {
                 .gauge("history_stalled", "1 while the history tier's mover or collector has an error"),
             bytes: metrics
                 .gauge("history_bytes", "Size of the moved messages, before replication and compression"),
+            measured_pass: None,
         };
         if !self.has_tier() || self.tier.extracted.is_some() {
             return;
@@ -63,7 +66,7 @@ impl Storage {
 }
 
 impl Monitor {
-    async fn run(self) {
+    async fn run(mut self) {
         for probe in (0..PROBES_PER_SCAN).cycle() {
             // SQL has alerts of its own.
             if let Err(error) = self.update(probe == 0).await {
@@ -73,7 +76,7 @@ impl Monitor {
         }
     }
 
-    async fn update(&self, scans: bool) -> Result<(), StorageError> {
+    async fn update(&mut self, scans: bool) -> Result<(), StorageError> {
         let storage = &self.storage;
         let Some(tier) = storage.tier() else {
             self.unavailable.set(i64::from(storage.has_segments().await?));
@@ -81,19 +84,33 @@ impl Monitor {
         };
 
         let probed = self.probe(tier).await;
-        self.unavailable.set(i64::from(matches!(probed, Err(TierError::Client(_)))));
+        self.set_unavailable(probed.as_ref().err().filter(|error| matches!(error, TierError::Client(_))));
 
         let mover = HistoryJob::Mover.progress(storage).await?;
         let collector = HistoryJob::Collector.progress(storage).await?;
-        self.stalled.set(i64::from(mover.error.is_some() || collector.error.is_some()));
+        // After a restore, the mover may not meet its error for a day.
+        let is_held_by_other = matches!(probed, Ok(Some(relation)) if relation != Relation::Same);
+        self.stalled.set(i64::from(is_held_by_other || mover.error.is_some() || collector.error.is_some()));
 
-        if scans || self.bytes.get() == 0 {
+        if scans || self.bytes.get() == 0 || self.measured_pass != mover.finished_at {
             self.bytes.set(storage.segment_totals().await?.bytes);
+            self.measured_pass = mover.finished_at;
         }
         Ok(())
     }
 
-    async fn probe(&self, tier: &Tier) -> Result<(), TierError> {
+    fn set_unavailable(&self, cause: Option<&TierError>) {
+        let was_unavailable = self.unavailable.get() > 0;
+        match cause {
+            Some(error) if !was_unavailable => tracing::warn!(%error, "history tier unavailable"),
+            None if was_unavailable => tracing::info!("history tier available again"),
+            _ => {}
+        }
+        self.unavailable.set(i64::from(cause.is_some()));
+    }
+
+    /// Returns how the keyspace's holder, if it has one, is related to this database.
+    async fn probe(&self, tier: &Tier) -> Result<Option<Relation>, TierError> {
         tier.client.connect().await?;
         let local = &tier.config.datacenter;
         let mut nodes = tier.client.nodes();
@@ -106,11 +123,11 @@ impl Monitor {
 
         // In this order, since the mover claims the keyspace before the first segment.
         let has_segments = self.storage.has_segments().await?;
-        let holder = tier.client.holder().await?;
-        let is_ours = holder.is_some_and(|holder| holder.relation_to(&tier.identity) != Relation::Foreign);
+        let relation = tier.client.holder().await?.map(|holder| holder.relation_to(&tier.identity));
+        let is_ours = relation.is_some_and(|relation| relation != Relation::Foreign);
         let is_damaged = (has_segments && !is_ours) || self.lacks_segment(tier).await?;
         self.damaged.set(i64::from(is_damaged));
-        Ok(())
+        Ok(relation)
     }
 
     /// Whether the segment that a read last missed is still needed and still unreadable.
@@ -125,6 +142,8 @@ impl Monitor {
             }
         }
         tier.loader.damaged.lock().take_if(|last| *last == segment);
+        // Only another pass clears the error of one that had to skip the segment.
+        tier.wake_mover.notify_one();
         Ok(false)
     }
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
+use seawall_rig::fault::process::{Process, Spec};
 use seawall_testkit::needs;
 use seawall_testkit::servers::cassandra::{Cassandra, unique_keyspace};
 use seawall_testkit::servers::postgres::Cluster;
@@ -14,7 +15,9 @@ use tokio::runtime::Runtime;
 use super::backups::{Host, assert_fails};
 use super::chat::Member;
 use crate::chat_server::{ChatServer, string};
-use crate::harness::{assert_contains, eventually, http_get, json_of, request, seawall, stdout_of};
+use crate::harness::{
+    UpProcess, assert_contains, binary, eventually, http_get, json_of, request, seawall, stdout_of,
+};
 
 /// A channel's newest messages, which stay in SQL.
 const RECENT: usize = 100;
@@ -45,6 +48,24 @@ impl Host {
     /// An empty directory with the same settings.
     fn successor(&self) -> Host {
         Host { settings: self.settings.clone(), ..Host::new(&[]) }
+    }
+
+    /// Chat, as `seawall backup open` serves it.
+    fn open_backup(&self, snapshot: &str) -> ChatServer {
+        let site = self.site.in_subdirectory("open");
+        let command =
+            ["backup", "open", "--json", "--snapshot", snapshot, "--scratch", site.dir.to_str().unwrap()];
+        let args =
+            command.into_iter().chain(self.settings.iter().map(String::as_str)).map(Into::into).collect();
+        let spec = Spec { name: "up".into(), binary: binary(), args, env: Vec::new(), dir: site.dir.clone() };
+        let mut up = UpProcess { process: Process::start(&spec).unwrap(), site };
+        eventually("the copy prints its addresses", || up.output().matches('\n').count() == 2);
+
+        let started: Value = serde_json::from_str(up.output().lines().last().unwrap()).unwrap();
+        let chat = started["ready"].as_array().unwrap().iter().find(|row| row["system"] == "chat").unwrap();
+        let addr = string(&chat["address"]).parse().unwrap();
+        up.wait_ready(&[addr]);
+        ChatServer { addr, up }
     }
 
     /// Returns how many segments were put back.
@@ -100,9 +121,9 @@ fn status(chat: &ChatServer) -> Value {
     http_get(chat.addr, "/api/admin/history").json()
 }
 
-fn is_damaged(chat: &ChatServer) -> bool {
+fn is_set(chat: &ChatServer, gauge: &str) -> bool {
     String::from_utf8_lossy(&http_get(chat.addr, "/metrics").body)
-        .contains("\nseawall_chat_history_damaged 1")
+        .contains(&format!("\nseawall_chat_history_{gauge} 1"))
 }
 
 /// Lets the archiver upload its last checkpoint.
@@ -187,11 +208,11 @@ fn backups_catch_up_and_refill_a_lost_cluster_after_a_move_to_postgresql() {
 
     host.lose_cluster();
     let chat = host.start();
-    eventually("the loss is reported", || is_damaged(&chat));
+    eventually("the loss is reported", || is_set(&chat, "damaged"));
     assert_eq!(channel.old(&chat), None);
     assert_eq!(host.restore_history(), 1);
     channel.wait_for(&chat, OLD);
-    eventually("the repair is reported", || !is_damaged(&chat));
+    eventually("the repair is reported", || !is_set(&chat, "damaged"));
     channel.erase_bob(&chat);
 }
 
@@ -223,4 +244,79 @@ fn nothing_moves_past_broken_backups_and_lost_segments_go_only_on_request() {
     assert_eq!(channel.old(&chat), None);
     stdout_of(&host.run(&["history", "restore", "--forget-missing", "--take-over"]));
     channel.wait_for(&chat, 0);
+}
+
+#[test]
+#[ignore = "cargo xtask verify history"]
+fn encrypted_copy_is_served_without_the_cluster_and_pruned_with_its_last_backup() {
+    needs!(CASSANDRA);
+    let runtime = Runtime::new().unwrap();
+    let node = runtime.block_on(Cassandra::shared());
+    let mut host = Host::on(&node);
+    let dir = host.site.dir.clone();
+    let key = dir.join("backup.key");
+    stdout_of(&seawall(&["backup", "keygen", key.to_str().unwrap()]));
+
+    // Chat runs without backups, so the only rounds and snapshots are those of the commands.
+    let chat = host.start();
+    let channel = Channel::fill(&chat);
+    channel.wait_for(&chat, OLD);
+    fs::create_dir(dir.join("backups")).unwrap();
+    host.set("backup.url", dir.join("backups").display());
+    host.set("backup.identity_file", key.display());
+    for period in ["archive", "hourly", "daily", "weekly", "monthly"] {
+        host.set(&format!("backup.keep.{period}"), "1s");
+    }
+    let backup = |args: &[&str]| {
+        let settings = Vec::from_iter(host.settings.iter().map(String::as_str));
+        stdout_of(&seawall(&[&["backup"], args, &settings].concat()))
+    };
+    let prunes_copy = || {
+        stdout_of(&host.run(&["backup", "run"]));
+        backup(&["prune"]).contains(" 1 uploaded files or history segments")
+    };
+
+    let before_erasure = json_of(&host.run(&["backup", "run", "--json"]));
+    backup(&["hold", "case", "--until", &SystemClock::new().wall().to_string()]);
+    channel.erase_bob(&chat);
+    stop(chat);
+    assert!(!(0..3).any(|_| prunes_copy()));
+    assert_eq!(channel.old(&host.open_backup(&string(&before_erasure["id"]))), Some(OLD));
+
+    backup(&["release", "case"]);
+    eventually("the copy with Bob's messages is pruned", prunes_copy);
+    stdout_of(&host.verify());
+}
+
+#[test]
+#[ignore = "cargo xtask verify history"]
+fn restored_copy_reports_the_missing_take_over_between_passes() {
+    needs!(CASSANDRA);
+    let runtime = Runtime::new().unwrap();
+    let node = runtime.block_on(Cassandra::shared());
+    let backups = tempfile::tempdir().unwrap();
+    let mut original = Host::on(&node);
+    original.set("backup.url", backups.path().display());
+    original.set("chat.history.move_after", "90d");
+
+    let chat = original.start();
+    eventually("the first pass has ended", || status(&chat)["moved_at"].is_string());
+    stop(chat);
+    stdout_of(&original.run(&["backup", "run"]));
+
+    let copy = original.successor();
+    stdout_of(&copy.run(&["restore"]));
+    let chat = copy.start();
+    eventually("the copy reports it", || is_set(&chat, "stalled"));
+    stdout_of(&copy.run(&["history", "restore", "--take-over"]));
+    eventually("the take-over is reported", || !is_set(&chat, "stalled"));
+}
+
+#[test]
+fn history_restore_fails_on_a_database_that_never_used_the_tier() {
+    let node = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut host = Host::new(&[]);
+    stop(host.start());
+    host.set("chat.history.nodes", format!("['{}']", node.local_addr().unwrap()));
+    assert_fails(&host.run(&["history", "restore"]), "check --data and store.url");
 }
