@@ -5,6 +5,7 @@ import os
 import random
 import sqlite3
 import statistics
+import time
 from pathlib import Path
 
 from . import archive, server
@@ -32,6 +33,7 @@ EXPIRING_TABLES = ("sw_log", "sw_idem")
 IMPORT_TABLE = "chat_import_ids"
 
 SENDS = 5000
+IDLE_SECONDS = 10
 SEND_RATIO_MAX = 1.2
 
 
@@ -110,23 +112,33 @@ def scale(node: Cassandra) -> None:
 
 
 def page_cost(node: Cassandra, chat: Chat, path: str, size: int, seed: int) -> dict[str, float]:
+    reads = chat.counter("reads")
     own = cpu_seconds(chat.process.pid)
     total = own + cpu_seconds(node.pid)
     for number in random.Random(seed).sample(range(PAGE, size - IN_SQL_MAX), PAGES):
         assert len(chat.ok("alice", "GET", f"{path}?limit={PAGE}&before={archive.snowflake(age(number))}")) == PAGE
 
     after = cpu_seconds(chat.process.pid)
+    assert PAGES <= chat.counter("reads") - reads <= 2 * PAGES, "a page reads one or two segments"
     return {"Seawall": (after - own) / PAGES, "with Cassandra": (after + cpu_seconds(node.pid) - total) / PAGES}
 
 
+def idle_cpu_share(chat: Chat) -> float:
+    before = cpu_seconds(chat.process.pid)
+    time.sleep(IDLE_SECONDS)
+    return (cpu_seconds(chat.process.pid) - before) / IDLE_SECONDS
+
+
 def send(node: Cassandra) -> None:
-    """A send's cost includes moving the message."""
+    """A send's cost includes moving the message. What chat uses while idle is subtracted, or it would hide a gap."""
     rng = random.Random(1)
     with server.start() as plain, server.start(*server.tier(node)) as tiered:
         paths = {chat: load(chat, range(100)) for chat in (plain, tiered)}
         tables = table_bytes(tiered)
+        idle = idle_cpu_share(plain)
         pairs = []
         for number in range(1, ROUNDS + 2):
+            start = time.monotonic()
             before = {chat: cpu_seconds(chat.process.pid) for chat in paths}
             for _ in range(SENDS):
                 body = {"content": archive.text(rng)}
@@ -134,7 +146,8 @@ def send(node: Cassandra) -> None:
                     chat.ok("alice", "POST", path, body)
             tiered.wait_for_mover(number * SENDS - IN_SQL_MAX)
 
-            costs = {chat: (cpu_seconds(chat.process.pid) - before[chat]) / SENDS for chat in paths}
+            background = idle * (time.monotonic() - start)
+            costs = {chat: (cpu_seconds(chat.process.pid) - before[chat] - background) / SENDS for chat in paths}
             pairs.append((costs[plain], costs[tiered]))
 
         is_level = sql_is_level(tables, tiered, len(pairs) * SENDS, EXPIRING_TABLES)

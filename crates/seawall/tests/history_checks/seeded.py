@@ -20,15 +20,16 @@ SEED = int(os.environ.get("SEAWALL_SEED", "1"))
 # A write brings a segment back to SQL. So a round has one write of each kind, and waits for the mover first.
 ROUNDS = 10
 READS_PER_WRITE = 3
-# The newest messages of a channel, its pins and its mentions stay in SQL.
-MOVED_SHARE_MIN = 0.25
+# The newest messages of a channel and its pins stay in SQL.
+NEWEST = 100
+NEWEST_IN_DM = 200
 
 Request = tuple[str | None, str, str, object]
 
 
 def on_sqlite(node: Cassandra) -> None:
     with server.start() as plain, server.start() as tiered:
-        Run(plain, tiered).play(node)
+        Run(plain, tiered).play(server.tier(node, "keep_unused=5s", "cache_bytes=0"))
 
 
 def on_postgres(node: Cassandra) -> None:
@@ -38,7 +39,7 @@ def on_postgres(node: Cassandra) -> None:
         server.start(f"store.url={first}") as plain,
         server.start(f"store.url={second}") as tiered,
     ):
-        Run(plain, tiered).play(node)
+        Run(plain, tiered).play(server.tier(node, "keep_unused=5s"))
 
 
 class Run:
@@ -47,7 +48,7 @@ class Run:
         self.servers = (plain, tiered)
         self.tiered = tiered
         self.pair = Pair(plain, tiered)
-        self.succeeded: dict[str, int] = {}
+        self.succeeded = {"download": 0}
 
         archive.write_varied(plain.dir / "archive", self.rng)
         for chat in self.servers:
@@ -63,13 +64,16 @@ class Run:
         self.history: dict[str, list[Message]] = {channel["id"]: [] for channel in [*channels, thread, direct]}
         self.compare_history()
 
-    def play(self, node: Cassandra) -> None:
+    def play(self, tier: list[str]) -> None:
         without_tier = self.tiered.settings
-        self.restart([*without_tier, *server.tier(node)])
+        self.restart([*without_tier, *tier])
         self.round()
         for _ in range(ROUNDS):
             self.wait_for_mover()
             self.round()
+
+        assert self.tiered.counter("recalled_messages") > 0
+        wait_for("unused segments are deleted", lambda: self.tiered.counter("collected_segments") > 0)
 
         removals = (self.ban, self.erase, self.expire, self.delete_channel)
         for step in (self.import_more, self.split, self.rebuild_search, *removals):
@@ -94,7 +98,13 @@ class Run:
             self.tiered.settings = settings
 
     def wait_for_mover(self) -> None:
-        self.tiered.wait_for_mover(int(sum(map(len, self.history.values())) * MOVED_SHARE_MIN))
+        """Waits until all that may move has moved, in every channel."""
+        self.compare_history()
+        movable = 0
+        for channel, messages in self.history.items():
+            kept = NEWEST_IN_DM if channel == self.direct else NEWEST
+            movable += sum(not message["pinned"] for message in messages[kept:])
+        self.tiered.wait_for_mover(movable)
 
     def get(self, path: str) -> Any:
         return self.pair.ok("alice", "GET", path)
@@ -183,6 +193,7 @@ class Run:
                 _, text = self.pair.sides[1].call("alice", "GET", f"/channels/{channel}/messages/{message['id']}")
                 (path,) = FILE_URL.findall(json.loads(text)["attachments"][0]["url"])
                 assert request(self.tiered.port, "GET", path) == (200, "attached")
+                self.succeeded["download"] += 1
 
     def compare_search(self) -> None:
         # The index follows the guild's changes in order, so it is current once it has the last one.
@@ -235,10 +246,10 @@ class Run:
 
     def delete_channel(self) -> None:
         channel = next(iter(self.history))
-        moved = self.tiered.moved()
+        remaining = self.tiered.moved() - sum(not message["pinned"] for message in self.history[channel][NEWEST:])
         self.pair.ok("alice", "DELETE", f"/channels/{channel}")
         del self.history[channel]
-        wait_for("the channel's messages have left the tier", lambda: self.tiered.moved() < moved)
+        wait_for("the channel's messages have left the tier", lambda: self.tiered.moved() <= remaining)
 
     def negative_control(self) -> None:
         channel, messages = next(iter(self.history.items()))

@@ -104,6 +104,11 @@ class Chat:
         """The number of messages in the tier."""
         return self.ok(None, "GET", "/history")["messages"]
 
+    def counter(self, name: str) -> int:
+        """One of the tier's counters, since the last start."""
+        _, text = request(self.port, "GET", "/metrics")
+        return int(text.partition(f"\nseawall_chat_history_{name}_total ")[2].split()[0])
+
     def wait_for_mover(self, at_least: int) -> None:
         """Waits until the tier holds so many messages, and no more are moving."""
 

@@ -45,7 +45,7 @@ fn password_setting(site: &Site, file: &str, password: &str) -> String {
 }
 
 /// Each mistake in the `right` settings, with a word that its error must contain.
-fn mistakes(site: &Site, right: &[String], other_ca: &Authority) -> [(Vec<String>, &'static str); 6] {
+fn mistakes(site: &Site, right: &[String], other_ca: &Authority) -> [(Vec<String>, &'static str); 5] {
     let with = |setting: String| -> Vec<String> { right.iter().cloned().chain([setting]).collect() };
     let without = |keys: [&str; 2]| -> Vec<String> {
         right.iter().filter(|setting| !keys.iter().any(|key| setting.starts_with(key))).cloned().collect()
@@ -56,7 +56,6 @@ fn mistakes(site: &Site, right: &[String], other_ca: &Authority) -> [(Vec<String
         (with(format!("ca_file={}", other_ca.ca_file().display())), "certificate"),
         (without(["tls", "ca_file"]), "cannot connect to chat.history.nodes"),
         (with("datacenter=elsewhere".to_owned()), "chat.history.datacenter"),
-        (Vec::new(), "chat.history.nodes"),
     ]
 }
 
@@ -100,10 +99,13 @@ fn old_messages_need_the_right_authority_and_password() {
         assert_eq!(call("GET", "", "").json()[0]["content"], cause);
         assert_eq!(call("GET", OLDEST_PAGE, "").status, 503, "{cause}");
 
-        let reported = || format!("{} {}", status()["error"], chat.up.log()).to_lowercase();
-        eventually(&format!("an error contains {cause:?}"), || reported().contains(cause));
-        assert!(!reported().contains(WRONG_PASSWORD));
+        eventually(&format!("the log contains {cause:?}"), || chat.up.log().to_lowercase().contains(cause));
+        assert!(!format!("{} {}", status(), chat.up.log()).contains(WRONG_PASSWORD));
     }
+
+    let without_tier = start(&site, &[]);
+    assert_eq!(call("GET", OLDEST_PAGE, "").status, 503);
+    drop(without_tier);
 
     let _chat = start(&site, &right);
     assert_eq!(call("GET", OLDEST_PAGE, "").json(), oldest);

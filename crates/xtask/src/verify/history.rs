@@ -13,6 +13,10 @@ pub(super) fn verify() -> Result<(), Failure> {
     let tree = Tree::read()?;
     let mut tests = declarations::all(&tree);
     tests.retain(|test| test.check == Some("history"));
+    // Without a name, Cargo would run the tests of every check.
+    if tests.is_empty() {
+        return Err(Failure::new("no test belongs to the check `history`"));
+    }
 
     let mut needs: Vec<&'static Need> = vec![CASSANDRA, POSTGRES, PYTHON];
     needs.extend(tests.iter().flat_map(|test| test.needs.iter().copied()));

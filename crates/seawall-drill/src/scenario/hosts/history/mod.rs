@@ -33,8 +33,8 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
 const FAILED_RECENT: &str = "failed sends and newest pages";
 const FAILED_OLD: &str = "failed reads and changes of old messages, with a quorum";
-const UNCLEAR: &str = "failures other than 503, without a quorum";
-const STALLED: &str = "phases with a quorum in which moving stalled";
+const UNCLEAR: &str = "failures that do not name the outage, without a quorum";
+const STALLED: &str = "phases with a quorum in which moving or reading stalled";
 const LOST: &str = "messages missing from a page";
 const DOUBLED: &str = "messages doubled";
 const RESURRECTED: &str = "messages resurrected";
@@ -82,12 +82,21 @@ async fn measure(ctx: &RunContext, network: &Network) -> Result<Repeat, DrillErr
     let (outcome, _) = join(faults, join_all(channels.iter_mut().map(Channel::run))).await;
     outcome?;
 
+    load.note("the load has stopped, and every page is read");
+    join_all(channels.iter_mut().map(Channel::read_all)).await;
+    let has_deleted_segments =
+        counter("recalled_messages").await > 0 && counter("collected_segments").await > 0;
+
     load.note("chat is killed and started again, and every page is read");
     drop(chat);
     let _chat = start_chat(ctx, chat_host, &nodes).await?;
     join_all(channels.iter_mut().map(Channel::read_all)).await;
 
     let mut repeat = results(&load, &channels);
+    if !has_deleted_segments && repeat.values.get(RESURRECTED) == Some(&Value::Measured(0.0)) {
+        repeat
+            .record(RESURRECTED, Value::NotMeasured("no moved message was changed and collected".to_owned()));
+    }
     repeat.add_events(started, load.events.take());
     Ok(repeat)
 }
@@ -132,9 +141,10 @@ fn phase_duration(ctx: &RunContext) -> Duration {
 
 async fn phase(load: &Load<'_>, event: &str) -> Result<(), DrillError> {
     load.note(event);
+    let reads = counter("reads").await;
     let (has_moved, ()) = join(moves_messages(load), sleep(phase_duration(load.ctx))).await;
-    if !has_moved? {
-        load.note("moving has stalled");
+    if !has_moved? || counter("reads").await <= reads {
+        load.note("moving or reading has stalled");
         load.increment(STALLED);
     }
     Ok(())
@@ -153,6 +163,14 @@ async fn moves_messages(load: &Load<'_>) -> Result<bool, DrillError> {
         sleep(STATUS_INTERVAL).await;
     }
     Ok(false)
+}
+
+/// One of the tier's counters, or 0 if it cannot be read.
+async fn counter(name: &str) -> u64 {
+    let Some(response) = Caller::new(endpoint()).send(api::get("/metrics")).await else { return 0 };
+    let prefix = format!("seawall_chat_history_{name}_total ");
+    let text = String::from_utf8_lossy(response.body());
+    text.lines().find_map(|line| line.strip_prefix(prefix.as_str())?.parse::<u64>().ok()).unwrap_or(0)
 }
 
 async fn wait_for_ring(nodes: &mut [Cassandra], hosts: &[Host]) -> Result<(), DrillError> {
