@@ -178,7 +178,7 @@ impl<'a> Channel<'a> {
         let measure = if measure == FAILED_RECENT || (had_quorum && self.load.has_quorum.get()) {
             measure
         } else if response.is_some_and(|response| response.status() == 503)
-            && self.client.describe_attempts().to_lowercase().contains("history")
+            && self.client.describe_attempts().contains("Older messages")
         {
             REFUSED
         } else {
