@@ -17,6 +17,13 @@ const SIDE: &str = "seawall";
 const TEXT: &str = "The tide turns at six, so the boats leave the harbour an hour earlier than planned.";
 const KEY: &str = "/v1/kv/bench";
 const PAGE_POSTS: usize = 20;
+/// A process is saturated on purpose at short distances, and always under Callgrind.
+const NO_SHEDDING: &[(&str, &str)] = &[
+    ("balancer.shed.steps", "[{}]"),
+    ("links.shed.steps", "[{}]"),
+    ("chat.shed.steps", "[{}]"),
+    ("graph.shed.steps", "[{}]"),
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
@@ -82,7 +89,7 @@ impl Operation {
         if self.system() == System::Feed {
             systems.extend([System::Graph, System::Registry]);
         }
-        let settings = [chat::SETTINGS, feed::SETTINGS].concat();
+        let settings = [chat::SETTINGS, feed::SETTINGS, NO_SHEDDING].concat();
         Setup { binary: options.seawall.clone(), systems, settings, ..Setup::default() }
     }
 }

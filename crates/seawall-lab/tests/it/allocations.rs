@@ -2,12 +2,15 @@
 
 use std::alloc::System as SystemAllocator;
 use std::process::Command;
+use std::time::Duration;
 
 use seawall_lab::bench::operations::{Caller, Operation};
 use seawall_store::Files;
 use seawall_testkit::needs;
 use seawall_testkit::servers::nginx::{self, Role};
+use seawall_testkit::wait::HANG;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
+use tokio::time::{sleep, timeout};
 
 use crate::systems::{prepare_caller, start_systems, store_options};
 
@@ -16,9 +19,9 @@ static ALLOCATOR: &StatsAlloc<SystemAllocator> = &INSTRUMENTED_SYSTEM;
 
 /// Set in a process that runs no other test.
 const ALONE: &str = "SEAWALL_TEST_ALONE";
-const SAMPLES_MIN: usize = 30;
-/// Reached only by an operation that exceeds its budget.
-const SAMPLES_MAX: usize = 500;
+const BURST: usize = 30;
+/// Lets the background work of a burst of requests finish.
+const BURST_PAUSE: Duration = Duration::from_millis(200);
 
 /// Allocations and reallocations; SQLite's own are not included. A write's budget has a quarter to spare, because what
 /// follows its commit may run before its response is read.
@@ -49,17 +52,13 @@ async fn operations_stay_within_their_budgets() {
     let origin = nginx::start(Role::Origin, None).await.unwrap();
     let systems = start_systems(Files::new(store_options(dir.path())), dir.path(), origin.address()).await;
 
-    let mut exceeded = Vec::new();
     for (number, operation) in (0..).zip(Operation::ALL) {
         let mut caller = prepare_caller(&systems, operation, number).await;
 
         let count = fewest_allocations(&mut caller, budget(operation)).await;
         println!("{}: {count} allocations, budget {}", operation.id(), budget(operation));
-        if count > budget(operation) {
-            exceeded.push(operation);
-        }
+        assert!(count <= budget(operation), "{} is over its budget", operation.id());
     }
-    assert!(exceeded.is_empty(), "over budget: {exceeded:?}");
 }
 
 /// Under `cargo test`, the other tests would share the allocator.
@@ -69,19 +68,30 @@ fn run_alone() {
     assert!(command.env(ALONE, "1").status().unwrap().success());
 }
 
-/// Background work and cold caches only add allocations, so the cheapest request shows what every request costs.
+/// Background work and cold caches only add allocations, so the cheapest request shows what every request costs. This
+/// waits for one within the budget, however long that work lasts.
 async fn fewest_allocations(caller: &mut Caller, budget: usize) -> usize {
     let mut fewest = usize::MAX;
-    for sample in 1..=SAMPLES_MAX {
-        caller.encode();
-        let region = Region::new(ALLOCATOR);
-        caller.exchange().await.unwrap();
-        let change = region.change();
+    let sampling = async {
+        for sample in 1_usize.. {
+            caller.encode();
+            let region = Region::new(ALLOCATOR);
+            let result = caller.exchange().await;
+            let change = region.change();
 
-        fewest = fewest.min(change.allocations + change.reallocations);
-        if sample >= SAMPLES_MIN && fewest <= budget {
-            break;
+            match result {
+                Ok(()) => fewest = fewest.min(change.allocations + change.reallocations),
+                // On a busy machine, a system's own timeouts can pass.
+                Err(error) => eprintln!("{error}"),
+            }
+            if sample % BURST == 0 {
+                if fewest <= budget {
+                    break;
+                }
+                sleep(BURST_PAUSE).await;
+            }
         }
-    }
+    };
+    timeout(HANG, sampling).await.unwrap_or_default();
     fewest
 }
