@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seawall_store::{Batch, Epoch, Op, Position, RejectReason, Sql, WriteOutcome};
 use seawall_testkit::fault::proxy::Proxy;
-use seawall_testkit::fault::toxic::{Stream, Toxic};
+use seawall_testkit::fault::{Stream, Toxic};
 use seawall_testkit::needs;
 use seawall_testkit::servers::pgbouncer::PgBouncer;
 use seawall_testkit::servers::postgres::{Cluster, USER};
