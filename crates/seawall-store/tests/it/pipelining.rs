@@ -10,7 +10,7 @@ use std::time::Duration;
 use seawall_policy::Clock;
 use seawall_store::{Batch, Epoch, Event, Op, Position, RejectReason, Sql, Value, WriteOutcome, limits};
 use seawall_testkit::fault::proxy::Proxy;
-use seawall_testkit::fault::toxic::{Stream, Toxic};
+use seawall_testkit::fault::{Stream, Toxic};
 use seawall_testkit::needs;
 use seawall_testkit::servers::pgbouncer::PgBouncer;
 use seawall_testkit::servers::postgres::{Cluster, USER};
