@@ -186,7 +186,7 @@ fn backups_catch_up_and_refill_a_lost_cluster_after_a_move_to_postgresql() {
     needs!(POSTGRES);
     let runtime = Runtime::new().unwrap();
     let node = runtime.block_on(Cassandra::shared());
-    let database = runtime.block_on(Cluster::start_new(&[])).unwrap().unwrap();
+    let database = runtime.block_on(Cluster::start_new(&[])).unwrap();
     let backups = tempfile::tempdir().unwrap();
     let mut host = Host::on(&node);
 
