@@ -24,7 +24,7 @@ use crate::support::{
 };
 
 /// Returns 1 in a transaction that takes one round trip, and 0 in a stepwise one.
-const IS_ONE_TRIP: Sql = Sql {
+pub(crate) const IS_ONE_TRIP: Sql = Sql {
     name: "the kind of transaction",
     text: "SELECT count(*) WHERE current_setting('seawall.last', true) <> ''",
 };

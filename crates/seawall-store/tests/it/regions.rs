@@ -197,9 +197,11 @@ async fn remote_write_in_one_round_trip_is_atomic_and_fenced() {
         ops.iter_mut().for_each(|op| op.expect = Expect::Any);
         west.shard.write_unannounced(batch(ops), west.deadline()).await
     };
-    assert_eq!(rows(write(vec![count(), count()]).await), [one(1), one(2)]);
-    assert_eq!(west.files.metrics().commits.get(), 1);
-    assert_eq!(west.gauge("seawall_store_group_batches_count"), Some(0.0), "no ordinary transaction");
+    // A process's first write is stepwise.
+    let is_one_trip = || seawall_store::Op::any(&crate::pipelining::IS_ONE_TRIP, Vec::new());
+    assert_eq!(rows(write(vec![count(), is_one_trip()]).await), [one(1), one(0)]);
+    assert_eq!(rows(write(vec![count(), is_one_trip()]).await), [one(2), one(1)]);
+    assert_eq!(west.files.metrics().commits.get(), 2);
     let twice = [vec![count()], insert(1).ops, insert(1).ops].concat();
     assert_eq!(write(twice).await, WriteOutcome::Rejected(RejectReason::Conflict { op: 2 }));
     let current = Epoch(west.shard.epoch().0 + 1);
