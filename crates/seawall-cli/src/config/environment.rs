@@ -249,7 +249,7 @@ mod tests {
             ("SEAWALL_LINKS__SHARDS__MAX", "s3cret"),
             ("SEAWALL_LOG__FORMAT", "s3cret"),
             ("SEAWALL_UP__DRAIN", "s3cret"),
-            ("SEAWALL_UP__WORKERS", "0"),
+            ("SEAWALL_UP__WORKERS", "257"),
             ("SEAWALL_BALANCER__RETRY", "s3cret"),
             ("SEAWALL_BALANCER__ROUTE", "[{ strip_prefix = 's3cret' }]"),
             ("SEAWALL_STORE__URL", "mysql://u:s3cret@db/x"),
