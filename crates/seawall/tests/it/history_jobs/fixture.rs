@@ -30,7 +30,7 @@ pub(super) fn start(site: &Site, settings: &[String], more: &[&str]) -> UpProces
 
     let mut args = CHAT_NO_SHEDDING.to_vec();
     args.extend(flags.iter().map(String::as_str));
-    site.start(&args)
+    tokio::task::block_in_place(|| site.start(&args))
 }
 
 pub(super) fn status(site: &Site) -> Value {
