@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use seawall_cluster::{Deps, Settings, discovery};
 use seawall_lab::bench::operations::{Caller, HOST, Operation};
 use seawall_net::clock::SystemClock;
-use seawall_net::host::{Running, Starting};
+use seawall_net::host::{Host, Running, Starting};
+use seawall_policy::Clock;
 use seawall_store::{Files, Options};
 use seawall_testkit::http;
 use seawall_testkit::servers::free_address;
@@ -19,19 +20,32 @@ use tokio::sync::watch;
 const ANY_PORT: &str = "'127.0.0.1:0'";
 const UNLIMITED: &str = "{ rate = '1000/s', burst = 60000 }";
 
+/// Each clock has its own origin, and the systems pass deadlines to the store.
+static CLOCK: LazyLock<Arc<dyn Clock>> = LazyLock::new(|| Arc::new(SystemClock::new()));
+
 pub(crate) fn store_options(dir: &Path) -> Options {
-    Options { data: dir.to_owned(), clock: Arc::new(SystemClock::new()), seed: 1, plants: Default::default() }
+    Options { data: dir.to_owned(), clock: CLOCK.clone(), seed: 1, plants: Default::default() }
 }
 
 pub(crate) async fn prepare_caller(
     systems: &[(System, Running)],
     operation: Operation,
-    number: u64,
+    mut number: u64,
 ) -> Caller {
     let (_, running) = systems.iter().find(|(system, _)| *system == operation.system()).unwrap();
     // The graph's second port speaks RESP.
     let address = running.endpoints[usize::from(operation.system() == System::Graph)].addr;
-    Caller::prepare(operation, address, number).await.unwrap()
+
+    // On a busy machine, a system's own timeouts can pass. The next attempt needs new names.
+    let mut caller = None;
+    eventually("the caller is prepared", async || {
+        number += Operation::ALL.len() as u64;
+        caller =
+            Caller::prepare(operation, address, number).await.inspect_err(|error| eprintln!("{error}")).ok();
+        caller.is_some()
+    })
+    .await;
+    caller.unwrap()
 }
 
 pub(crate) async fn start_systems(files: Files, dir: &Path, origin: SocketAddr) -> [(System, Running); 6] {
@@ -72,7 +86,7 @@ impl Process {
     {
         let config: C = toml::from_str(keys).unwrap();
         let deps = Deps {
-            host: seawall_testkit::host(name),
+            host: Host { clock: CLOCK.clone(), ..seawall_testkit::host(name) },
             files: self.files.clone(),
             discovery: self.discovery.clone(),
             config: watch::channel(Arc::new(config.clone())).1,
