@@ -399,8 +399,7 @@ async fn unavailable_shard_is_served_stale_from_cache() {
     let node = TestFollower::detached(&leader.upstream, false, Host { clock: clock.clone(), ..host() });
     let a = node.add_user("Ada").await;
     assert_eq!(node.name(a, None).await.0, Version(1));
-    let mut ticket = Ticket::default();
-    ticket.record(&leader.try_write(rename(a, "Ada L."), None).await.unwrap(), node.clock.wall());
+    let renamed = leader.try_write(rename(a, "Ada L."), None).await.unwrap();
     // Read many other objects often enough to evict `a` from the leader's cache.
     let large = user(&[("name", "x"), ("about", &"x".repeat(2000)), ("picture", &"x".repeat(2000))]);
     let others = futures_util::future::join_all((0..400).map(|_| async {
@@ -427,6 +426,10 @@ async fn unavailable_shard_is_served_stale_from_cache() {
     let before = count();
     let result = node.follower.object(a, &node.options(None)).await.unwrap();
     assert_eq!((result.value.version, result.is_stale, count()), (Version(1), true, before + 1));
+
+    // Recorded only now, because the eviction can outlast a ticket on a busy machine.
+    let mut ticket = Ticket::default();
+    ticket.record(&renamed, node.clock.wall());
     let with_ticket = node.follower.object(a, &node.options(Some(&ticket))).await;
     assert!(matches!(with_ticket, Err(GraphError::Unavailable { .. })), "{with_ticket:?}");
     sabotage(&store, &RESTORE_OBJECTS).await;
