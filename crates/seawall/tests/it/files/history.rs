@@ -182,8 +182,7 @@ fn each_moment_comes_back_on_a_new_cluster_and_can_be_erased_again() {
 #[test]
 #[ignore = "cargo xtask verify history"]
 fn backups_catch_up_and_refill_a_lost_cluster_after_a_move_to_postgresql() {
-    needs!(CASSANDRA);
-    needs!(POSTGRES);
+    needs!(CASSANDRA, POSTGRES);
     let runtime = Runtime::new().unwrap();
     let node = runtime.block_on(Cassandra::shared());
     let database = runtime.block_on(Cluster::start_new(&[])).unwrap();
