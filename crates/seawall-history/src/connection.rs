@@ -18,6 +18,7 @@ use scylla::serialize::row::SerializeRow;
 use scylla::statement::{Consistency, Statement};
 use seawall_net::host::chain;
 use seawall_net::tls;
+use seawall_policy::{Outcome, Rng, retry};
 use seawall_store::outbox::read_secret;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
@@ -114,12 +115,30 @@ impl Connection {
 
         let mut attempts = 1;
         loop {
-            match Box::pin(session.query_unpaged(statement.clone(), &values)).await.map_err(classify) {
-                Err(Error::Unavailable(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
-                result => return result,
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
+            let error =
+                match Box::pin(session.query_unpaged(statement.clone(), &values)).await.map_err(classify) {
+                    Err(error @ Error::Unavailable(_)) => error,
+                    result => return result,
+                };
+            let delay = retry_delay(attempts).ok_or(error)?;
+            tokio::time::sleep(delay).await;
+            attempts += 1;
         }
+    }
+}
+
+/// `None` after the last attempt.
+fn retry_delay(attempts: u32) -> Option<Duration> {
+    let policy = retry::Policy {
+        attempts: ATTEMPTS_MAX,
+        backoff: retry::Backoff { base: RETRY_DELAY, ..retry::Backoff::default() },
+        within: Duration::MAX,
+        ..retry::Policy::default()
+    };
+    let mut rng = Rng::new(seawall_net::random::bytes().map_or(0, u64::from_le_bytes));
+    match policy.next(attempts, Outcome::Unreachable, true, Duration::ZERO, Duration::MAX, &mut rng) {
+        retry::Next::Again { after, .. } | retry::Next::Elsewhere { after, .. } => Some(after),
+        retry::Next::Stop(_) => None,
     }
 }
 
@@ -174,5 +193,13 @@ fn classify(error: ExecutionError) -> Error {
             message,
         )) => Error::Rejected(message),
         error => Error::Unavailable(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn query_has_three_attempts() {
+        assert_eq!([1, 2, 3].map(|attempts| super::retry_delay(attempts).is_some()), [true, true, false]);
     }
 }
