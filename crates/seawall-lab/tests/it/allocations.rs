@@ -29,9 +29,9 @@ fn budget(operation: Operation) -> usize {
     match operation {
         Operation::Proxy => 3,
         Operation::PutKey => 82,
-        Operation::ReadKey => 18,
-        Operation::ReadStaleKey => 21,
-        Operation::Redirect => 4,
+        Operation::ReadKey => 15,
+        Operation::ReadStaleKey => 17,
+        Operation::Redirect => 2,
         Operation::CreateLink => 163,
         Operation::SendMessage => 375,
         Operation::GetObject => 0,
