@@ -123,8 +123,8 @@ class Run:
                 self.send(*self.rng.choice(list(self.reads(self.pick()).items())))
 
     def send(self, kind: str, arguments: Request) -> None:
-        status, _ = self.pair.call(*arguments)
-        self.succeeded[kind] = self.succeeded.get(kind, 0) + (status < 300)
+        status, response = self.pair.call(*arguments)
+        self.succeeded[kind] = self.succeeded.get(kind, 0) + (status < 300 and response != [])
 
     def reads(self, message: Message) -> dict[str, Request]:
         channel = f"/channels/{message['channel_id']}"
