@@ -80,8 +80,15 @@ impl Follower {
             return Ok(ReadResult { value, is_stale: false });
         }
         let end = pos.saturating_add(limit);
-        // A range that ends past the cacheable head needs only a short head, to learn the list's length.
-        let edges = if end > HEAD_MAX { HEAD_INITIAL } else { end.max(HEAD_INITIAL) };
+        let edges = if end > HEAD_MAX {
+            // A range that ends past the cacheable head needs only a short head, to learn the list's length.
+            HEAD_INITIAL
+        } else if pos == 0 {
+            end.max(HEAD_INITIAL)
+        } else {
+            // A fill starts at the newest edge, so one for each page would take quadratic time.
+            end.next_power_of_two().clamp(HEAD_INITIAL, HEAD_MAX)
+        };
         let head = self.head(id1, atype, edges, options).await?;
         // A position past the end is handled here, because the store would scan the whole list to find
         // nothing.
