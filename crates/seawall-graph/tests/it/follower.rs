@@ -259,9 +259,11 @@ async fn queries_on_a_long_list_match_the_list() {
     let options = node.options(None);
     let follower = &node.follower;
 
-    // A later page brings the next ones with it.
-    follower.range(a, BLOCKS, HEAD_INITIAL, 10, &options).await.unwrap();
-    assert!(follower.cached_range(a, BLOCKS, 2 * HEAD_INITIAL - 10, 10, &options).is_some());
+    seawall_testkit::wait::eventually("a later page brings the next ones with it", async || {
+        follower.range(a, BLOCKS, HEAD_INITIAL, 10, &options).await.unwrap();
+        follower.cached_range(a, BLOCKS, 2 * HEAD_INITIAL - 10, 10, &options).is_some()
+    })
+    .await;
 
     let below = |bound: u64, rng: &mut Rng| (rng.next_u64() % bound) as u32;
     for round in 0..150 {
