@@ -16,7 +16,7 @@ ENGINES = ["sqlite", "postgres"]
 NO_RATE_LIMITS = [f'rates.{bucket}.rate="100000/s"' for bucket in ["global", "messages", "changes", "reads"]]
 # The workload, the smaller size, and settings.
 SYSTEMS = {
-    "links": (workloads.links, 30_000, ['domains=["go.example"]']),
+    "links": (workloads.links, 30_720, ['domains=["go.example"]']),
     "chat": (workloads.chat, 1000, NO_RATE_LIMITS),
     "graph": (workloads.graph, 30_000, ["resp_listen=127.0.0.1:0"]),
 }

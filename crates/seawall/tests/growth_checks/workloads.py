@@ -21,7 +21,8 @@ CHANNELS = 10
 def links(server: Server, size: int) -> Operations:
     server.headers["X-Api-Key"] = key = server.cli("keys", "create", "root", "--level=admin").strip()
     server.headers["Authorization"] = f"Bearer {key}"
-    import_links(server, size)
+    # A search also walks the links that fill no segment yet. Every size gets the average number of those.
+    import_links(server, size + (SEGMENT_LINKS // 2 - size) % SEGMENT_LINKS)
     wait_until_indexed(server)
 
     def search(query: str) -> Callable[[], int]:
@@ -43,7 +44,7 @@ def import_links(server: Server, size: int) -> None:
     words = ["".join(rng.choices(string.ascii_lowercase, k=7)) for _ in range(20_000)]
 
     def link(number: int) -> object:
-        kind = number % (size // RARE)
+        kind = number % (size // RARE + 1)
         return {
             "code": f"c{number}",
             "domain": "go.example" if kind == 1 else None,
@@ -53,7 +54,7 @@ def import_links(server: Server, size: int) -> None:
         }
 
     for first in range(0, size, 100):
-        server.call("/api/v1/import", {"links": [link(number) for number in range(first, first + 100)]})
+        server.call("/api/v1/import", {"links": [link(number) for number in range(size)[first : first + 100]]})
 
 
 def wait_until_indexed(server: Server) -> None:
