@@ -259,7 +259,7 @@ async fn queries_on_a_long_list_match_the_list() {
     let options = node.options(None);
     let follower = &node.follower;
 
-    seawall_testkit::wait::eventually("a later page brings the next ones with it", async || {
+    eventually("a later page brings the next ones with it", async || {
         follower.range(a, BLOCKS, HEAD_INITIAL, 10, &options).await.unwrap();
         follower.cached_range(a, BLOCKS, 2 * HEAD_INITIAL - 10, 10, &options).is_some()
     })
