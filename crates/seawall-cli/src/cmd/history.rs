@@ -78,13 +78,13 @@ pub(super) fn is_enabled(config: &Config) -> bool {
 
 /// Also looks at the shards, since a restore often runs without the configuration, which is in the backup.
 pub(super) fn is_used(config: &Config, restored: &Path) -> bool {
-    is_enabled(config) || uploads::in_directory(config, restored).history().was_used()
+    is_enabled(config) || uploads::in_directory(config, restored).history().was_used() == Some(true)
 }
 
 /// Takes the keyspace over and completes it, if chat's shards are in the directory.
 pub(super) fn take_over_restored(config: &Config, data: &Path) -> Result<(), Failure> {
     let uploads = uploads::in_directory(config, data);
-    if !is_enabled(config) || !config.store.url.is_empty() || !uploads.history().was_used() {
+    if !is_enabled(config) || !config.store.url.is_empty() || uploads.history().was_used() == Some(false) {
         return Ok(());
     }
     let options = Repair { takes_over: true, ..Repair::default() };

@@ -44,10 +44,10 @@ impl HistoryBackup<'_> {
         self.uploads.history.as_ref().is_some_and(seawall_history::Config::is_enabled)
     }
 
-    /// Whether the shards can be read, and a mover has run on them.
+    /// Whether a mover has run on the shards; `None` if their index cannot be read.
     #[must_use]
-    pub fn was_used(&self) -> bool {
-        matches!(self.index(), Ok(Some(_)))
+    pub fn was_used(&self) -> Option<bool> {
+        self.index().ok().map(|indexed| indexed.is_some())
     }
 
     /// Checks that every indexed segment has a copy. With `reads_all`, reads the copies, also those of earlier moments.
