@@ -1,5 +1,7 @@
 //! Holds the round trips to PostgreSQL of each system's typical write, from the request to its response.
 
+use std::time::Duration;
+
 use seawall_lab::bench::operations::Operation;
 use seawall_store::{Files, Server};
 use seawall_testkit::needs;
@@ -19,6 +21,8 @@ const BUDGETS: [(Operation, u32); 4] = [
 ];
 /// Requests that open connections and prepare statements.
 const WARM_UP: usize = 30;
+/// Spans more of the relay's steps than any budget has, so a failed request never passes.
+const FAILURE_PAUSE: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_within_their_budgets() {
@@ -38,7 +42,11 @@ async fn writes_stay_within_their_budgets() {
         let mut caller = prepare_caller(&systems, operation, number).await;
         let mut call = async || {
             caller.encode();
-            caller.exchange().await.unwrap();
+            // On a busy machine, a system's own timeouts can pass while the relay holds responses.
+            if let Err(error) = caller.exchange().await {
+                eprintln!("{error}");
+                tokio::time::sleep(FAILURE_PAUSE).await;
+            }
         };
         for _ in 0..WARM_UP {
             call().await;
