@@ -15,6 +15,7 @@ use seawall_testkit::servers::seawall::{Route, Seawall};
 
 use super::evaluation::Verdict;
 use super::operations::{Caller, HOST, Operation};
+use super::transport::poll_until;
 use super::{Options, Print};
 use crate::LabError;
 
@@ -65,11 +66,22 @@ async fn count(operation: Operation, tool: Tool, options: &Options) -> Result<f6
     // The first round also includes the start.
     for round in 0..=options.rounds {
         for _ in 0..OPERATIONS_PER_ROUND {
-            caller.call().await?;
+            call_with_retries(&mut caller).await?;
         }
         lowest = lowest.min(tool.take_count(server.pid(), dir.path(), round)?);
     }
     Ok(lowest as f64 / f64::from(OPERATIONS_PER_ROUND))
+}
+
+/// Callgrind stalls a process while it translates new code, so a lease can expire. Retries only add to a round's count.
+async fn call_with_retries(caller: &mut Caller) -> Result<(), LabError> {
+    let mut failure = None;
+    let succeeds = async || {
+        failure = caller.call().await.err();
+        Ok::<_, LabError>(failure.is_none())
+    };
+    let result = poll_until("a request succeeds", succeeds).await;
+    result.map_err(|timeout| failure.unwrap_or(timeout))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
