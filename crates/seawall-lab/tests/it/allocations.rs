@@ -70,6 +70,7 @@ fn run_alone() {
 
 /// Background work and cold caches only add allocations, so the cheapest request shows what every request costs. This
 /// waits for one within the budget, however long that work lasts.
+#[expect(clippy::print_stderr, reason = "a failed test shows the errors of its attempts")]
 async fn fewest_allocations(caller: &mut Caller, budget: usize) -> usize {
     let mut fewest = usize::MAX;
     let sampling = async {

@@ -27,6 +27,7 @@ pub(crate) fn store_options(dir: &Path) -> Options {
     Options { data: dir.to_owned(), clock: CLOCK.clone(), seed: 1, plants: Default::default() }
 }
 
+#[expect(clippy::print_stderr, reason = "a failed test shows the errors of its attempts")]
 pub(crate) async fn prepare_caller(
     systems: &[(System, Running)],
     operation: Operation,
