@@ -121,7 +121,7 @@ impl<T> Queue<T> {
         taken
     }
 
-    /// Like [`Queue::take`], but wakes nobody for the remaining items. The caller returns for them soon, or
+    /// Like [`Queue::take`], but wakes no thread for the remaining items. The caller returns for them soon, or
     /// [asks for help](Queue::ask_for_help).
     pub(crate) fn take_alone(&self, len: usize, bytes: usize, timeout: Duration) -> TakeResult<T> {
         let mut state = self.wait_until(self.lock(), timeout, |s| !s.items.is_empty());
