@@ -134,11 +134,16 @@ async fn nearest_standby_is_used_whatever_the_url_order() {
 /// Our connections that have served a read; those still connecting do not count.
 const READER_BACKENDS: &str = "FROM pg_stat_activity WHERE application_name = 'seawall' AND query = 'COMMIT'";
 
+/// Consecutive reads would all go to the reader that served the last one.
+async fn read_concurrently(e: &Engine) -> Vec<Result<usize, ReadError>> {
+    join_all((0..4).map(|_| read(e, Freshness::Any))).await
+}
+
 /// Reads until every standby reader is connected, not counting the backend `except_pid`.
 async fn until_all_are_connected(e: &Engine, standby: &Client, except_pid: i64) {
     let count = format!("SELECT count(*) {READER_BACKENDS} AND pid <> {except_pid}");
     eventually("all are connected", async || {
-        join_all((0..4).map(|_| read(e, Freshness::Any))).await;
+        read_concurrently(e).await;
         standby.number(&count) == Some(limits::READERS_STANDBY as i64)
     })
     .await;
@@ -194,8 +199,10 @@ async fn disconnected_reader_leaves_reads_to_connected_one() {
     eventually("the connected reader serves twenty reads in a row", async || {
         let lost = first_reader(&admin);
         let resume = pause(lost);
-        eventually("a reader has given up its connection", async || read(&e, Freshness::Any).await.is_err())
-            .await;
+        eventually("a reader has given up its connection", async || {
+            read_concurrently(&e).await.iter().any(Result::is_err)
+        })
+        .await;
         let mut served = 0;
         while served < 20 && read(&e, Freshness::Any).await == Ok(1) {
             served += 1;
