@@ -15,11 +15,9 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 
-use super::http::Transport;
-
 #[derive(Debug, Clone)]
 pub(super) struct WithChecksum {
-    pub(super) transport: Transport,
+    pub(super) inner: HttpClient,
     pub(super) credentials: AwsCredentialProvider,
     pub(super) region: String,
 }
@@ -55,7 +53,7 @@ impl HttpService for WithChecksum {
         if needs_checksum(&request) {
             request = self.add_checksum(request).await?;
         }
-        self.transport.call(request).await
+        self.inner.execute(request).await
     }
 }
 
@@ -67,6 +65,6 @@ fn needs_checksum(request: &HttpRequest) -> bool {
     request.method() == Method::PUT && headers.contains_key(AUTHORIZATION) && !headers.keys().any(exempts)
 }
 
-fn failed(error: impl std::error::Error + Send + Sync + 'static) -> HttpError {
+pub(super) fn failed(error: impl std::error::Error + Send + Sync + 'static) -> HttpError {
     HttpError::new(HttpErrorKind::Unknown, error)
 }

@@ -6,8 +6,11 @@
 
 mod checksum;
 mod conditional;
+mod credentials;
 mod http;
 mod location;
+mod signature;
+mod skew;
 mod upload;
 
 use std::path::{Path, PathBuf};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use object_store::client::HttpClient;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
 use object_store::prefix::PrefixStore;
@@ -15,7 +16,9 @@ use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
 
 use super::checksum::WithChecksum;
+use super::credentials::Credentials;
 use super::http::Transport;
+use super::skew::SkewCorrection;
 use super::{ObjectError, Objects};
 
 /// Rides out a throttled request or a dropped connection. Callers decide what to do about a longer outage.
@@ -118,9 +121,9 @@ impl Location {
             }
             Location::S3 { bucket, prefix } => {
                 let prefix = Key::parse(prefix).map_err(|e| failed(e.to_string()))?;
-                let transport = Transport::new(s3.ca_file.clone(), clock, tasks.clone());
+                let transport = Transport::new(s3.ca_file.clone(), clock.clone(), tasks.clone());
                 let builder = s3.builder(bucket).map_err(failed)?;
-                let builder = with_transport(builder, transport).map_err(|e| failed(e.to_string()))?;
+                let builder = with_transport(builder, transport, clock).map_err(|e| failed(e.to_string()))?;
 
                 let build = |builder: AmazonS3Builder| -> Result<Arc<dyn ObjectStore>, ObjectError> {
                     let bucket = builder.build().map_err(|e| failed(e.to_string()))?;
@@ -213,11 +216,20 @@ impl S3Settings {
 }
 
 /// Only a built client reveals which source of credentials applies. Building one makes no request.
-fn with_transport(builder: AmazonS3Builder, transport: Transport) -> object_store::Result<AmazonS3Builder> {
-    let credentials = builder.clone().with_http_connector(transport.clone()).build()?.credentials().clone();
+fn with_transport(
+    builder: AmazonS3Builder,
+    transport: Transport,
+    clock: Arc<dyn Clock>,
+) -> object_store::Result<AmazonS3Builder> {
+    let source = builder.clone().with_http_connector(transport.clone());
+    let credentials = Arc::new(Credentials::new(move || Ok(source.clone().build()?.credentials().clone()))?);
     let region =
         builder.get_config_value(&AmazonS3ConfigKey::Region).unwrap_or_else(|| "us-east-1".to_owned());
-    let connector = WithChecksum { transport, credentials: credentials.clone(), region };
+
+    let corrected =
+        SkewCorrection::new(HttpClient::new(transport), credentials.clone(), region.clone(), clock);
+    let connector =
+        WithChecksum { inner: HttpClient::new(corrected), credentials: credentials.clone(), region };
     Ok(builder.with_credentials(credentials).with_http_connector(connector))
 }
 

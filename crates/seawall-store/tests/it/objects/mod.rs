@@ -1,5 +1,6 @@
 //! Object storage in a directory, on SeaweedFS, and on a mock of other S3 services.
 
+mod clock;
 mod mock;
 
 use std::sync::Arc;
