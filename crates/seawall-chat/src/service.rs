@@ -52,7 +52,8 @@ impl Service {
         let is_leader = Box::new(move || client.is_owner());
         let setup =
             Setup { system: crate::config::NAME, files: &files, shards: &storage.shards, members, is_leader };
-        let media = Media::new(&config.files, setup, host)?;
+        let media =
+            Media::new(&config.files, setup, &Host { clock: owner.ownership().clock(), ..host.clone() })?;
         let mut positions: Vec<Position> = Vec::new();
         for shard in 0..storage.shards() {
             let position = storage.position(shard).await;

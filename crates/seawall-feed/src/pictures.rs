@@ -49,13 +49,14 @@ pub(crate) fn open(
     ownership: &Ownership,
     host: &Host,
 ) -> Result<Arc<Media>, Fault> {
+    let host = Host { clock: ownership.clock(), ..host.clone() };
     let ranges = ownership.clone();
     let is_leader = Box::new(move || ranges.view().term(Range::FIRST).is_some());
     let ownership = ownership.clone();
     let members =
         Box::new(move || ownership.view().members().iter().filter_map(|member| member.addr(0)).collect());
     let setup = Setup { system: crate::NAME, files, shards: &storage.shards, members, is_leader };
-    Media::new(&config.files, setup, host)
+    Media::new(&config.files, setup, &host)
 }
 
 /// Starts the delivery of purges to the CDNs.
@@ -165,7 +166,7 @@ impl Service {
     }
 
     pub(crate) fn check_time(&self) -> Wall {
-        Wall(self.deps().clock.wall().0 + CHECK_AFTER_MS)
+        Wall(self.deps().media.now().0 + CHECK_AFTER_MS)
     }
 
     pub(crate) async fn write_pictures(&self, author: Id, ops: Vec<Op>) -> Result<(), FeedError> {

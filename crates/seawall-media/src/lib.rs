@@ -35,6 +35,7 @@ use std::sync::Arc;
 
 use seawall_net::host::{Fault, Host};
 use seawall_net::telemetry::Counter;
+use seawall_policy::Wall;
 use seawall_store::uploads::{StoredFile, UploadBackup};
 use seawall_store::{Files, ShardSet};
 use tokio::sync::Semaphore;
@@ -95,6 +96,8 @@ struct Metrics {
 impl Media {
     /// Makes no request and creates no directory.
     ///
+    /// `host` must have the cluster's clock. By a clock that is ahead, the clean-up deletes uploads before their claim.
+    ///
     /// # Errors
     /// The URL is invalid, or a file that the configuration names cannot be used.
     pub fn new(config: &Config, setup: Setup<'_>, host: &Host) -> Result<Arc<Media>, Fault> {
@@ -131,6 +134,12 @@ impl Media {
     #[must_use]
     pub fn table(&self) -> &Table {
         &self.table
+    }
+
+    /// The time by which files are due.
+    #[must_use]
+    pub fn now(&self) -> Wall {
+        self.host.clock.wall()
     }
 
     /// The sender that the system's outbox must include.
