@@ -41,6 +41,7 @@ pub mod metrics;
 pub mod model;
 mod notification_batch;
 mod page;
+mod pending_locks;
 mod people_index;
 mod pictures;
 pub mod rank;
@@ -152,7 +153,12 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         installation,
         discovery: discovery.clone(),
     });
+    // Before the graph's first sync, which then has the locks that another process has just written.
+    let has_pending_locks = pending_locks::may_exist(&storage).await;
     let graph = Graph::new(&discovery, trust, &host);
+    if has_pending_locks {
+        pending_locks::start(storage.clone(), graph.clone(), &host);
+    }
     let breaker = config.rank_breaker.clone();
     let ranker = RankerClient::new(ranker_addr, breaker, config.rank_timeout, &discovery, &host);
     let ranker = Arc::new(ranker.with_heavy(models, degradation.clone()));

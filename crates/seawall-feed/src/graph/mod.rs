@@ -30,6 +30,7 @@ mod write;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -90,6 +91,7 @@ struct Inner {
     syncs: Rounds,
     /// The histories of its shards that have lost commits. A split adds none.
     histories: Mutex<BTreeSet<String>>,
+    lacks_locks: AtomicBool,
 }
 
 struct AttemptError {
@@ -113,13 +115,23 @@ impl Graph {
             budget: retry::Budget::new(retry::BudgetPolicy::default()),
             syncs: Rounds::default(),
             histories: Mutex::default(),
+            lacks_locks: AtomicBool::new(false),
         }))
     }
 
     /// Why the graph cannot be used, if it cannot. A change of follower in progress does not count.
     #[must_use]
     pub fn problem(&self) -> Option<Arc<str>> {
-        self.0.locator.problem()
+        let lacks_locks = self.0.lacks_locks.load(Ordering::Acquire);
+        self.0
+            .locator
+            .problem()
+            .or_else(|| lacks_locks.then(|| Arc::from("accounts are yet to be locked again after a restore")))
+    }
+
+    /// While this is set, reads fail as if the graph were down.
+    pub(crate) fn set_lacks_locks(&self, lacks_locks: bool) {
+        self.0.lacks_locks.store(lacks_locks, Ordering::Release);
     }
 
     /// Whether a follower responds to heartbeats.
@@ -218,6 +230,11 @@ impl Graph {
         pipeline: &Pipeline,
         deadline: Deadline,
     ) -> Result<PipelineReplies, FeedError> {
+        let is_read = !matches!(class, RequestClass::Write | RequestClass::Sync);
+        if is_read && self.0.lacks_locks.load(Ordering::Acquire) {
+            return Err(FeedError::Unavailable { retry_after: RETRY_AFTER });
+        }
+
         let (policy, attempt_timeout) = match class {
             RequestClass::Write => (&self.0.write_retry, WRITE_TIMEOUT),
             _ => (&self.0.read_retry, READ_TIMEOUT),

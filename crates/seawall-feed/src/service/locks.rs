@@ -19,6 +19,24 @@ pub(crate) const REQUESTED: &str = "friend_requested";
 pub(crate) const REQUESTED_BY: &str = "friend_requested_by";
 
 impl Service {
+    /// Call it once the graph has the change. A step that fails does not prevent the others.
+    pub(super) async fn finish_lock_change(
+        &self,
+        user: Id,
+        is_locked: bool,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
+        let recorded = self.deps.storage.record_lock(user, is_locked, deadline).await;
+        if is_locked {
+            // After a restore, this line may be the only record of it.
+            tracing::info!(%user, "account locked");
+            let withdrawn = self.withdraw_posts(user).await;
+            self.purge_pictures(user).await?;
+            withdrawn?;
+        }
+        after_write(recorded.map_err(FeedError::from))
+    }
+
     pub(super) async fn request_follow(
         &self,
         user: Id,

@@ -245,12 +245,8 @@ impl Service {
         if !self.deps.graph.update(user, &fields, deadline).await? {
             return Err(FeedError::UserNotFound);
         }
-        if locked == Some(true) {
-            // After a restore, this line may be the only record of it.
-            tracing::info!(%user, "account locked");
-            let withdrawn = self.withdraw_posts(user).await;
-            self.purge_pictures(user).await?;
-            withdrawn?;
+        if let Some(is_locked) = locked {
+            self.finish_lock_change(user, is_locked, deadline).await?;
         }
 
         if name.is_none() {

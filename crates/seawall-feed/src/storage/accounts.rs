@@ -6,6 +6,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::{Batch, Op, Sql, hk};
 use sha2::{Digest, Sha256};
 
+use super::locks::ADD_UNLOCKED_IF_NEW;
 use super::people::user_at;
 use super::revocations::{RECORD_REVOCATION, REQUIRE_NO_REVOCATION};
 use super::user_flags::ADD_UNSUSPENDED;
@@ -172,6 +173,7 @@ impl Storage {
         let ops = vec![
             user_condition(&REQUIRE_NO_REVOCATION, user, []),
             self.insert_token(user, token, false),
+            user_op(&ADD_UNLOCKED_IF_NEW, user, []),
             user_op(&ADD_UNSUSPENDED, user, []),
         ];
         self.commit_token(user, token, ops, deadline).await

@@ -6,6 +6,7 @@ mod activity;
 mod deleted_posts;
 mod deletions;
 mod held;
+mod locks;
 mod models;
 mod notifications;
 mod people;

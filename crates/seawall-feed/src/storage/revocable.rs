@@ -22,6 +22,10 @@ pub const CREDENTIALS: &[Credential] = &[
         tombstones: Some("feed_suspensions"),
         ..Credential::new("feed_unsuspended", &["hk", "user_id"], Some(USER))
     },
+    Credential {
+        tombstones: Some("feed_pending_locks"),
+        ..Credential::new("feed_unlocked", &["hk", "user_id"], Some(USER))
+    },
     revocable::passwords(USER),
     revocable::tokens(USER),
     revocable::INVITES,

@@ -14,6 +14,8 @@ pub(super) const USER_TABLES: UserTables = UserTables {
         user_rows!("feed_moderators", "user_id"),
         user_rows!("feed_suspensions", "user_id"),
         user_rows!("feed_unsuspended", "user_id"),
+        user_rows!("feed_unlocked", "user_id"),
+        user_rows!("feed_pending_locks", "user_id"),
     ],
     elsewhere: &[
         // Deleted in the batch that records the deletion.

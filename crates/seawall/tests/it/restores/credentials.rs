@@ -14,6 +14,8 @@ pub(crate) struct Credentials {
     chat_token: String,
     webhook: String,
     feed_token: String,
+    /// The path of a post whose author is to lock their account.
+    post: String,
     /// Of a feed account that is to be suspended.
     spammer_token: String,
     /// One is to be revoked, and one to be rotated.
@@ -31,6 +33,8 @@ impl Credentials {
 
         let account =
             ok(call(site.feed, "POST", "/api/v1/users", "", &json!({"handle": name, "name": name})));
+        let feed_token = format!("Bearer {}", field(&account, "token"));
+        let post = ok(call(site.feed, "POST", "/api/v1/posts", &feed_token, &json!({"text": name})));
         let spammer = json!({"handle": format!("{name}_spam"), "name": name});
         let spammer = ok(call(site.feed, "POST", "/api/v1/users", "", &spammer));
         Credentials {
@@ -38,7 +42,8 @@ impl Credentials {
             chat_user: field(&user["user"], "id"),
             chat_token,
             webhook: format!("/api/v10/webhooks/{}/{}", field(&webhook, "id"), field(&webhook, "token")),
-            feed_token: format!("Bearer {}", field(&account, "token")),
+            feed_token,
+            post: format!("/api/v1/posts/{}", field(&post, "id")),
             spammer_token: format!("Bearer {}", field(&spammer, "token")),
             links_keys: [0, 1]
                 .map(|index| format!("Bearer {}", keys(site, &["create", &format!("{name}{index}")]))),
@@ -49,6 +54,7 @@ impl Credentials {
         let Credentials { name, chat_user, .. } = self;
         ok(call(site.chat, "DELETE", &self.webhook, "", &Value::Null));
         ok(call(site.chat, "POST", &format!("/api/admin/users/{chat_user}/token"), "", &json!({})));
+        ok(call(site.feed, "PATCH", "/api/v1/users/me", &self.feed_token, &json!({"locked": true})));
         deactivate(site, name);
         ok(call(site.feed, "PUT", &format!("/api/v1/operator/suspensions/{name}_spam"), "", &Value::Null));
         keys(site, &["revoke", &format!("{name}0"), "--yes"]);
@@ -62,13 +68,14 @@ impl Credentials {
             (site.chat, "/api/v10/users/@me", &self.chat_token),
             (site.feed, "/api/v1/users/me", &self.feed_token),
             (site.feed, "/api/v1/users/me", &self.spammer_token),
+            (site.feed, &self.post, ""),
             (site.links, "/api/v1/links", &self.links_keys[0]),
             (site.links, "/api/v1/links", &self.links_keys[1]),
         ];
         let statuses = requests.map(|(addr, path, user)| call(addr, "GET", path, user, &Value::Null).status);
         assert_eq!(
             statuses,
-            if is_valid { [200; 6] } else { [404, 401, 401, 403, 401, 401] },
+            if is_valid { [200; 7] } else { [404, 401, 401, 403, 404, 401, 401] },
             "{}",
             self.name
         );

@@ -30,6 +30,7 @@ const TRANSIENT: &[&str] = &[
     "feed_erasure",
     "feed_held_notifications",
     "feed_jobs",
+    "feed_pending_locks",
     "graph_intents",
     "graph_locks",
     "graph_transactions",

@@ -1,0 +1,63 @@
+//! After a restore, locks the accounts that were locked after the restored moment.
+//!
+//! Until that is done, the process reads nothing from the graph, where their posts are public, and is not ready.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use seawall_net::host::Host;
+use seawall_policy::Clock;
+use seawall_policy::deadline::Deadline;
+
+use crate::error::FeedError;
+use crate::graph::Graph;
+use crate::id::Id;
+use crate::storage::Storage;
+
+/// Accounts locked concurrently.
+const BATCH_SIZE: usize = 16;
+const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// True also if the store cannot be read.
+pub(crate) async fn may_exist(storage: &Storage) -> bool {
+    !storage.pending_locks(1).await.is_ok_and(|users| users.is_empty())
+}
+
+/// Call it before anything reads from `graph`. It retries until the process stops.
+pub(crate) fn start(storage: Storage, graph: Graph, host: &Host) {
+    graph.set_lacks_locks(true);
+
+    let tasks = host.tasks.clone();
+    let clock = host.clock.clone();
+    host.tasks.critical("feed-pending-locks", async move {
+        let mut is_found = graph.has_been_usable();
+        drop(is_found.wait_for(|is_found| *is_found).await);
+
+        while let Err(error) = lock_all(&storage, &graph, &clock).await {
+            tracing::warn!(%error, "cannot repeat the locks of accounts after a restore; will retry");
+            if !tasks.sleep(RETRY_DELAY).await {
+                return;
+            }
+        }
+        graph.set_lacks_locks(false);
+    });
+}
+
+async fn lock_all(storage: &Storage, graph: &Graph, clock: &Arc<dyn Clock>) -> Result<(), FeedError> {
+    loop {
+        let users = storage.pending_locks(BATCH_SIZE).await?;
+        let deadline = Deadline::after(clock.now(), BATCH_TIMEOUT);
+        if users.is_empty() {
+            // Another process may have written them through another graph follower.
+            return graph.sync(deadline).await;
+        }
+        try_join_all(users.into_iter().map(|user| lock(storage, graph, user, deadline))).await?;
+    }
+}
+
+async fn lock(storage: &Storage, graph: &Graph, user: Id, deadline: Deadline) -> Result<(), FeedError> {
+    graph.update(user, &[("private", Some("true"))], deadline).await?;
+    Ok(storage.record_lock(user, true, deadline).await?)
+}
