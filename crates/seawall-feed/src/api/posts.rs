@@ -60,7 +60,7 @@ impl NewPost {
 }
 
 pub(super) async fn show(Path(post): Path<String>, call: ApiCall) -> Result<Response, Problem> {
-    let result = call.service().get_post(parse_segment(&post)?, call.caller().await?, call.deadline).await;
+    let result = call.service().open_post(parse_segment(&post)?, call.caller().await?, call.deadline).await;
     json_with_etag(call.headers(), &result?)
 }
 

@@ -159,7 +159,8 @@ async fn hidden_posts(ctx: &PageContext, viewer: Id, reports: &[Report]) -> Vec<
     let mut hidden = Vec::new();
     for report in reports {
         let Some(post) = report.post else { continue };
-        match ctx.call.service().visible_author(Some(viewer), post, deadline).await {
+        let Ok(reader) = ctx.call.service().reader_of_post(Some(viewer), post, deadline).await else { break };
+        match ctx.call.service().visible_author(reader, post, deadline).await {
             Ok(_) => {}
             Err(FeedError::PostNotFound(_)) => hidden.push(post),
             Err(_) => break,

@@ -63,7 +63,7 @@ pub(super) fn parse_id(text: &str) -> Result<Id, FeedError> {
 pub(super) async fn show(Path(post): Path<String>, ctx: PageContext) -> Result<Response, PageError> {
     let (post, viewer, call) = (parse_id(&post)?, ctx.viewer, &ctx.call);
     let after = ctx.list_cursor()?;
-    let items = [call.service().get_post(post, viewer, call.deadline).await?];
+    let items = [call.service().open_post(post, viewer, call.deadline).await?];
     let comments = call.service().comments(post, viewer, after, PAGE_SIZE, call.deadline).await?;
     let card = cards(&ctx, &items).await.pop().ok_or(FeedError::PostNotFound(post))?;
     let card = Card { is_full_text: true, ..card };

@@ -28,7 +28,7 @@ struct ProfilePage<'a> {
 impl ProfilePage<'_> {
     /// Why the page has no posts.
     fn empty_text(&self) -> &'static str {
-        if self.user.you.is_some_and(|you| you.block) {
+        if !self.may_moderate && self.user.you.is_some_and(|you| you.block) {
             "You block this account, so its posts are hidden."
         } else if self.user.locked && !self.is_me && !self.user.you.is_some_and(|you| you.follow) {
             "This account is locked. Only approved followers see its posts."

@@ -112,7 +112,9 @@ impl Service {
         limit: usize,
         deadline: Deadline,
     ) -> Result<Timeline<Comment>, FeedError> {
-        let reader = self.comment_reader(caller, post, deadline).await?;
+        let post_reader = self.reader_of_post(caller, post, deadline).await?;
+        let reader = self.comment_reader(post_reader, post, deadline).await?;
+        let reader = reader.filter(|_| !self.reads_across_blocks(caller));
 
         let mut pager = Pager::new(post, &["has_comment"], after, limit);
         while let Some(entries) = pager.read(self, deadline).await? {

@@ -166,6 +166,17 @@ impl Service {
         self.hydrate_one(entry, caller, deadline).await
     }
 
+    /// Like [`Service::get_post`], but a moderator also gets a public post across a block.
+    pub(crate) async fn open_post(
+        &self,
+        post: Id,
+        caller: Option<Id>,
+        deadline: Deadline,
+    ) -> Result<CachedItem, FeedError> {
+        let reader = self.reader_of_post(caller, post, deadline).await?;
+        self.get_post(post, reader, deadline).await
+    }
+
     async fn hydrate_one(
         &self,
         entry: Entry,
@@ -359,6 +370,7 @@ impl Service {
         limit: usize,
         deadline: Deadline,
     ) -> Result<Timeline<CachedItem>, FeedError> {
+        let caller = self.reader_of_user(caller, user, deadline).await?;
         if !self.standing(caller, user, deadline).await?.shows_posts() {
             return Ok(Timeline { items: Vec::new(), next: None });
         }

@@ -19,6 +19,37 @@ impl Service {
         self.deps.flags.is_suspended(user)
     }
 
+    /// Whether no block hides from the viewer what every other user can open.
+    pub(super) fn reads_across_blocks(&self, viewer: Option<Id>) -> bool {
+        viewer.is_some_and(|viewer| self.deps.flags.has(UserFlag::Moderator, viewer))
+    }
+
+    /// As whom a viewer opens a writer's posts. Across a block, a moderator does so as an anonymous reader.
+    pub(super) async fn reader_of_user(
+        &self,
+        viewer: Option<Id>,
+        writer: Id,
+        deadline: Deadline,
+    ) -> Result<Option<Id>, FeedError> {
+        let is_anonymous =
+            self.reads_across_blocks(viewer) && self.standing(viewer, writer, deadline).await?.is_blocked;
+        Ok(viewer.filter(|_| !is_anonymous))
+    }
+
+    /// Like [`Service::reader_of_user`], for a post's author.
+    pub(crate) async fn reader_of_post(
+        &self,
+        viewer: Option<Id>,
+        post: Id,
+        deadline: Deadline,
+    ) -> Result<Option<Id>, FeedError> {
+        if !self.reads_across_blocks(viewer) {
+            return Ok(viewer);
+        }
+        let Some(Object::Post(found)) = self.object(post, deadline).await? else { return Ok(viewer) };
+        self.reader_of_user(viewer, found.author, deadline).await
+    }
+
     pub(crate) async fn standing(
         &self,
         viewer: Option<Id>,
@@ -98,7 +129,10 @@ impl Service {
         deadline: Deadline,
     ) -> Result<bool, FeedError> {
         let is_shown = match self.object(subject, deadline).await? {
-            Some(Object::Post(post)) => self.standing(viewer, post.author, deadline).await?.shows_posts(),
+            Some(Object::Post(post)) => {
+                let reader = self.reader_of_user(viewer, post.author, deadline).await?;
+                self.standing(reader, post.author, deadline).await?.shows_posts()
+            }
             Some(Object::User(_)) => self.standing(viewer, subject, deadline).await?.shows_avatar(),
             _ => return Ok(false),
         };

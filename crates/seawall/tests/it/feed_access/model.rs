@@ -107,20 +107,39 @@ impl Model {
         !self.users[user].is_locked || viewer.is_some_and(is_approved)
     }
 
+    fn is_moderator(&self, viewer: Option<usize>) -> bool {
+        viewer.is_some_and(|viewer| self.users[viewer].is_moderator)
+    }
+
     pub(super) fn can_read(&self, viewer: Option<usize>, text: usize) -> bool {
+        self.is_visible(viewer, text, false)
+    }
+
+    /// A moderator who opens a post or a profile reads across blocks.
+    pub(super) fn can_read_by(&self, act: Act, viewer: Option<usize>, text: usize) -> bool {
+        let opens = matches!(act, Act::OnPost | Act::Comments | Act::Timeline);
+        self.is_visible(viewer, text, opens && self.is_moderator(viewer))
+    }
+
+    fn is_visible(&self, viewer: Option<usize>, text: usize, ignores_blocks: bool) -> bool {
         let Text { author, parent, is_deleted, .. } = self.texts[text];
         let owns_parent = parent.is_some_and(|post| viewer == Some(self.texts[post].author));
         !is_deleted
             && self.users[author].state != State::Deleted
             && self.suspended != Some(author)
-            && parent.map_or(self.is_in_audience(viewer, author), |post| self.can_read(viewer, post))
-            && (owns_parent || !self.are_apart(viewer, author))
+            && parent.map_or(self.is_in_audience(viewer, author), |post| {
+                self.is_visible(viewer, post, ignores_blocks)
+            })
+            && (ignores_blocks || owns_parent || !self.are_apart(viewer, author))
     }
 
     /// The readable comments of a post, or without one the readable posts.
     pub(super) fn readable(&self, viewer: Option<usize>, parent: Option<usize>) -> Vec<usize> {
+        let ignores_blocks = parent.is_some() && self.is_moderator(viewer);
         (0..self.texts.len())
-            .filter(|text| self.texts[*text].parent == parent && self.can_read(viewer, *text))
+            .filter(|text| {
+                self.texts[*text].parent == parent && self.is_visible(viewer, *text, ignores_blocks)
+            })
             .collect()
     }
 
@@ -135,6 +154,12 @@ impl Model {
         posts.retain(|&post| self.texts[post].author == user || self.shares.contains(&(user, post)));
         posts.retain(|&post| !self.are_apart(Some(user), self.texts[post].author));
         posts
+    }
+
+    /// The timeline that a profile shows.
+    pub(super) fn profile(&self, viewer: Option<usize>, user: usize) -> Vec<usize> {
+        let is_anonymous = self.is_moderator(viewer) && self.are_apart(viewer, user);
+        self.timeline(viewer.filter(|_| !is_anonymous), user)
     }
 
     /// The outcomes that a request may have.
@@ -152,7 +177,7 @@ impl Model {
             _ => {}
         }
 
-        let is_readable = self.can_read(caller, target.post);
+        let is_readable = self.can_read_by(rule.act, caller, target.post);
         let is_author = caller == Some(self.texts[target.post].author);
         let names_user = rule.route.contains("{who}") || rule.route.contains("{user}");
         match rule.act {

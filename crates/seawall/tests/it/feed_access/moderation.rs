@@ -71,6 +71,29 @@ fn report_keeps_its_evidence_until_it_is_closed() {
 }
 
 #[test]
+fn block_hides_nothing_public_from_a_moderator() {
+    let server = Server::start(&[]);
+    let [ada, bob, mia] = ["ada", "bob", "mia"].map(|handle| server.sign_up(handle));
+    let secret = SecretPost::new(&server, &ada);
+    let id = &secret.id;
+    let other = post(&server, &bob, "hello");
+    comment(&server, &ada, &other, "rude");
+    let comments = format!("/posts/{other}/comments");
+    put(&server, &ada, "/users/mia/block");
+    assert_eq!(secret.shown_by(&server, &mia), ["picture"]);
+    assert_eq!(server.get(&mia, &comments)["items"], json!([]));
+
+    put(&server, OPERATOR, "/operator/moderators/mia");
+    assert_eq!(secret.shown_by(&server, &mia), secret.shown_by(&server, ""));
+    assert_eq!(texts(&server.get(&mia, &comments)), ["rude"]);
+    assert_contains(server.send(&mia, &format!("GET /post/{id}")).text(), &["/moderation/remove"]);
+    assert_eq!(server.send(&mia, &format!("PUT /api/v1/posts/{id}/share")).status, 404);
+
+    server.ok(&ada, "PATCH /api/v1/users/me", &json!({"locked": true}));
+    assert_eq!(secret.shown_by(&server, &mia), [""; 0]);
+}
+
+#[test]
 fn suspension_hides_everything_and_can_be_lifted() {
     let mut server = Server::start(&[]);
     let [ada, bob] = ["ada", "bob"].map(|handle| server.sign_up(handle));

@@ -299,7 +299,7 @@ impl Walk {
         for text in marks(response.text()) {
             let is_evidence = rule.act == Act::Reports && self.model.reported.contains(&text);
             assert!(
-                is_evidence || sent.contains(&text) || self.model.can_read(caller, text),
+                is_evidence || sent.contains(&text) || self.model.can_read_by(rule.act, caller, text),
                 "{context} shows {text}"
             );
         }
@@ -332,7 +332,7 @@ impl Walk {
     ) {
         let shown = marks(response.text());
         let expected = match rule.act {
-            Act::Timeline => self.model.timeline(caller, target.user.unwrap()),
+            Act::Timeline => self.model.profile(caller, target.user.unwrap()),
             Act::Comments => {
                 let post = is_page(rule.route).then_some(target.post);
                 post.into_iter().chain(self.model.readable(caller, Some(target.post))).collect()
