@@ -290,6 +290,8 @@ const PORT_ATTEMPTS_MAX: usize = 1_000;
 /// Port reservations that one process keeps; the oldest is released first. Each costs a file descriptor, and the
 /// usual limit is 1,024.
 const RESERVATIONS_MAX: usize = 256;
+/// Browsers and Node.js refuse some ports, of which 10080 is the highest (Fetch standard, "Port blocking").
+const PORT_MIN: u16 = 10_081;
 
 /// Whether no thread of the process runs.
 pub(crate) fn is_stopped(pid: u32) -> bool {
@@ -327,8 +329,8 @@ pub fn free_ports(n: usize) -> io::Result<Vec<u16>> {
             break;
         }
         // Fall back to port 0 if there is no room below the ephemeral range.
-        let candidate = match u64::from(ephemeral_start).checked_sub(10_000) {
-            Some(room @ 1_000..) => 10_000 + rng.below(room) as u16,
+        let candidate = match u64::from(ephemeral_start).checked_sub(u64::from(PORT_MIN)) {
+            Some(room @ 1_000..) => PORT_MIN + rng.below(room) as u16,
             _ => 0,
         };
         // Reserve before the test bind, which could otherwise collide with the start of the port's owner.
