@@ -35,9 +35,27 @@ const WATCH_NAVIGATION: &str = "window.isLeaving = false;
 const EXPECT_NAVIGATION: &str =
     "window.isLeaving = arguments[0].matches('a[href]') || arguments[0].type === 'submit'";
 
+/// chromedriver clicks where the element was a moment ago, and reports success even if the page has since moved or
+/// replaced it. This swallows such a click, and leaves `pendingClick` set. An option is chosen without the mouse.
+const WATCH_CLICK: &str = "const [element] = arguments;
+    window.pendingClick?.abort();
+    window.pendingClick = element.matches('option') ? null : new AbortController();
+    const check = event => {
+        if (!element.contains(event.target)) {
+            event.preventDefault();
+            event.stopImmediatePropagation();
+        } else if (event.type === 'click') {
+            pendingClick.abort();
+            pendingClick = null;
+        }
+    };
+    for (const type of pendingClick ? ['mousedown', 'mouseup', 'click'] : []) {
+        addEventListener(type, check, {capture: true, signal: pendingClick.signal});
+    }";
+
 /// Errors of a command that did nothing, because the page has replaced the element or does not show it yet.
-const NOT_READY: [&str; 3] =
-    ["stale element reference", "element not interactable", "element click intercepted"];
+const NOT_READY: [&str; 3] = ["stale element reference", "element not interactable", INTERCEPTED];
+const INTERCEPTED: &str = "element click intercepted";
 
 const RUN_AXE: &str = "return axe.run().then(({violations}) =>
     violations.flatMap(rule => rule.nodes.map(node => `${rule.id}: ${node.html}`)))";
@@ -121,7 +139,9 @@ impl Window<'_> {
 
     /// Types into the element that matches `selector`.
     pub fn type_text(&self, selector: &str, text: &str) {
-        self.act(&query(selector), "value", &json!({ "text": text }));
+        self.act(&query(selector), |element| {
+            self.try_call("POST", &format!("/element/{element}/value"), &json!({ "text": text }))
+        });
     }
 
     /// Replaces a field's value. Keystrokes would depend on the locale in a date field.
@@ -144,23 +164,28 @@ impl Window<'_> {
 
     /// Clicks the element that a JavaScript function body returns, once it returns one.
     pub fn click_found(&self, locator: &str) {
-        self.act(locator, "click", &json!({}));
+        self.act(locator, |element| {
+            if self.runs_scripts.get() {
+                self.try_script_on(element, WATCH_CLICK)?;
+            }
+            let clicked = self.try_call("POST", &format!("/element/{element}/click"), &json!({}))?;
+
+            let has_missed = self.poll("return Boolean(window.pendingClick)") == true;
+            if has_missed { Err(json!({ "error": INTERCEPTED })) } else { Ok(clicked) }
+        });
     }
 
     /// Acts on an element, and waits for the page that this loads, if any. chromedriver waits only if the navigation
     /// has begun by the time it looks, so the next command could reach the old page or half of the new one.
-    fn act(&self, locator: &str, action: &str, body: &Value) {
+    fn act(&self, locator: &str, action: impl Fn(&str) -> Result<Value, Value>) {
         let watch = if self.runs_scripts.get() { WATCH_NAVIGATION } else { EXPECT_NAVIGATION };
         self.with_element(locator, |element| {
-            self.try_call("POST", "/execute/sync", &json!({"script": watch, "args": [{ELEMENT: element}]}))?;
-            self.try_call("POST", &format!("/element/{element}/{action}"), body)
+            self.try_script_on(element, watch)?;
+            action(element)
         });
 
-        let script =
-            json!({"script": "return !window.isLeaving && document.readyState === 'complete'", "args": []});
-        // A script fails while its page is being replaced.
-        eventually(&format!("the page has loaded after the {action} of {locator}"), || {
-            self.driver.call("POST", &format!("/session/{}/execute/sync", self.id), &script) == true
+        eventually(&format!("the page has loaded after the action on `{locator}`"), || {
+            self.poll("return !window.isLeaving && document.readyState === 'complete'") == true
         });
     }
 
@@ -172,8 +197,12 @@ impl Window<'_> {
     /// The texts of all matching elements, including hidden ones.
     pub fn texts(&self, selector: &str) -> Vec<String> {
         let selector = json!(selector);
-        let found = self
-            .script(&format!("return [...document.querySelectorAll({selector})].map(e => e.textContent)"));
+        let script = format!("return [...document.querySelectorAll({selector})].map(e => e.textContent)");
+        let mut found = Value::Null;
+        eventually(&format!("the page can be searched for {selector}"), || {
+            found = self.poll(&script);
+            found.is_array()
+        });
         found.as_array().into_iter().flatten().filter_map(|t| t.as_str().map(str::to_owned)).collect()
     }
 
@@ -246,12 +275,19 @@ impl Window<'_> {
         self.call("POST", "/actions", &json!({"actions": [keyboard]}));
     }
 
+    /// A script's result, or null if it fails, as it does while its page is being replaced.
+    fn poll(&self, script: &str) -> Value {
+        self.try_call("POST", "/execute/sync", &json!({"script": script, "args": []})).unwrap_or_default()
+    }
+
+    fn try_script_on(&self, element: &str, script: &str) -> Result<Value, Value> {
+        self.try_call("POST", "/execute/sync", &json!({"script": script, "args": [{ELEMENT: element}]}))
+    }
+
     fn find(&self, locator: &str) -> String {
-        let script = json!({"script": locator, "args": []});
         let mut id = None;
         eventually(&format!("`{locator}` finds an element"), || {
-            let found = self.driver.call("POST", &format!("/session/{}/execute/sync", self.id), &script);
-            id = found[ELEMENT].as_str().map(str::to_owned);
+            id = self.poll(locator)[ELEMENT].as_str().map(str::to_owned);
             id.is_some()
         });
         id.unwrap_or_default()

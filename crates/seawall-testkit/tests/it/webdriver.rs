@@ -27,3 +27,20 @@ fn click_finds_an_element_that_the_page_has_replaced() {
 
     assert!(window.texts("p").is_empty());
 }
+
+#[test]
+fn click_reaches_only_its_element_although_that_moves_away() {
+    needs!(CHROMIUM);
+    let dir = tempfile::tempdir().unwrap();
+    let driver = Driver::start(dir.path());
+    let window = driver.open(800, 600);
+    window.script(
+        "document.body.innerHTML = '<p id=other hidden>other</p><p id=wanted>wanted</p>';
+        wanted.onmousemove = () => { other.hidden = false };
+        document.onclick = event => event.target.append(' clicked')",
+    );
+
+    window.click("#wanted");
+
+    assert_eq!(window.texts("p"), ["other", "wanted clicked"]);
+}
