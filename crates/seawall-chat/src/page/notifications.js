@@ -15,6 +15,9 @@ const SILENT = 1 << 6 | 1 << 7 | 1 << 12;
 const PREVIEW_CHARS_MAX = 300;
 /** How long a page whose user is away waits for another tab or device to mark a message as read. */
 const ACK_WAIT_MS = 1_500;
+/** Held by worker.js while it shows a notification. */
+const LOCK = "seawall-chat-notifications";
+const LOCK_WAIT_MS = 5_000;
 
 const toggle = /** @type {HTMLInputElement} */ ($("notify"));
 const note = $("notify-note");
@@ -117,6 +120,11 @@ function previewOf(app, message) {
 
 /** @param {(shown: Notification) => boolean} isObsolete */
 async function close(isObsolete) {
-  const all = (await (await findWorker())?.getNotifications()) ?? [];
+  const registration = await findWorker();
+  if (!registration) return;
+
+  const list = () => registration.getNotifications();
+  /** @type {Notification[]} */
+  const all = await navigator.locks.request(LOCK, { signal: AbortSignal.timeout(LOCK_WAIT_MS) }, list).catch(list);
   for (const shown of all.filter(isObsolete)) shown.close();
 }

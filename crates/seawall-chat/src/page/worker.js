@@ -23,13 +23,19 @@
 const worker = /** @type {WorkerScope} */ (/** @type {unknown} */ (self));
 const { registration } = worker;
 
-/** Notifications are shown one at a time, so that each sees the one before. */
-let showing = Promise.resolve();
+/**
+ * Notifications are shown one at a time, so that each sees the one before. Pages take the lock too, because Chromium
+ * loses track of a notification if the list is read while it is being shown.
+ */
+const LOCK = "seawall-chat-notifications";
+/** A page may be suspended while it has the lock. */
+const LOCK_WAIT_MS = 5_000;
 
 /** @param {Payload} payload @param {boolean} isPush */
 function enqueue(payload, isPush) {
-  showing = showing.catch(() => {}).then(() => show(payload, isPush));
-  return showing;
+  const signal = AbortSignal.timeout(LOCK_WAIT_MS);
+  const run = () => show(payload, isPush);
+  return navigator.locks.request(LOCK, { signal }, run).catch(run);
 }
 
 /** @param {Payload} payload @param {boolean} isPush */

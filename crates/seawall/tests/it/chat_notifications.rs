@@ -7,8 +7,10 @@ use serde_json::json;
 use crate::chat_browser::{Fixture, MESSAGES, api, choose, log_in, wait_until};
 use crate::harness::eventually;
 
+/// Takes the worker's lock, because Chromium loses track of a notification if the list is read while it is being shown.
 const SHOWN: &str = "return navigator.serviceWorker.getRegistration('/app/')
-    .then(worker => worker.getNotifications()).then(all => all.map(one => one.body))";
+    .then(worker => navigator.locks.request('seawall-chat-notifications', () => worker.getNotifications()))
+    .then(all => all.map(one => one.body))";
 
 fn set_visibility(window: &Window<'_>, state: &str) {
     window.script(&format!(
