@@ -87,6 +87,8 @@ pub(crate) fn wait_until(window: &Window<'_>, expression: &str) {
 }
 
 pub(crate) fn send_message(window: &Window<'_>, text: &str) {
+    // A dialog moves the focus as it closes.
+    wait_until(window, "!document.querySelector('dialog')");
     window.wait_for_text("#composer:not([hidden])", "Send");
     window.type_text("#text", &format!("{text}{ENTER}"));
 }
@@ -104,7 +106,8 @@ pub(crate) fn choose(window: &Window<'_>, opener: &str, label: &str) {
 
 /// Taps the channel's newest message, and then a button of its toolbar.
 pub(crate) fn act_on_newest(window: &Window<'_>, action: &str) {
-    eventually("nothing is pending", || window.texts(".pending").is_empty());
+    // The end of an edit moves the focus, which hides the toolbar.
+    eventually("no message or edit is pending", || window.texts(".pending, #draft .chip").is_empty());
     window.click("#timeline .message:last-child .content");
     window.click(&format!("#timeline .message:last-child .toolbar .{action}"));
 }

@@ -3,7 +3,7 @@
 use seawall_testkit::needs;
 use seawall_testkit::webdriver::{Driver, ENTER, Window};
 
-use crate::chat_browser::{MESSAGES, act_on_newest, choose, log_in, send_message};
+use crate::chat_browser::{MESSAGES, act_on_newest, choose, log_in, send_message, wait_until};
 use crate::chat_server::{ChatServer, string};
 use crate::harness::{eventually, request};
 
@@ -119,8 +119,14 @@ fn page_resumes_after_disconnect_and_replays_messages() {
     assert_eq!(string(&chat.session("alice")["id"]), session, "the session is unchanged");
 
     // After an invalid session, the page starts a new one and reloads the history.
+    // The status may last only a second, so the page records it.
+    alice.script(
+        "const status = document.querySelector('#status');
+        new MutationObserver(() => window.wasReconnecting ||= status.textContent.includes('Reconnecting'))
+            .observe(status, {childList: true})",
+    );
     chat.run_ok(None, &["kick", &session, "--invalid"]);
-    alice.wait_for_text("#status", "Reconnecting");
+    wait_until(&alice, "window.wasReconnecting");
     send("while there was no session");
     alice.wait_for_text(MESSAGES, "while there was no session");
     eventually("the history is loaded again", || alice.texts(MESSAGES).len() == 4);

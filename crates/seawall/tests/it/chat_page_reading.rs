@@ -24,8 +24,9 @@ fn channel_opens_at_its_first_unread_message_or_at_the_linked_one() {
     log_in_at(&window, &f.address(&format!("{}/{}", f.general, later[110])), &f.bob);
     wait_until(&window, &format!("document.activeElement.dataset.id === '{}'", later[110]));
     window.wait_for_text("#unread:not([hidden])", "First unread message");
-    assert_eq!(window.texts(".place .mark"), ["1"]);
+    window.wait_for_text(".place .mark", "1");
     window.assert_accessible();
+    assert_eq!(window.texts(".place .mark"), ["1"]);
 
     window.navigate(&f.address(&f.general));
     window.reload();
