@@ -122,6 +122,14 @@ impl UploadBackup for Copier {
     }
 }
 
+pub(super) fn failure_message(uploads: &Uploads) -> &'static str {
+    if uploads.history().is_enabled() {
+        "cannot back up uploaded files; their deletion waits, as do moves to the history tier"
+    } else {
+        "cannot back up uploaded files; their deletion waits"
+    }
+}
+
 struct Worker<'a> {
     uploads: &'a Uploads,
     session: &'a Session,
@@ -152,10 +160,7 @@ impl Worker<'_> {
         for attempt in 1..=policy.attempts {
             let Err(error) = self.copy_all(&batch) else { return };
             if !status.is_failing.swap(true, Ordering::Relaxed) {
-                tracing::error!(
-                    error = chain(&error),
-                    "cannot back up uploaded files; their deletion waits, as do moves to the history tier"
-                );
+                tracing::error!(error = chain(&error), "{}", failure_message(self.uploads));
             }
             batch.retain(|job| job.is_retried && !*job.is_done.borrow());
 

@@ -274,3 +274,13 @@ fn an_idle_system_has_one_round_a_day() {
     let ledger = backups::read_ledger(&session.own_backups().unwrap(), &pool.path).unwrap().unwrap();
     assert_eq!(ledger.age("aa"), 3);
 }
+
+#[test]
+fn failed_copy_names_the_history_tier_only_if_it_is_on() {
+    let site = Site::new();
+    for nodes in [vec![], vec!["node".to_owned()]] {
+        let config = seawall_history::Config { nodes, ..Default::default() };
+        let message = super::copier::failure_message(&site.uploads.clone().with_history(&config));
+        assert_eq!(message.contains("history"), config.is_enabled());
+    }
+}
