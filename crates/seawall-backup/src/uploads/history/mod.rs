@@ -10,16 +10,17 @@ mod round;
 use std::collections::HashSet;
 use std::fs;
 
-use seawall_history::index::{self, COPY_DIRECTORY, POOL, backup_key};
+use seawall_history::index::{self, COPY_DIRECTORY, POOL, backup_id, backup_key};
 use seawall_history::{Client, Segment};
 use seawall_net::host::chain;
 use seawall_store::installation::Identity;
 
+use super::backups::{self, LEDGER_SUFFIX};
 use super::pool::{Index, Pool};
 use super::restore::read_all;
-use super::session::{Session, for_each};
+use super::session::{Session, for_each, optional};
 use super::{Report, Uploads};
-use crate::Error;
+use crate::{Error, Repository};
 
 pub use repair::Repair;
 
@@ -50,8 +51,8 @@ impl HistoryBackup<'_> {
         self.index().ok().map(|indexed| indexed.is_some())
     }
 
-    /// Checks that every indexed segment has a copy. With `reads_all`, reads the copies, also those of earlier moments.
-    /// Does not need the cluster.
+    /// Checks that every indexed segment has a copy. With `reads_all`, also that those of all other moments have one, and
+    /// reads the copies. Does not need the cluster.
     #[must_use]
     pub fn verify(&self, reads_all: bool) -> Report {
         self.report(|indexed| {
@@ -65,9 +66,42 @@ impl HistoryBackup<'_> {
             let mut report = indexed.report("are in no backup (`seawall backup run` copies them)", &errors);
             if reads_all {
                 report.problems.extend(read_all(&session, &pool, &copies, "history segments")?);
+                report.problems.extend(self.verify_other_moments(&session, &pool, &indexed)?);
             }
             Ok(report)
         })
+    }
+
+    /// Describes the segments that the ledger has seen in the time of a retained backup, and that the pool does not list.
+    fn verify_other_moments(
+        &self,
+        session: &Session,
+        pool: &Pool<'_>,
+        indexed: &Indexed,
+    ) -> Result<Option<String>, Error> {
+        let Some(host) = optional(session.own_backups())? else { return Ok(None) };
+        let Some(mut ledger) = backups::read_ledger(&host, &pool.path)? else { return Ok(None) };
+
+        // Listed after the ledger and before the backups, so that neither a new nor a pruned copy looks lost.
+        let copies = pool.index()?;
+        let checked: HashSet<String> = indexed.segments.iter().map(backup_id).collect();
+        let needed = ledger.needed().map(|(id, _)| id.to_owned());
+        let mut lost: Vec<String> =
+            needed.filter(|id| !copies.references.contains_key(id) && !checked.contains(id)).collect();
+        if !lost.is_empty() {
+            let repository = Repository::open(&self.uploads.config, self.uploads.clock.clone())?;
+            ledger.set_backups(&backups::list(session, &repository, &ledger)?);
+            lost.retain(|id| ledger.needs(id) == Some(true));
+        }
+
+        Ok(lost.first().map(|first| {
+            format!(
+                "{} history segments of other moments are in no backup, such as {first}; `seawall backup run` copies \
+                 current ones. Put the others back, or accept their loss by deleting this host's {}{LEDGER_SUFFIX}",
+                lost.len(),
+                pool.path
+            )
+        }))
     }
 
     /// Writes the segments into the data directory, for a copy that may not connect to the cluster.

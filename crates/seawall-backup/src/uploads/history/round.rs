@@ -82,7 +82,12 @@ fn record(ledger: &mut Ledger, indexed: &Indexed, copies: &Index, now: Wall) {
     ledger.generation = generation;
 
     let ids: Vec<String> = indexed.segments.iter().map(backup_id).collect();
-    let mut sightings: BTreeMap<&str, Sighting> = BTreeMap::new();
+    // A lost copy stays in the ledger while a backup needs it, so that `verify` reports it.
+    let lost = ledger.needed().filter(|(id, _)| !copies.references.contains_key(*id));
+    let lost: Vec<(String, Sighting)> = lost.map(|(id, sighting)| (id.to_owned(), sighting)).collect();
+
+    let mut sightings: BTreeMap<&str, Sighting> =
+        lost.iter().map(|(id, sighting)| (id.as_str(), *sighting)).collect();
     for (id, references) in &copies.references {
         let is_served = is_restored || ledger.age(id) == 0;
         sightings.insert(id, Sighting { is_served, references: checksum(references) });
@@ -96,6 +101,27 @@ fn record(ledger: &mut Ledger, indexed: &Indexed, copies: &Index, now: Wall) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::uploads::ledger::{Moment, Period};
+
+    #[test]
+    fn segment_without_a_copy_is_remembered_until_its_last_backup_expires() {
+        let snapshot = |time: i64| {
+            let moment = Moment { name: time.to_string(), time: Some(Wall(time)) };
+            Period { start: moment.clone(), end: Some(moment) }
+        };
+        let mut ledger = Ledger::default();
+        for (now, snapshots, segments, is_needed) in [
+            (10, vec![5], vec![Segment::default()], Some(true)),
+            (20, vec![5], vec![], Some(true)),
+            (30, vec![5, 25], vec![], Some(true)),
+            (40, vec![25], vec![], None),
+        ] {
+            ledger.set_backups(&Vec::from_iter(snapshots.into_iter().map(snapshot)));
+            let indexed = Indexed { identity: None, marker: String::new(), segments };
+            record(&mut ledger, &indexed, &Index::default(), Wall(now));
+            assert_eq!(ledger.needs(&backup_id(&Segment::default())), is_needed, "at {now}");
+        }
+    }
 
     #[test]
     fn unindexed_segment_gets_one_more_round_when_it_is_new_and_after_a_restore() {

@@ -134,6 +134,12 @@ impl Ledger {
         Some(!has_later || self.periods.iter().any(meets))
     }
 
+    /// The files that a backup may refer to, each as a round sees it once it is deleted and otherwise unchanged.
+    pub(super) fn needed(&self) -> impl Iterator<Item = (&str, Sighting)> {
+        let needed = self.files.iter().filter(|(id, _)| self.needs(id) == Some(true));
+        needed.map(|(id, file)| (id.as_str(), Sighting { is_served: false, references: file.references }))
+    }
+
     /// Whether a deleted file has the references of the last round. If not, it has been in use since.
     pub(super) fn is_unchanged(&self, id: &str, references: i64) -> bool {
         self.files.get(id).is_some_and(|file| file.references == references)

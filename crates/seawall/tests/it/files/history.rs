@@ -289,6 +289,32 @@ fn encrypted_copy_is_served_without_the_cluster_and_pruned_with_its_last_backup(
 
 #[test]
 #[ignore = "cargo xtask verify history"]
+fn verify_reports_a_lost_copy_that_only_an_earlier_backup_needs() {
+    needs!(CASSANDRA);
+    let runtime = Runtime::new().unwrap();
+    let node = runtime.block_on(Cassandra::shared());
+    let backups = tempfile::tempdir().unwrap();
+    let mut host = Host::on(&node);
+
+    let chat = host.start();
+    let channel = Channel::fill(&chat);
+    channel.wait_for(&chat, OLD);
+    host.set("backup.url", backups.path().display());
+    stdout_of(&host.run(&["backup", "run"]));
+    channel.erase_bob(&chat);
+    stop(chat);
+    stdout_of(&host.run(&["backup", "run"]));
+    stdout_of(&host.verify());
+
+    // The round replaces only the current segment's copy.
+    fs::remove_dir_all(backups.path().join("uploads")).unwrap();
+    stdout_of(&host.run(&["backup", "run"]));
+    assert_fails(&host.verify(), "1 history segments of other moments");
+    stdout_of(&host.successor().run(&["restore"]));
+}
+
+#[test]
+#[ignore = "cargo xtask verify history"]
 fn restored_copy_reports_the_missing_take_over_between_passes() {
     needs!(CASSANDRA);
     let runtime = Runtime::new().unwrap();
