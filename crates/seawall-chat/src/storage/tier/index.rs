@@ -46,14 +46,28 @@ pub(in crate::storage) const SCHEMA: &str = "
                r.pinned_at AS r_pinned_at, r.attachments AS r_attachments
         FROM chat_messages AS m LEFT JOIN chat_messages AS r
             ON r.hk = m.hk AND r.channel_id = m.channel_id AND r.id = m.reply_to;
-    -- Older releases read these two views, and would show moved history as empty. So both fail once the shard has a
-    -- segment. An integer overflow is an error that a view can raise on both engines. SQLite raises it only for a page
-    -- that has a row, as the newest of a channel does.
+    -- Older releases read these two views, and would show moved history as empty. So each segment adds a row whose id
+    -- overflows, which fails every read of its channel on both engines. SQLite would skip a condition for an empty page.
+    -- The union is below the join, and its types match, so that both engines still read a page in index order.
     DROP VIEW chat_said;
     DROP VIEW chat_history;
     CREATE VIEW chat_history AS
-        SELECT * FROM chat_pages
-        WHERE (SELECT abs(-9223372036854775807 - COUNT(*)) FROM (SELECT hk FROM chat_segments LIMIT 1) AS s) > 0;
+        SELECT m.*,
+               r.id AS r_id, r.author AS r_author, r.content AS r_content, r.edited_at AS r_edited_at,
+               r.kind AS r_kind, r.flags AS r_flags, r.reply_to AS r_reply_to,
+               r.mention_everyone AS r_mention_everyone, r.mentions AS r_mentions,
+               r.mention_roles AS r_mention_roles, r.embeds AS r_embeds, r.components AS r_components,
+               r.pinned_at AS r_pinned_at, r.attachments AS r_attachments
+        FROM (SELECT hk, channel_id, id, author, content, edited_at, kind, flags, reply_to, mention_everyone, mentions,
+                     mention_roles, embeds, components, pinned_at, attachments
+              FROM chat_messages
+              UNION ALL
+              SELECT hk, channel_id, CAST(abs(version - version - 9223372036854775807 - 1) AS BIGINT),
+                     CAST(NULL AS TEXT), CAST(NULL AS TEXT), CAST(NULL AS TEXT), bytes, bytes, bytes,
+                     CAST(NULL AS BOOLEAN), CAST(NULL AS TEXT), CAST(NULL AS TEXT), CAST(NULL AS TEXT),
+                     CAST(NULL AS TEXT), bytes, CAST(NULL AS TEXT)
+              FROM chat_segments) AS m
+        LEFT JOIN chat_messages AS r ON r.hk = m.hk AND r.channel_id = m.channel_id AND r.id = m.reply_to;
     CREATE VIEW chat_said AS
         SELECT hk, channel_id, id, author, content, edited_at, kind, flags, reply_to, mention_everyone, mentions,
                mention_roles, embeds, components, pinned_at, r_id, r_author, r_content, r_edited_at, r_kind, r_flags,
