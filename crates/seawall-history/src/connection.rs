@@ -10,8 +10,10 @@ use std::time::Duration;
 use scylla::client::execution_profile::ExecutionProfile;
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
+use scylla::cluster::Node;
 use scylla::deserialize::row::DeserializeRow;
 use scylla::errors::{DbError, ExecutionError, RequestAttemptError};
+use scylla::policies::load_balancing::{NodeIdentifier, SingleTargetLoadBalancingPolicy};
 use scylla::policies::speculative_execution::SimpleSpeculativeExecutionPolicy;
 use scylla::response::query_result::QueryResult;
 use scylla::serialize::row::SerializeRow;
@@ -79,6 +81,28 @@ impl Connection {
 
     pub(crate) fn nodes(&self) -> Vec<NodeStatus> {
         self.session.get().map(nodes_of).unwrap_or_default()
+    }
+
+    pub(crate) async fn connected_local_nodes(&self) -> Result<Vec<Arc<Node>>, Error> {
+        let mut nodes = self.session().await?.get_cluster_state().get_nodes_info().to_vec();
+        let local = &self.datacenter;
+        nodes.retain(|node| {
+            node.is_connected() && (local.is_empty() || node.datacenter.as_ref() == Some(local))
+        });
+        Ok(nodes)
+    }
+
+    /// Reads one value of a table that differs between the nodes. Not retried.
+    pub(crate) async fn read_text_from(&self, node: &Arc<Node>, text: String) -> Result<String, Error> {
+        let mut statement = Statement::new(text);
+        let target = SingleTargetLoadBalancingPolicy::new(NodeIdentifier::Node(node.clone()), None);
+        statement.set_load_balancing_policy(Some(target));
+        statement.set_consistency(Consistency::LocalOne);
+
+        let session = self.session().await?;
+        let result = Box::pin(session.query_unpaged(statement, ())).await.map_err(classify)?;
+        let rows = result.into_rows_result().map_err(Error::malformed)?;
+        rows.single_row::<(String,)>().map(|(value,)| value).map_err(Error::malformed)
     }
 
     /// Runs an idempotent statement at `LOCAL_QUORUM`.

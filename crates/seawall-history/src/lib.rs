@@ -8,18 +8,21 @@
 //! ## Where to start reading
 //!
 //! [`Client`] reads and writes segments. `catalog` lists them for garbage collection, `holder` records whose they are,
-//! and `connection` sets up the driver. [`index`] is what backups know of the index.
+//! `heartbeat` detects clones, `durability` checks the nodes' settings, and `connection` sets up the driver.
+//! [`index`] is what backups know of the index.
 //!
 //! ## What is absent
 //!
 //! No knowledge of messages: a segment's body is bytes. No lightweight transactions, no table scans, and nothing that
-//! only one of the two engines has.
+//! only one of the two engines has, except for the tables of their settings.
 
 mod catalog;
 mod client;
 mod config;
 mod connection;
+mod durability;
 mod error;
+mod heartbeat;
 mod holder;
 pub mod index;
 mod segment;
@@ -29,4 +32,5 @@ pub use client::Client;
 pub use config::Config;
 pub use connection::NodeStatus;
 pub use error::Error;
+pub use heartbeat::{Claim, Heartbeat, Published};
 pub use segment::{Segment, checksum};

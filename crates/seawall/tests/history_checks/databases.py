@@ -18,7 +18,14 @@ NODE_SCRIPT = Path(__file__).parents[3] / "seawall-rig/src/hosts/cassandra.sh"
 @dataclass
 class Cassandra:
     address: str
-    pid: int
+    command: list[str]
+    process: contextlib.ExitStack
+    pid: int = 0
+
+    def restart(self, yaml: str = "") -> None:
+        """Starts the node with more settings, which take precedence."""
+        self.process.close()
+        self.pid = self.process.enter_context(running([*self.command, yaml], "Startup complete", signal.SIGKILL))
 
 
 @contextlib.contextmanager
@@ -42,10 +49,11 @@ def running(command: list[str], ready_line: str, stop: signal.Signals, user: str
 def cassandra() -> Iterator[Cassandra]:
     cql, gossip = map(str, free_ports(2))
     jars = os.environ["SEAWALL_CASSANDRA_JARS"]
-    with tempfile.TemporaryDirectory() as directory:
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as process:
         command = ["bash", str(NODE_SCRIPT), jars, directory, "127.0.0.1", cql, gossip, "127.0.0.1", "0"]
-        with running(command, "Startup complete", signal.SIGKILL) as pid:
-            yield Cassandra(f"127.0.0.1:{cql}", pid)
+        node = Cassandra(f"127.0.0.1:{cql}", command, process)
+        node.restart()
+        yield node
 
 
 @contextlib.contextmanager

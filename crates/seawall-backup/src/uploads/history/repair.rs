@@ -21,7 +21,7 @@ const SEGMENTS_PER_UPDATE: usize = 256;
 /// What a repair may do besides adding segments.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Repair {
-    /// Take the keyspace from another generation of the installation.
+    /// Take the keyspace from another generation of the installation, or from a clone.
     pub takes_over: bool,
     /// Unindex the segments that exist nowhere.
     pub forgets_missing: bool,
@@ -138,7 +138,6 @@ fn bytes(segments: &[Segment]) -> u64 {
 /// Makes sure that `own` may write to the keyspace. Returns false if it is unclaimed.
 async fn prepare(client: &Client, own: &Identity, options: Repair) -> Result<bool, Error> {
     let is_held = match client.check_holder(own).await {
-        Ok(()) => true,
         Err(Unclaimed) if options.forgets_missing && !options.takes_over => {
             return Err(Error::Refused(
                 "this keyspace is new, and the segments may be in another; check chat.history, and add --take-over \
@@ -147,10 +146,11 @@ async fn prepare(client: &Client, own: &Identity, options: Repair) -> Result<boo
         }
         Err(Unclaimed) => false,
         // Before any segment is checked, since the former holder's collector could still delete it.
-        Err(seawall_history::Error::NotHolder(_)) if options.takes_over => {
+        Ok(()) | Err(seawall_history::Error::NotHolder(_)) if options.takes_over => {
             client.take_over(own).await?;
             true
         }
+        Ok(()) => true,
         Err(error) => return Err(error.into()),
     };
     client.create_schema().await?;

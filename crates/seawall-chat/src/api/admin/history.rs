@@ -1,5 +1,7 @@
 //! Operator endpoints for the history tier.
 
+use std::sync::atomic::Ordering;
+
 use seawall_history::Error;
 use seawall_policy::Wall;
 use serde_json::json;
@@ -9,7 +11,7 @@ use crate::api::context::{HandlerResult, Reply};
 use crate::error::ApiError;
 use crate::model::iso;
 use crate::owner::HistoryJob;
-use crate::storage::tier::read_error;
+use crate::storage::tier::{CLONED, read_error};
 
 /// Reads only SQL, so it also responds while the tier is down.
 pub(super) async fn status(ctx: AdminRequest) -> HandlerResult {
@@ -20,6 +22,7 @@ pub(super) async fn status(ctx: AdminRequest) -> HandlerResult {
 
     let tier = storage.tier();
     let error = match tier {
+        Some(tier) if tier.has_clone.load(Ordering::Relaxed) => Some(CLONED),
         Some(_) => mover.error.as_deref().or(collector.error.as_deref()),
         None => {
             (totals.segments > 0).then_some("messages have moved, but this process lacks chat.history.nodes")

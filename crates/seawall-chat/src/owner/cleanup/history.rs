@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use seawall_history::CatalogCursor;
+use seawall_history::{CatalogCursor, Claim};
 use seawall_policy::{Mono, Wall};
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use super::{BACKOFF_MIN, IDLE_INTERVAL, Job};
 use crate::id::Id;
 use crate::owner::Client;
 use crate::owner::term::OwnershipTerm;
-use crate::storage::tier::{CAPABILITY, Tier, TierError};
+use crate::storage::tier::{Beat, CAPABILITY, Tier, TierError};
 use crate::storage::{ChannelLocation, ScanKey, Storage, StorageError, progress_put};
 
 /// A job makes this many passes in `move_after` or `keep_unused`, within the two bounds below.
@@ -26,6 +26,11 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const SHORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Channels or segments.
 const ROWS_PER_READ: usize = 100;
+const CLONE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A new heartbeat costs a commit, so there is one a minute.
+const CHECKS_PER_HEARTBEAT: u32 = 12;
+/// How long a running original gets to notice a clone's first heartbeat, however short the clone's `keep_unused` is.
+const CLONE_GRACE: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum HistoryJob {
@@ -75,8 +80,12 @@ pub(super) fn start(term: &Arc<OwnershipTerm>) {
     if term.storage.tier().is_none() {
         return;
     }
-    for kind in [HistoryJob::Mover, HistoryJob::Collector] {
-        let job: BoxFuture<'static, ()> = Box::pin(run(term.clone(), kind));
+    let jobs: [BoxFuture<'static, ()>; 3] = [
+        Box::pin(run(term.clone(), HistoryJob::Mover)),
+        Box::pin(run(term.clone(), HistoryJob::Collector)),
+        Box::pin(watch_for_clones(term.storage.clone())),
+    ];
+    for job in jobs {
         let term = term.clone();
         term.tasks.clone().critical("chat-history", async move {
             tokio::select! {
@@ -118,6 +127,20 @@ pub(in crate::owner) async fn watch_for_tier(client: &Client) {
     });
 }
 
+async fn watch_for_clones(storage: Arc<Storage>) {
+    let Some(tier) = storage.tier() else { return };
+    for check in (0..CHECKS_PER_HEARTBEAT).cycle() {
+        let beat = if check == 0 { Beat::Advance } else { Beat::Check };
+        // Outages have alerts of their own.
+        if storage.has_ever_used_tier().await.unwrap_or(false)
+            && let Err(error) = storage.heartbeat(tier, beat).await
+        {
+            tracing::debug!(%error, "history heartbeat failed");
+        }
+        tokio::time::sleep(CLONE_CHECK_INTERVAL).await;
+    }
+}
+
 async fn run(term: Arc<OwnershipTerm>, kind: HistoryJob) {
     let storage = term.storage.clone();
     let Some(tier) = storage.tier() else { return };
@@ -140,7 +163,7 @@ async fn run(term: Arc<OwnershipTerm>, kind: HistoryJob) {
 
     let now = term.clock.now();
     let job = Job { term, working_since: now };
-    Worker { job, storage: &storage, tier, kind, progress, saved_at: now }.run().await;
+    Worker { job, storage: &storage, tier, kind, progress, saved_at: now, claim: None }.run().await;
 }
 
 struct Worker<'a> {
@@ -150,6 +173,8 @@ struct Worker<'a> {
     kind: HistoryJob,
     progress: HistoryProgress,
     saved_at: Mono,
+    /// The claim under which the collector has waited for [`CLONE_GRACE`].
+    claim: Option<Claim>,
 }
 
 impl Worker<'_> {
@@ -206,6 +231,8 @@ impl Worker<'_> {
     async fn move_all(&mut self) -> Result<(), TierError> {
         self.storage.claim_tier(self.tier).await?;
         self.storage.mark_tier(true).await?;
+        // Also while no message is old enough, so that the operator need not wait for the error.
+        self.storage.check_durability(self.tier).await?;
 
         loop {
             let after = self.pass().channel.unwrap_or(ScanKey::START);
@@ -258,6 +285,14 @@ impl Worker<'_> {
         // The mover claims the keyspace, or reports why not.
         if !self.storage.has_ever_used_tier().await? || self.tier.client.holder().await?.is_none() {
             return Ok(());
+        }
+
+        let claim = self.tier.client.claim_of(&self.tier.identity).await?;
+        if claim != self.claim {
+            self.storage.heartbeat(self.tier, Beat::Advance).await?;
+            tokio::time::sleep(CLONE_GRACE).await;
+            self.job.working_since = self.job.term.clock.now();
+            self.claim = claim;
         }
 
         let mut cursor = self.pass().catalog;

@@ -2,15 +2,15 @@
 //! those whose move never committed or was lost.
 //!
 //! The marks are in the keyspace, and a pass clears those of indexed segments. So an index row that a failover or a
-//! restore brings back saves its segment. Only the holder marks and deletes, but every copy of the installation clears
-//! marks: a mistaken take-over must not cost a running original its messages.
+//! restore brings back saves its segment. Only a holder without a clone marks and deletes, but every copy of the
+//! installation clears marks: a mistaken take-over must not cost a running original its messages.
 
-use seawall_history::{CatalogCursor, CatalogEntry, Error, Unused};
+use seawall_history::{CatalogCursor, CatalogEntry, Unused};
 use seawall_policy::Wall;
 use seawall_store::Batch;
 
 use super::index::exclude_ops;
-use super::{Tier, TierError};
+use super::{Beat, Tier, TierError};
 use crate::storage::{Storage, StorageError};
 
 impl Storage {
@@ -41,10 +41,9 @@ impl Storage {
         if unused == Some(entry.unused) {
             return Ok(());
         }
-        match tier.client.check_holder(&tier.identity).await {
-            // The mover reports it.
-            Err(Error::NotHolder(_)) => return Ok(()),
-            checked => checked?,
+        // The monitor reports why not.
+        if !self.heartbeat(tier, Beat::Check).await? {
+            return Ok(());
         }
         if let Some(unused) = unused {
             return Ok(tier.client.mark(&tier.identity, segment, unused).await?);

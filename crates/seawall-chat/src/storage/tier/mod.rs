@@ -13,6 +13,7 @@
 mod backup;
 mod collect;
 mod error;
+mod heartbeat;
 mod index;
 mod load;
 mod message;
@@ -25,18 +26,22 @@ mod tests;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 pub(crate) use seawall_history::Segment;
 use seawall_history::index::MARKER_SETTING;
 use seawall_history::{Client, Config, Error};
 use seawall_net::host::{Fault, Host};
 use seawall_net::telemetry::Counter;
+use seawall_policy::Mono;
 use seawall_store::installation::Identity;
 use seawall_store::uploads::UploadBackup;
 use seawall_store::{Batch, Files, Op, Sql};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 pub(crate) use self::error::{TierError, UNAVAILABLE, read_error};
+pub(crate) use self::heartbeat::{Beat, CLONED};
 pub(super) use self::index::SCHEMA;
 pub(crate) use self::index::{discard_ops, version_guard};
 use self::load::Loader;
@@ -47,6 +52,8 @@ use super::{Storage, StorageError};
 pub(crate) const CAPABILITY: &str = "history";
 
 const MARKER_HK: i64 = i64::MIN;
+/// How long a check of the nodes' settings holds. Changing one takes a restart of the node.
+const DURABILITY_TTL: Duration = Duration::from_secs(10);
 
 const IN_USE: Sql = Sql {
     name: "whether the history tier is in use",
@@ -95,6 +102,12 @@ pub(crate) struct Tier {
     collected: Counter,
     /// Ends the mover's pause early.
     pub(crate) wake_mover: Notify,
+    /// When the nodes were last found to be durable.
+    durable_at: Mutex<Option<Mono>>,
+    /// One permit, so that this process's heartbeats do not conflict.
+    heartbeats: Semaphore,
+    /// As of the monitor's last probe.
+    pub(crate) has_clone: AtomicBool,
 }
 
 impl Tier {
@@ -114,6 +127,9 @@ impl Tier {
                 .metrics
                 .counter("history_collected_segments", "Unused segments deleted from the history tier"),
             wake_mover: Notify::new(),
+            durable_at: Mutex::default(),
+            heartbeats: Semaphore::new(1),
+            has_clone: AtomicBool::new(false),
         })
     }
 
@@ -194,6 +210,16 @@ impl Storage {
             return Ok(());
         }
         Err(TierError::EarlierDatabase(tier.config.keyspace.clone()))
+    }
+
+    /// Fails if a power failure could lose a segment that the cluster has acknowledged.
+    pub(crate) async fn check_durability(&self, tier: &Tier) -> Result<(), Error> {
+        let durable_at = *tier.durable_at.lock();
+        if durable_at.is_none_or(|at| self.clock.now().since(at) >= DURABILITY_TTL) {
+            tier.client.check_durability().await?;
+            *tier.durable_at.lock() = Some(self.clock.now());
+        }
+        Ok(())
     }
 
     /// Whether a mover has ever got past [`Storage::claim_tier`] on this database.

@@ -1,6 +1,7 @@
 //! Probes the tier and publishes its state as gauges, from which the health model, the alerts and `plan` work.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -9,7 +10,7 @@ use seawall_net::host::Host;
 use seawall_net::telemetry::Gauge;
 use seawall_store::installation::Relation;
 
-use super::{Tier, TierError};
+use super::{CLONED, Tier, TierError};
 use crate::owner::HistoryJob;
 use crate::storage::{Storage, StorageError};
 
@@ -90,7 +91,8 @@ impl Monitor {
         let collector = HistoryJob::Collector.progress(storage).await?;
         // After a restore, the mover may not meet its error for a day.
         let is_held_by_other = matches!(probed, Ok(Some(relation)) if relation != Relation::Same);
-        self.stalled.set(i64::from(is_held_by_other || mover.error.is_some() || collector.error.is_some()));
+        let has_error = mover.error.is_some() || collector.error.is_some();
+        self.stalled.set(i64::from(is_held_by_other || has_error || tier.has_clone.load(Ordering::Relaxed)));
 
         if scans || self.bytes.get() == 0 || self.measured_pass != mover.finished_at {
             self.bytes.set(storage.segment_totals().await?.bytes);
@@ -127,6 +129,7 @@ impl Monitor {
         let is_ours = relation.is_some_and(|relation| relation != Relation::Foreign);
         let is_damaged = (has_segments && !is_ours) || self.lacks_segment(tier).await?;
         self.damaged.set(i64::from(is_damaged));
+        probe_clone(tier).await?;
         Ok(relation)
     }
 
@@ -146,4 +149,16 @@ impl Monitor {
         tier.wake_mover.notify_one();
         Ok(false)
     }
+}
+
+async fn probe_clone(tier: &Tier) -> Result<(), Error> {
+    let has_clone = match tier.client.claim_of(&tier.identity).await? {
+        Some(claim) => tier.client.has_clone(&claim).await?,
+        None => false,
+    };
+    let had_clone = tier.has_clone.swap(has_clone, Ordering::Relaxed);
+    if has_clone && !had_clone {
+        tracing::warn!(error = CLONED, "history collector stopped");
+    }
+    Ok(())
 }

@@ -78,6 +78,7 @@ impl Storage {
 
         for (segment, body) in &step.segments {
             tier.client.check_holder(&tier.identity).await?;
+            self.check_durability(tier).await?;
             self.back_up_segment(segment, body).await?;
             tier.client.put(&tier.identity, segment, body).await?;
         }

@@ -248,11 +248,13 @@ async fn moved_history_never_reads_as_empty() {
     }
 
     let segment = fixture.move_all().await[0];
-    fixture.insert(&[message(2, 1, 0)]).await;
     without_key.detect_tier().await;
     assert!(without_key.has_tier());
-    for sql in &RELEASED_READS {
-        assert!(storage.read(sql, hk(), Vec::new()).await.is_err(), "{}", sql.text);
+    for left_in_sql in [vec![], vec![message(2, 1, 0)]] {
+        fixture.insert(&left_in_sql).await;
+        for sql in &RELEASED_READS {
+            assert!(storage.read(sql, hk(), Vec::new()).await.is_err(), "{}", sql.text);
+        }
     }
 
     storage.forget_segments();
@@ -340,6 +342,28 @@ mod cluster {
         assert_eq!(tier.client.get(&segment).await, Ok(body));
         let other = Segment { checksum: segment.checksum + 1, ..segment };
         assert_eq!(tier.client.get(&other).await, Err(Error::Corrupt(segment.name())));
+    }
+
+    #[tokio::test]
+    #[ignore = "cargo xtask verify history"]
+    async fn image_of_an_earlier_moment_deletes_nothing_until_it_takes_over() {
+        needs!(CASSANDRA);
+        const ROLL_BACK: Sql = Sql { name: "forget the heartbeats", text: "DELETE FROM chat_settings" };
+        let node = Cassandra::shared().await;
+        let (fixture, segment) = moved(&node).await;
+        let storage = &*fixture.storage;
+        let tier = storage.tier().unwrap();
+        for beat in [Beat::Advance, Beat::Check, Beat::Advance] {
+            assert!(storage.heartbeat(tier, beat).await.unwrap());
+        }
+
+        fixture.write([discard_ops(&segment), vec![Op::any(&ROLL_BACK, Vec::new())]].concat()).await.unwrap();
+        collect_on(&EXPIRY_DAYS, storage, tier).await.unwrap();
+        tier.client.get(&segment).await.unwrap();
+
+        tier.take_over().await.unwrap();
+        collect_on(&EXPIRY_DAYS, storage, tier).await.unwrap();
+        assert_eq!(tier.client.get(&segment).await, Err(Error::Missing(segment.name())));
     }
 
     #[tokio::test]

@@ -110,6 +110,11 @@ impl Channel {
         channel
     }
 
+    /// The same channel in a clone of its database.
+    pub(super) fn at(&self, site: &Site) -> Channel {
+        Channel { user: User { addr: site.chat, ..self.user.clone() }, ..self.clone() }
+    }
+
     fn send(&mut self, text: &str) {
         let body = json!({"content": text, "nonce": text, "enforce_nonce": true});
         let sent = self.user.call("POST", &self.path, Some(body));

@@ -1,6 +1,8 @@
-//! The history tier's mover and collector across crashes, changes of settings, splits and lost commits.
+//! The history tier's mover and collector across crashes, changes of settings, splits, lost commits and clones.
 
 mod fixture;
+
+use std::process::Command;
 
 use seawall_testkit::needs;
 use seawall_testkit::servers::cassandra::Cassandra;
@@ -155,4 +157,39 @@ async fn new_database_leaves_the_segments_of_a_forgotten_one() {
     let _up = start(&site, &settings, &[COLLECT_SOON]);
     wait_for_error(&site, "an earlier chat database");
     assert_eq!(wait_for_collector(&site), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "cargo xtask verify history"]
+async fn copied_directory_stops_deletions_until_a_take_over() {
+    needs!(CASSANDRA);
+    let node = Cassandra::shared().await;
+    let settings = tier(&node);
+    let site = Site::temporary();
+    let up = start(&site, &settings, &[COLLECT_SOON]);
+    let channel = Channel::create(&User::create(&site), KEPT + 10);
+    wait_for_moved(&site, 10);
+    wait_for_collector(&site);
+    drop(up);
+
+    let data = site.dir.join("data");
+    let copy = Site::temporary();
+    stdout_of(&Command::new("cp").arg("-a").arg(&data).arg(&copy.dir).output().unwrap());
+    let up = start(&copy, &settings, &[COLLECT_SOON]);
+    channel.at(&copy).change("replaces the original's segment");
+    wait_for_moved(&copy, 10);
+    assert_eq!(wait_for_collector(&copy), 0);
+    drop(up);
+
+    let _up = start(&site, &settings, &[COLLECT_SOON]);
+    wait_for_error(&site, "was copied");
+    channel.check();
+
+    let flags = Vec::from_iter(settings.iter().map(|setting| format!("--set={setting}")));
+    let mut take_over = vec!["history", "restore", "--take-over", "--data", data.to_str().unwrap()];
+    take_over.extend(flags.iter().map(String::as_str));
+    stdout_of(&site.run(&take_over));
+    assert!(wait_for_collector(&site) > 0);
+    eventually("the error is gone", || status(&site)["error"].is_null());
+    channel.check();
 }
