@@ -16,7 +16,7 @@ use super::counts::{Changes, group};
 use super::row::{self, columns};
 use super::segment::{self, Builder};
 use super::signature::Signature;
-use super::{Storage, StorageError, Term, WRITE_TIMEOUT};
+use super::{Storage, StorageError, Term};
 
 const ROUND_PAUSE: Duration = Duration::from_secs(30);
 const PAGE_LINKS: usize = 256;
@@ -28,6 +28,8 @@ const BUSY_PAUSE_FACTOR: u32 = 19;
 const BATCH_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The lease only avoids duplicate work, so a wrong clock changes no result.
 const LEASE_MS: i64 = 120_000;
+/// Far above a request's: a segment is up to a megabyte in one transaction, and a timeout discards the work on it.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Release 0.1.0 deletes a link without a new version. SQLite uses the index only if a query repeats this exactly.
 macro_rules! is_pending {
@@ -254,7 +256,7 @@ impl Indexer<'_> {
     }
 
     async fn write(&self, ops: Vec<Op>) -> Result<Vec<Rows>, StorageError> {
-        let deadline = self.storage.clock.now() + WRITE_TIMEOUT;
+        let deadline = self.storage.clock.now() + COMMIT_TIMEOUT;
         Ok(self.shard.commit(Batch::new(self.shard.hk_min(), ops), deadline).await?.rows)
     }
 }

@@ -225,3 +225,24 @@ async fn results_equal_the_model_on_postgres() {
     needs!(POSTGRES);
     results_equal_the_model(Some(&Cluster::start_new(&[]).await.unwrap())).await;
 }
+
+#[tokio::test]
+async fn segment_may_take_longer_to_commit_than_a_link() {
+    const DELAY_FIRST_ROW: &[u8] = b"
+        CREATE FUNCTION delay() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            PERFORM pg_sleep(2.5) WHERE NOT EXISTS (SELECT FROM links_0.links_segments);
+            RETURN NEW;
+        END $$;
+        CREATE TRIGGER delay BEFORE INSERT ON links_0.links_segments FOR EACH ROW EXECUTE FUNCTION delay();";
+    needs!(POSTGRES);
+    let database = Cluster::start_new(&[]).await.unwrap();
+    let data = tempdir().unwrap();
+    let host = host();
+    let files = store(data.path(), Some(&database), &host, 1);
+    let service = seawall_links::open(&config(), &host, files).await.unwrap();
+    let mut fixture = Fixture { host, service, rng: Rng::new(seed()), links: Vec::new() };
+
+    fixture.create(0..1).await;
+    database.psql(DELAY_FIRST_ROW).unwrap();
+    assert_eq!(fixture.index().await, fixture.links.len());
+}
