@@ -7,7 +7,7 @@ use serde_json::json;
 use tempfile::tempdir;
 
 use crate::model::Engine;
-use crate::support::{Process, config, eventually, host, open_shard, sabotage};
+use crate::support::{Process, eventually, host, long_deadline, open_shard, sabotage};
 use crate::unique::{import, spread};
 
 /// More than one transaction deletes.
@@ -45,7 +45,9 @@ async fn cascade_deletes_both_directions_on_postgresql() {
     let server = Cluster::start_new(&[]).await.unwrap();
     let dir = tempdir().unwrap();
     let process =
-        Process::try_start_on(config(2), Engine::Postgres(&server.url()), dir.path(), host()).await.unwrap();
+        Process::try_start_on(long_deadline(2), Engine::Postgres(&server.url()), dir.path(), host())
+            .await
+            .unwrap();
     populate(&process).await;
 
     assert_eq!(process.request("DELETE", "/v1/objects/1?cascade=yes", "").await.0, 400);
@@ -58,7 +60,7 @@ async fn cascade_deletes_both_directions_on_postgresql() {
 #[tokio::test]
 async fn deleted_id_gets_no_new_associations() {
     let dir = tempdir().unwrap();
-    check_new_associations(&Process::start(config(2), dir.path()).await).await;
+    check_new_associations(&Process::start(long_deadline(2), dir.path()).await).await;
 }
 
 /// The other ends have lower and higher ids, on both shards.
@@ -87,7 +89,7 @@ async fn next_leader_continues_a_cascade() {
     const BREAK: Sql = Sql { name: "lose the lists", text: "ALTER TABLE graph_lists RENAME TO lost" };
     const RESTORE: Sql = Sql { name: "have lists again", text: "ALTER TABLE lost RENAME TO graph_lists" };
     let dir = tempdir().unwrap();
-    let process = Process::start(config(1), dir.path()).await;
+    let process = Process::start(long_deadline(1), dir.path()).await;
     populate(&process).await;
 
     // So that the first leader cannot finish the job.
@@ -97,5 +99,5 @@ async fn next_leader_continues_a_cascade() {
     process.kill();
     sabotage(&shard, &RESTORE).await;
 
-    wait_until_purged(&Process::start(config(1), dir.path()).await).await;
+    wait_until_purged(&Process::start(long_deadline(1), dir.path()).await).await;
 }

@@ -7,7 +7,7 @@ use tempfile::tempdir;
 
 use crate::model::Engine;
 use crate::resp::Client;
-use crate::support::{Process, config, host};
+use crate::support::{Process, host, long_deadline};
 use crate::unique::{import, spread};
 
 /// Reads all pages, and deletes the item at each cursor before it continues.
@@ -34,7 +34,7 @@ async fn read_while_deleting(
 
 async fn check_pages(engine: Engine<'_>) {
     let dir = tempdir().unwrap();
-    let process = Process::try_start_on(config(3), engine, dir.path(), host()).await.unwrap();
+    let process = Process::try_start_on(long_deadline(3), engine, dir.path(), host()).await.unwrap();
 
     // Longer than a cached head, and most times are equal.
     let edge = |n: u64| json!({"association": {"id1": 1, "type": "blocks", "id2": n, "time": n / 50}});

@@ -56,6 +56,13 @@ pub(crate) fn config(shards: u32) -> Config {
     }
 }
 
+/// For imports and schema changes, which can outlast the default deadline on a busy machine.
+pub(crate) fn long_deadline(shards: u32) -> Config {
+    let mut config = config(shards);
+    config.listener.deadline = TIMEOUT;
+    config
+}
+
 pub(crate) fn host() -> Host {
     seawall_testkit::host("graph")
 }

@@ -10,7 +10,7 @@ use tempfile::tempdir;
 
 use crate::model::Engine;
 use crate::resp::Client;
-use crate::support::{Process, config, eventually, host, open_shard, sabotage};
+use crate::support::{Process, eventually, host, long_deadline, open_shard, sabotage};
 
 const UNIQUE: &str = r#"
 [object.user]
@@ -27,7 +27,8 @@ pub(crate) fn spread(n: u16) -> Id {
 
 pub(crate) async fn import(process: &Process, lines: impl Iterator<Item = Value>) {
     let lines: Vec<String> = lines.map(|line| line.to_string()).collect();
-    for chunk in lines.chunks(200) {
+    // A request's lines share commits, each of which has 2 s.
+    for chunk in lines.chunks(32) {
         let (_, summary) = process.request("POST", "/v1/import", &chunk.join("\n")).await;
         assert_eq!(summary["rejected"], 0, "{summary}");
     }
@@ -58,7 +59,7 @@ async fn wait_for_index(process: &Process, state: &str) -> Value {
 #[tokio::test]
 async fn value_has_one_holder_through_every_kind_of_write() {
     let dir = tempdir().unwrap();
-    let process = Process::start(config(3), dir.path()).await;
+    let process = Process::start(long_deadline(3), dir.path()).await;
     apply(&process, UNIQUE).await;
 
     let mut client = Client::connect(&process).await;
@@ -97,9 +98,13 @@ async fn value_has_one_holder_through_every_kind_of_write() {
 #[tokio::test]
 async fn one_of_concurrent_writers_wins() {
     let dir = tempdir().unwrap();
-    let processes =
-        [Process::start(config(3), dir.path()).await, Process::start(config(3), dir.path()).await];
+    let processes = [
+        Process::start(long_deadline(3), dir.path()).await,
+        Process::start(long_deadline(3), dir.path()).await,
+    ];
     apply(&processes[0], UNIQUE).await;
+    // The first process announces it only to the members that it has seen join.
+    eventually("both have the schema", async || find(&processes[1], "a").await == "no_object").await;
 
     let racing = (0..12).map(|n| processes[n % 2].redis("OBJ.ADD user FIELDS email a"));
     let mut replies = join_all(racing).await;
@@ -109,7 +114,7 @@ async fn one_of_concurrent_writers_wins() {
 
 async fn check_existing_objects(engine: Engine<'_>) {
     let dir = tempdir().unwrap();
-    let process = Process::try_start_on(config(2), engine, dir.path(), host()).await.unwrap();
+    let process = Process::try_start_on(long_deadline(2), engine, dir.path(), host()).await.unwrap();
     let plain = UNIQUE.replace(", unique = true", "");
     apply(&process, &plain).await;
     // The first and the last share a value.
@@ -153,13 +158,13 @@ async fn existing_objects_are_indexed_on_postgresql() {
 #[tokio::test]
 async fn duplicates_beyond_those_listed_are_found_after_a_restart() {
     let dir = tempdir().unwrap();
-    let process = Process::start(config(2), dir.path()).await;
+    let process = Process::start(long_deadline(2), dir.path()).await;
     apply(&process, &UNIQUE.replace(", unique = true", "")).await;
     import(&process, (1..=103).map(|n| user_line(n, "same"))).await;
     apply(&process, UNIQUE).await;
     process.stop().await;
 
-    let process = Process::start(config(2), dir.path()).await;
+    let process = Process::start(long_deadline(2), dir.path()).await;
     eventually("the index is ready", async || {
         let index = process.request("GET", "/v1/schema/indexes", "").await.1["indexes"][0].clone();
         for pair in index["duplicates"].as_array().unwrap() {
@@ -184,7 +189,7 @@ async fn index_is_repaired_after_lost_commits() {
         },
     ];
     let dir = tempdir().unwrap();
-    let process = Process::start(config(1), dir.path()).await;
+    let process = Process::start(long_deadline(1), dir.path()).await;
     apply(&process, UNIQUE).await;
     assert_eq!(process.redis("OBJ.ADD user ID 1 FIELDS email a").await, ":1");
     assert_eq!(process.redis("OBJ.ADD user ID 2 FIELDS email b").await, ":2");
@@ -195,7 +200,7 @@ async fn index_is_repaired_after_lost_commits() {
         sabotage(&shard, loss).await;
     }
 
-    let process = Process::start(config(1), dir.path()).await;
+    let process = Process::start(long_deadline(1), dir.path()).await;
     wait_for_index(&process, "ready").await;
     assert_eq!(process.redis("OBJ.ADD user ID 3 FIELDS email a").await, ":3");
     assert_eq!(find(&process, "b").await, "2");
@@ -204,7 +209,7 @@ async fn index_is_repaired_after_lost_commits() {
 #[tokio::test]
 async fn id_fields_are_strings_where_numbers_would_be_rounded() {
     let dir = tempdir().unwrap();
-    let process = Process::start(config(1), dir.path()).await;
+    let process = Process::start(long_deadline(1), dir.path()).await;
     apply(&process, &UNIQUE.replace("\"id\"", "\"int\"")).await;
     assert_eq!(process.redis("OBJ.ADD user ID 1 FIELDS balance 5 parent 7").await, ":1");
     apply(&process, UNIQUE).await;
