@@ -475,6 +475,12 @@ impl Client {
         }
     }
 
+    /// [`Client::heartbeat`] for a loop: the gateway closes a connection that sends more than 120 payloads in a minute.
+    pub(crate) async fn paced_heartbeat(&mut self) -> Vec<Value> {
+        tokio::time::sleep(Duration::from_millis(600)).await;
+        self.heartbeat().await
+    }
+
     /// Drops this connection and sends RESUME on a new one.
     pub(crate) async fn resume(self, addr: SocketAddr, user: &TestUser) -> Client {
         let mut next = Client::connect(addr, "?v=10&encoding=json").await;

@@ -103,7 +103,7 @@ async fn a_user_that_is_away_is_pushed_what_is_unread_and_not_muted() {
     for sent in 1..=2 {
         chat.send_message(&channel, &ann, "it was ||the butler||").await;
         eventually("it is pushed despite heartbeats", async || {
-            session.heartbeat().await;
+            session.paced_heartbeat().await;
             count(&receiver, &ben) == sent
         })
         .await;

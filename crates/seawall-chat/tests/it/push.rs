@@ -147,7 +147,7 @@ async fn a_connected_user_is_notified_only_if_the_connection_dies_or_at_level_4(
     send(&chat, &channel, &ann, 0, "seen").await;
     eventually("the first check has run", async || metric(&chat, "postponed") > 0).await;
     eventually("a heartbeat confirms it", async || {
-        session.heartbeat().await;
+        session.paced_heartbeat().await;
         metric(&chat, "seen") == 1
     })
     .await;
@@ -166,7 +166,7 @@ async fn a_connected_user_is_notified_only_if_the_connection_dies_or_at_level_4(
     chat.call_ok("PUT", "admin/ladder", "", json!({"level": 4})).await;
     send(&chat, &channel, &ann, 4, "push only").await;
     eventually("it is pushed", async || {
-        assert_eq!(session.heartbeat().await, [] as [Value; 0]);
+        assert_eq!(session.paced_heartbeat().await, [] as [Value; 0]);
         count(&receiver, &ben) == 4
     })
     .await;
