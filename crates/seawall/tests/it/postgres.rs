@@ -136,7 +136,8 @@ fn killing_one_database_leaves_other_shard_available() {
         let output = seawall(&[&["graph", "--addr", &site.graph.to_string()], args].concat());
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap().trim().to_owned())
     };
-    let users = (0..12).map(|n| graph(&["obj", "add", "user", &format!("name=u{n}")]).unwrap());
+    // Each gets a random shard, and both shards need one.
+    let users = (0..24).map(|n| graph(&["obj", "add", "user", &format!("name=u{n}")]).unwrap());
     let (live_users, dead_users): (Vec<_>, Vec<_>) =
         users.partition(|id| shard_of(&((id.parse::<u64>().unwrap() >> 47) as u16).to_be_bytes()) == 0);
 
@@ -341,6 +342,7 @@ fn idle_process_is_as_quiet_through_pgbouncer() {
 /// Runs all systems on the new database `idle` at `url`, with so many shards that polling each would show.
 fn assert_becomes_quiet(server: &Cluster, url: &str) {
     const WINDOW: Duration = Duration::from_secs(5);
+    const WINDOWS_MAX: usize = 36;
     // Counted from another database.
     server.psql(b"CREATE DATABASE idle").unwrap();
     let shards = ["links", "chat", "graph", "feed"].map(|system| format!("{system}.shards=8"));
@@ -353,14 +355,20 @@ fn assert_becomes_quiet(server: &Cluster, url: &str) {
         let row = server.psql(query).unwrap();
         row.trim().split('|').map(|n| n.parse().unwrap()).collect::<Vec<f64>>().try_into().unwrap()
     };
-    // Backends report late, so the first windows still count the start.
-    eventually("the process is quiet", || {
+
+    // Backends report late, so the first windows still count the start. Jobs that run every 10, 30 or 60 s raise many
+    // of the others.
+    let mut windows = Vec::new();
+    let is_quiet = (0..WINDOWS_MAX).any(|_| {
         let [started, before, _] = sample();
         std::thread::sleep(WINDOW);
         let [ended, after, connections] = sample();
         let rate = (after - before) / (ended - started);
+        windows.push((connections, rate));
         connections <= 8.0 && rate <= 10.0
     });
+    assert!(is_quiet, "connections and transactions per second: {windows:.1?}");
+
     // A backend loads this library for its first JIT compilation.
     for pid in server.psql(b"SELECT pid FROM pg_stat_activity WHERE datname = 'idle'").unwrap().lines() {
         let libraries = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
