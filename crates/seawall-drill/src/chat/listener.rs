@@ -27,13 +27,13 @@ use super::ChatMessage;
 const INTENTS: u64 = 1 | 1 << 9 | 1 << 15;
 /// Range of the reconnect delay in milliseconds, jittered to avoid a thundering herd.
 const RECONNECT_DELAY_MS: (u64, u64) = (50, 1_000);
-/// Timeout for each of connect and HELLO.
+/// Timeout for HELLO.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a stock library waits for the WebSocket handshake, which a balancer may delay.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a stock library waits for the TLS and WebSocket handshakes, which a balancer may delay.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// With several servers: the longest heartbeat interval, which is half of the gateway's limit on commands.
 const FAILOVER_HEARTBEAT: Duration = Duration::from_secs(1);
-/// With several servers: replaces [`TIMEOUT`], and is also the longest silence of a connection.
+/// With several servers: replaces both timeouts, and is also the longest silence of a connection.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// tungstenite clears its buffer before each read. The default of 128 KiB would take CPU time from the servers.
 const READ_BYTES: usize = 4096;
@@ -190,14 +190,14 @@ impl State {
     async fn run_connection(&mut self) {
         let fails_over = self.endpoint.count() > 1;
         let limit = if fails_over { FAILOVER_TIMEOUT } else { TIMEOUT };
-        let Ok(Ok(stream)) = timeout(limit, self.endpoint.connect(self.server, limit)).await else { return };
+        let handshake_limit = if fails_over { FAILOVER_TIMEOUT } else { HANDSHAKE_TIMEOUT };
+
+        let Ok(stream) = self.endpoint.connect(self.server, handshake_limit).await else { return };
         let addr = self.endpoint.addr(self.server).to_string();
         let url = format!("ws://{}/{}?v=10&encoding=json", self.endpoint.host().unwrap_or(&addr), self.path);
         let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
         let handshake = tokio_tungstenite::client_async_with_config(url, stream, Some(config));
-        let Ok(Ok((mut socket, _))) =
-            timeout(if fails_over { limit } else { UPGRADE_TIMEOUT }, handshake).await
-        else {
+        let Ok(Ok((mut socket, _))) = timeout(handshake_limit, handshake).await else {
             return;
         };
         let Ok(Some(hello)) = timeout(limit, next_payload(&mut socket)).await else { return };

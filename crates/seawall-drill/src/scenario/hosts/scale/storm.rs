@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use seawall_policy::Mono;
-use seawall_rig::hosts::at_idle_priority;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
@@ -44,13 +43,13 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
 };
 
-/// The reconnecting clients stand for other machines, so their handshakes get only the CPU time that is left over.
+/// The reconnecting clients have their own thread, so that the timed sessions do not queue behind their handshakes. At a
+/// lower priority than the servers' they would trickle in, and the drill would time the clients.
 struct Crowd(Option<Runtime>);
 
 impl Crowd {
     fn new() -> Result<Crowd, DrillError> {
-        let runtime =
-            at_idle_priority(|| Builder::new_multi_thread().worker_threads(1).enable_all().build())?;
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         Ok(Crowd(Some(runtime.map_err(DrillError::setup("start a runtime"))?)))
     }
 }
