@@ -176,7 +176,7 @@ async fn copied_directory_stops_deletions_until_a_take_over() {
     let copy = Site::temporary();
     stdout_of(&Command::new("cp").arg("-a").arg(&data).arg(&copy.dir).output().unwrap());
     let up = start(&copy, &settings, &[COLLECT_SOON]);
-    channel.at(&copy).change("replaces the original's segment");
+    channel.at(&copy).change("in the copy");
     wait_for_moved(&copy, 10);
     assert_eq!(wait_for_collector(&copy), 0);
     drop(up);
