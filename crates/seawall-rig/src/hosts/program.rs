@@ -14,7 +14,6 @@ pub(super) struct Program {
 }
 
 pub(super) const BIRD: Program = Program { name: "bird", package: "bird2" };
-pub(super) const CHRT: Program = Program { name: "chrt", package: "util-linux" };
 pub(super) const GCC: Program = Program { name: "gcc", package: "gcc libc6-dev" };
 pub(super) const MKFS_EXT4: Program = Program { name: "mkfs.ext4", package: "e2fsprogs" };
 pub(super) const IP: Program = Program { name: "ip", package: "iproute2" };
