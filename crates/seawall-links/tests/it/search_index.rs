@@ -228,13 +228,13 @@ async fn results_equal_the_model_on_postgres() {
 
 #[tokio::test]
 async fn segment_may_take_longer_to_commit_than_a_link() {
+    needs!(POSTGRES);
     const DELAY_FIRST_ROW: &[u8] = b"
         CREATE FUNCTION delay() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
             PERFORM pg_sleep(2.5) WHERE NOT EXISTS (SELECT FROM links_0.links_segments);
             RETURN NEW;
         END $$;
         CREATE TRIGGER delay BEFORE INSERT ON links_0.links_segments FOR EACH ROW EXECUTE FUNCTION delay();";
-    needs!(POSTGRES);
     let database = Cluster::start_new(&[]).await.unwrap();
     let data = tempdir().unwrap();
     let host = host();
