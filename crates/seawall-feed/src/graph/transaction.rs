@@ -2,6 +2,7 @@
 //!
 //! During a rolling upgrade the graph may refuse a transaction, or the request may be the retry of one that an earlier
 //! release began as single commands. The writes are then sent one by one, with the keys that such a release uses.
+//! A graph process that has just started also refuses while it cannot learn the release of a silent member.
 
 use seawall_net::resp::Replies;
 use seawall_net::resp::client::Pipeline;
@@ -122,9 +123,12 @@ impl Graph {
         let result = first_result(&mut response.values(), writes.len());
         match result {
             // If the key really was reused, the first write fails in the same way.
-            Err(FeedError::Upgrading | FeedError::KeyReused) => {
-                Box::pin(self.write_in_order(writes, key, deadline)).await
-            }
+            Err(FeedError::KeyReused) => Box::pin(self.write_in_order(writes, key, deadline)).await,
+            Err(FeedError::Upgrading) => match Box::pin(self.write_in_order(writes, key, deadline)).await {
+                // An earlier attempt may have committed as a transaction, and only a transaction can replay that.
+                Err(FeedError::KeyReused) => Err(FeedError::OutcomeUnknown),
+                result => result,
+            },
             result => result,
         }
     }

@@ -1,6 +1,7 @@
 //! Several feed processes on one PostgreSQL, each with its own data directory.
 
 use std::io::BufRead;
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -140,6 +141,33 @@ fn no_request_fails_while_processes_join_and_drain() {
         rest.retain(|text| text.starts_with("early"));
         assert_eq!(rest, ["early 1", "early 0"], "the cursor is valid after the moves");
     }
+}
+
+#[test]
+#[ignore = "cargo xtask verify scenarios"]
+fn retry_at_the_successor_of_a_silent_process_returns_the_first_post() {
+    needs!(POSTGRES);
+    let database = block_on(Cluster::start_new(&[])).unwrap().unwrap();
+    let url = format!("--set=store.url={}", database.url());
+    let mut first = FeedFixture::start(&[&url]);
+    let ada = first.create_user("ada");
+    let post = |feed: &FeedFixture| {
+        feed.request_with(Some(&ada), "POST", "/posts", &json!({"text": "hello"}), &["Idempotency-Key: p"])
+    };
+    let created = post(&first);
+    assert_eq!(created.status, 201, "{created:?}");
+
+    first.up.process.pause().unwrap();
+    let site = Site::temporary();
+    let second = FeedFixture { up: site.up(&["registry", "graph", "feed", &url]), site };
+    eventually("the successor listens", || TcpStream::connect(second.site.feed).is_ok());
+
+    eventually("the retry is replayed", || {
+        let retry = post(&second);
+        assert!(matches!(retry.status, 201 | 429 | 500..), "{retry:?}");
+        retry.status == 201 && retry.json()["id"] == created.json()["id"]
+    });
+    first.up.process.resume().unwrap();
 }
 
 #[test]
