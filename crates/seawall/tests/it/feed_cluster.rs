@@ -159,7 +159,9 @@ fn retry_at_the_successor_of_a_silent_process_returns_the_first_post() {
 
     first.up.process.pause().unwrap();
     let site = Site::temporary();
-    let second = FeedFixture { up: site.up(&["registry", "graph", "feed", &url]), site };
+    // As after a reboot, the graph is listed before it has its ranges.
+    let listed = format!("--set=discovery.static={{graph-resp=[\"{}\"]}}", site.graph_resp);
+    let second = FeedFixture { up: site.up(&["graph", "feed", &url, &listed]), site };
     eventually("the successor listens", || TcpStream::connect(second.site.feed).is_ok());
 
     eventually("the retry is replayed", || {
