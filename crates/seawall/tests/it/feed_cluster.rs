@@ -1,7 +1,6 @@
 //! Several feed processes on one PostgreSQL, each with its own data directory.
 
 use std::io::BufRead;
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -145,31 +144,33 @@ fn no_request_fails_while_processes_join_and_drain() {
 
 #[test]
 #[ignore = "cargo xtask verify scenarios"]
-fn retry_at_the_successor_of_a_silent_process_returns_the_first_post() {
+fn retry_at_the_successor_of_a_silent_graph_returns_the_first_post() {
     needs!(POSTGRES);
     let database = block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let url = format!("--set=store.url={}", database.url());
-    let mut first = FeedFixture::start(&[&url]);
-    let ada = first.create_user("ada");
-    let post = |feed: &FeedFixture| {
+    let [first, second] = [(); 2].map(|()| Site::temporary());
+    // As after a reboot, the successor is listed before it has its ranges.
+    let listed =
+        format!("discovery.static={{graph-resp=[\"{}\",\"{}\"]}}", first.graph_resp, second.graph_resp);
+    let args = ["graph", &url, "--set", &listed];
+    let mut graph = first.start(&args);
+    let feed = start_feed(Site::temporary(), &database, &[&listed], &[]);
+
+    let ada = feed.create_user("ada");
+    let post = || {
         feed.request_with(Some(&ada), "POST", "/posts", &json!({"text": "hello"}), &["Idempotency-Key: p"])
     };
-    let created = post(&first);
+    let created = post();
     assert_eq!(created.status, 201, "{created:?}");
 
-    first.up.process.pause().unwrap();
-    let site = Site::temporary();
-    // As after a reboot, the graph is listed before it has its ranges.
-    let listed = format!("--set=discovery.static={{graph-resp=[\"{}\"]}}", site.graph_resp);
-    let second = FeedFixture { up: site.up(&["graph", "feed", &url, &listed]), site };
-    eventually("the successor listens", || TcpStream::connect(second.site.feed).is_ok());
-
+    graph.process.pause().unwrap();
+    let _successor = second.up(&args);
     eventually("the retry is replayed", || {
-        let retry = post(&second);
+        let retry = post();
         assert!(matches!(retry.status, 201 | 429 | 500..), "{retry:?}");
         retry.status == 201 && retry.json()["id"] == created.json()["id"]
     });
-    first.up.process.resume().unwrap();
+    graph.process.resume().unwrap();
 }
 
 #[test]
