@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::access::{Suspension, Token, Tokens};
+use seawall_net::file::sync_dir;
 use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use tokio::sync::watch;
@@ -121,7 +122,7 @@ fn save(dir: &Path, tokens: Option<&[Token]>) -> io::Result<()> {
         std::fs::remove_file(&file)?;
     }
     if dir.exists() {
-        std::fs::File::open(dir)?.sync_all()?;
+        sync_dir(dir)?;
     }
     written.unwrap_or(Ok(()))
 }

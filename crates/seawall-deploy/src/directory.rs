@@ -5,6 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use seawall_net::file::sync_dir;
 use seawall_operator::regions::topology::{self, Topology};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -134,7 +135,7 @@ fn merge(from: &Path, to: &Path) -> std::io::Result<()> {
         let target = to.join(entry.file_name());
         if target.is_dir() { merge(&entry.path(), &target)? } else { fs::rename(entry.path(), target)? }
     }
-    File::open(to)?.sync_all()
+    sync_dir(to)
 }
 
 /// Creates a directory that only its owner can enter.

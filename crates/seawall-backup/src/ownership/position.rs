@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use seawall_net::file::sync_dir;
 use serde::{Deserialize, Serialize};
 
 use super::Note;
@@ -73,7 +74,7 @@ impl PositionFile {
             Err(TryLockError::Error(error)) => return Err(failed(error)),
         }
         for directory in [&data.join(STATE_DIR), data] {
-            File::open(directory).and_then(|directory| directory.sync_all()).map_err(&failed)?;
+            sync_dir(directory).map_err(&failed)?;
         }
         Ok(Some(PositionFile { path, file, position: Mutex::new(Position::read(data, note)?) }))
     }

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rustix::process::{Pid, Signal};
+use seawall_net::file::sync_dir;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
@@ -186,9 +187,7 @@ impl PrivateServer {
             return Err(failure(&self.process.stderr()?));
         }
         rename_if_present(&self.data_dir, AUTO_CONF_ASIDE, AUTO_CONF)?;
-        fs::File::open(&self.data_dir)
-            .and_then(|dir| dir.sync_all())
-            .map_err(Error::io("sync", &self.data_dir))
+        sync_dir(&self.data_dir).map_err(Error::io("sync", &self.data_dir))
     }
 }
 

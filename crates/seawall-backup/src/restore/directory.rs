@@ -6,6 +6,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use seawall_net::file::sync_dir;
+
 use crate::Error;
 use crate::sink::Sink;
 
@@ -46,9 +48,9 @@ impl Directory {
                 fs::rename(self.path.join(&name), target.join(&name))?;
             }
             // While this directory exists, `seawall up` refuses the target.
-            File::open(target)?.sync_all()?;
+            sync_dir(target)?;
             fs::remove_dir(&self.path)?;
-            File::open(target)?.sync_all()
+            sync_dir(target)
         };
         let result = publish().map_err(Error::file("move the restored files to", target));
         // After a failure it must stay, since the target may hold only some of the files.

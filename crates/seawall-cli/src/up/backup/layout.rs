@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use seawall_backup::finish::{FinishError, Set, shard_files};
+use seawall_net::file::sync_dir;
 
 use crate::config::definitions;
 use crate::up::System;
@@ -76,7 +77,7 @@ pub(crate) fn move_entry(from: &Path, to: &Path) -> io::Result<()> {
         }
         result => result?,
     }
-    File::open(parent)?.sync_all()
+    sync_dir(parent)
 }
 
 /// The agent's files are among the registry's.
@@ -94,12 +95,12 @@ pub(crate) fn is_left_out(data: &Path, system: System) -> bool {
 
 pub(crate) fn mark_left_out(data: &Path, system: System) -> io::Result<()> {
     fs::write(marker(data, system), "Delete this file to start the system without its data.\n")?;
-    File::open(data)?.sync_all()
+    sync_dir(data)
 }
 
 pub(crate) fn mark_restored(data: &Path, system: System) -> io::Result<()> {
     fs::remove_file(marker(data, system))?;
-    File::open(data)?.sync_all()
+    sync_dir(data)
 }
 
 pub(crate) fn describe_left_out(data: &Path) -> Vec<String> {

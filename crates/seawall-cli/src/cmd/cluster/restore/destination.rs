@@ -11,7 +11,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use seawall_backup::restore::STAGING_DIR;
-use seawall_net::file::{Durability, Replacement};
+use seawall_net::file::{Durability, Replacement, sync_dir};
 
 use crate::exit::Failure;
 use crate::up::backup::finish::remove_directory;
@@ -88,11 +88,11 @@ impl Destination {
         names.sort_by_key(|name| name == POSTGRES_CONTROL_DIR);
         for name in names {
             fs::rename(self.staging().join(&name), self.dir.join(&name))?;
-            File::open(&self.dir)?.sync_all()?;
+            sync_dir(&self.dir)?;
         }
 
         remove_directory(&self.staging())?;
-        File::open(&self.dir)?.sync_all()
+        sync_dir(&self.dir)
     }
 }
 
