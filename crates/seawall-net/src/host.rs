@@ -313,7 +313,7 @@ impl Failpoints {
             "the graph does not repair writes interrupted between two databases: the two sides disagree",
         ),
         ("no-stale-reads", "a registry server without a leader refuses stale reads"),
-        ("no-takeover", "no process revokes an expired lease: a lost host's ranges are not served"),
+        ("no-takeover", "no process takes over a lost host's ranges, or its share of an application"),
         ("no-validation", "graph transactions do not check what they read: concurrent ones lose updates"),
         ("no-withdrawal", "an anycast node stops without withdrawing its route"),
         ("one-backup", "the registry's backup schedule ends after its first backup"),

@@ -51,7 +51,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         Target::at_most(RETURN, 60.0, "s", "the shares are equal, and no further process is left"),
         Target::at_most(RETURN_FAILED, 0.0, "requests", "surplus instances drain"),
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Spare), breaks: &[TAKEOVER] }],
+    controls: &[NegativeControl { control: Control::Failpoint("no-takeover"), breaks: &[TAKEOVER] }],
     repeats: 1,
     run_repeat: |ctx| {
         Box::pin(async move {
@@ -102,7 +102,8 @@ impl Site<'_> {
         );
         fs::write(&path, config).map_err(|source| DrillError::Write { path, source })?;
 
-        let args = self.setup.up_args(node, &["registry", "balancer", "operator"]);
+        let mut args = self.setup.up_args(node, &["registry", "balancer", "operator"]);
+        args.extend(self.ctx.options.failpoint.iter().map(|name| format!("--failpoint={name}")));
         Ok(node.start("seawall", binary, &Vec::from_iter(args.iter().map(String::as_str)))?)
     }
 

@@ -94,6 +94,10 @@ impl Coordinator {
 
     /// Every host does this, since the lost one may be the coordinator.
     async fn remove_lost_hosts(&mut self, app: &App, stored: &mut Stored) -> Result<(), RecordError> {
+        if app.context().host.plants.has("no-takeover") {
+            return Ok(());
+        }
+
         let mut others = stored.versions.clone();
         others.remove(&self.host);
 

@@ -25,6 +25,14 @@ const SETTINGS: &[&str] = &[
     "feed.sign_up_rate.burst=60000",
 ];
 const UNPACED: &[&str] = &["balancer.gateway_upgrades_per_second=0", "chat.handshakes.resumes_per_second=0"];
+/// Every system's requests go by the client's address, of which there is one.
+const UNBALANCED: &[&str] = &[
+    "balancer.pool.one-graph={ service = 'graph', algorithm = 'hash', hash_bound = 0.0 }",
+    "balancer.pool.one-chat={ service = 'chat', algorithm = 'hash', hash_bound = 0.0 }",
+    "balancer.pool.one-feed={ service = 'feed', algorithm = 'hash', hash_bound = 0.0 }",
+    "balancer.route=[{ host = 'graph.seawall.test', pool = 'one-graph' }, \
+     { host = 'chat.seawall.test', pool = 'one-chat' }, { host = 'feed.seawall.test', pool = 'one-feed' }]",
+];
 
 /// Only keeps a broken build from hanging the drill.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -88,7 +96,9 @@ impl<'a> Site<'a> {
         let failpoints =
             options.failpoint.as_deref().into_iter().chain(no_journal).flat_map(|f| ["--failpoint", f]);
         let unpaced = if options.without.contains(&Mechanism::Shed) { UNPACED } else { &[] };
-        let settings = SETTINGS.iter().chain(unpaced).flat_map(|setting| ["--set", setting]);
+        let unbalanced = if options.without.contains(&Mechanism::Balancing) { UNBALANCED } else { &[] };
+        let settings =
+            SETTINGS.iter().chain(unpaced).chain(unbalanced).flat_map(|setting| ["--set", setting]);
         let args = args.iter().map(String::as_str).chain(settings).chain(failpoints);
         Ok(host.start("seawall", &options.binary, &args.collect::<Vec<_>>())?)
     }
@@ -124,10 +134,7 @@ impl<'a> Site<'a> {
 
     /// The system through the balancer, with the admin token.
     pub(super) fn balanced(&self) -> Endpoint {
-        match self.ctx.options.without.contains(&Mechanism::Balancing) {
-            true => self.direct(0),
-            false => self.setup.balanced(self.edge(), self.system()).with_token(&self.setup.admin_token),
-        }
+        self.setup.balanced(self.edge(), self.system()).with_token(&self.setup.admin_token)
     }
 
     /// The system's own port on an app host, with the admin token.

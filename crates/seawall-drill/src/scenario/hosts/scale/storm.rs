@@ -38,7 +38,10 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         Target::informational(CALM, "ms", "from when a send was due until its delivery"),
         chat::DELIVERIES,
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Shed), breaks: &[STORM] }],
+    controls: &[NegativeControl {
+        control: Control::Without(Mechanism::Journal),
+        breaks: &[chat::SESSIONS_LOST.name],
+    }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
 };
