@@ -46,7 +46,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
         Target::at_most(RTO, 2.5, "s", "from the kill until every author gets a response"),
         Target::at_most(MISSING, 0.0, "posts in feeds", "RPO 0: acknowledged posts are durable"),
         Target::at_most(DUPLICATED, 0.0, "posts in feeds", "each post appears once per feed"),
-        Target::at_most(FRESHNESS, 1.0, "s", "slowest time from post to feed, after the last kill"),
+        Target::at_most(FRESHNESS, 0.25, "s", "slowest time from post to feed, after the last kill"),
         Target::informational(ACKNOWLEDGED, "posts", "all of them are verified"),
     ],
     controls: &[

@@ -27,8 +27,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "links are blocked while three processes and Redis cache them, under load",
     promise: "a takedown reaches every process and Redis within 1 s, and stays in effect",
     targets: &[
-        Target::at_most(PROCESSES, 0.5, "s", "two polls of the store, 250 ms apart"),
-        Target::at_most(REDIS, 0.5, "s", "two polls of the store, 250 ms apart"),
+        Target::at_most(PROCESSES, 0.25, "s", "sooner than the next poll of the store"),
+        Target::at_most(REDIS, 0.25, "s", "sooner than the next poll of the store"),
         Target::at_most(RELAPSES, 0.0, "redirects", "no cache takes the old target back"),
         Target::at_most(ERRORS, 0.0, "requests", "other links are unaffected"),
         Target::informational(MEDIAN, "ms", "for comparison"),

@@ -29,7 +29,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
         Target::at_most(LEADER_GAP, 0.7, "s", "two election timeouts of up to 300 ms, and a write"),
         Target::at_most(
             FOLLOWER_GAP,
-            0.25,
+            0.2,
             "s",
             "no downtime; 0.25 s allows for the client's failover to another node",
         ),

@@ -43,12 +43,7 @@ pub(super) const NODE: Scenario = Scenario {
     title: "one of three registry nodes is lost with its disk and replaced by an empty one",
     promise: "writes continue; all nodes vote again within 5 min (RTO); no acknowledged write is lost (RPO 0)",
     targets: &[
-        Target::at_most(
-            GAP,
-            0.25,
-            "s",
-            "the cluster stays available; 0.25 s allows for the client's failover",
-        ),
+        Target::at_most(GAP, 0.1, "s", "the cluster stays available; 0.1 s allows for the client's failover"),
         Target::at_most(FULL_RECOVERY, 20.0, "s", "a start, and two changes of membership"),
         Target::at_most(LOST, 0.0, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
         informational(LOSSES, "losses"),
@@ -67,12 +62,7 @@ pub(super) const MINORITY: Scenario = Scenario {
     title: "two of five registry nodes are lost with their disks and replaced one at a time",
     promise: "writes continue; all nodes vote again within 15 min (RTO); no acknowledged write is lost (RPO 0)",
     targets: &[
-        Target::at_most(
-            GAP,
-            0.25,
-            "s",
-            "the cluster stays available; 0.25 s allows for the client's failover",
-        ),
+        Target::at_most(GAP, 0.1, "s", "the cluster stays available; 0.1 s allows for the client's failover"),
         Target::at_most(FULL_RECOVERY, 25.0, "s", "two starts, and four changes of membership"),
         Target::at_most(LOST, 0.0, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
         informational(LOSSES, "losses"),
@@ -91,7 +81,7 @@ pub(super) const MAJORITY: Scenario = Scenario {
     title: "two of three registry nodes are lost; the survivor is recovered and empty nodes join it",
     promise: "stale reads continue; all nodes vote again within 30 min (RTO); at most 1 s of writes is lost (RPO)",
     targets: &[
-        Target::at_most(FULL_RECOVERY, 10.0, "s", "the command, three starts and two joins"),
+        Target::at_most(FULL_RECOVERY, 3.0, "s", "the command, three starts and two joins"),
         Target::at_most(RPO, 0.25, "s", "near zero, because the log is replicated continuously"),
         Target::at_most(STALE_READS_FAILED, 0.0, "reads", "a node without a leader still serves stale reads"),
         informational(GAP, "s"),

@@ -31,7 +31,7 @@ pub(in crate::scenario) const BASELINE: Scenario = Scenario {
         NO_ERRORS,
         NO_WRONG_BYTES,
         Target::informational(P50, "ms", "from the scheduled start"),
-        Target::at_most(P99, 25.0, "ms", "loose, because clients and backends share the machine"),
+        Target::at_most(P99, 20.0, "ms", "loose, because clients and backends share the machine"),
         Target::at_most(BUSIEST, 50.0, "%", "an even share is 33 %"),
     ],
     controls: &[without(Mechanism::Balancing, &[BUSIEST])],

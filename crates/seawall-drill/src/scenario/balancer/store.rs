@@ -24,7 +24,12 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         NO_WRONG_BYTES,
         Target::at_most(LOST_RUNNING, 0.0, "times", "the registry's last document is an invalid one"),
         Target::at_most(LOST_RESTARTED, 0.0, "times", "the first response comes from the copy on disk"),
-        Target::at_most(FOLLOWS_AGAIN, 5.0, "s", "from the first write to the restarted registry"),
+        Target::at_most(
+            FOLLOWS_AGAIN,
+            2.5,
+            "s",
+            "from the first write to the restarted registry; a watch backs off for up to 2 s",
+        ),
     ],
     controls: &[failpoint("no-last-good", &[LOST_RESTARTED])],
     repeats: REPEATS,

@@ -21,10 +21,15 @@ const GB_MIN: f64 = 0.5;
 /// The links of about 2 kB that a full run imports first.
 const LINKS_FULL: usize = 260_000;
 
-const fn targets(rpo: f64, rationale: &'static str) -> [Target; 7] {
+const fn targets(seconds_per_gb: f64, rpo: f64, rationale: &'static str) -> [Target; 7] {
     [
         Target::at_most(RPO, rpo, "s", rationale),
-        Target::at_most(RESTORE, 40.0, "s per GB", "of `seawall restore`; less than 0.5 GB counts as 0.5 GB"),
+        Target::at_most(
+            RESTORE,
+            seconds_per_gb,
+            "s per GB",
+            "of `seawall restore`; less than 0.5 GB counts as 0.5 GB",
+        ),
         Target::at_most(DUPLICATED, 0.0, "writes", "each id identifies one item"),
         Target::informational(RTO, "s", "from the loss until links, chat and the graph accept writes"),
         Target::informational(SIZE, "GB", "the size of the restored files"),
@@ -37,7 +42,7 @@ pub(in crate::scenario) const EMBEDDED: Scenario = Scenario {
     name: "restore-after-loss",
     title: "the machine is destroyed under load, and restored from its backups",
     promise: "at most the last second of writes is lost (RPO); a restore takes at most 60 s per GB",
-    targets: &targets(1.0, "changes are archived continuously"),
+    targets: &targets(20.0, 1.0, "changes are archived continuously"),
     controls: &[NegativeControl { control: Control::Without(Mechanism::Backup), breaks: &[RPO] }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(run_once(ctx, Engine::Embedded)),
@@ -48,6 +53,7 @@ pub(in crate::scenario) const POSTGRES: Scenario = Scenario {
     title: "the machine and its PostgreSQL are destroyed under load, and restored from their backups",
     promise: "at most archive_timeout + 5 s of writes are lost (RPO); a restore takes at most 60 s per GB",
     targets: &targets(
+        40.0,
         ARCHIVE_TIMEOUT.as_secs_f64() + 5.0,
         "archive_timeout, here 5 s, and 5 s to archive a segment",
     ),
