@@ -16,7 +16,6 @@ use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::page::{self, Credential, Form, Session};
 use seawall_net::problem::Problem;
 use seawall_oidc::Sso;
-use seawall_policy::rate::{Per, Policy, Rate};
 
 use super::HOME;
 use super::context::{Browser, User};
@@ -24,9 +23,6 @@ use crate::api::Api;
 use crate::caller::Authenticator;
 
 pub(crate) const SSO_PATH: &str = "/admin/login/sso";
-/// For each client. A key cannot be guessed, but a token that someone chose by hand can.
-const ATTEMPTS_PER_MINUTE: u32 = 10;
-const CLIENTS_MAX: u32 = 4096;
 /// Holds a secret and the URL of the next page.
 const FORM_MAX: usize = 32 << 10;
 
@@ -43,14 +39,8 @@ struct LoginPage<'a> {
 }
 
 pub(super) fn routes(host: &Host) -> Router<Arc<Api>> {
-    let rate = Rate::new(ATTEMPTS_PER_MINUTE, Per::Minute);
-    let attempts = RateLimitLayer::new(
-        "logins",
-        &Policy { rate, burst: ATTEMPTS_PER_MINUTE, keys_max: CLIENTS_MAX },
-        host,
-    );
     Router::new()
-        .route("/admin/login", get(show).post(sign_in.layer(attempts)))
+        .route("/admin/login", get(show).post(sign_in.layer(RateLimitLayer::logins(host))))
         .route(SSO_PATH, get(single_sign_on))
         .route("/admin/logout", post(sign_out))
 }

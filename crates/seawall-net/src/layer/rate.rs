@@ -24,7 +24,7 @@ use axum::extract::ConnectInfo;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use seawall_policy::placement::hash;
-use seawall_policy::rate::{Keyed, Policy};
+use seawall_policy::rate::{Keyed, Per, Policy, Rate};
 use seawall_policy::{Clock, Mono};
 use tower::{Layer, Service};
 
@@ -32,6 +32,10 @@ use crate::access::{ClientAddr, Hop};
 use crate::host::Host;
 use crate::problem::Problem;
 use crate::telemetry::Counter;
+
+/// For each client. A generated key cannot be guessed, but a token that someone chose by hand can.
+const LOGINS_PER_MINUTE: u32 = 10;
+const LOGIN_CLIENTS_MAX: u32 = 4096;
 
 const LIMIT: HeaderName = HeaderName::from_static("ratelimit-limit");
 const REMAINING: HeaderName = HeaderName::from_static("ratelimit-remaining");
@@ -65,6 +69,14 @@ impl RateLimitLayer {
                 .metrics
                 .counter(&format!("{name}_rate_limited"), "Requests rejected by the per-client rate limit"),
         }))
+    }
+
+    /// The limit of a form that signs in with a token or key.
+    #[must_use]
+    pub fn logins(host: &Host) -> RateLimitLayer {
+        let rate = Rate::new(LOGINS_PER_MINUTE, Per::Minute);
+        let policy = Policy { rate, burst: LOGINS_PER_MINUTE, keys_max: LOGIN_CLIENTS_MAX };
+        RateLimitLayer::new("logins", &policy, host)
     }
 }
 

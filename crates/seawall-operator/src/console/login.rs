@@ -4,19 +4,12 @@ use askama::Template;
 use axum::response::Response;
 use http::StatusCode;
 use seawall_net::access::{Level, Resource, TokenError};
-use seawall_net::host::Host;
-use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::page::{Credential, Form, redirect, sentence};
 use seawall_net::problem::Problem;
 use seawall_oidc::Sso;
-use seawall_policy::rate::{Per, Policy, Rate};
 
 use super::HOME;
 use super::page::Page;
-
-/// For each client. A token that someone chose by hand can be guessed.
-const ATTEMPTS_PER_MINUTE: u32 = 10;
-const CLIENTS_MAX: u32 = 4096;
 
 #[derive(Template)]
 #[template(path = "login.html")]
@@ -26,11 +19,6 @@ struct LoginPage<'a> {
     sso: Option<&'a Sso>,
     error: Option<String>,
     has_tokens: bool,
-}
-
-pub(super) fn attempts(host: &Host) -> RateLimitLayer {
-    let rate = Rate::new(ATTEMPTS_PER_MINUTE, Per::Minute);
-    RateLimitLayer::new("logins", &Policy { rate, burst: ATTEMPTS_PER_MINUTE, keys_max: CLIENTS_MAX }, host)
 }
 
 /// Sends the browser to the login page, and from there back here.

@@ -46,6 +46,7 @@ use axum::routing::{any, get};
 use http::Method;
 use seawall_net::access::Level;
 use seawall_net::host::Fault;
+use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::page::{Assets, Login, Site, assets, redirect};
 use seawall_net::problem::Problem;
 use seawall_oidc::Sso;
@@ -116,7 +117,7 @@ pub(crate) fn routes(
         .route("/console/", get(async || redirect(HOME)))
         .route(HOME, any(handle))
         .route("/console/{*page}", any(handle))
-        .route("/console/login", get(handle).post(handle.layer(login::attempts(host))))
+        .route("/console/login", get(handle).post(handle.layer(RateLimitLayer::logins(host))))
         .with_state(Arc::new(console));
     Ok(router.merge(assets()).merge(ASSETS.router()))
 }
