@@ -43,6 +43,10 @@ impl<W> Budget<W> {
         is_allowed
     }
 
+    pub(super) fn free(&self) -> usize {
+        self.free
+    }
+
     pub(super) fn enqueue(&mut self, class: Class, waiter: W) {
         self.waiters.push_back((class, waiter));
     }

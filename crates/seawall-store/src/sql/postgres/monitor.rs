@@ -1,7 +1,7 @@
 //! One thread and one connection per database that report other processes' commits to all its shards.
 //!
 //! Each round is one transaction that reads every shard's position. It doubles as the heartbeat: a round
-//! without a response discards the pool's connections that have had none either. Rounds are at least
+//! without a response makes the pool probe the connections that have had none either. Rounds are at least
 //! [`limits::WATCH_EVERY`] apart, with one exception (see `poll_pace`), and one runs
 //!
 //! - when another process sends a notification, which it does after committing events;
@@ -268,7 +268,7 @@ impl Poller {
             match self.session.take() {
                 // A process that only reads may go on to another host, and the pool must follow.
                 Some(session) if session.is_silent() && !self.pool.server.is_read_only() => {
-                    self.pool.discard_quiet();
+                    self.pool.probe_quiet();
                 }
                 Some(_) => self.pool.discard_all(),
                 None => {}
@@ -308,11 +308,13 @@ impl Poller {
 
     /// Polls all shards. Returns whether another process has committed events.
     fn round(&mut self, shards: &[Arc<Watched>], mut announce: bool) -> Result<bool, String> {
+        let begun = self.pool.clock.now();
         let session = match &mut self.session {
             Some(session) => session,
             none => none.insert(connect(&self.pool, &mut self.pace)?),
         };
-        let deadline = || self.pool.clock.now() + limits::POLL_TIME_MAX;
+        let time_max = time_after_login(self.pool.clock.now().since(begun));
+        let deadline = || self.pool.clock.now() + time_max;
         let is_followed_here = |shard: &&Arc<Watched>| shard.core.is_direct_use() && shard.core.is_watched();
         let named = shards.iter().filter(is_followed_here).map(|shard| &*shard.schema);
         session.mark_direct_use(named, deadline()).map_err(no_response)?;
@@ -373,11 +375,12 @@ impl Poller {
 /// Connects, and listens unless the connection leads through a pooler or may lead to a standby, which has no LISTEN.
 fn connect(pool: &Pool, pace: &mut PollPace) -> Result<Session, String> {
     *pace = PollPace::default();
+    let begun = pool.clock.now();
     let mut session = pool.connect().map_err(|error| chain(&error))?;
     if session.is_direct() && !pool.server.is_read_only() {
         // If this fails or its notification does not come back, the monitor polls more often.
         let started = pool.clock.now();
-        let deadline = started + limits::POLL_TIME_MAX;
+        let deadline = started + time_after_login(started.since(begun));
         drop(session.execute_by(&format!("{LISTEN}; {NOTIFY}"), deadline).map_err(no_response)?);
         // A poll of many shards is slow even nearby.
         pace.record(pool.clock.now().since(started));
@@ -385,6 +388,12 @@ fn connect(pool: &Pool, pace: &mut PollPace) -> Result<Session, String> {
     let (server, is_direct, is_listening) = (&pool.server, session.is_direct(), session.driver.link.has_echo);
     tracing::info!(%server, is_direct, is_listening, "following the database's changes");
     Ok(session)
+}
+
+/// The time limit of a new connection's first queries. They are its slowest, because the backend's caches are empty. If
+/// they timed out on a server that was slow to log in, the monitor would log in again and again.
+fn time_after_login(login: Duration) -> Duration {
+    login.clamp(limits::POLL_TIME_MAX, limits::STATEMENT_TIME_MAX)
 }
 
 fn no_response(_: TimedOut) -> String {

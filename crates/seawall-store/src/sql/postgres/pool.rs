@@ -2,8 +2,10 @@
 //!
 //! A thread checks a connection out for one transaction. The most recently used one is reused first, so the
 //! surplus after a burst grows old and is closed. When one connection finds the server gone, all others are
-//! discarded too: after a restart or a failover each would otherwise cost a caller its deadline. A timeout
-//! spares those that have just had a response, because replacing them would make a slow server slower.
+//! discarded too: after a restart or a failover each would otherwise cost a caller its deadline.
+//!
+//! A timeout does not tell a lost server from a slow one, and logins would make a slow one slower. So the connections
+//! that have not just had a response are set aside and probed. Those that respond are used again.
 //!
 //! During a switchover a checkout waits for the new primary instead of failing. The shards' queues bound the number
 //! of calls that wait behind it.
@@ -21,7 +23,7 @@ use tokio::sync::oneshot;
 
 use super::budget::{Access, Budget, Class};
 use super::server::{Lag, Server, ServerError, ServerErrorKind};
-use super::session::Session;
+use super::session::{Probe, ProbeState, Session};
 use crate::limits;
 use crate::metrics::Metrics;
 
@@ -38,8 +40,8 @@ const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A connection that was idle for longer is checked before use. The check is a system call, not a query.
 const CHECK_AFTER: Duration = Duration::from_millis(10);
 
-/// A connection with a response this recent survives another's timeout. Half of [`limits::POLL_TIME_MAX`], so that
-/// the response came well after the other's silence began.
+/// A connection with a response this recent stays in use after another's timeout. Half of [`limits::POLL_TIME_MAX`], so
+/// that the response came well after the other's silence began.
 const RECENT_RESPONSE: Duration = Duration::from_millis(500);
 
 /// How often a held checkout tries again, in case the old primary comes back. It learns of a promotion at once.
@@ -60,6 +62,8 @@ struct State {
     budget: Budget<Thread>,
     /// With the time each was last used, oldest first.
     idle: Vec<(Session, Mono)>,
+    /// Connections that are not used until they respond. A login closes those that exceed the budget.
+    probes: Vec<Probe>,
     /// Raised when the server is lost. Connections from earlier generations are not reused.
     generation: u64,
     logins: usize,
@@ -67,6 +71,18 @@ struct State {
     unanswered_logins: u64,
     /// Dropping it ends the thread that watches the standbys.
     watcher: Option<oneshot::Sender<()>>,
+}
+
+impl State {
+    fn check_probes(&mut self, now: Mono) {
+        for probe in std::mem::take(&mut self.probes) {
+            match probe.check(now) {
+                ProbeState::Waiting(probe) => self.probes.push(probe),
+                ProbeState::Passed(session) => self.idle.push((*session, now)),
+                ProbeState::Failed => {}
+            }
+        }
+    }
 }
 
 /// Why there is no connection.
@@ -87,6 +103,7 @@ impl Pool {
         let state = State {
             budget: Budget::new(size - UNPOOLED),
             idle: Vec::new(),
+            probes: Vec::new(),
             generation: 0,
             logins: 0,
             unanswered_logins: 0,
@@ -129,6 +146,8 @@ impl Pool {
             let mut state = self.wait_for_turn(deadline)?;
             lease.generation = state.generation;
             let Some((mut session, used_at)) = state.idle.pop() else {
+                let room = state.budget.free();
+                state.probes.truncate(room);
                 state.logins += 1;
                 break;
             };
@@ -152,6 +171,9 @@ impl Pool {
     fn wait_for_turn(&self, deadline: Mono) -> Result<MutexGuard<'_, State>, CheckoutError> {
         let mut state = self.lock();
         let unanswered = state.unanswered_logins;
+        if state.idle.is_empty() {
+            state.check_probes(self.clock.now());
+        }
         while state.idle.is_empty() && state.logins >= LOGINS_MAX && !self.server.is_remote() {
             if state.unanswered_logins != unanswered {
                 return Err(CheckoutError::Server(self.server.no_response()));
@@ -161,6 +183,7 @@ impl Pool {
             }
             let woken = self.turn.wait_timeout(state, DEADLINE_CHECK_INTERVAL);
             state = woken.unwrap_or_else(PoisonError::into_inner).0;
+            state.check_probes(self.clock.now());
         }
         Ok(state)
     }
@@ -200,7 +223,14 @@ impl Pool {
     /// Opens a connection to the primary, without a permit.
     pub(super) fn connect(&self) -> Result<Session, ServerError> {
         self.watch_standbys().map_err(|error| self.server.no_runtime(error))?;
-        Session::open_shared(&self.server, &self.clock)
+        let started = self.clock.now();
+        let session = Session::open_shared(&self.server, &self.clock)?;
+
+        // A connection that a whole login has overtaken is stuck, or leads to another server.
+        let mut state = self.lock();
+        state.check_probes(self.clock.now());
+        state.probes.retain(|probe| probe.sent_at > started);
+        Ok(session)
     }
 
     fn connect_or_hold(&self, deadline: Mono) -> Result<Session, ServerError> {
@@ -263,6 +293,8 @@ impl Pool {
     pub(super) fn close_idle(&self) {
         let now = self.clock.now();
         let mut state = self.lock();
+        state.check_probes(now);
+
         let surplus = state.idle.len().saturating_sub(limits::IDLE_CONNECTIONS_KEPT);
         let is_remote = self.server.is_remote();
         let is_expired = |(at, (_, used_at)): &(usize, &(Session, Mono))| {
@@ -280,17 +312,19 @@ impl Pool {
     pub(super) fn discard_all(&self) {
         let mut state = self.lock();
         state.generation += 1;
+        state.probes.clear();
         let _closed = std::mem::take(&mut state.idle);
         drop(state);
     }
 
-    /// Closes the idle connections that have had no recent response.
-    pub(super) fn discard_quiet(&self) {
+    /// Probes the idle connections that have had no recent response.
+    pub(super) fn probe_quiet(&self) {
         let now = self.clock.now();
         let mut state = self.lock();
         let is_quiet = |session: &Session| now.since(session.driver.link.responded_at) > RECENT_RESPONSE;
-        let _closed: Vec<_> = state.idle.extract_if(.., |(session, _)| is_quiet(session)).collect();
-        drop(state);
+        let quiet: Vec<_> = state.idle.extract_if(.., |(session, _)| is_quiet(session)).collect();
+        state.probes.extend(quiet.into_iter().map(|(session, _)| Probe::new(session, now)));
+        state.check_probes(now);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -313,13 +347,29 @@ impl Lease {
     pub(super) fn release(mut self) {
         self.is_reusable = true;
     }
+
+    /// Returns the connection to the pool if its outstanding responses arrive soon. The end of its transaction must
+    /// have been sent.
+    pub(super) fn release_after_timeout(mut self) {
+        let Some(session) = self.session.take_if(|session| !session.is_lost()) else { return };
+        if session.is_silent() {
+            self.pool.probe_quiet();
+        }
+
+        let now = self.pool.clock.now();
+        let mut state = self.pool.lock();
+        if state.generation == self.generation {
+            state.probes.push(Probe::new(session, now));
+            state.check_probes(now);
+        }
+    }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
         let is_lost = self.session.as_ref().is_some_and(Session::is_lost);
         if self.session.take_if(|session| session.is_silent()).is_some() {
-            self.pool.discard_quiet();
+            self.pool.probe_quiet();
         }
         // Closed before the permit is returned, so that the budget holds.
         let mut session = self.session.take().filter(|_| self.is_reusable && !is_lost);
@@ -335,6 +385,7 @@ impl Drop for Lease {
         if is_lost && is_current {
             state.generation += 1;
             state.idle.clear();
+            state.probes.clear();
         }
         state.budget.give_back(self.class, |thread| thread.unpark());
     }
@@ -356,12 +407,14 @@ impl DerefMut for Lease {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::net::TcpListener;
 
     use seawall_net::clock::SystemClock;
     use seawall_testkit::clock::TestClock;
     use seawall_testkit::needs;
     use seawall_testkit::servers::postgres::Cluster;
+    use seawall_testkit::wait::eventually_blocking;
 
     use super::*;
 
@@ -376,7 +429,7 @@ mod tests {
         let pool = Arc::new(Pool::new(&server, 32, None, &clock, &Metrics::new()));
         let [mut silent, quiet, mut recent, busy] =
             [(); 4].map(|()| pool.checkout(("test", Access::Read), clock.now()).ok().unwrap());
-        let spared = [recent.driver.link.pid, busy.driver.link.pid];
+        let spared = [&quiet, &recent, &busy].map(|lease| lease.driver.link.pid);
 
         let wait = async |_: &tokio_postgres::Client| {
             stopped.advance(limits::POLL_TIME_MAX);
@@ -389,8 +442,51 @@ mod tests {
         silent.release();
         busy.release();
 
-        let idle: Vec<_> = pool.lock().idle.iter().map(|(session, _)| session.driver.link.pid).collect();
-        assert_eq!(idle, spared);
+        assert_eq!(idle_after_probes(&pool), BTreeSet::from(spared));
+    }
+
+    fn idle_after_probes(pool: &Pool) -> BTreeSet<Option<i32>> {
+        eventually_blocking("the probes have ended", || {
+            pool.close_idle();
+            pool.lock().probes.is_empty()
+        });
+        pool.lock().idle.iter().map(|(session, _)| session.driver.link.pid).collect()
+    }
+
+    #[test]
+    fn late_connection_is_reused_only_if_it_responds_soon() {
+        needs!(POSTGRES);
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let cluster = runtime.block_on(Cluster::start_new(&[])).unwrap();
+        let server = Server::parse(&format!("{}?connect_timeout=60", cluster.url()), None).unwrap();
+        let stopped = TestClock::with_speed(0);
+        let clock: Arc<dyn Clock> = stopped.clone();
+        let pool = Arc::new(Pool::new(&server, 32, None, &clock, &Metrics::new()));
+        let checkout = || pool.checkout(("test", Access::Read), clock.now()).ok().unwrap();
+        let time_out = || {
+            let mut lease = checkout();
+            let pid = lease.driver.link.pid;
+            lease.execute("SET statement_timeout = 0").unwrap();
+            lease.execute_by("SELECT pg_advisory_xact_lock(1)", clock.now()).unwrap_err();
+            lease.release_after_timeout();
+            assert_eq!(pool.lock().probes.len(), 1);
+            pid
+        };
+        let mut blocker = checkout();
+        blocker.execute("SELECT pg_advisory_lock(1)").unwrap();
+
+        let overtaken = time_out();
+        assert_ne!(checkout().driver.link.pid, overtaken);
+        assert!(idle_after_probes(&pool).is_empty());
+
+        time_out();
+        stopped.advance(limits::STATEMENT_TIME_MAX);
+        assert!(idle_after_probes(&pool).is_empty());
+
+        let slow = time_out();
+        blocker.execute("SELECT pg_advisory_unlock(1)").unwrap();
+        assert_eq!(idle_after_probes(&pool), BTreeSet::from([slow]));
+        checkout().execute("SELECT").unwrap();
     }
 
     #[test]

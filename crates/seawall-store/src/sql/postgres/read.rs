@@ -145,6 +145,8 @@ impl ReadConnection {
             let (result, is_reusable) = run_snapshot(&mut session, calls, deadline);
             if is_reusable {
                 session.release();
+            } else if matches!(result, Err(SnapshotError::Read(ReadError::Deadline))) {
+                session.release_after_timeout();
             }
             match result {
                 Ok(results) => return Ok(results),

@@ -8,6 +8,7 @@
 //! outside its transaction therefore fails, and cannot reach another shard.
 
 mod pending;
+mod probe;
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -36,6 +37,7 @@ use crate::sql::{ResultBudget, invalid, with_statement_name};
 use crate::types::Sql;
 use crate::value::{Rows, Value};
 pub(super) use pending::Pending;
+pub(super) use probe::{Probe, ProbeState};
 
 /// Applies the session's settings, if `$1` is the real process id; see `backend_key`. Returns no rows
 /// otherwise. The timeouts and keep-alives release our locks if this process hangs or its host loses power.
