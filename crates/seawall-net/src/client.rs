@@ -102,6 +102,10 @@ impl ClientError {
     }
 }
 
+/// An extension of the response to a request that was sent twice. The server may have processed both attempts.
+#[derive(Debug, Clone, Copy)]
+pub struct Resent;
+
 /// A request body: either buffered and replayable, or streamed and consumed by the first attempt that sends
 /// it.
 #[derive(Debug)]
@@ -243,7 +247,12 @@ impl Client {
         let was_sent = failure.error.reached;
         let after_first = |error: ClientError| ClientError { reached: was_sent || error.reached, ..error };
         let fresh = self.connect(addr, connect_timeout).await.map_err(after_first)?;
-        self.exchange(addr, fresh, request).await.map_err(|failure| after_first(failure.error))
+        let mut response =
+            self.exchange(addr, fresh, request).await.map_err(|failure| after_first(failure.error))?;
+        if was_sent {
+            response.extensions_mut().insert(Resent);
+        }
+        Ok(response)
     }
 
     async fn exchange(

@@ -82,13 +82,16 @@ impl Shared {
     /// Tries twice: a request that is repeated at another server conflicts with its own first attempt.
     pub(super) async fn publish(&self, proof: &Proof) -> Result<(), SharedError> {
         let name = challenge_name(&proof.domain);
+        let mut last_error = SharedError::LeaseLost;
         for _ in 0..2 {
             let (index, _) = self.read::<Proof>(&name).await?;
-            if self.write(self.put(&name, proof)?.cas(index)).await? {
-                return Ok(());
-            }
+            last_error = match self.write(self.put(&name, proof)?.cas(index)).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => SharedError::LeaseLost,
+                Err(error) => error,
+            };
         }
-        Err(SharedError::LeaseLost)
+        Err(last_error)
     }
 
     pub(super) async fn withdraw(&self, domain: &str) -> Result<(), SharedError> {

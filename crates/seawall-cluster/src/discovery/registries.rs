@@ -26,7 +26,7 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use seawall_net::access::{SYNC_HEADER, Suspension};
-use seawall_net::client::Client;
+use seawall_net::client::{Client, Resent};
 use seawall_net::host::{Host, chain};
 use seawall_net::node::Node;
 use seawall_net::resolve::Resolver;
@@ -66,6 +66,7 @@ const BACKOFF_MS: [u64; 3] = [100, 500, 2_000];
 const FIRST_SYNC_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Different causes of refused requests that one caller logs until its next success.
 const CAUSES_MAX: usize = 16;
+const AMBIGUOUS: &str = "the connection to the registry broke; the write may have been applied";
 
 /// Marks a response that a registry has passed on from another datacenter, or an error in reaching that datacenter.
 pub const REMOTE_HEADER: &str = "x-seawall-remote";
@@ -137,6 +138,8 @@ pub(crate) struct Failure {
     pub(crate) reason: String,
     /// Whether even a write may go to the next registry.
     may_fail_over: bool,
+    /// An attempt was sent and got no response, so it may have been applied.
+    is_unanswered: bool,
     /// The registry is down or has no quorum. Otherwise the request, the token or a certificate is at fault.
     is_outage: bool,
     /// The registry does not accept the token for this request.
@@ -145,11 +148,11 @@ pub(crate) struct Failure {
 
 impl Failure {
     fn outage(reason: String) -> Failure {
-        Failure { reason, may_fail_over: false, is_outage: true, is_denied: false }
+        Failure { is_outage: true, ..Failure::refused(reason) }
     }
 
     pub(super) fn refused(reason: String) -> Failure {
-        Failure { reason, may_fail_over: false, is_outage: false, is_denied: false }
+        Failure { reason, may_fail_over: false, is_unanswered: false, is_outage: false, is_denied: false }
     }
 }
 
@@ -265,7 +268,10 @@ impl Registries {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
-        let (mut cursor, is_read, mut leaderless) = (Cursor::default(), method == Method::GET, None);
+        let is_read = method == Method::GET;
+        let mut cursor = Cursor::default();
+        let mut leaderless = None;
+        let mut is_repeated = false;
         loop {
             self.choose(&mut cursor);
             let result = tokio::select! {
@@ -282,8 +288,13 @@ impl Registries {
             };
             if !may_retry || self.has_tried_all(&cursor) {
                 // A registry without a leader says more about an outage than one that is down.
-                return result.or_else(|failure| leaderless.ok_or(failure.reason));
+                let response = result.or_else(|failure| leaderless.ok_or(failure.reason))?;
+                if is_ambiguous(&method, &response, is_repeated) {
+                    return Err(AMBIGUOUS.to_owned());
+                }
+                return Ok(response);
             }
+            is_repeated |= result.as_ref().is_err_and(|failure| failure.is_unanswered);
             leaderless = result.ok().or(leaderless);
         }
     }
@@ -368,13 +379,18 @@ impl Registries {
     /// The cause of the last failure. A write may or may not have been applied.
     pub async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Bytes>, String> {
         let mut cursor = Cursor::default();
+        let mut is_repeated = false;
         loop {
             self.choose(&mut cursor);
             let failure =
                 match self.send(cursor.position, method.clone(), path, body.clone(), REQUEST_TIMEOUT).await {
+                    Ok(response) if is_ambiguous(&method, &response, is_repeated) => {
+                        return Err(AMBIGUOUS.to_owned());
+                    }
                     Ok(response) => return Ok(response),
                     Err(failure) => failure,
                 };
+            is_repeated |= failure.is_unanswered;
             self.advance(&mut cursor);
             if !failure.may_fail_over || self.has_tried_all(&cursor) {
                 return Err(failure.reason);
@@ -534,8 +550,7 @@ impl Registries {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Response<Bytes>, Failure> {
-        let unsent =
-            |reason: String| Failure { reason, may_fail_over: true, is_outage: false, is_denied: false };
+        let unsent = |reason: String| Failure { may_fail_over: true, ..Failure::refused(reason) };
         let registry = self.list.registries.get(position);
         let registry = registry.ok_or_else(|| unsent("no registry is configured".to_owned()))?;
         let address = &registry.address;
@@ -570,6 +585,7 @@ impl Registries {
                 result.map_err(|error| Failure {
                     reason: format!("registry {address}: {}", chain(&error)),
                     may_fail_over: error.may_fail_over,
+                    is_unanswered: error.reached,
                     is_outage: !is_tls_error(&error),
                     is_denied: false,
                 })
@@ -578,11 +594,13 @@ impl Registries {
         };
         let result = result.and_then(|response| match response.status() {
             // It belongs to another datacenter than the request names.
-            StatusCode::MISDIRECTED_REQUEST => {
-                Err(unsent(format!("registry {address}: {}", excerpt(&response))))
-            }
+            StatusCode::MISDIRECTED_REQUEST => Err(Failure {
+                is_unanswered: was_resent(&response),
+                ..unsent(format!("registry {address}: {}", excerpt(&response)))
+            }),
             StatusCode::SERVICE_UNAVAILABLE if accepts_no_token(&response) => Err(Failure {
                 is_outage: true,
+                is_unanswered: was_resent(&response),
                 ..unsent(format!("registry {address}: {}", excerpt(&response)))
             }),
             _ => Ok(response),
@@ -605,6 +623,16 @@ impl Cursor {
         }
         self.failures = 0;
     }
+}
+
+fn was_resent(response: &Response<Bytes>) -> bool {
+    response.extensions().get::<Resent>().is_some()
+}
+
+/// Whether a write's condition may have failed only because an earlier attempt of the same write was applied.
+fn is_ambiguous(method: &Method, response: &Response<Bytes>, is_repeated: bool) -> bool {
+    let is_declined = response.status() == StatusCode::CONFLICT || response.body().trim_ascii() == b"false";
+    is_declined && *method != Method::GET && (is_repeated || was_resent(response))
 }
 
 /// Consul also gives status 500 to some invalid requests, so only the text shows that the registry has no leader.

@@ -1,6 +1,7 @@
 //! `Registries::forward`, and the cool-down of a failed registry.
 
-use std::net::{SocketAddr, TcpListener};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,6 +73,52 @@ async fn read_leaves_a_silent_registry_and_a_write_is_not_repeated() {
     let (registries, timeout) = (at(&[addr, second], &host), Duration::from_millis(200));
     assert!(registries.forward(Method::PUT, "/v1/kv/a", Bytes::new(), timeout).await.is_err());
     assert!(receiver.requests().iter().all(|request| request.line.starts_with("GET")));
+}
+
+/// Responds to the first request of each connection, and closes it after reading the second. Without `stays_up`, it
+/// accepts only one connection.
+fn breaking_registry(status: &str, body: &str, stays_up: bool) -> SocketAddr {
+    let listener = TcpListener::bind(seawall_testkit::free_address().unwrap()).unwrap();
+    let addr = listener.local_addr().unwrap();
+    let response = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    let serve = move |stream: TcpStream| {
+        let mut heads = BufReader::new(&stream).lines().map_while(Result::ok).filter(String::is_empty);
+        heads.next();
+        (&stream).write_all(response.as_bytes()).unwrap();
+        heads.next();
+    };
+
+    std::thread::spawn(move || {
+        let first = listener.accept().unwrap().0;
+        let listener = stays_up.then_some(listener);
+        serve(first);
+        listener.iter().flat_map(TcpListener::incoming).map_while(Result::ok).for_each(serve);
+    });
+    addr
+}
+
+#[tokio::test]
+async fn repeated_write_is_not_reported_as_declined() {
+    let host = seawall_testkit::host("test");
+    for (status, body) in [("200 OK", "false"), ("409 Conflict", "{}")] {
+        for stays_up in [true, false] {
+            // After a stall, the client may have given up its pooled connection.
+            eventually("the outcome is unknown", async || {
+                let (_second, second) = registry(status, body);
+                let registries = at(&[breaking_registry(status, body, stays_up), second], &host);
+                assert_eq!(forward(&registries, Method::PUT).await.unwrap(), body);
+                forward(&registries, Method::PUT)
+                    .await
+                    .is_err_and(|error| error.contains("may have been applied"))
+            })
+            .await;
+        }
+    }
+
+    let registries = at(&[breaking_registry("200 OK", "true", true)], &host);
+    for _ in 0..2 {
+        assert_eq!(forward(&registries, Method::PUT).await.unwrap(), "true");
+    }
 }
 
 #[tokio::test]
