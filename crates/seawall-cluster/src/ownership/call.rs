@@ -22,6 +22,8 @@ use super::{Member, Ownership};
 pub(super) const FORMER_OWNER_WAIT: Duration = Duration::from_secs(1);
 /// A call that takes this long makes this process probe the callee.
 const SUSPECT_AFTER: Duration = Duration::from_secs(1);
+/// The longest supported round trip between regions.
+const REGION_ROUND_TRIP_MAX: Duration = Duration::from_millis(250);
 
 /// Why a call to a member has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -105,6 +107,13 @@ impl Ownership {
         }
     }
 
+    /// What a short time limit must add for each round trip to `member`: nothing, unless it is in another region.
+    #[must_use]
+    pub fn round_trip_allowance(&self, member: &Member) -> Duration {
+        let is_distant = self.0.region.get().is_some_and(|own| *own != member.region);
+        if is_distant { REGION_ROUND_TRIP_MAX } else { Duration::ZERO }
+    }
+
     /// Reports that a call to `member` got no response. If probes confirm it, one of the two gives up its ranges.
     pub fn suspect(&self, member: &Member) {
         self.0.links.suspect(member, self.0.lease.clock.now());
@@ -151,4 +160,21 @@ fn is_outcome_unknown(response: &Response<Bytes>) -> bool {
 
     let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     body["error"]["code"].as_str().is_some_and(|code| Problem::OUTCOME_UNKNOWN_CODES.contains(&code))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_calls_to_another_region_get_more_time() {
+        for (own, other, millis) in
+            [(None, None, 0), (Some("east"), Some("east"), 0), (Some("east"), Some("west"), 250)]
+        {
+            let ownership = Ownership::new(&seawall_testkit::host("test")).unwrap();
+            ownership.0.region.set(own.map(str::to_owned)).unwrap();
+            let member = Member { region: other.map(str::to_owned), ..Member::default() };
+            assert_eq!(ownership.round_trip_allowance(&member), Duration::from_millis(millis));
+        }
+    }
 }

@@ -83,6 +83,8 @@ struct Shared {
     lease: Arc<OwnLease>,
     /// Set at the start.
     databases: OnceLock<Arc<Databases>>,
+    /// Set at the start.
+    region: OnceLock<Option<String>>,
     cluster_clock: Arc<ClusterClock>,
     tokens: Arc<Tokens>,
     key: String,
@@ -141,6 +143,7 @@ impl Ownership {
         Ok(Ownership(Arc::new(Shared {
             lease: Arc::new(OwnLease::new(host.clock.clone())),
             databases: OnceLock::new(),
+            region: OnceLock::new(),
             cluster_clock: Arc::new(ClusterClock::new(host.clock.clone())),
             tokens: host.node().tokens.clone(),
             key: seawall_net::random::hex_id()?,

@@ -87,8 +87,10 @@ impl Ownership {
         hooks: Arc<dyn Hooks>,
         host: &Host,
     ) -> BoxFuture<'static, Result<(), Fault>> {
+        // `host` may have the cluster's clock, but the lease must report this host's own.
+        let host = Host { clock: self.0.lease.clock.clone(), ..host.clone() };
         // Boxed, so that it is compiled once and not in every system.
-        start(self.clone(), settings, hooks, host.clone()).boxed()
+        start(self.clone(), settings, hooks, host).boxed()
     }
 }
 
@@ -103,7 +105,8 @@ async fn start(
     let restored = set.identity().filter(|identity| identity.is_restored());
     let generation = restored.map(|identity| format!("{}+", identity.generation().id)).unwrap_or_default();
     let holder = format!("{generation}{}{capabilities}{namespace}", seawall_net::random::hex_id()?);
-    let (key, region) = (ownership.0.key.clone(), set.get(0).region().map(str::to_owned));
+    let key = ownership.0.key.clone();
+    let region = ownership.0.region.get_or_init(|| set.get(0).region().map(str::to_owned)).clone();
     let candidate =
         Member { holder: holder.clone(), address, key, is_follower_only, region, ..Member::default() };
     // The previous incarnation saw them a moment ago, and the process should stay ready.

@@ -21,6 +21,8 @@ const CHARGES_MAX: usize = 1024;
 pub(super) const BYTES_MAX: usize = 256 * CHARGES_MAX;
 /// A request waits this long for a silent coordinator, or twice as long if a slow call is ahead of it.
 const TIMEOUT: Duration = Duration::from_millis(250);
+/// A call may have to open its connection, which a timeout closes: TCP, TLS and the request.
+const ROUND_TRIPS: u32 = 3;
 /// How long a coordinator is not asked after a failed call.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -87,7 +89,8 @@ async fn run(
 /// Also returns whether the coordinator responded.
 async fn call(ownership: &Ownership, member: Arc<Member>, batch: Vec<Pending>) -> (Arc<Member>, bool) {
     let (charges, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-    let verdicts = ownership.call_json::<Vec<Verdict>>(&member, PATH, &charges, TIMEOUT, BYTES_MAX).await;
+    let timeout = TIMEOUT + ROUND_TRIPS * ownership.round_trip_allowance(&member);
+    let verdicts = ownership.call_json::<Vec<Verdict>>(&member, PATH, &charges, timeout, BYTES_MAX).await;
     let has_responded = verdicts.is_ok();
     for (reply, verdict) in replies.into_iter().zip(verdicts.unwrap_or_default()) {
         // The request may have been cancelled.
