@@ -203,7 +203,7 @@ pub enum GraphError {
     OutOfRange { id: Id, field: String, current: i64 },
     #[error("object {0} has changed since WATCH")]
     WatchFailed(Id),
-    #[error("this request needs every graph process to be upgraded, but one is older or does not respond")]
+    #[error("this request needs every graph process to be upgraded, but one is older")]
     Upgrading,
 }
 

@@ -54,7 +54,7 @@ impl Leader {
                     self.schema_revision(),
                     deadline.remaining(self.clock.now()),
                 );
-                match timeout(FILL_TIMEOUT, calling).await {
+                match timeout(self.usual_response_time(&owner), calling).await {
                     Ok(Ok(reply)) => {
                         if let Ok(Response::Fill(response)) = reply.result
                             && !response.is_stale
@@ -101,6 +101,11 @@ impl Leader {
         self.fill(FillRequest { critical: fill.critical || applied < seen.0, ..fill }, deadline).await
     }
 
+    /// After this long, a leader is suspected.
+    fn usual_response_time(&self, leader: &Member) -> Duration {
+        FILL_TIMEOUT + self.ownership.round_trip_allowance(leader)
+    }
+
     fn remote_owner(&self, key: Key) -> Option<Arc<Member>> {
         let view = self.ownership.view();
         view.remote_owner(Range::of(key.id().hk())).filter(|owner| !owner.is_single_leader()).cloned()
@@ -139,7 +144,7 @@ impl Leader {
         deadline: Deadline,
     ) -> Result<Changeset, GraphError> {
         if matches!(write.write, Write::ObjectPurge { .. }) {
-            Box::pin(self.require_upgraded_members()).await?;
+            self.require_upgraded_members()?;
         }
 
         let has_key = write.key.is_some();
@@ -223,9 +228,7 @@ impl Leader {
             key.get_or_insert_with(|| self.generate_key());
         }
         if let Request::Transaction(transaction) = request {
-            if !self.are_members_upgraded() {
-                return Err(GraphError::Upgrading);
-            }
+            self.require_upgraded_members()?;
             for operation in transaction.ops.iter().filter(|operation| operation.is_write()) {
                 self.degradation.check_writable(self.storage.shard_of(operation.id()), self.clock.now())?;
             }
@@ -233,7 +236,7 @@ impl Leader {
         }
         let (link, remaining) = (self.peers.link(owner), deadline.remaining(self.clock.now()));
         let replaced = async {
-            sleep(FILL_TIMEOUT).await;
+            sleep(self.usual_response_time(owner)).await;
             self.ownership.suspect(owner);
             let mut views = self.ownership.subscribe();
             let moved =

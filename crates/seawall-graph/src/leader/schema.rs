@@ -174,7 +174,7 @@ impl Leader {
     pub(super) async fn put_schema(&self, new: Schema, deadline: Deadline) -> Result<(), GraphError> {
         // An earlier release could not parse it.
         if new.has_unique_fields() || new.has_id_fields() {
-            self.require_upgraded_members().await?;
+            self.require_upgraded_members()?;
         }
 
         let (new, _guard) = (Arc::new(new), self.lock_scans(deadline).await?);

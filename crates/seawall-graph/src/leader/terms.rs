@@ -12,6 +12,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::limits::POLL_VALID_FOR;
 
 use super::Leader;
+use super::upgrade::TRANSACTIONS;
 use crate::call::GraphError;
 use crate::limits::INTENT_AGE;
 use crate::storage::OWNERSHIP;
@@ -24,7 +25,8 @@ impl Leader {
         is_follower_only: bool,
         host: &Host,
     ) -> Result<(), Fault> {
-        let settings = Settings::new(crate::NAME, &self.storage.set, OWNERSHIP, address);
+        let settings =
+            Settings::new(crate::NAME, &self.storage.set, OWNERSHIP, address).with_capability(TRANSACTIONS);
         let starting = self.ownership.start(settings, self.clone(), host);
         if is_follower_only {
             // A process that has resigned before it starts never takes a lease.

@@ -89,8 +89,6 @@ impl Leader {
         if transaction.ops.is_empty() {
             return Ok(TransactionResult::default());
         }
-        // Until this succeeds, the transaction stays in this process.
-        drop(self.require_upgraded_members().await);
 
         let has_key = transaction.key.is_some();
         match self.route(Request::Transaction(transaction), encoded_with, deadline).await? {
@@ -297,7 +295,7 @@ impl Coordinator<'_> {
             Ok(commit) => commit,
             Err(error) => return self.refuse(write_error(leader.storage.shard_of(self.home), error)).await,
         };
-        leader.check_locks_are_honoured(&self.transaction, &commit.locked).await?;
+        leader.check_locks_are_honoured(&self.transaction, &commit.locked)?;
 
         let started = leader.clock.now();
         let mut permits = Vec::new();

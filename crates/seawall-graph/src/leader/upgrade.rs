@@ -2,42 +2,34 @@
 //! row locks. It cannot start on the migrated store, so the check ends once it has passed.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use seawall_cluster::ownership::Range;
-use tokio::time::timeout;
 
 use super::Leader;
 use crate::call::GraphError;
-use crate::peer::Request;
 use crate::transaction::{Access, RowKey, Transaction};
 
-/// The time to connect to a member, whose response to the connection tells what it supports.
-const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// The capability of a member that coordinates transactions, and whose writes wait for their locks. It is in the
+/// member's lease, so it is also known of one that is dead or cut off.
+pub(super) const TRANSACTIONS: &str = "transactions";
 
 impl Leader {
     pub(super) fn are_members_upgraded(&self) -> bool {
-        self.has_upgraded_members.load(Ordering::Relaxed)
+        self.require_upgraded_members().is_ok()
     }
 
-    /// Fails unless every member is known to support transactions.
-    pub(super) async fn require_upgraded_members(&self) -> Result<(), GraphError> {
-        if self.are_members_upgraded() {
+    /// Fails unless every member supports transactions. The caller must not hold the view.
+    pub(super) fn require_upgraded_members(&self) -> Result<(), GraphError> {
+        if self.has_upgraded_members.load(Ordering::Relaxed) {
             return Ok(());
         }
-        if self.ownership.view().members().is_empty() || self.has_single_leader.load(Ordering::Relaxed) {
-            return Err(GraphError::Upgrading);
-        }
 
-        let others = Vec::from_iter(self.ownership.view().others().cloned());
-        for member in &others {
-            let link = self.peers.link(member);
-            if !link.accepts_transactions() && !link.is_silent() {
-                drop(timeout(PING_TIMEOUT, link.call(Request::Ping, 0, PING_TIMEOUT)).await);
-            }
-            if !link.accepts_transactions() {
-                return Err(GraphError::Upgrading);
-            }
+        let view = self.ownership.view();
+        if view.members().is_empty() {
+            return Err(GraphError::Standby);
+        }
+        if !view.members().iter().all(|member| member.has_capability(TRANSACTIONS)) {
+            return Err(GraphError::Upgrading);
         }
         self.has_upgraded_members.store(true, Ordering::Relaxed);
         Ok(())
@@ -46,15 +38,16 @@ impl Leader {
     /// The range whose leader coordinates a transaction. Any is correct, but that of its home avoids conflicts.
     pub(super) fn coordinating_range(&self, transaction: &Transaction) -> Range {
         let home = transaction.home().map_or(Range::FIRST, |home| Range::of(home.hk()));
+        let are_upgraded = self.are_members_upgraded();
         let view = self.ownership.view();
-        if self.are_members_upgraded() || view.term(home).is_some() {
+        if are_upgraded || view.term(home).is_some() {
             return home;
         }
         view.terms().find(|term| term.is_held()).map_or(home, |term| term.range())
     }
 
     /// An older process has no reason to write a unique value, an object that is being created, or its edges.
-    pub(super) async fn check_locks_are_honoured(
+    pub(super) fn check_locks_are_honoured(
         &self,
         transaction: &Transaction,
         locked: &[Access],
@@ -62,7 +55,7 @@ impl Leader {
         if self.are_members_upgraded() || are_new(transaction, locked) {
             return Ok(());
         }
-        self.require_upgraded_members().await
+        self.require_upgraded_members()
     }
 }
 

@@ -16,13 +16,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
-use super::{
-    ACCEPTS_TRACE, ACCEPTS_TRANSACTIONS, CALLS_MAX, Call, PATH, PROTOCOL, Reply, Request, TOPOLOGY,
-    TraceHeaders,
-};
+use super::{ACCEPTS_TRACE, CALLS_MAX, Call, PATH, PROTOCOL, Reply, Request, TOPOLOGY, TraceHeaders};
 use crate::call::GraphError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// TCP, TLS and the upgrade.
+const CONNECT_ROUND_TRIPS: u32 = 3;
 /// After a failure, calls fail at once for this long.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How long a former member may still finish its replies.
@@ -45,8 +44,6 @@ pub(crate) struct Link {
     queue: mpsc::Sender<(Call, ReplySender)>,
     /// A call has timed out, and nothing has arrived since.
     is_silent: AtomicBool,
-    /// False until the connection is open.
-    accepts_transactions: AtomicBool,
 }
 
 /// `None` says that the call was never sent.
@@ -79,10 +76,6 @@ impl Link {
         reply.inspect(|_| span.clear_failure())
     }
 
-    pub(crate) fn accepts_transactions(&self) -> bool {
-        self.accepts_transactions.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn is_silent(&self) -> bool {
         self.is_silent.load(Ordering::Relaxed)
     }
@@ -104,11 +97,7 @@ impl Peers {
     pub(crate) fn link(&self, member: &Arc<Member>) -> Arc<Link> {
         let open = || {
             let (queue, calls) = mpsc::channel(CALLS_MAX);
-            let link = Arc::new(Link {
-                queue,
-                is_silent: AtomicBool::new(false),
-                accepts_transactions: AtomicBool::new(false),
-            });
+            let link = Arc::new(Link { queue, is_silent: AtomicBool::new(false) });
             self.0.host.tasks.critical("graph-link", self.clone().run(member.clone(), link.clone(), calls));
             link
         };
@@ -122,8 +111,8 @@ impl Peers {
     async fn run(self, member: Arc<Member>, link: Arc<Link>, mut calls: mpsc::Receiver<(Call, ReplySender)>) {
         let ownership = &self.0.ownership;
         let calling = async {
-            let (connection, head) = timeout(CONNECT_TIMEOUT, self.connect(&member)).await??;
-            link.accepts_transactions.store(head.contains(ACCEPTS_TRANSACTIONS), Ordering::Relaxed);
+            let time_max = CONNECT_TIMEOUT + CONNECT_ROUND_TRIPS * ownership.round_trip_allowance(&member);
+            let (connection, head) = timeout(time_max, self.connect(&member)).await??;
             exchange(connection, head.contains(ACCEPTS_TRACE), &link, &mut calls).await
         };
         let left = async {

@@ -35,8 +35,6 @@ const PROTOCOL: &str = "seawall-graph/1";
 const TOPOLOGY: HeaderName = HeaderName::from_static("seawall-topology");
 /// In the leader's response to the upgrade: calls may have a `trace`.
 const ACCEPTS_TRACE: &str = "seawall-accepts-trace";
-/// Likewise: it coordinates transactions, and its writes wait for their locks.
-const ACCEPTS_TRANSACTIONS: &str = "seawall-accepts-transactions";
 /// Unanswered calls per connection: the capacity of the store's write queue.
 const CALLS_MAX: usize = 4096;
 

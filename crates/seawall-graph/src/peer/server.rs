@@ -17,7 +17,7 @@ use seawall_policy::deadline::Deadline;
 
 use super::connection::{Connection, Socket};
 use super::tls::TlsSocket;
-use super::{ACCEPTS_TRACE, ACCEPTS_TRANSACTIONS, CALLS_MAX, Call, PROTOCOL, Reply, TOPOLOGY};
+use super::{ACCEPTS_TRACE, CALLS_MAX, Call, PROTOCOL, Reply, TOPOLOGY};
 use crate::leader::Upstream;
 
 /// Handles a request for [`PATH`](super::PATH).
@@ -42,7 +42,6 @@ pub(crate) fn accept(
     out.header(CONNECTION, HeaderValue::from_static("upgrade"));
     out.header(UPGRADE, HeaderValue::from_static(PROTOCOL));
     out.header(HeaderName::from_static(ACCEPTS_TRACE), HeaderValue::from_static("1"));
-    out.header(HeaderName::from_static(ACCEPTS_TRANSACTIONS), HeaderValue::from_static("1"));
     let (upstream, host) = (upstream.clone(), host.clone());
     Next::Upgrade(Box::new(move |upgraded| {
         host.tasks.clone().connection("graph-peer", async move {
