@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use seawall_cluster::ownership::Ownership;
 use seawall_media::{Media, Setup};
 use seawall_net::host::{Fault, Host};
 use seawall_store::{Files, Position};
@@ -38,22 +39,31 @@ impl Service {
         listen_addr: SocketAddr,
         shedding: ShedContext,
     ) -> Result<Service, Fault> {
+        // Other processes read the times that this one stores and signs.
+        let ownership = Ownership::new(host)?;
+        let host = &Host { clock: ownership.clock(), ..host.clone() };
+
         let data_dir = files.data_dir().to_owned();
         let storage = Storage::start(files.clone(), config, host).await?;
         storage.set_files_origin(config.files_origin(listen_addr, host.node()));
         // Loaded now, so that history does not depend on the key's shard later. After an error, its first use loads it.
         drop(storage.existing_signer().await);
-        let owner =
-            owner::join(storage.clone(), Limits::default(), host, listen_addr, config.follower_only).await?;
-        let ownership = owner.ownership().clone();
+        let owner = owner::join(
+            ownership.clone(),
+            storage.clone(),
+            Limits::default(),
+            host,
+            listen_addr,
+            config.follower_only,
+        )
+        .await?;
         let members =
             Box::new(move || ownership.view().members().iter().filter_map(|member| member.addr(0)).collect());
         let client = owner.clone();
         let is_leader = Box::new(move || client.is_owner());
         let setup =
             Setup { system: crate::config::NAME, files: &files, shards: &storage.shards, members, is_leader };
-        let media =
-            Media::new(&config.files, setup, &Host { clock: owner.ownership().clock(), ..host.clone() })?;
+        let media = Media::new(&config.files, setup, host)?;
         let mut positions: Vec<Position> = Vec::new();
         for shard in 0..storage.shards() {
             let position = storage.position(shard).await;

@@ -107,7 +107,10 @@ pub fn start(config: Config, deps: Deps<Config>) -> Starting {
 }
 
 async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
-    let host = deps.host;
+    // Other processes read the times that this one stores.
+    let ownership = Ownership::new(&deps.host)?;
+    let host = Host { clock: ownership.clock(), ..deps.host };
+
     // Writes are authenticated by user tokens, and the operator endpoints check the `[exposure]` tokens
     // themselves.
     let bound = host.listeners.tcp("feed.listen", config.listener.listen, Purpose::Proxy)?;
@@ -162,7 +165,6 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let breaker = config.rank_breaker.clone();
     let ranker = RankerClient::new(ranker_addr, breaker, config.rank_timeout, &discovery, &host);
     let ranker = Arc::new(ranker.with_heavy(models, degradation.clone()));
-    let ownership = Ownership::new(&host)?;
     let media = pictures::open(&config, &deps.files, &storage, &ownership, &host)?;
     let outbox = pictures::start_outbox(&media, &storage, &host)?;
     let flags = Arc::new(user_flags::UserFlags::default());

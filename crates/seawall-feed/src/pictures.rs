@@ -49,14 +49,13 @@ pub(crate) fn open(
     ownership: &Ownership,
     host: &Host,
 ) -> Result<Arc<Media>, Fault> {
-    let host = Host { clock: ownership.clock(), ..host.clone() };
     let ranges = ownership.clone();
     let is_leader = Box::new(move || ranges.view().term(Range::FIRST).is_some());
     let ownership = ownership.clone();
     let members =
         Box::new(move || ownership.view().members().iter().filter_map(|member| member.addr(0)).collect());
     let setup = Setup { system: crate::NAME, files, shards: &storage.shards, members, is_leader };
-    Media::new(&config.files, setup, &host)
+    Media::new(&config.files, setup, host)
 }
 
 /// Starts the delivery of purges to the CDNs.

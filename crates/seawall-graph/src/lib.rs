@@ -154,9 +154,11 @@ async fn build(config: &Config, host: &Host, files: Files, address: String) -> R
     let metrics = Metrics::new(&host.metrics);
     let (leader, degradation) = open_leader(config, host, files, address, &metrics).await?;
     let upstream = leader.upstream();
+    // Other processes judge the age of this one's tickets, and sort by its associations' times.
+    let clock = upstream.ownership().clock();
     let drop_invalidations = host.plants.has("drop-invalidation");
     let follower =
-        Follower::new(config, upstream.clone(), host.clock.clone(), metrics.clone(), drop_invalidations);
+        Follower::new(config, upstream.clone(), clock.clone(), metrics.clone(), drop_invalidations);
     for shard in 0..upstream.shards() {
         host.tasks.critical("graph-follow", follower.clone().follow(shard));
     }
@@ -164,7 +166,7 @@ async fn build(config: &Config, host: &Host, files: Files, address: String) -> R
     let metrics_task =
         report_metrics(leader, follower.clone(), degradation.clone(), metrics.clone(), host.tasks.clone());
     host.tasks.critical("graph-metrics", metrics_task);
-    let parts = service::ServiceDeps { follower, upstream, clock: host.clock.clone(), metrics };
+    let parts = service::ServiceDeps { follower, upstream, clock, metrics };
     Ok(Components { service: Service::new(parts), degradation })
 }
 

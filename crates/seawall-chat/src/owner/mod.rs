@@ -119,18 +119,19 @@ pub async fn start(
     host: &Host,
     own_address: SocketAddr,
 ) -> Result<Client, Fault> {
-    join(storage, limits, host, own_address, false).await
+    let ownership = Ownership::new(host)?;
+    join(ownership, storage, limits, host, own_address, false).await
 }
 
 /// Like [`start`]. With `is_follower_only` the process is given no ranges.
 pub(crate) async fn join(
+    ownership: Ownership,
     storage: Arc<Storage>,
     limits: Limits,
     host: &Host,
     own_address: SocketAddr,
     is_follower_only: bool,
 ) -> Result<Client, Fault> {
-    let ownership = Ownership::new(host)?;
     let mut settings =
         Settings::new(crate::config::NAME, &storage.shards, OWNERSHIP, reachable(own_address).to_string());
     if storage.tier().is_some_and(|tier| !tier.config.move_back) {

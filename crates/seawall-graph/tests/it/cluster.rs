@@ -9,12 +9,14 @@ use seawall_graph::Config;
 use seawall_graph::call::{Key, Version};
 use seawall_graph::id::{Id, LogicalShard};
 use seawall_graph::message::FillRequest;
+use seawall_graph::ticket::Ticket;
 use seawall_net::clock::SystemClock;
 use seawall_net::host::{Failpoints, Host};
 use seawall_net::listeners::{Exposure, Listeners};
 use seawall_net::node::Node;
 use seawall_net::tls::NodeTls;
-use seawall_testkit::clock::ManualClock;
+use seawall_policy::Clock;
+use seawall_testkit::clock::{ManualClock, TestClock};
 use seawall_testkit::fault::proxy::Proxy;
 use seawall_testkit::fault::{Stream, Toxic};
 use seawall_testkit::http::request;
@@ -130,6 +132,42 @@ async fn no_request_fails_and_tickets_hold_while_ranges_move() {
     tokio::join!(load, changes);
     assert_eq!((follower.metric(WRITES_LED), follower.metric("seawall_graph_is_leader")), (0, 0));
     assert!(follower.metric("seawall_graph_invalidation_lag_seconds_count") > 0);
+}
+
+#[tokio::test]
+async fn dead_member_is_not_taken_for_an_older_release() {
+    let dir = tempdir().unwrap();
+    let leader = start_timeless(false, dir.path()).await;
+    let dead = start_timeless(false, dir.path()).await;
+    settle(&[&leader, &dead], 2).await;
+    let follower = start_timeless(true, dir.path()).await;
+    let id = ids_led_by(&leader).await.next().unwrap();
+    let mut client = Client::connect(&follower).await;
+    dead.kill();
+
+    client.assert_reply("MULTI", "OK").await;
+    client.assert_reply(&format!("OBJ.ADD user ID {id} FIELDS name a"), "QUEUED").await;
+    client.assert_reply("EXEC", &format!("[:{id}]")).await;
+}
+
+#[tokio::test]
+async fn ticket_of_a_process_with_a_wrong_clock_is_valid_elsewhere() {
+    let dir = tempdir().unwrap();
+    let _first = start(false, Engine::Sqlite, dir.path(), host()).await;
+    let _second = start(false, Engine::Sqlite, dir.path(), host()).await;
+    let clock = TestClock::new();
+    clock.advance_wall(std::time::Duration::from_secs(86_400));
+    let ahead = start(false, Engine::Sqlite, dir.path(), Host { clock, ..host() }).await;
+
+    let mut client = Client::connect(&ahead).await;
+    let mut ids = ids();
+    eventually("its ticket requires the write", async || {
+        let id = ids.next().unwrap();
+        client.request(&format!("OBJ.ADD user ID {id} FIELDS name a")).await;
+        let ticket = Ticket::parse(&client.request("TICKET").await);
+        ticket.is_ok_and(|ticket| ticket.version(Key::Object(id), SystemClock::new().wall()) == Version(1))
+    })
+    .await;
 }
 
 #[tokio::test]
