@@ -106,7 +106,7 @@ impl IdSource {
             u32::try_from(block_ms * per_ms).unwrap_or(u32::MAX).clamp(self.layout.draws, self.block_size);
         let allowed = value_at(opened_at.0 + 1)..=value_at(now.0 + AHEAD_MS_MAX);
         let end = match self.storage.lease_timed(counter, size, allowed, deadline).await {
-            Err(StorageError::Conflict) => return Err(StorageError::ClockBehind),
+            Err(StorageError::Conflict { .. }) => return Err(StorageError::ClockBehind),
             end => end?,
         };
         let wait_ms = EPOCH.0 + end.div_ceil(per_ms).cast_signed() - self.clock.wall().0;

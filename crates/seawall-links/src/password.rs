@@ -70,5 +70,5 @@ impl Passwords {
 }
 
 fn internal(error: impl std::fmt::Display) -> LinkError {
-    LinkError::Store(StorageError::Internal(error.to_string()))
+    LinkError::Store(StorageError::Failed(error.to_string()))
 }

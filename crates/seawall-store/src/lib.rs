@@ -85,7 +85,7 @@ pub use shard::{ClaimError, Shard};
 pub use shard_map::{ShardMap, ShardMapStore};
 pub use sql::postgres::{AppliedHold, HostSession, LagBound, RegionError, Server, ServerError, UrlError};
 pub use sql::schema::Migration;
-pub use storage_error::StorageError;
+pub use storage_error::{ErrorClass, StorageError};
 pub use topology::Topology;
 pub use types::{
     Batch, Epoch, Event, Expect, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadResponse,

@@ -1,13 +1,16 @@
 //! The error of a read or write as a system sees it, and its default HTTP response.
 
+use std::time::Duration;
+
 use seawall_net::problem::Problem;
+use seawall_net::tasks::Panicked;
 
 use crate::read_request::ReadError;
 use crate::shard::ClaimError;
 use crate::types::RejectReason;
 use crate::value::Mismatch;
 
-/// Why a read or write failed. Only after [`StorageError::OutcomeUnknown`] may the write have committed.
+/// Why a read or write failed. Its [class](StorageError::class) says whether the write may have committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
     /// The store is overloaded, or a write's deadline passed before it started.
@@ -40,13 +43,63 @@ pub enum StorageError {
     /// An invalid statement or corrupt data, which a retry cannot fix. The text is for the log.
     #[error("{0}")]
     Failed(String),
+    /// The caller's circuit breaker stays open for this long.
+    #[error("the circuit breaker is open")]
+    BreakerOpen(Duration),
+    /// The caller found that the shard [holds writes](crate::Shard::holds_writes).
+    #[error("writes are held until another region has caught up")]
+    Held,
+    /// The request's deadline passed. A write that had started may still commit.
+    #[error("the deadline was exceeded")]
+    DeadlineExceeded,
+    /// The caller refused to write, because its clock is behind a stored time.
+    #[error("the clock is behind the store")]
+    ClockBehind,
+}
+
+/// What a [`StorageError`] means for a client. An API gives each class its own error code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorClass {
+    /// Nothing was written. Retry after a backoff.
+    Overloaded,
+    /// Nothing was written. Retry in a moment, perhaps on another process.
+    Unavailable,
+    /// Nothing was written, and reads may still work. Retry later.
+    ReadOnly,
+    /// The write may have committed. Retry only with the same idempotency key.
+    OutcomeUnknown,
+    /// A retry does not help.
+    Internal,
 }
 
 impl StorageError {
+    /// Handle the conflicts and reused keys that you expect first: here they are internal errors.
+    #[must_use]
+    pub fn class(&self) -> ErrorClass {
+        match self {
+            StorageError::Busy | StorageError::Timeout => ErrorClass::Overloaded,
+            StorageError::Unavailable(_)
+            | StorageError::Fenced
+            | StorageError::BreakerOpen(_)
+            | StorageError::ClockBehind => ErrorClass::Unavailable,
+            StorageError::ReadOnly | StorageError::Held => ErrorClass::ReadOnly,
+            StorageError::OutcomeUnknown | StorageError::DeadlineExceeded => ErrorClass::OutcomeUnknown,
+            StorageError::Conflict { .. } | StorageError::KeyReused | StorageError::Failed(_) => {
+                ErrorClass::Internal
+            }
+        }
+    }
+
     /// Whether the store is overloaded, slow or down, so that a reader should retry or use stale data.
     #[must_use]
     pub fn is_unresponsive(&self) -> bool {
-        matches!(self, StorageError::Busy | StorageError::Timeout | StorageError::Unavailable(_))
+        matches!(
+            self,
+            StorageError::Busy
+                | StorageError::Timeout
+                | StorageError::Unavailable(_)
+                | StorageError::BreakerOpen(_)
+        )
     }
 
     /// The error to report when this one ends the retry of a write whose outcome was unknown. Only a conflict and a
@@ -59,24 +112,18 @@ impl StorageError {
         }
     }
 
-    /// The response for an API without error codes of its own. Handle the conflicts and reused keys that you expect
-    /// first: here they are internal errors.
+    /// The response to its [class](StorageError::class), for an API without error codes of its own.
     #[must_use]
     pub fn into_problem(self) -> Problem {
-        match self {
-            StorageError::Busy
-            | StorageError::Timeout
-            | StorageError::Unavailable(_)
-            | StorageError::Fenced => Problem::unavailable("the database is busy or unreachable; try again"),
-            StorageError::ReadOnly => {
+        match self.class() {
+            ErrorClass::Overloaded | ErrorClass::Unavailable => {
+                Problem::unavailable("the database is busy or unreachable; try again")
+            }
+            ErrorClass::ReadOnly => {
                 Problem::read_only("the server cannot save anything right now; try again later")
             }
-            StorageError::OutcomeUnknown => {
-                Problem::outcome_unknown("the database did not respond; try again")
-            }
-            StorageError::Conflict { .. } | StorageError::KeyReused | StorageError::Failed(_) => {
-                Problem::internal(&self.to_string())
-            }
+            ErrorClass::OutcomeUnknown => Problem::outcome_unknown("the database did not respond; try again"),
+            ErrorClass::Internal => Problem::internal(&self.to_string()),
         }
     }
 }
@@ -117,6 +164,12 @@ impl From<ClaimError> for StorageError {
 impl From<Mismatch> for StorageError {
     fn from(mismatch: Mismatch) -> StorageError {
         StorageError::Failed(mismatch.to_string())
+    }
+}
+
+impl From<Panicked> for StorageError {
+    fn from(error: Panicked) -> StorageError {
+        StorageError::Failed(error.to_string())
     }
 }
 

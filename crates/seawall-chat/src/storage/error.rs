@@ -1,6 +1,6 @@
 //! The change stream's error, and the mapping of storage errors to API errors.
 
-use seawall_store::{Position, StorageError};
+use seawall_store::{ErrorClass, Position, StorageError};
 
 use crate::error::ApiError;
 
@@ -19,20 +19,18 @@ pub enum ChangeStreamError {
 
 impl From<StorageError> for ApiError {
     fn from(error: StorageError) -> ApiError {
-        match error {
-            StorageError::Busy | StorageError::Timeout | StorageError::ReadOnly | StorageError::Fenced => {
-                ApiError::Overloaded
-            }
-            StorageError::Unavailable(ref text) if text.starts_with(super::tier::UNAVAILABLE) => {
-                ApiError::HistoryUnavailable
+        if let StorageError::Unavailable(text) = &error {
+            if text.starts_with(super::tier::UNAVAILABLE) {
+                return ApiError::HistoryUnavailable;
             }
             // The store logs its own failures.
-            StorageError::Unavailable(_) => {
-                tracing::debug!(%error, "cannot read the store");
-                ApiError::Overloaded
-            }
-            StorageError::OutcomeUnknown => ApiError::OutcomeUnknown,
-            StorageError::Conflict { .. } | StorageError::KeyReused | StorageError::Failed(_) => {
+            tracing::debug!(%error, "cannot read the store");
+        }
+
+        match error.class() {
+            ErrorClass::Overloaded | ErrorClass::Unavailable | ErrorClass::ReadOnly => ApiError::Overloaded,
+            ErrorClass::OutcomeUnknown => ApiError::OutcomeUnknown,
+            ErrorClass::Internal => {
                 tracing::error!(%error, "storage operation failed");
                 ApiError::Internal
             }

@@ -27,7 +27,7 @@ use std::time::Duration;
 use seawall_net::host::{Fault, Host};
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Batch, Files, Op, Position, Rows, Shard, ShardSet, Sql, Value};
+use seawall_store::{Batch, ErrorClass, Files, Op, Position, Rows, Shard, ShardSet, Sql, Value};
 use tokio::sync::watch;
 
 use crate::error::FeedError;
@@ -59,16 +59,19 @@ const READ_ONLY_RETRY_AFTER: Duration = Duration::from_secs(5);
 
 impl From<StorageError> for FeedError {
     fn from(error: StorageError) -> FeedError {
-        match error {
-            StorageError::Busy | StorageError::Timeout => FeedError::Overloaded,
-            StorageError::ReadOnly => FeedError::ReadOnly { retry_after: READ_ONLY_RETRY_AFTER },
-            StorageError::KeyReused => FeedError::KeyReused,
-            StorageError::OutcomeUnknown => FeedError::OutcomeUnknown,
-            StorageError::Unavailable(_) | StorageError::Fenced => {
+        if error == StorageError::KeyReused {
+            return FeedError::KeyReused;
+        }
+
+        match error.class() {
+            ErrorClass::Overloaded => FeedError::Overloaded,
+            ErrorClass::ReadOnly => FeedError::ReadOnly { retry_after: READ_ONLY_RETRY_AFTER },
+            ErrorClass::OutcomeUnknown => FeedError::OutcomeUnknown,
+            ErrorClass::Unavailable => {
                 tracing::debug!(reason = %error, "the store is unavailable");
                 FeedError::Unavailable { retry_after: UNAVAILABLE_RETRY_AFTER }
             }
-            StorageError::Conflict { .. } | StorageError::Failed(_) => FeedError::Internal(error.to_string()),
+            ErrorClass::Internal => FeedError::Internal(error.to_string()),
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::call::GraphError;
 use crate::id::Id;
 use crate::limits::INTENT_AGE;
 use crate::schema::Schema;
-use crate::storage::{IndexPhase, IndexState, StorageError};
+use crate::storage::{IndexPhase, IndexState, StorageError, WriteError};
 use crate::transaction::{Operation, Transaction};
 use crate::unique::{IndexId, UniqueKey};
 
@@ -113,7 +113,7 @@ impl Leader {
             }
 
             let saved = self.storage.save_index_state(term, old.index, new.as_ref()).await;
-            saved.map_err(|error| self.background_error(term, 0, error))?;
+            saved.map_err(|error| self.background_error(term, 0, error.into()))?;
             if let Some(new) = new.filter(|new| new.phase != old.phase) {
                 self.log_phase(&new);
             }
@@ -237,8 +237,8 @@ impl Leader {
     }
 
     /// Maps a failure to save a job's progress. Being fenced ends the terms.
-    pub(super) fn background_error(&self, term: &Term, shard: u32, error: StorageError) -> GraphError {
-        if error != StorageError::Fenced {
+    pub(super) fn background_error(&self, term: &Term, shard: u32, error: WriteError) -> GraphError {
+        if error != WriteError::Store(StorageError::Fenced) {
             return write_error(shard, error);
         }
         if !term.has_ended() {

@@ -18,7 +18,7 @@ use super::writes::write_error;
 use crate::call::GraphError;
 use crate::limits::INTENT_AGE;
 use crate::peer::{Request, Response};
-use crate::storage::{EdgeKey, IdPair, ShardError, StorageError};
+use crate::storage::{EdgeKey, IdPair, ShardError, StorageError, WriteError};
 
 /// Associations read at a time.
 const PAGE_ROWS: usize = 500;
@@ -96,7 +96,7 @@ impl Leader {
                     (self.schema.load().schema.clone(), Deadline::after(self.clock.now(), INTENT_AGE));
                 let response = self.route(request, &schema, deadline).await;
                 if let Response::Repaired(count) =
-                    response.map_err(|error| StorageError::Internal(error.to_string()))?
+                    response.map_err(|error| StorageError::Failed(error.to_string()))?
                 {
                     scan.repaired += count;
                 }
@@ -119,7 +119,7 @@ impl Leader {
         let _guard = self.locks.lock(&pair, &*self.clock, deadline).await?;
         let changes = match self.storage.match_directions(term, edges, intact).await {
             Ok(changes) => changes,
-            Err(ShardError { error: StorageError::Fenced, .. }) => {
+            Err(ShardError { error: WriteError::Store(StorageError::Fenced), .. }) => {
                 term.end();
                 return Err(GraphError::Standby);
             }

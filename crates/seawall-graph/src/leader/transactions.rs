@@ -22,7 +22,7 @@ use crate::message::{Changeset, ObjectState};
 use crate::metrics::WriteOutcome;
 use crate::peer::{Request, Response};
 use crate::schema::Schema;
-use crate::storage::{Attempt, IdPair, ShardError, StorageError, shard_for_key};
+use crate::storage::{Attempt, IdPair, ShardError, WriteError, shard_for_key};
 use crate::transaction::{
     Access, Operation, OperationResult, Row, RowKey, Transaction, TransactionResult, Workspace,
 };
@@ -227,7 +227,7 @@ impl Coordinator<'_> {
             let changes = workspace.unique_changes(operations);
             let unique_rows = changes.rows();
             if rows.len() + unique_rows.len() > ROWS_MAX {
-                return Err(write_error(0, StorageError::TooLarge));
+                return Err(write_error(0, WriteError::TooLarge));
             }
             self.load(&mut workspace, &unique_rows).await?;
             evaluation = workspace.change_uniques(changes).and(evaluation);

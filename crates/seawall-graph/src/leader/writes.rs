@@ -5,6 +5,7 @@ use std::sync::Arc;
 use seawall_cluster::ownership::Term;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Mono, Outcome};
+use seawall_store::ErrorClass;
 use tokio::sync::{MutexGuard, oneshot};
 
 use super::Leader;
@@ -17,7 +18,7 @@ use crate::id::{Id, LogicalShard};
 use crate::limits::UPDATE_ATTEMPTS_MAX;
 use crate::message::{Changeset, FillRequest, KeyState, ObjectState};
 use crate::schema::{check_required, check_size, merge, raw_fields};
-use crate::storage::{PlannedWrite, ShardError, StorageError};
+use crate::storage::{PlannedWrite, ShardError, StorageError, WriteError};
 
 /// Maximum random ids tried for a new object. Each object in the logical shard adds a collision chance of 1
 /// in 2^47, so two collisions in a row indicate a bug.
@@ -308,13 +309,13 @@ impl Leader {
     pub(super) fn handle_failure(&self, term: &Term, id: Id, failed: ShardError) -> GraphError {
         let ShardError { shard, error } = failed;
         match error {
-            StorageError::NoObject => GraphError::NoObject(id),
-            StorageError::Purged(id) => GraphError::NoObject(id),
-            StorageError::WrongType => GraphError::WrongType(id),
-            StorageError::VersionConflict { current } => GraphError::VersionConflict { id, current },
-            StorageError::IdUsed => GraphError::IdUsed(id),
-            StorageError::KeyReused => GraphError::KeyReused,
-            StorageError::Fenced => {
+            WriteError::NoObject => GraphError::NoObject(id),
+            WriteError::Purged(id) => GraphError::NoObject(id),
+            WriteError::WrongType => GraphError::WrongType(id),
+            WriteError::VersionConflict { current } => GraphError::VersionConflict { id, current },
+            WriteError::IdUsed => GraphError::IdUsed(id),
+            WriteError::Store(StorageError::KeyReused) => GraphError::KeyReused,
+            WriteError::Store(StorageError::Fenced) => {
                 if !term.has_ended() {
                     tracing::warn!(shard, "write fenced by another leader or a schema change");
                     self.end_terms();
@@ -322,7 +323,7 @@ impl Leader {
                 GraphError::Standby
             }
             // Clients wait for the next term, which begins in a moment.
-            StorageError::Busy | StorageError::ReadOnly | StorageError::Unavailable(_)
+            WriteError::Store(StorageError::Busy | StorageError::ReadOnly | StorageError::Unavailable(_))
                 if self.storage.set.outdated().is_some() =>
             {
                 GraphError::Standby
@@ -341,18 +342,30 @@ fn idempotency_probe(update: &Update, state: &ObjectState) -> PlannedWrite {
 }
 
 /// Maps a shard's write failure to the caller's error.
-pub(super) fn write_error(shard: u32, error: StorageError) -> GraphError {
+pub(super) fn write_error(shard: u32, error: impl Into<WriteError>) -> GraphError {
+    let error: WriteError = error.into();
     match error {
-        StorageError::Busy => GraphError::Busy,
-        StorageError::ReadOnly => GraphError::ReadOnly { shard, retry_ms: WRITE_RETRY_MS },
-        StorageError::Unavailable(reason) => {
-            tracing::debug!(shard, reason, "store read failed");
+        WriteError::TooLarge => GraphError::Invalid(error.to_string()),
+        WriteError::Store(StorageError::Timeout) => GraphError::DeadlineExceeded,
+        // A caller that writes under a term has handled it.
+        WriteError::Store(StorageError::Fenced) => {
+            GraphError::Internal("fenced by a newer leader".to_owned())
+        }
+        WriteError::Store(error) => store_error(shard, &error),
+        error => GraphError::Internal(error.to_string()),
+    }
+}
+
+fn store_error(shard: u32, error: &StorageError) -> GraphError {
+    match error.class() {
+        ErrorClass::Overloaded => GraphError::Busy,
+        ErrorClass::ReadOnly => GraphError::ReadOnly { shard, retry_ms: WRITE_RETRY_MS },
+        ErrorClass::Unavailable => {
+            tracing::debug!(shard, reason = error.to_string(), "store read failed");
             GraphError::Unavailable { shard, retry_ms: WRITE_RETRY_MS }
         }
-        StorageError::OutcomeUnknown => GraphError::OutcomeUnknown,
-        StorageError::Timeout => GraphError::DeadlineExceeded,
-        StorageError::TooLarge => GraphError::Invalid(StorageError::TooLarge.to_string()),
-        error => GraphError::Internal(error.to_string()),
+        ErrorClass::OutcomeUnknown => GraphError::OutcomeUnknown,
+        ErrorClass::Internal => GraphError::Internal(error.to_string()),
     }
 }
 
@@ -368,24 +381,15 @@ pub(super) fn report_outcome(permits: Vec<(u32, CallPermit<'_>)>, failed: Option
 }
 
 /// Classifies a failed write for the breaker.
-fn outcome(error: &StorageError) -> Outcome {
+fn outcome(error: &WriteError) -> Outcome {
+    let WriteError::Store(error) = error else { return Outcome::Success };
     match error {
-        StorageError::NoObject
-        | StorageError::WrongType
-        | StorageError::VersionConflict { .. }
-        | StorageError::IdUsed
-        | StorageError::TooLarge
-        | StorageError::Purged(_)
-        | StorageError::EdgeChanged
-        | StorageError::KeyReused => Outcome::Success,
+        StorageError::KeyReused => Outcome::Success,
         // The shard is healthy, but another leader owns it.
         StorageError::Fenced => Outcome::Abandoned,
         // A caller with a short deadline must not open the breaker for all callers.
         StorageError::Timeout => Outcome::Abandoned,
         StorageError::Busy => Outcome::Overloaded,
-        StorageError::ReadOnly
-        | StorageError::OutcomeUnknown
-        | StorageError::Unavailable(_)
-        | StorageError::Internal(_) => Outcome::Failed,
+        _ => Outcome::Failed,
     }
 }

@@ -21,11 +21,12 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::{Committed, Op, Row, Sql, Value};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::error::CallError;
 use super::plan::{EdgeKey, EdgeOps};
 use super::rows::{atype, data, id, opt_atype, time, time_columns};
 use super::transaction::pair_guard;
-use super::{Fence, IdPair, Intent, PlannedWrite, ShardError, Storage, StorageError, batch, write};
+use super::{
+    Fence, IdPair, Intent, PlannedWrite, ShardError, Storage, StorageError, WriteError, batch, write,
+};
 use crate::call::{Data, Idempotency, Time, WriteResult};
 use crate::id::Id;
 use crate::message::Changeset;
@@ -111,10 +112,10 @@ impl Storage {
         deadline: Deadline,
     ) -> Result<Changeset, ShardError> {
         if deadline.is_past(self.clock.now()) {
-            return Err(ShardError { shard: intent.shard, error: StorageError::Timeout });
+            return Err(ShardError { shard: intent.shard, error: WriteError::Store(StorageError::Timeout) });
         }
         match self.complete(fence, intent).await {
-            Err(ShardError { error: StorageError::Purged(_), .. }) => {
+            Err(ShardError { error: WriteError::Purged(_), .. }) => {
                 Ok(Changeset { result: WriteResult::AssocAdded(false), changes: Vec::new(), replayed: false })
             }
             completed => completed,
@@ -155,12 +156,12 @@ impl Storage {
                     let guard = pair_guard(pair.low, pair.high);
                     Box::pin(self.wait_for_lock(fence, self.shard_for(pair.low), &guard, deadline)).await;
                     if matches!(planned, PlannedWrite::AssocChangeType { .. }) {
-                        return Err(ShardError { shard: intent.shard, error: StorageError::EdgeChanged });
+                        return Err(ShardError { shard: intent.shard, error: WriteError::EdgeChanged });
                     }
                 }
             }
         }
-        Err(ShardError { shard: intent.shard, error: StorageError::Busy })
+        Err(ShardError { shard: intent.shard, error: WriteError::Store(StorageError::Busy) })
     }
 
     pub(super) fn new_intent(
@@ -208,8 +209,8 @@ impl Storage {
                 Ok(RecordOutcome::Recorded)
             }
             (Ok(committed), _) => Ok(RecordOutcome::Replayed(committed)),
-            (Err(CallError::Conflict { .. }), _) => Ok(RecordOutcome::Occupied),
-            (Err(error), _) => Err(error.into()),
+            (Err(StorageError::Conflict { .. }), _) => Ok(RecordOutcome::Occupied),
+            (Err(error), _) => Err(error),
         }
     }
 
@@ -225,10 +226,10 @@ impl Storage {
         let low = self.shard_of(pair.low);
         let Some(intent) = self.pending(pair).await.map_err(ShardError::on(low))? else { return Ok(()) };
         match self.complete(fence, &intent).await {
-            Ok(_) | Err(ShardError { error: StorageError::Purged(_), .. }) => Ok(()),
+            Ok(_) | Err(ShardError { error: WriteError::Purged(_), .. }) => Ok(()),
             // The unknown outcome is the other write's; the caller's own has not started.
-            Err(ShardError { shard, error: StorageError::OutcomeUnknown }) => {
-                Err(ShardError { shard, error: StorageError::Busy })
+            Err(ShardError { shard, error: WriteError::Store(StorageError::OutcomeUnknown) }) => {
+                Err(ShardError { shard, error: WriteError::Store(StorageError::Busy) })
             }
             Err(error) => Err(error),
         }
@@ -237,7 +238,7 @@ impl Storage {
     /// Runs steps 2 and 3, even past the caller's deadline: a started write is always finished.
     pub(super) async fn complete(&self, fence: &dyn Fence, intent: &Intent) -> Result<Changeset, ShardError> {
         let high = self.high_step(fence, intent).await;
-        if matches!(high, Err(ShardError { error: StorageError::Purged(_), .. })) {
+        if matches!(high, Err(ShardError { error: WriteError::Purged(_), .. })) {
             let delete = Op::any(&INTENT_DELETE, delete_args(intent));
             Box::pin(self.commit_step(fence, intent.pair().hk(), vec![delete])).await?;
         }
@@ -289,9 +290,8 @@ impl Storage {
         let shard = self.shard_for(id);
         let shard_error = |error| ShardError { shard: shard.index(), error };
         let Some(edge_ops) = EdgeOps::from_write(&intent.planned, &intent.existing) else {
-            return Err(shard_error(StorageError::Internal(
-                "an intent must be an association write".to_owned(),
-            )));
+            let error = StorageError::Failed("an intent must be an association write".to_owned());
+            return Err(shard_error(WriteError::Store(error)));
         };
         // By id, not by shard: the rollback of a split may have put both sides on one shard.
         let is_local = |slot: EdgeKey| slot.id1 == id;
@@ -311,12 +311,12 @@ impl Storage {
 
         // Step 3 conflicts in the replay of a write that step 2 refused.
         let high = intent.pair().high;
-        if matches!(committed, Err(CallError::Conflict { .. }))
+        if matches!(committed, Err(StorageError::Conflict { .. }))
             && Box::pin(self.is_purged(high)).await == Ok(true)
         {
-            return Err(shard_error(StorageError::Purged(high)));
+            return Err(shard_error(WriteError::Purged(high)));
         }
-        let committed = committed.map_err(|error| shard_error(unknown_outcome(error)))?;
+        let committed = committed.map_err(|error| shard_error(WriteError::Store(unknown_outcome(error))))?;
         let lists = edge_ops.draft(guards.clone(), is_local).lists;
         Ok((shard.index(), lists, committed))
     }
@@ -326,10 +326,10 @@ impl Storage {
 type StepResult = (u32, Vec<super::plan::ListUpdate>, Committed);
 
 /// After step 1, every error is an unknown outcome for the caller: the write will complete later.
-fn unknown_outcome(error: CallError) -> StorageError {
+fn unknown_outcome(error: StorageError) -> StorageError {
     let reason = match error {
-        CallError::Conflict { .. } => "the intent and its stored result are both missing".to_owned(),
-        CallError::Failed(_) | CallError::KeyReused => error.to_string(),
+        StorageError::Conflict { .. } => "the intent and its stored result are both missing".to_owned(),
+        StorageError::Failed(_) | StorageError::KeyReused => error.to_string(),
         _ => return StorageError::OutcomeUnknown,
     };
     // This error is not transient and needs an operator.
@@ -397,7 +397,7 @@ fn intent_values(intent: &Intent) -> Vec<Value> {
 
 fn read_intent(shard: u32, row: &Row) -> Result<Intent, StorageError> {
     let corrupt = |problem: &str| {
-        StorageError::Internal(format!("the intent of id {} has {problem}", row.int(0).unwrap_or(0)))
+        StorageError::Failed(format!("the intent of id {} has {problem}", row.int(0).unwrap_or(0)))
     };
     let uid = row.blob(2)?.try_into().map_err(|_| corrupt("a number of the wrong length"))?;
     let (id1, atype_1, id2, inverse) = (id(row, 6)?, atype(row, 7)?, id(row, 8)?, opt_atype(row, 9)?);

@@ -126,5 +126,5 @@ fn read_state(row: &Row) -> Result<IndexState, StorageError> {
 }
 
 fn invalid_state(error: serde_json::Error) -> StorageError {
-    StorageError::Internal(format!("the state of an index is invalid: {error}"))
+    StorageError::Failed(format!("the state of an index is invalid: {error}"))
 }

@@ -3,7 +3,7 @@
 use seawall_store::{Op, Sql, Value};
 
 use super::plan::EdgeKey;
-use super::{Attempt, Fence, IdPair, ShardError, Storage, StorageError, batch};
+use super::{Attempt, Fence, IdPair, ShardError, Storage, StorageError, WriteError, batch};
 use crate::call::Edge;
 use crate::message::ChangeRecord;
 use crate::transaction::{Access, Row};
@@ -80,6 +80,6 @@ impl Storage {
             Attempt::Conflict(Some(row)) => self.wait_for_row(fence, row, deadline).await,
             Attempt::Conflict(None) => {}
         }
-        Err(ShardError { shard, error: StorageError::Busy })
+        Err(ShardError { shard, error: WriteError::Store(StorageError::Busy) })
     }
 }

@@ -7,7 +7,6 @@ use seawall_cluster::ownership::Range;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Batch, Committed, Epoch, Op, Position, Sql, Value, WriteOutcome};
 
-use super::error::CallError;
 use super::rows::int;
 use super::{IndexState, OWNER_SCOPE, Storage, StorageError, WRITE_TIMEOUT, events};
 
@@ -78,10 +77,10 @@ impl Storage {
         match self.commit(first, deadline, true, build).await {
             (Ok(_), _) => Ok(true),
             // A resubmission after an unknown outcome may conflict with its own first attempt.
-            (Err(CallError::Conflict { .. }), repeated) => {
+            (Err(StorageError::Conflict { .. }), repeated) => {
                 Ok(repeated && self.schema().await?.as_ref() == Some(new))
             }
-            (Err(error), _) => Err(error.into()),
+            (Err(error), _) => Err(error),
         }
     }
 

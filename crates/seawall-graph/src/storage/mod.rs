@@ -43,17 +43,17 @@ use seawall_store::{
 };
 use tokio::sync::{Notify, watch};
 
-pub use error::{ShardError, StorageError};
+pub use error::{ShardError, WriteError};
 pub(crate) use indexes::{IndexPhase, IndexState};
 pub use metadata::StoredSchema;
 pub(crate) use plan::EdgeKey;
+pub use seawall_store::StorageError;
 pub use tables::{OWNER_SCOPE, OWNERSHIP, SCHEMA, SET};
 pub(crate) use transaction::{Attempt, Settled};
 
 use crate::call::{AssocType, Data, Idempotency, ObjectType, Time, Version};
 use crate::id::{Id, LogicalShard};
 use crate::message::Change;
-use error::CallError;
 
 /// Timeout of a read, after which the store counts as failing. A point read takes microseconds; after a
 /// second, a stale cached result is more useful.
@@ -334,17 +334,17 @@ impl Storage {
         deadline: Deadline,
         conflicts_on_repeat: bool,
         mut build: impl FnMut() -> Batch,
-    ) -> (Result<Committed, CallError>, bool) {
+    ) -> (Result<Committed, StorageError>, bool) {
         let batch = build();
         let may_repeat = conflicts_on_repeat || batch.key.is_some();
         let first = self.try_commit(shard, deadline, batch).await;
-        let is_unknown = matches!(first, Err(CallError::OutcomeUnknown));
+        let is_unknown = matches!(first, Err(StorageError::OutcomeUnknown));
         if !is_unknown || !may_repeat || deadline.is_past(self.clock.now()) {
             return (first, false);
         }
 
         let second = self.try_commit(shard, deadline, build()).await;
-        (second.map_err(CallError::after_unknown_outcome), true)
+        (second.map_err(StorageError::after_unknown_outcome), true)
     }
 
     async fn try_commit(
@@ -352,10 +352,10 @@ impl Storage {
         shard: &Shard,
         deadline: Deadline,
         mut batch: Batch,
-    ) -> Result<Committed, CallError> {
+    ) -> Result<Committed, StorageError> {
         batch.owned.take_if(|_| self.skips_fencing);
         if deadline.is_past(self.clock.now()) {
-            return Err(CallError::Timeout);
+            return Err(StorageError::Timeout);
         }
         // A caller with no time to spare must not make the shard look as if it failed.
         let writing = shard.write_with_grace(batch, deadline.at, WRITE_TIMEOUT);
@@ -363,7 +363,7 @@ impl Storage {
         match Committed::from_written(
             shard.timeout(WRITE_TIMEOUT, writing).await.unwrap_or(WriteOutcome::Unknown),
         ) {
-            Err(CallError::Busy) if deadline.is_past(self.clock.now()) => Err(CallError::Timeout),
+            Err(StorageError::Busy) if deadline.is_past(self.clock.now()) => Err(StorageError::Timeout),
             other => other,
         }
     }

@@ -6,7 +6,7 @@
 use seawall_store::{Event, Op, Sql, Value};
 
 use super::rows::{atype, id};
-use super::{EdgeKey, Fence, ShardError, Storage, StorageError};
+use super::{EdgeKey, Fence, ShardError, Storage, StorageError, WriteError};
 use crate::call::AssocType;
 use crate::id::Id;
 
@@ -81,7 +81,7 @@ impl Storage {
         Ok(Some(EdgeKey { id1, atype: atype(row, 0)?, id2: id(row, 1)? }))
     }
 
-    pub(crate) async fn finish_purge(&self, fence: &dyn Fence, id: Id) -> Result<(), StorageError> {
+    pub(crate) async fn finish_purge(&self, fence: &dyn Fence, id: Id) -> Result<(), WriteError> {
         let op = Op::any(&FINISH, vec![id.hk().into(), id.into()]);
         self.commit_step(fence, id.hk(), vec![op]).await.map(drop).map_err(|failed| failed.error)
     }
@@ -97,7 +97,7 @@ impl Storage {
             if self.is_purged(edge.id1).await? {
                 return Err(ShardError {
                     shard: self.shard_of(edge.id1),
-                    error: StorageError::Purged(edge.id1),
+                    error: WriteError::Purged(edge.id1),
                 });
             }
         }

@@ -9,7 +9,6 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::limits::{IDEMPOTENCY_KEPT, ROWS_MAX};
 use seawall_store::{Op, Sql};
 
-use super::error::CallError;
 use super::{Fence, IdPair, Intent, PlannedWrite, ShardError, Storage, StorageError, batch};
 use crate::call::{Data, Idempotency, Time, WriteResult};
 use crate::message::Changeset;
@@ -43,7 +42,7 @@ impl Storage {
         let probe = || batch(fence, shard, id.hk(), Some(key), vec![Op::one(&PROBE, Vec::new())], Vec::new());
         let committed = match self.commit(shard, deadline, false, probe).await.0 {
             Ok(committed) => committed,
-            Err(CallError::Conflict { .. }) => return Ok(None),
+            Err(StorageError::Conflict { .. }) => return Ok(None),
             Err(error) => return Err(ShardError { shard: shard.index(), error: error.into() }),
         };
         // The number of statements tells the forms apart: one records an intent, and an edge takes two.

@@ -75,5 +75,5 @@ pub(super) fn version(row: &Row, column: usize) -> Result<Version, StorageError>
 pub(super) fn int<T: TryFrom<i64>>(row: &Row, column: usize) -> Result<T, StorageError> {
     let number = row.int(column)?;
     T::try_from(number)
-        .map_err(|_| StorageError::Internal(format!("column {column} is out of range: {number}")))
+        .map_err(|_| StorageError::Failed(format!("column {column} is out of range: {number}")))
 }

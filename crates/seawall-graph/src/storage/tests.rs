@@ -306,7 +306,10 @@ async fn failed_later_step_leaves_intent_and_unknown_outcome() {
     epochs[fixture.storage.shard_of(pair.high) as usize] = Epoch(99);
     let written = fixture.storage.write(&epochs, &add(id1, id2, 5), key(1), fixture.deadline()).await;
     let high = fixture.storage.shard_of(pair.high);
-    assert_eq!(written, Err(ShardError { shard: high, error: StorageError::OutcomeUnknown }));
+    assert_eq!(
+        written,
+        Err(ShardError { shard: high, error: WriteError::Store(StorageError::OutcomeUnknown) })
+    );
     assert_eq!(fixture.intents().await, 1);
     // If the first step is rejected, no intent is recorded.
     let low = fixture.storage.shard_of(pair.low);
@@ -314,7 +317,7 @@ async fn failed_later_step_leaves_intent_and_unknown_outcome() {
     epochs[low as usize] = Epoch(99);
     let written =
         fixture.storage.write(&epochs, &add(id1, fixture.id(1, 2), 5), key(2), fixture.deadline()).await;
-    assert_eq!(written, Err(ShardError { shard: low, error: StorageError::Fenced }));
+    assert_eq!(written, Err(ShardError { shard: low, error: WriteError::Store(StorageError::Fenced) }));
     assert_eq!(fixture.intents().await, 1);
     assert_eq!(fixture.write(&add(id1, id2, 5), key(1)).await.result, AssocAdded(true));
     assert_eq!(fixture.time(id1, A, id2, B).await, Some(5));
@@ -333,7 +336,7 @@ async fn corrupt_intent_row_is_rejected() {
             batch(&fixture.epochs, shard, shard.hk_min(), None, vec![Op::one(&CORRUPT, args)], vec![]);
         fixture.storage.commit(shard, fixture.deadline(), false, || corrupt.clone()).await.0.unwrap();
         let found = fixture.storage.intents(intent.shard, Wall(i64::MAX), 9).await;
-        assert!(matches!(found, Err(StorageError::Internal(_))), "{found:?}");
+        assert!(matches!(found, Err(StorageError::Failed(_))), "{found:?}");
     }
 }
 

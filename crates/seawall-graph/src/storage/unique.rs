@@ -82,6 +82,6 @@ impl Storage {
 fn entry(row: &Row) -> Result<(UniqueKey, Id), StorageError> {
     let index = IndexId { otype: otype(row, 0)?, field: int(row, 1)? };
     let digest = <[u8; 16]>::try_from(row.blob(2)?)
-        .map_err(|_| StorageError::Internal("a unique value has a digest of the wrong length".to_owned()))?;
+        .map_err(|_| StorageError::Failed("a unique value has a digest of the wrong length".to_owned()))?;
     Ok((UniqueKey { index, digest }, id(row, 3)?))
 }

@@ -3,11 +3,11 @@
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Committed, Op, Position, Shard, Sql, Value};
 
-use super::error::{CallError, ShardError};
+use super::error::ShardError;
 use super::plan::{self, EdgeKey, EdgeOps};
 use super::rows::{id, version};
 use super::transaction::row_guard;
-use super::{Fence, PlannedWrite, Storage, StorageError, batch, events};
+use super::{Fence, PlannedWrite, Storage, StorageError, WriteError, batch, events};
 use crate::call::{Data, Idempotency, Time, Version, WriteResult};
 use crate::id::Id;
 use crate::limits::UPDATE_ATTEMPTS_MAX;
@@ -67,7 +67,7 @@ impl Storage {
             }
             (Some(edge_ops), None) => {
                 let result = self.write_edges(fence, planned, &edge_ops, Vec::new(), key, deadline).await;
-                if matches!(result, Err(CallError::Conflict { .. })) {
+                if matches!(result, Err(StorageError::Conflict { .. })) {
                     Box::pin(self.check_not_purged(&edge_ops.puts)).await?;
                 }
                 result.map_err(ShardError::on(self.shard_of(planned.id())))
@@ -97,18 +97,18 @@ impl Storage {
             };
             if let Some(pair) = pair {
                 match self.write_cross_shard(fence, pair, planned, existing, key, deadline).await {
-                    Err(ShardError { error: StorageError::EdgeChanged, .. }) => continue,
+                    Err(ShardError { error: WriteError::EdgeChanged, .. }) => continue,
                     other => return other,
                 }
             }
             let Some(edge_ops) = EdgeOps::from_write(planned, &existing) else { break };
             let guards = vec![old.guard(&existing)];
             match self.write_edges(fence, planned, &edge_ops, guards, key, deadline).await {
-                Err(CallError::Conflict { .. }) => Box::pin(self.check_not_purged(&edge_ops.puts)).await?,
+                Err(StorageError::Conflict { .. }) => Box::pin(self.check_not_purged(&edge_ops.puts)).await?,
                 other => return other.map_err(ShardError::on(shard)),
             }
         }
-        Err(ShardError { shard, error: StorageError::Busy })
+        Err(ShardError { shard, error: WriteError::Store(StorageError::Busy) })
     }
 
     /// Handles a type change of a missing edge. With an idempotency key, stores that result, or replays the
@@ -170,7 +170,7 @@ impl Storage {
         guards: Vec<Op>,
         key: Option<Idempotency>,
         deadline: Deadline,
-    ) -> Result<Changeset, CallError> {
+    ) -> Result<Changeset, StorageError> {
         let id = planned.id();
         let shard = self.shard_for(id);
         let mut lists = Vec::new();
@@ -186,7 +186,6 @@ impl Storage {
             return Ok(no_changes(WriteResult::AssocChanged(false), true));
         }
         build_changeset(planned, &[(shard.index(), lists, committed)])
-            .map_err(|error| CallError::Failed(error.to_string()))
     }
 
     async fn write_object(
@@ -211,8 +210,8 @@ impl Storage {
         };
         let guard = row_guard(RowKey::Object(id));
         match self.commit_unlocked(fence, guard, shard, deadline, conflicts_on_repeat, build).await {
-            (Ok(committed), _) => object_committed(planned, shard, &committed),
-            (Err(CallError::Conflict { .. }), repeated) => {
+            (Ok(committed), _) => object_committed(planned, shard, &committed).map_err(WriteError::from),
+            (Err(StorageError::Conflict { .. }), repeated) => {
                 let found = self.object(id).await.map_err(ShardError::on(shard.index()))?;
                 resolve_conflict(planned, repeated && key.is_none(), shard, found)
             }
@@ -243,7 +242,7 @@ pub(super) fn build_changeset(
     if has_result {
         Ok(changeset)
     } else {
-        Err(StorageError::Internal("no batch has a result for the requested edge".to_owned()))
+        Err(StorageError::Failed("no batch has a result for the requested edge".to_owned()))
     }
 }
 
@@ -283,7 +282,7 @@ fn object_committed(
         let unchanged = no_changes(WriteResult::ObjectDeleted(false), committed.replayed);
         return match planned {
             PlannedWrite::ObjectDelete { .. } => Ok(unchanged),
-            _ => Err(StorageError::Internal("the statement returned no row".to_owned())),
+            _ => Err(StorageError::Failed("the statement returned no row".to_owned())),
         };
     };
     // A replay returns the original id, not the one generated for the retry.
@@ -317,7 +316,7 @@ fn resolve_conflict(
     was_resubmitted: bool,
     shard: &Shard,
     (state, at): (ObjectState, Position),
-) -> Result<Changeset, StorageError> {
+) -> Result<Changeset, WriteError> {
     let id = planned.id();
     let before = match planned {
         PlannedWrite::ObjectReplace { if_version, .. } => *if_version,
@@ -329,11 +328,11 @@ fn resolve_conflict(
         return Ok(object_changeset(planned, shard, id, version, Some(state), at, false));
     }
     match (planned, &state.object) {
-        (PlannedWrite::ObjectAdd { .. }, _) => Err(StorageError::IdUsed),
-        (_, None) => Err(StorageError::NoObject),
+        (PlannedWrite::ObjectAdd { .. }, _) => Err(WriteError::IdUsed),
+        (_, None) => Err(WriteError::NoObject),
         (PlannedWrite::ObjectReplace { otype, .. }, Some((found, _))) if found != otype => {
-            Err(StorageError::WrongType)
+            Err(WriteError::WrongType)
         }
-        _ => Err(StorageError::VersionConflict { current: state.version }),
+        _ => Err(WriteError::VersionConflict { current: state.version }),
     }
 }

@@ -12,7 +12,7 @@ use seawall_graph::id::{Id, LogicalShard};
 use seawall_graph::limits::{EDGE_DATA_MAX, OBJECT_DATA_MAX, RANGE_MAX};
 use seawall_graph::message::{Change, Changeset, ListHead, ObjectState, PointQuery, RangeQuery};
 use seawall_graph::storage::{
-    ChangeBatch, PlannedWrite, SCHEMA, SET, Storage, StorageError, StoredSchema, shard_for_key,
+    ChangeBatch, PlannedWrite, SCHEMA, SET, Storage, StorageError, StoredSchema, WriteError, shard_for_key,
 };
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono};
@@ -71,7 +71,7 @@ impl StorageFixture {
         &self,
         planned: &PlannedWrite,
         key: Option<Idempotency>,
-    ) -> Result<Changeset, StorageError> {
+    ) -> Result<Changeset, WriteError> {
         let written = self.storage.write(&self.epochs, planned, key, self.deadline()).await;
         written.map_err(|shard_error| shard_error.error)
     }
@@ -171,7 +171,7 @@ async fn object_version_increments_and_id_is_never_reused() {
     assert_eq!(fixture.object(id).await, tombstone);
     let retry = fixture.write(PlannedWrite::ObjectDelete { id }).await;
     assert_eq!((retry.result, retry.changes), (ObjectDeleted(false), vec![]));
-    assert_eq!(fixture.try_write(&object(id, "x"), None).await, Err(StorageError::IdUsed));
+    assert_eq!(fixture.try_write(&object(id, "x"), None).await, Err(WriteError::IdUsed));
     let changes = fixture.changes(1).await;
     assert_eq!(changes.iter().map(|n| n.1.version().0).collect::<Vec<_>>(), [1, 2, 3, 4]);
     assert_eq!(changes[0], (created.changes[0].position, change(1, None)), "stream events only invalidate");
@@ -185,19 +185,19 @@ async fn conflicting_replace_reports_the_cause() {
     fixture.write(object(id, "one")).await;
     let current = Version(1);
     for (planned, expected) in [
-        (replace(id, "x", Some(2)), StorageError::VersionConflict { current }),
-        (replace(id, "x", Some(0)), StorageError::VersionConflict { current }),
-        (replace(id, "x", Some(u64::MAX)), StorageError::VersionConflict { current }),
-        (replace(other, "x", None), StorageError::NoObject),
+        (replace(id, "x", Some(2)), WriteError::VersionConflict { current }),
+        (replace(id, "x", Some(0)), WriteError::VersionConflict { current }),
+        (replace(id, "x", Some(u64::MAX)), WriteError::VersionConflict { current }),
+        (replace(other, "x", None), WriteError::NoObject),
         (
             PlannedWrite::ObjectReplace { id, otype: ObjectType(2), data: data("x"), if_version: None },
-            StorageError::WrongType,
+            WriteError::WrongType,
         ),
     ] {
         assert_eq!(fixture.try_write(&planned, None).await, Err(expected), "{planned:?}");
     }
     fixture.write(PlannedWrite::ObjectDelete { id }).await;
-    assert_eq!(fixture.try_write(&replace(id, "x", None), None).await, Err(StorageError::NoObject));
+    assert_eq!(fixture.try_write(&replace(id, "x", None), None).await, Err(WriteError::NoObject));
     assert_eq!(fixture.object(id).await.version, Version(2));
 }
 
@@ -342,7 +342,7 @@ async fn same_key_replays_the_same_result() {
                 );
             }
             let other = fixture.try_write(planned, key(n, 2)).await;
-            assert_eq!(other, Err(StorageError::KeyReused), "{planned:?}");
+            assert_eq!(other, Err(WriteError::Store(StorageError::KeyReused)), "{planned:?}");
         }
         assert_eq!(fixture.list(a, LOVES).await, before, "nothing was applied twice");
     }
@@ -503,7 +503,11 @@ async fn writes_with_an_old_epoch_are_fenced() {
         fixture.write(add(a, LIKES, b, 1)).await;
         let new = fixture.storage.claim().await.unwrap();
         for planned in [object(a, "x"), add(a, LIKES, b, 2), delete(a, LIKES, b), add(a, READ, b, 3)] {
-            assert_eq!(fixture.try_write(&planned, None).await, Err(StorageError::Fenced), "{planned:?}");
+            assert_eq!(
+                fixture.try_write(&planned, None).await,
+                Err(WriteError::Store(StorageError::Fenced)),
+                "{planned:?}"
+            );
         }
         assert_eq!(fixture.list(a, LIKES).await, (1, 1, vec![(b, 1)]));
         let by_new =
@@ -511,7 +515,11 @@ async fn writes_with_an_old_epoch_are_fenced() {
         assert_eq!(by_new.result, AssocAdded(false));
         let without_epoch =
             fixture.storage.write(&Vec::new(), &add(a, LIKES, b, 2), None, fixture.deadline()).await;
-        assert_eq!(without_epoch.unwrap_err().error, StorageError::Fenced, "a missing epoch is fenced");
+        assert_eq!(
+            without_epoch.unwrap_err().error,
+            WriteError::Store(StorageError::Fenced),
+            "a missing epoch is fenced"
+        );
     }
 }
 
@@ -521,7 +529,7 @@ async fn write_past_its_deadline_is_not_started() {
         let past = Deadline { at: Mono(0) };
         for planned in [object(a, "x"), add(a, LIKES, b, 2), delete(a, LIKES, b)] {
             let written = fixture.storage.write(&fixture.epochs, &planned, None, past).await;
-            assert_eq!(written.unwrap_err().error, StorageError::Timeout, "{planned:?}");
+            assert_eq!(written.unwrap_err().error, WriteError::Store(StorageError::Timeout), "{planned:?}");
         }
         assert_eq!((fixture.list(a, LIKES).await.0, fixture.object(a).await), (0, ObjectState::default()));
     }

@@ -77,20 +77,21 @@ fn url_code(reason: &UrlError) -> &'static str {
     }
 }
 
+/// The released codes are finer than [`StorageError::class`].
 fn store_problem(error: StorageError) -> Problem {
     match error {
         StorageError::BreakerOpen(remaining) => {
             unavailable("store_unavailable", "the store is unavailable").retry_in(remaining)
         }
-        StorageError::Unavailable(reason) => {
-            tracing::debug!(reason, "cannot read the store");
+        StorageError::Timeout | StorageError::Unavailable(_) => {
+            tracing::debug!(reason = error.to_string(), "cannot read the store");
             unavailable("store_unavailable", "the store is unavailable").retry_after(BUSY_RETRY_SECONDS)
         }
         StorageError::Busy => {
             unavailable("store_busy", "the store is overloaded or unreachable; nothing was written")
                 .retry_after(BUSY_RETRY_SECONDS)
         }
-        StorageError::ReadOnly => {
+        StorageError::ReadOnly | StorageError::Fenced => {
             unavailable("store_read_only", "the store is read-only; nothing was written")
                 .retry_after(READ_ONLY_RETRY_SECONDS)
         }
@@ -109,10 +110,9 @@ fn store_problem(error: StorageError) -> Problem {
             let message = "the server's clock is behind its store, so a new code could repeat a lost one; correct the clock";
             unavailable("clock_behind", message).retry_after(BUSY_RETRY_SECONDS)
         }
-        StorageError::Conflict | StorageError::KeyReused => {
-            Problem::internal("unexpected conflict from the store")
+        StorageError::Conflict { .. } | StorageError::KeyReused | StorageError::Failed(_) => {
+            error.into_problem()
         }
-        StorageError::Internal(reason) => Problem::internal(&reason),
     }
 }
 
@@ -158,6 +158,19 @@ mod tests {
         assert_eq!(retry(StorageError::Busy), Some(1));
         assert_eq!(retry(StorageError::OutcomeUnknown), Some(1));
         assert_eq!(retry(StorageError::DeadlineExceeded), None);
+    }
+
+    #[test]
+    fn store_errors_keep_their_released_codes() {
+        for (error, code) in [
+            (StorageError::Busy, "store_busy"),
+            (StorageError::Timeout, "store_unavailable"),
+            (StorageError::Fenced, "store_read_only"),
+            (StorageError::Held, "writes_held"),
+            (StorageError::Conflict { op: 0 }, "internal"),
+        ] {
+            assert_eq!(store_problem(error).code, code);
+        }
     }
 
     #[test]

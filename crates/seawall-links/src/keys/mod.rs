@@ -18,6 +18,7 @@ use seawall_net::problem::Problem;
 use seawall_net::{auth, random};
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
+use seawall_store::ErrorClass;
 
 use self::table::Table;
 use crate::api::problem;
@@ -172,7 +173,7 @@ fn not_found() -> Problem {
 }
 
 fn store_problem(error: StorageError) -> Problem {
-    let is_unknown = matches!(error, StorageError::OutcomeUnknown | StorageError::DeadlineExceeded);
+    let is_unknown = error.class() == ErrorClass::OutcomeUnknown;
     let mut problem = problem(error.into());
     if is_unknown {
         problem.message =

@@ -155,7 +155,7 @@ impl Table<'_> {
     async fn write(&self, ops: Vec<Op>, deadline: Deadline) -> Result<Option<Key>, StorageError> {
         match self.storage.write(self.shard(), &Batch::new(self.hk, ops), deadline).await {
             Ok(committed) => committed.rows.first().map_or(Ok(None), |rows| self.first(rows)),
-            Err(StorageError::Conflict) => Ok(None),
+            Err(StorageError::Conflict { .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -166,7 +166,7 @@ impl Table<'_> {
 
     fn parse(&self, row: &Row) -> Result<Key, StorageError> {
         let (expires_at, revoked_at) = (row.opt_int(6)?.map(Wall), row.opt_int(7)?.map(Wall));
-        let bad_level = || StorageError::Internal("the level of a stored key is malformed".to_owned());
+        let bad_level = || StorageError::Failed("the level of a stored key is malformed".to_owned());
         Ok(Key {
             id: row.text(0)?.to_owned(),
             name: row.text(1)?.to_owned(),

@@ -62,7 +62,7 @@ async fn passes(
     let Some(max) = target.max_visits else { return Ok(true) };
     match service.storage.count_visit(id, target.version, max, deadline).await {
         Ok(()) => Ok(true),
-        Err(StorageError::Conflict) => Ok(false),
+        Err(StorageError::Conflict { .. }) => Ok(false),
         Err(StorageError::OutcomeUnknown) => {
             Err(Problem::outcome_unknown("the visit could not be confirmed; try again"))
         }

@@ -144,7 +144,7 @@ impl Service {
         // A CDN may hold "not found" for it, or the link that it shadows.
         also.extend(self.notifications.purge(self.storage.hk(code), code));
         let written = self.storage.insert(link, key, true, also, deadline).await;
-        if matches!(written, Err(StorageError::Conflict))
+        if matches!(written, Err(StorageError::Conflict { .. }))
             && let Ok(Some(holder)) = self.storage.find(&link.id).await
         {
             return Err(LinkError::taken_by(&holder));
@@ -176,10 +176,10 @@ impl Service {
                     return Ok(written);
                 }
                 // A chance collision with an alias or an imported code.
-                Err(StorageError::Conflict) if conflicts == 0 => {}
+                Err(StorageError::Conflict { .. }) if conflicts == 0 => {}
                 // Two conflicts in a row are no accident: the store was replaced by an older copy and a newer
                 // export was imported, so the counter is behind a long run of taken codes.
-                Err(StorageError::Conflict) => {
+                Err(StorageError::Conflict { .. }) => {
                     self.allocator.discard();
                     skip = 4_u32.saturating_pow(conflicts - 1);
                 }
@@ -230,7 +230,7 @@ impl Service {
 
 fn create_error(error: StorageError) -> LinkError {
     match error {
-        StorageError::Conflict => LinkError::AliasTaken,
+        StorageError::Conflict { .. } => LinkError::AliasTaken,
         StorageError::KeyReused => LinkError::KeyReused,
         other => LinkError::Store(other),
     }

@@ -36,13 +36,12 @@ impl Cursors {
     }
 
     pub(super) fn seal(&self, position: &str) -> Result<String, StorageError> {
-        let nonce =
-            random::bytes::<NONCE_LEN>().map_err(|fault| StorageError::Internal(fault.to_string()))?;
+        let nonce = random::bytes::<NONCE_LEN>().map_err(|fault| StorageError::Failed(fault.to_string()))?;
         let mut sealed = position.as_bytes().to_vec();
         sealed.resize(PADDED_LEN.max(position.len()), b' ');
         self.key
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
-            .map_err(|_| StorageError::Internal("cannot encrypt a cursor".to_owned()))?;
+            .map_err(|_| StorageError::Failed("cannot encrypt a cursor".to_owned()))?;
 
         Ok(format!("{SEALED_PREFIX}{}", URL_SAFE_NO_PAD.encode([&nonce[..], &sealed].concat())))
     }

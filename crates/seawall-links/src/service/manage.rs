@@ -136,7 +136,7 @@ impl Service {
                     self.recache(&id.code, &written.same_code.unwrap_or_default(), written.position);
                     return Ok(written.link);
                 }
-                Err(StorageError::Conflict) => {}
+                Err(StorageError::Conflict { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }

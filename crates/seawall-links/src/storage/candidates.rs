@@ -233,5 +233,5 @@ fn row_ids(found: &SegmentMatches, part: Part) -> Vec<i64> {
 }
 
 fn damaged() -> StorageError {
-    StorageError::Internal("the search index is damaged".to_owned())
+    StorageError::Failed("the search index is damaged".to_owned())
 }

@@ -45,14 +45,14 @@ impl Storage {
         self.write(shard, &Batch::new(shard.hk_min(), vec![insert]), deadline).await?;
         self.find_secret(shard)
             .await?
-            .ok_or_else(|| StorageError::Internal("the secret is missing after it was written".to_owned()))
+            .ok_or_else(|| StorageError::Failed("the secret is missing after it was written".to_owned()))
     }
 
     async fn find_secret(&self, shard: &Shard) -> Result<Option<[u8; 16]>, StorageError> {
         let found = self.read(Priority::P0, shard, &SECRET, vec![shard.hk_min().into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
         let secret = row.blob(0)?;
-        let bad_length = |_| StorageError::Internal(format!("the secret has {} bytes, not 16", secret.len()));
+        let bad_length = |_| StorageError::Failed(format!("the secret has {} bytes, not 16", secret.len()));
         secret.try_into().map(Some).map_err(bad_length)
     }
 

@@ -56,7 +56,7 @@ impl Changes {
     pub(super) fn add(&mut self, group: &str, links: i64) -> Result<(), StorageError> {
         let Some((scope, tags)) = group.split_once(' ') else { return Ok(()) };
         let tags: Vec<String> =
-            serde_json::from_str(tags).map_err(|error| StorageError::Internal(error.to_string()))?;
+            serde_json::from_str(tags).map_err(|error| StorageError::Failed(error.to_string()))?;
 
         for tag in tags.iter().map(|tag| digest(tag)).chain([ANY_TAG]) {
             self.add_row(tag, scope, links);

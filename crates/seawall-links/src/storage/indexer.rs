@@ -180,7 +180,7 @@ impl Storage {
                 match indexed {
                     Ok(0) => {}
                     Ok(_) => pause = Duration::ZERO,
-                    Err(StorageError::Internal(error)) => tracing::warn!(shard, error, "cannot index links"),
+                    Err(StorageError::Failed(error)) => tracing::warn!(shard, error, "cannot index links"),
                     // The store reports its own failures.
                     Err(error) => tracing::debug!(shard, ?error, "cannot index links"),
                 }

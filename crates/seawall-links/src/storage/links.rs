@@ -105,12 +105,14 @@ impl Storage {
             .await
         {
             // Without an idempotency key, compare the row: if it is identical, the first attempt inserted it.
-            (Err(StorageError::Conflict), true) if !has_key => match self.find_all(code, None).await? {
-                (found, position) if found.contains(link) => {
-                    Ok(Written { link: link.clone(), same_code: Some(found), position })
+            (Err(conflict @ StorageError::Conflict { .. }), true) if !has_key => {
+                match self.find_all(code, None).await? {
+                    (found, position) if found.contains(link) => {
+                        Ok(Written { link: link.clone(), same_code: Some(found), position })
+                    }
+                    _ => Err(conflict),
                 }
-                _ => Err(StorageError::Conflict),
-            },
+            }
             (written, _) => Written::parse(written?),
         }
     }

@@ -18,14 +18,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::host::Failpoints;
-use seawall_net::tasks::Panicked;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
 use seawall_policy::{Clock, Mono, Outcome};
-use seawall_store::cache::LoadAborted;
 use seawall_store::{
-    Batch, Committed, Freshness, Mismatch, ReadError, ReadResponse, RejectReason, Row, Rows, Shard, ShardSet,
-    Spread, Sql, StorageError as CallError, Value, WriteOutcome, read_outcome,
+    Batch, Committed, Freshness, ReadResponse, RejectReason, Row, Rows, Shard, ShardSet, Spread, Sql, Value,
+    WriteOutcome, read_outcome,
 };
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -41,6 +39,7 @@ pub use revocable::CREDENTIALS;
 pub use schema::{SCHEMA, SET};
 pub(crate) use search::Search;
 pub use search::{Cursor, Index, Scan};
+pub use seawall_store::StorageError;
 pub use segment::LINKS_MAX as SEGMENT_LINKS_MAX;
 pub(crate) use terms::Term;
 
@@ -54,76 +53,12 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const SLOW_READS: usize = 4;
 const SLOW_READ: Duration = Duration::from_millis(20);
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StorageError {
-    /// The name is taken, or there is no such row.
-    Conflict,
-    /// The idempotency key belongs to another request.
-    KeyReused,
-    /// The breaker is open for this long.
-    BreakerOpen(Duration),
-    /// A read failed or timed out, for this reason.
-    Unavailable(String),
-    /// The store is overloaded.
-    Busy,
-    /// The store rejects writes: the disk is full, or it is fenced.
-    ReadOnly,
-    /// Writes are held because a region is beyond the lag bound.
-    Held,
-    /// The write may have committed; only a retry with the same key reveals it.
-    OutcomeUnknown,
-    /// The caller's deadline passed. A write that had started may still commit.
-    DeadlineExceeded,
-    /// This host's clock is behind the time that a counter of [timed ids](crate::ids) has reached.
-    ClockBehind,
-    /// An engine failure or an invalid statement; the text is for the log.
-    Internal(String),
-}
-
-impl From<CallError> for StorageError {
-    fn from(error: CallError) -> StorageError {
-        match error {
-            CallError::Busy => StorageError::Busy,
-            CallError::Timeout | CallError::Unavailable(_) => StorageError::Unavailable(error.to_string()),
-            CallError::ReadOnly | CallError::Fenced => StorageError::ReadOnly,
-            CallError::Conflict { .. } => StorageError::Conflict,
-            CallError::KeyReused => StorageError::KeyReused,
-            CallError::OutcomeUnknown => StorageError::OutcomeUnknown,
-            CallError::Failed(reason) => StorageError::Internal(reason),
-        }
-    }
-}
-
-impl From<ReadError> for StorageError {
-    fn from(error: ReadError) -> StorageError {
-        CallError::from(error).into()
-    }
-}
-
 impl From<GuardRejection> for StorageError {
     fn from(rejection: GuardRejection) -> StorageError {
         match rejection {
             GuardRejection::BreakerOpen(remaining) => StorageError::BreakerOpen(remaining),
             GuardRejection::Full => StorageError::Busy,
         }
-    }
-}
-
-impl From<LoadAborted> for StorageError {
-    fn from(error: LoadAborted) -> StorageError {
-        StorageError::Internal(error.to_string())
-    }
-}
-
-impl From<Panicked> for StorageError {
-    fn from(error: Panicked) -> StorageError {
-        StorageError::Internal(error.to_string())
-    }
-}
-
-impl From<Mismatch> for StorageError {
-    fn from(mismatch: Mismatch) -> StorageError {
-        StorageError::Internal(mismatch.to_string())
     }
 }
 
@@ -241,12 +176,9 @@ impl Storage {
         if first_attempt != Err(StorageError::OutcomeUnknown) || deadline.is_past(self.clock.now()) {
             return (first_attempt, false);
         }
-        let second = match self.write(shard, batch, deadline).await {
-            // These results reflect the first attempt. Any other error leaves its outcome unknown.
-            conclusive @ (Ok(_) | Err(StorageError::Conflict | StorageError::KeyReused)) => conclusive,
-            Err(_) => Err(StorageError::OutcomeUnknown),
-        };
-        (second, true)
+
+        let second = self.write(shard, batch, deadline).await;
+        (second.map_err(StorageError::after_unknown_outcome), true)
     }
 
     pub(crate) async fn write(
@@ -276,7 +208,7 @@ impl Storage {
         let written = guard.call(Priority::P0, write, classify).await?;
         let now = self.clock.now();
         self.metrics.store_write_seconds.observe(now.since(started).as_secs_f64());
-        Committed::from_written(written).map_err(|error| match StorageError::from(error) {
+        Committed::from_written(written).map_err(|error| match error {
             StorageError::OutcomeUnknown | StorageError::Busy if deadline.is_past(now) => {
                 StorageError::DeadlineExceeded
             }
@@ -288,7 +220,7 @@ impl Storage {
 fn first_row(rows: &[Rows]) -> Result<&Row, StorageError> {
     rows.first()
         .and_then(|r| r.first())
-        .ok_or_else(|| StorageError::Internal("the statement returned no row".to_owned()))
+        .ok_or_else(|| StorageError::Failed("the statement returned no row".to_owned()))
 }
 
 /// Classifies a write for the breaker. A conflict or an invalid statement is not a failure of the store.

@@ -85,5 +85,5 @@ fn from_json<T: DeserializeOwned + Default>(text: Option<&str>, column: &str) ->
 }
 
 fn malformed(column: &str) -> StorageError {
-    StorageError::Internal(format!("the column {column} of a stored link is malformed"))
+    StorageError::Failed(format!("the column {column} of a stored link is malformed"))
 }

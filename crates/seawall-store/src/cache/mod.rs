@@ -41,6 +41,7 @@ use seawall_policy::{Clock, Mono};
 
 use crate::files::ShardSet;
 use crate::shard::Shard;
+use crate::storage_error::StorageError;
 use crate::types::Position;
 use flight::{Flight, Flights, JoinResult};
 use follow::{Confirmation, Follower, Subscriber};
@@ -93,6 +94,12 @@ pub struct Lookup {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the cache load was aborted")]
 pub struct LoadAborted;
+
+impl From<LoadAborted> for StorageError {
+    fn from(error: LoadAborted) -> StorageError {
+        StorageError::Failed(error.to_string())
+    }
+}
 
 /// Sizes and TTLs of the tiers.
 #[derive(Debug, Clone)]

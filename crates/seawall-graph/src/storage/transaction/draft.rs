@@ -9,7 +9,7 @@ use crate::call::{Idempotency, Version};
 use crate::message::{Change, ChangeRecord};
 use crate::storage::plan::{EdgeKey, EdgeOps};
 use crate::storage::rows::{int, time_columns};
-use crate::storage::{Fence, StorageError, batch, events, purge, unique};
+use crate::storage::{Fence, StorageError, WriteError, batch, events, purge, unique};
 use crate::transaction::{Access, Effect, Row, RowKey};
 
 /// Maximum rows per batch. A row takes up to three statements, and the decision four more.
@@ -120,14 +120,10 @@ impl Draft {
         }
     }
 
-    pub(super) fn check_size(&self) -> Result<(), StorageError> {
+    pub(super) fn check_size(&self) -> Result<(), WriteError> {
         let args: usize = self.ops.iter().flat_map(|op| &op.args).map(Value::size).sum();
         let events: usize = self.events.iter().map(|(event, _)| event.size()).sum();
-        if args + events + LINEAGE_BYTES_MAX <= BATCH_BYTES_MAX {
-            Ok(())
-        } else {
-            Err(StorageError::TooLarge)
-        }
+        if args + events + LINEAGE_BYTES_MAX <= BATCH_BYTES_MAX { Ok(()) } else { Err(WriteError::TooLarge) }
     }
 
     pub(super) fn batch(&self, fence: &dyn Fence, shard: &Shard, key: Option<Idempotency>) -> Batch {

@@ -9,8 +9,7 @@ use seawall_store::{Committed, Epoch, Op, Row, Sql, Value};
 use super::draft::Draft;
 use super::{decode, encode, locks};
 use crate::message::ChangeRecord;
-use crate::storage::error::CallError;
-use crate::storage::{Fence, ShardError, Storage, StorageError, batch};
+use crate::storage::{Fence, ShardError, Storage, StorageError, WriteError, batch};
 use crate::transaction::Effect;
 
 /// Attempts to write a batch of locked rows. Each further one follows another leader's progress.
@@ -58,7 +57,7 @@ pub(crate) enum Settled {
 impl IntentId {
     pub(super) fn from_row(row: &Row) -> Result<IntentId, StorageError> {
         let uid = <[u8; 16]>::try_from(row.blob(1)?);
-        let uid = uid.map_err(|_| StorageError::Internal("a transaction has an invalid id".to_owned()))?;
+        let uid = uid.map_err(|_| StorageError::Failed("a transaction has an invalid id".to_owned()))?;
         Ok(IntentId { hk: row.int(0)?, uid })
     }
 
@@ -87,8 +86,8 @@ impl Storage {
     /// Completes or aborts every transaction in progress. It needs no fence, which any leader's next term would end.
     ///
     /// # Errors
-    /// See [`StorageError`]. It is safe to retry.
-    pub async fn settle_transactions(&self) -> Result<(), StorageError> {
+    /// See [`WriteError`]. It is safe to retry.
+    pub async fn settle_transactions(&self) -> Result<(), WriteError> {
         let unfenced = Storage { skips_fencing: true, ..self.clone() };
         let no_epochs: Vec<Epoch> = Vec::new();
         for shard in 0..self.shards() {
@@ -97,7 +96,7 @@ impl Storage {
                 unfenced.settle(&no_epochs, *id, true).await.map_err(|failed| failed.error)?;
             }
             if ids.len() == ROWS_MAX {
-                return Err(StorageError::Busy);
+                return Err(StorageError::Busy.into());
             }
         }
         Ok(())
@@ -194,8 +193,8 @@ impl Storage {
             let shard = self.set.of(draft.hk);
             match self.commit_dependent(fence, &draft, None, self.internal_deadline(shard), true).await {
                 Ok(committed) => return draft.changes(shard.index(), &committed),
-                Err(CallError::Conflict { .. }) => self.retain_locked(shard, id, &mut effects).await?,
-                Err(error) => return Err(error.into()),
+                Err(StorageError::Conflict { .. }) => self.retain_locked(shard, id, &mut effects).await?,
+                Err(error) => return Err(error),
             }
         }
         Err(StorageError::Busy)

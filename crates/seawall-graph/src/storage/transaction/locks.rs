@@ -12,7 +12,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::draft::expect_none;
 use super::intent::{IntentId, Settled};
 use crate::id::Id;
-use crate::storage::error::CallError;
 use crate::storage::{Fence, IdPair, ShardError, Storage, StorageError};
 use crate::transaction::{Effect, RowKey};
 
@@ -98,7 +97,7 @@ impl Storage {
         deadline: Deadline,
         conflicts_on_repeat: bool,
         mut build: impl FnMut() -> Batch,
-    ) -> (Result<Committed, CallError>, bool) {
+    ) -> (Result<Committed, StorageError>, bool) {
         // Past the deadline, `commit` fails.
         loop {
             let mut guard_index = 0;
@@ -109,7 +108,7 @@ impl Storage {
                 batch
             };
             let outcome = self.commit(shard, deadline, conflicts_on_repeat, guarded).await;
-            if !matches!(outcome.0, Err(CallError::Conflict { op }) if op == guard_index) {
+            if !matches!(outcome.0, Err(StorageError::Conflict { op }) if op == guard_index) {
                 return outcome;
             }
             Box::pin(self.wait_for_lock(fence, shard, &guard, deadline)).await;

@@ -39,8 +39,7 @@ use self::intent::IntentId;
 pub(crate) use self::intent::Settled;
 pub(super) use self::locks::{pair_guard, row_guard};
 use self::receipt::Receipt;
-use super::error::CallError;
-use super::{Fence, IdPair, ShardError, Storage, StorageError};
+use super::{Fence, IdPair, ShardError, Storage, StorageError, WriteError};
 use crate::call::Idempotency;
 use crate::id::Id;
 use crate::transaction::{Access, Effect, OperationResult, Row, RowKey, TransactionResult};
@@ -119,7 +118,7 @@ impl Storage {
         key: Option<Idempotency>,
         accesses: Vec<Access>,
         results: Vec<OperationResult>,
-    ) -> Result<Commit, StorageError> {
+    ) -> Result<Commit, WriteError> {
         let id = IntentId { hk: home.hk(), uid: self.generate_key(IdPair::new(home, home)).key };
         let receipt = Receipt::new(id, results, &accesses);
         let mut decision = Draft::new(id.hk);
@@ -165,7 +164,7 @@ impl Storage {
 
         let committed = match self.decide(fence, &commit, deadline).await {
             Ok(committed) => committed,
-            Err(CallError::Conflict { op }) => {
+            Err(StorageError::Conflict { op }) => {
                 self.abort(fence, &commit).await.map_err(before_decision)?;
                 return Ok(Attempt::Conflict(commit.decision.row_of(op)));
             }
@@ -219,7 +218,7 @@ impl Storage {
         let shard = self.set.of(first.hk());
         match self.try_commit(shard, deadline, draft.batch(fence, shard, None)).await {
             Ok(_) => Ok(None),
-            Err(CallError::Conflict { op }) => Ok(Some(draft.row_of(op).unwrap_or(first))),
+            Err(StorageError::Conflict { op }) => Ok(Some(draft.row_of(op).unwrap_or(first))),
             Err(error) => Err(ShardError { shard: shard.index(), error: error.into() }),
         }
     }
@@ -230,7 +229,7 @@ impl Storage {
         fence: &dyn Fence,
         commit: &Commit,
         deadline: Deadline,
-    ) -> Result<Committed, CallError> {
+    ) -> Result<Committed, StorageError> {
         if commit.locked.is_empty() {
             let home = self.set.of(commit.id.hk);
             let build = || commit.decision.batch(fence, home, commit.key);
@@ -265,26 +264,26 @@ impl Storage {
 
 /// Only the deciding batch commits a transaction, whatever the outcome of the others.
 fn before_decision(mut failed: ShardError) -> ShardError {
-    if failed.error == StorageError::OutcomeUnknown {
-        failed.error = StorageError::Unavailable("a commit was not confirmed".to_owned());
+    if failed.error == WriteError::Store(StorageError::OutcomeUnknown) {
+        failed.error = StorageError::Unavailable("a commit was not confirmed".to_owned()).into();
     }
     failed
 }
 
 /// The transaction has committed, but the caller cannot yet read all of it.
 fn after_decision(failed: ShardError) -> ShardError {
-    if let StorageError::Internal(reason) = &failed.error {
+    if let WriteError::Store(StorageError::Failed(reason)) = &failed.error {
         tracing::error!(%reason, "cannot complete a transaction; the repair scan will keep retrying");
     }
-    ShardError { shard: failed.shard, error: StorageError::OutcomeUnknown }
+    ShardError { shard: failed.shard, error: WriteError::Store(StorageError::OutcomeUnknown) }
 }
 
 fn encode(value: &impl Serialize) -> Result<Vec<u8>, StorageError> {
     rmp_serde::to_vec(value)
-        .map_err(|error| StorageError::Internal(format!("cannot encode a transaction: {error}")))
+        .map_err(|error| StorageError::Failed(format!("cannot encode a transaction: {error}")))
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StorageError> {
     rmp_serde::from_slice(bytes)
-        .map_err(|error| StorageError::Internal(format!("cannot decode a stored transaction: {error}")))
+        .map_err(|error| StorageError::Failed(format!("cannot decode a stored transaction: {error}")))
 }

@@ -10,8 +10,7 @@ use seawall_store::{Committed, Shard, Sql};
 
 use super::draft::{Draft, expect_none};
 use crate::call::Idempotency;
-use crate::storage::error::CallError;
-use crate::storage::{Fence, Storage};
+use crate::storage::{Fence, Storage, StorageError};
 
 /// A lineage is three 64-bit numbers as text.
 pub(super) const LINEAGE_BYTES_MAX: usize = 64;
@@ -30,7 +29,7 @@ impl Storage {
         key: Option<Idempotency>,
         deadline: Deadline,
         conflicts_on_repeat: bool,
-    ) -> Result<Committed, CallError> {
+    ) -> Result<Committed, StorageError> {
         let shard = self.set.of(draft.hk);
         // Past the deadline, `commit` fails.
         loop {
@@ -44,14 +43,14 @@ impl Storage {
             };
 
             let (outcome, _) = self.commit(shard, deadline, conflicts_on_repeat, guarded).await;
-            if !matches!(outcome, Err(CallError::Conflict { op }) if op == guard_index) {
+            if !matches!(outcome, Err(StorageError::Conflict { op }) if op == guard_index) {
                 return outcome;
             }
             Box::pin(self.confirm_lineage(shard)).await?;
         }
     }
 
-    async fn confirm_lineage(&self, shard: &Shard) -> Result<(), CallError> {
+    async fn confirm_lineage(&self, shard: &Shard) -> Result<(), StorageError> {
         // Before the other reads, so that a promotion between them leaves an outdated value.
         let lineage = self.lineage(shard).await?;
         for index in 0..self.shards() {
@@ -66,7 +65,7 @@ impl Storage {
     }
 
     /// Empty if the shard has none, as on SQLite.
-    async fn lineage(&self, shard: &Shard) -> Result<String, CallError> {
+    async fn lineage(&self, shard: &Shard) -> Result<String, StorageError> {
         let found = self.read_raw(shard, &OTHER_LINEAGE, vec!["".into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(String::new()) };
         Ok(row.text(0)?.to_owned())

@@ -16,7 +16,6 @@ use super::{Commit, after_decision, decode, encode};
 use crate::call::{Idempotency, Key};
 use crate::id::Id;
 use crate::message::{Change, ChangeRecord};
-use crate::storage::error::CallError;
 use crate::storage::resharded::PROBE;
 use crate::storage::{Fence, ShardError, Storage, StorageError, batch, rows};
 use crate::transaction::{Access, OperationResult, Row, TransactionResult};
@@ -111,7 +110,7 @@ impl Storage {
             Ok(committed) => {
                 self.replay_receipt(fence, home.hk(), &committed).await.map(Some).map_err(after_decision)
             }
-            Err(CallError::Conflict { .. }) => Ok(None),
+            Err(StorageError::Conflict { .. }) => Ok(None),
             Err(error) => Err(ShardError { shard: shard.index(), error: error.into() }),
         }
     }

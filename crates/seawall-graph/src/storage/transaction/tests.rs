@@ -27,7 +27,7 @@ fn create(fixture: &Fixture, home: Id, new: Id) -> Commit {
     fixture.storage.plan_commit(home, key(1), accesses, vec![RESULT]).unwrap()
 }
 
-async fn run(fixture: &Fixture, draft: &Draft, key: Option<Idempotency>) -> Result<(), CallError> {
+async fn run(fixture: &Fixture, draft: &Draft, key: Option<Idempotency>) -> Result<(), StorageError> {
     let shard = fixture.storage.set.of(draft.hk);
     fixture
         .storage
