@@ -1,5 +1,6 @@
 //! The reads and writes that systems make: bounded in time, and with a `Result` for an outcome.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use seawall_policy::{Mono, Outcome};
@@ -8,7 +9,7 @@ use crate::files::ShardSet;
 use crate::read_request::ReadError;
 use crate::shard::Shard;
 use crate::storage_error::StorageError;
-use crate::types::{Batch, Freshness, Position, Sql, WriteOutcome};
+use crate::types::{Batch, Freshness, Position, ReadResponse, Sql, WriteOutcome};
 use crate::value::{Rows, Value};
 
 /// A batch that is durable.
@@ -46,8 +47,20 @@ impl Shard {
         args: Vec<Value>,
         limit: Duration,
     ) -> Result<Rows, StorageError> {
-        let read = self.timeout(limit, self.read(Freshness::Primary, sql, args));
-        Ok(read.await.unwrap_or(Err(ReadError::Deadline))?.rows)
+        Ok(self.read_within(Freshness::Primary, sql, args, limit).await?.rows)
+    }
+
+    /// A [read](Shard::read) that fails with [`ReadError::Deadline`] after `limit`.
+    pub async fn read_within(
+        &self,
+        freshness: Freshness,
+        sql: &'static Sql,
+        args: Vec<Value>,
+        limit: Duration,
+    ) -> Result<ReadResponse<Rows>, ReadError> {
+        // Pinned here, so that the timeout's future holds no copy of it.
+        let read = pin!(self.read(freshness, sql, args));
+        self.timeout(limit, read).await.unwrap_or(Err(ReadError::Deadline))
     }
 }
 

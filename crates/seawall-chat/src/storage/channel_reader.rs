@@ -69,8 +69,7 @@ impl ChannelReader<'_> {
         };
 
         let args = [self.hk.into(), self.channel.into()].into_iter().chain(rest).collect();
-        let read = self.shard.read(freshness, sql, args);
-        let read = async { self.shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline)) };
+        let read = self.shard.read_within(freshness, sql, args, READ_TIMEOUT);
         let found = self.storage.guard_read(self.hk, read).await?;
 
         self.oldest_read.fetch_min(found.at.0, Ordering::Relaxed);

@@ -89,8 +89,8 @@ impl Guards {
         let reads = async {
             loop {
                 self.reads.until_half_open().await;
-                let read = shard.timeout(READ_TIMEOUT, shard.read(Freshness::Primary, &PROBE, Vec::new()));
-                drop(self.read(async { read.await.unwrap_or(Err(ReadError::Deadline)) }).await);
+                let read = shard.read_within(Freshness::Primary, &PROBE, Vec::new(), READ_TIMEOUT);
+                drop(self.read(read).await);
             }
         };
         let writes = async {

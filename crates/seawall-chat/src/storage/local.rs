@@ -3,7 +3,7 @@
 //! Clients present no position. They read their own writes all the same, because outside a shard's home a write is
 //! acknowledged only once the region's standby has it.
 
-use seawall_store::{Freshness, Position, ReadError, ReadResponse, Rows, Sql, Value};
+use seawall_store::{Freshness, Position, ReadResponse, Rows, Sql, Value};
 
 use super::{READ_TIMEOUT, Storage, StorageError};
 
@@ -24,8 +24,7 @@ impl Storage {
         let freshness = shard.freshness_local();
         if freshness != Freshness::Primary {
             let args = std::iter::once(hk.into()).chain(rest.iter().cloned()).collect();
-            let read = shard.timeout(READ_TIMEOUT, shard.read(freshness, sql, args));
-            let read = async { read.await.unwrap_or(Err(ReadError::Deadline)) };
+            let read = shard.read_within(freshness, sql, args, READ_TIMEOUT);
             let found = Box::pin(self.guard_read(hk, read)).await?;
             if !found.rows.is_empty() {
                 return Ok(found);

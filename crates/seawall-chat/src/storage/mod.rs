@@ -288,6 +288,5 @@ async fn read_shard(
     sql: &'static Sql,
     args: Vec<Value>,
 ) -> Result<ReadResponse<Rows>, ReadError> {
-    let read = shard.read(Freshness::Primary, sql, args);
-    shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline))
+    shard.read_within(Freshness::Primary, sql, args, READ_TIMEOUT).await
 }

@@ -38,8 +38,8 @@ use seawall_cluster::ownership::Term;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono, Wall};
 use seawall_store::{
-    Batch, Committed, Epoch, Event, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadError,
-    ReadResponse, Rows, Shard, ShardSet, Sql, Value, WriteOutcome,
+    Batch, Committed, Epoch, Event, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadResponse, Rows,
+    Shard, ShardSet, Sql, Value, WriteOutcome,
 };
 use tokio::sync::{Notify, watch};
 
@@ -312,17 +312,7 @@ impl Storage {
         sql: &'static Sql,
         args: Vec<Value>,
     ) -> Result<ReadResponse<Rows>, StorageError> {
-        Ok(self.read_raw(shard, sql, args).await?)
-    }
-
-    async fn read_raw(
-        &self,
-        shard: &Shard,
-        sql: &'static Sql,
-        args: Vec<Value>,
-    ) -> Result<ReadResponse<Rows>, ReadError> {
-        let reading = shard.read(Freshness::Primary, sql, args);
-        shard.timeout(READ_TIMEOUT, reading).await.unwrap_or(Err(ReadError::Deadline))
+        Ok(shard.read_within(Freshness::Primary, sql, args, READ_TIMEOUT).await?)
     }
 
     /// Commits a batch. If the outcome is unknown and time remains, resubmits it once to resolve that,

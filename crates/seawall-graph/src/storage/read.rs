@@ -1,6 +1,5 @@
 //! Store queries. Each is a single statement, so it sees a consistent snapshot. `hk` is the shard-key hash.
 
-use std::pin::pin;
 use std::sync::atomic::Ordering;
 
 use seawall_store::{
@@ -83,7 +82,10 @@ impl Storage {
         id: Id,
         freshness: Freshness,
     ) -> Result<(ObjectState, Position), StorageError> {
-        let found = read_at(self.shard_for(id), freshness, &OBJECT, vec![id.hk().into(), id.into()]).await?;
+        let found = self
+            .shard_for(id)
+            .read_within(freshness, &OBJECT, vec![id.hk().into(), id.into()], READ_TIMEOUT)
+            .await?;
         let Some(row) = found.rows.first() else { return Ok((ObjectState::default(), found.at)) };
         let object = if row.is_null(2) { None } else { Some((otype(row, 1)?, data(row, 2)?)) };
         Ok((ObjectState { version: version(row, 0)?, object }, found.at))
@@ -109,7 +111,7 @@ impl Storage {
     ) -> Result<(ListHead, Position), StorageError> {
         let limit = edges.clamp(1, RANGE_MAX);
         let args = vec![id1.hk().into(), id1.into(), atype.into(), i64::from(limit).into()];
-        let found = read_at(self.shard_for(id1), freshness, &HEAD, args).await?;
+        let found = self.shard_for(id1).read_within(freshness, &HEAD, args, READ_TIMEOUT).await?;
         let Some(first) = found.rows.first() else { return Ok((ListHead::default(), found.at)) };
         let (version, count) = (version(first, 0)?, int(first, 1)?);
         let rows = if first.is_null(2) { &[] } else { &found.rows[..] };
@@ -247,16 +249,6 @@ impl Storage {
             }
         }
     }
-}
-
-async fn read_at(
-    shard: &Shard,
-    freshness: Freshness,
-    sql: &'static Sql,
-    args: Vec<Value>,
-) -> Result<ReadResponse<Rows>, ReadError> {
-    let read = pin!(shard.read(freshness, sql, args));
-    shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline))
 }
 
 /// Reads many rows as fresh as the primary has them, from a standby if it has caught up.

@@ -66,7 +66,7 @@ impl Storage {
 
     /// Empty if the shard has none, as on SQLite.
     async fn lineage(&self, shard: &Shard) -> Result<String, StorageError> {
-        let found = self.read_raw(shard, &OTHER_LINEAGE, vec!["".into()]).await?;
+        let found = self.read(shard, &OTHER_LINEAGE, vec!["".into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(String::new()) };
         Ok(row.text(0)?.to_owned())
     }
