@@ -13,11 +13,10 @@ use crate::host::RestartHistory;
 use crate::ops::Ops;
 use crate::problem::Problem;
 use crate::resp::client::{Connection, Pipeline, PipelineError, PipelineReplies};
-use crate::resp::{Decoded, ProtocolError, Replies, Reply, Spec};
 use crate::routes::Routes;
 use crate::tasks::Tasks;
 use crate::telemetry::Scope;
-use crate::{resp, ws};
+use crate::ws;
 
 #[doc(hidden)]
 impl Admission {
@@ -66,56 +65,6 @@ impl Connection {
     #[deprecated = "use `send`"]
     pub async fn ask(&self, pipeline: Pipeline) -> Result<PipelineReplies, PipelineError> {
         self.send(pipeline).await
-    }
-}
-
-#[doc(hidden)]
-impl Spec {
-    #[deprecated = "use `accepts_arity`"]
-    pub fn takes(&self, arg_count: usize) -> bool {
-        self.accepts_arity(arg_count)
-    }
-}
-
-#[doc(hidden)]
-impl ProtocolError {
-    #[deprecated = "use `write_message`"]
-    pub fn words(self, out: &mut Vec<u8>) {
-        self.write_message(out)
-    }
-}
-
-#[doc(hidden)]
-impl resp::Decoder {
-    #[deprecated = "use `set_unauthenticated`"]
-    pub fn set_stranger(&mut self, is_unauthenticated: bool) {
-        self.set_unauthenticated(is_unauthenticated)
-    }
-
-    #[deprecated = "use `heap_size`"]
-    pub fn held(&self) -> usize {
-        self.heap_size()
-    }
-
-    #[deprecated = "use `decode`"]
-    pub fn take<'d>(&'d mut self, unread: &'d [u8]) -> Result<Decoded<'d>, ProtocolError> {
-        self.decode(unread)
-    }
-}
-
-#[doc(hidden)]
-impl<'o> Reply<'o> {
-    #[deprecated = "use `truncate`"]
-    pub fn cut_back(&mut self, len: usize) {
-        self.truncate(len)
-    }
-}
-
-#[doc(hidden)]
-impl<'a> Replies<'a> {
-    #[deprecated = "use `skip_value`"]
-    pub fn pass(&mut self) {
-        self.skip_value()
     }
 }
 

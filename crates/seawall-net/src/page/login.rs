@@ -20,8 +20,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::hkdf::{HKDF_SHA256, Salt};
 use seawall_policy::Clock;
 
-use super::cookie::{Cookie, cookies};
-use super::{Site, origin, redirect};
+use super::{Cookie, Site, cookies, origin, redirect};
 use crate::access::{ClientAddr, Token};
 use crate::auth;
 use crate::host::{Fault, Host};

@@ -4,7 +4,9 @@
 
 use std::sync::Arc;
 
-use super::encoder::Reply;
+use seawall_resp::encoder::Reply;
+use seawall_resp::port::Access;
+
 use crate::access::{Level, Resource, Token, TokenError, TokenFile, Tokens};
 use crate::auth;
 use crate::host::Host;
@@ -47,45 +49,8 @@ impl PortAccess {
         PortAccess { system, tokens, is_exposed, listeners: host.listeners.clone() }
     }
 
-    /// Whether every client may do everything. Without anonymous reads, a loopback port needs tokens too, because
-    /// RESP does not show that a client came through a proxy.
-    pub(super) fn is_open(&self) -> bool {
-        !self.is_exposed && (self.listeners.anonymous_reads() || self.tokens.is_empty())
-    }
-
-    /// The level for listing other clients.
-    pub(super) fn client_list_level(&self) -> Level {
-        if self.listeners.anonymous_reads() { Level::Read } else { Level::Admin }
-    }
-
     fn level_max(&self) -> Level {
         if self.listeners.node().is_isolated { Level::Read } else { Level::Admin }
-    }
-
-    pub(super) fn anonymous(&self) -> Identity {
-        let level = if self.is_open() {
-            Some(self.level_max())
-        } else {
-            self.listeners.anonymous_reads().then_some(Level::Read)
-        };
-        Identity { token: None, level, refusal: None }
-    }
-
-    /// Checks the arguments of `AUTH`. The error is the reply.
-    pub(super) fn authenticate(&self, user: Option<&[u8]>, password: &[u8]) -> Result<Identity, String> {
-        if user.is_some_and(|user| user != b"default") {
-            return Err(WRONG_PASSWORD.to_owned());
-        }
-        if self.is_open() {
-            return Ok(self.anonymous());
-        }
-        match self.tokens.authenticate(auth::parse(password).1) {
-            Ok(token) => Ok(self.identify(token)),
-            Err(TokenError::Unknown) => Err(WRONG_PASSWORD.to_owned()),
-            // Clients connect again after this error, and give up after a wrong password.
-            Err(error @ TokenError::Suspended(_)) => Err(format!("LOADING {error}")),
-            Err(error) => Err(format!("{WRONG_PASSWORD} ({error})")),
-        }
     }
 
     fn identify(&self, token: Arc<Token>) -> Identity {
@@ -122,6 +87,54 @@ impl PortAccess {
                 needed.as_str()
             )),
         }
+    }
+}
+
+impl Access for PortAccess {
+    type Identity = Identity;
+
+    /// Without anonymous reads, a loopback port needs tokens too, because RESP does not show that a client came
+    /// through a proxy.
+    fn is_open(&self) -> bool {
+        !self.is_exposed && (self.listeners.anonymous_reads() || self.tokens.is_empty())
+    }
+
+    fn anonymous(&self) -> Identity {
+        let level = if self.is_open() {
+            Some(self.level_max())
+        } else {
+            self.listeners.anonymous_reads().then_some(Level::Read)
+        };
+        Identity { token: None, level, refusal: None }
+    }
+
+    fn authenticate(&self, user: Option<&[u8]>, password: &[u8]) -> Result<Identity, String> {
+        if user.is_some_and(|user| user != b"default") {
+            return Err(WRONG_PASSWORD.to_owned());
+        }
+        if self.is_open() {
+            return Ok(self.anonymous());
+        }
+        match self.tokens.authenticate(auth::parse(password).1) {
+            Ok(token) => Ok(self.identify(token)),
+            Err(TokenError::Unknown) => Err(WRONG_PASSWORD.to_owned()),
+            // Clients connect again after this error, and give up after a wrong password.
+            Err(error @ TokenError::Suspended(_)) => Err(format!("LOADING {error}")),
+            Err(error) => Err(format!("{WRONG_PASSWORD} ({error})")),
+        }
+    }
+
+    fn must_authenticate(&self, identity: &Identity) -> bool {
+        !identity.allows(Level::Read) && (!identity.is_authenticated() || identity.is_revoked())
+    }
+
+    fn authorize_client_list(&self, identity: &Identity, reply: &mut Reply<'_>) -> bool {
+        let needed = if self.listeners.anonymous_reads() { Level::Read } else { Level::Admin };
+        let is_allowed = identity.allows(needed);
+        if !is_allowed {
+            self.deny(identity, "client|list", needed, reply);
+        }
+        is_allowed
     }
 }
 

@@ -23,12 +23,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use seawall_resp::number::{Digits, push_int};
+use seawall_resp::parser::{Replies, ReplyScanner, Value};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::number::{Digits, push_int};
-use super::parser::{Replies, ReplyScanner, Value};
 use super::trace;
 use crate::tasks::Tasks;
 use crate::trace::{Kind, Span};

@@ -32,18 +32,21 @@ use std::time::Duration;
 use seawall_policy::admission::{AdmissionRequest, Rejection};
 use seawall_policy::priority::Priority;
 use seawall_policy::shed::Decision;
+use seawall_resp::builtin::Builtin;
+use seawall_resp::clients::ClientInfo;
+use seawall_resp::command::Order;
+use seawall_resp::context::{ConnectionAction, unknown_command, wrong_arity};
+use seawall_resp::decoder::Decoder;
+use seawall_resp::encoder::{Protocol, Reply};
+use seawall_resp::port::Access;
+use seawall_resp::transaction::{Block, EXEC_WRITES};
 use tokio::time::{Instant, Sleep};
 
-use super::builtin::{Builtin, BuiltinContext, ConnectionAction, unknown_command, wrong_arity};
 use super::channel::Channel;
-use super::command::Order;
-use super::decoder::Decoder;
-use super::encoder::{Protocol, Reply};
 use super::join_all::JoinAll;
 use super::server::{Commands, DisconnectReason, Next, Port};
-use super::session::{ClientInfo, Session};
+use super::session::Session;
 use super::trace::Announced;
-use super::transaction::{Block, EXEC_WRITES};
 use crate::access::Level;
 use crate::trace::{Scoped, Span};
 
@@ -328,7 +331,7 @@ impl<C: Commands> Connection<C> {
             let needed = match verb {
                 _ if spec.order == Order::Write => Some(Level::Write),
                 Ok(_) => Some(Level::Read),
-                Err(builtin) => builtin.level(),
+                Err(builtin) => builtin.needs_access().then_some(Level::Read),
             };
             if let Some(needed) = needed.filter(|needed| !session.identity.allows(*needed)) {
                 port.access.deny(&session.identity, spec.name, needed, &mut reply);
@@ -345,7 +348,7 @@ impl<C: Commands> Connection<C> {
                 continue;
             }
             if session.block.is_some() && !verb.is_err_and(Builtin::runs_in_multi) {
-                let mut context = BuiltinContext { port: &**port, session, state, now };
+                let mut context = session.context(&**port, state, now);
                 context.enqueue(verb.err(), spec, &command, &mut reply);
                 continue;
             }
@@ -380,7 +383,7 @@ impl<C: Commands> Connection<C> {
                 },
                 Err(Builtin::Exec) if session.block.is_some() => {
                     let protocol = session.protocol;
-                    let mut context = BuiltinContext { port: &**port, session, state, now };
+                    let mut context = session.context(&**port, state, now);
                     if let Some(command) = context.exec(&batch_context, &mut reply) {
                         deferred.push((reply.len(), Deferred { command, delay, protocol, span }));
                         is_exclusive = true;
@@ -388,7 +391,7 @@ impl<C: Commands> Connection<C> {
                     }
                 }
                 Err(builtin) => {
-                    let mut context = BuiltinContext { port: &**port, session, state, now };
+                    let mut context = session.context(&**port, state, now);
                     match context.execute(builtin, &command, &mut reply) {
                         ConnectionAction::KeepOpen => {
                             decoder.set_unauthenticated(!session.identity.is_authenticated())
@@ -397,7 +400,13 @@ impl<C: Commands> Connection<C> {
                             *is_closing = true;
                             break;
                         }
+                        ConnectionAction::StartTrace => {
+                            let system = port.commands.system();
+                            session.announced =
+                                Announced::start(port.tracer.as_ref(), system, &command, &mut reply);
+                        }
                         ConnectionAction::Abort => {
+                            warn_of_http_request();
                             is_aborted = true;
                             break;
                         }
@@ -589,6 +598,14 @@ async fn with_permit<C: Commands>(
         span.inspect(|span| span.fail(prefix.trim_matches(['-', ' '])));
     }
     reply
+}
+
+#[cold]
+fn warn_of_http_request() {
+    tracing::warn!(
+        target: "seawall_net::resp::builtin",
+        "HTTP request on the RESP port, possibly a cross-protocol attack; closing the connection"
+    );
 }
 
 /// Writes the overload error. `TRYAGAIN` is Redis's prefix for a retryable error.

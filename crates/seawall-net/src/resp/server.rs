@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
 use seawall_policy::deadline::Deadline;
-use seawall_policy::{Clock, Mono};
+use seawall_policy::{Clock, Mono, Wall};
+use seawall_resp::clients::ClientList;
+use seawall_resp::decoder;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -19,14 +21,9 @@ use tokio_rustls::TlsAcceptor;
 
 use super::access::PortAccess;
 use super::channel::Channel;
-use super::command::Spec;
 use super::connection::Connection;
-use super::decoder::{self, Command};
-use super::encoder::{Protocol, Reply};
 use super::event_loop::EventLoops;
-use super::session::ClientList;
 use super::stream::Stream;
-use super::transaction::Queued;
 use crate::admission::Admission;
 use crate::host::{Drained, End, Fault, Host};
 use crate::listeners::Bound;
@@ -36,81 +33,7 @@ use crate::telemetry::{Counter, Gauge, Histogram};
 use crate::tls::NodeTls;
 use crate::trace::Tracer;
 
-/// A system's RESP commands, in addition to the built-in ones.
-pub trait Commands: Send + Sync + 'static {
-    /// Identifies one of the system's commands.
-    type Verb: Copy;
-    /// Per-connection state, kept between commands.
-    type Memory: Default + Send + Sync;
-    /// Context computed once for all commands that arrived together.
-    type Moment;
-    /// A parsed, owned command that cannot be served from memory and is deferred.
-    type Later: Send;
-
-    /// The server's name and version, for `HELLO` and `INFO`.
-    fn name(&self) -> (&'static str, &'static str);
-    /// The system whose scopes grant its commands, as `graph` in `graph:read`.
-    fn system(&self) -> &'static str {
-        "all"
-    }
-    /// All of the system's commands, for `COMMAND`.
-    fn specs(&self) -> &'static [Spec];
-    /// Looks up a command by name, ignoring case.
-    fn find(&self, name: &[u8]) -> Option<Self::Verb>;
-    /// The metadata of a command.
-    fn spec(&self, verb: Self::Verb) -> &'static Spec;
-    /// Builds the context for a batch of commands that has just arrived.
-    fn moment(&self, now: Mono, deadline: Deadline) -> Self::Moment;
-    /// Replies from memory, or defers the command. Its arity has already been checked.
-    fn answer(
-        &self,
-        verb: Self::Verb,
-        command: &Command<'_>,
-        moment: &Self::Moment,
-        state: &mut Self::Memory,
-        reply: &mut Reply<'_>,
-    ) -> Next<Self::Later>;
-    /// Runs a deferred [`Order::Free`](super::Order::Free) command, concurrently with others, and returns the
-    /// encoded reply.
-    fn wait<'a>(
-        &'a self,
-        later: Self::Later,
-        state: &'a Self::Memory,
-        protocol: Protocol,
-    ) -> impl Future<Output = Vec<u8>> + Send + 'a;
-    /// Runs any other deferred command, with exclusive use of the connection, and returns the encoded reply.
-    fn wait_alone<'a>(
-        &'a self,
-        later: Self::Later,
-        state: &'a mut Self::Memory,
-        protocol: Protocol,
-    ) -> impl Future<Output = Vec<u8>> + Send + 'a;
-    /// Receives the name from `CLIENT SETINFO LIB-NAME`, and again after `RESET` (empty if none was set).
-    fn set_library(&self, _name: &str, _state: &mut Self::Memory) {}
-    /// Whether it implements [`Commands::exec`]. If not, every command after `MULTI` is refused.
-    fn has_transactions(&self) -> bool {
-        false
-    }
-    /// Turns the commands between `MULTI` and `EXEC` into one for [`Commands::wait_alone`]. `None` aborts them.
-    fn exec(&self, _: Vec<Queued>, _: &Self::Moment, _: &mut Self::Memory) -> Option<Self::Later> {
-        None
-    }
-    /// A transaction has ended without being run.
-    fn discard(&self, _state: &mut Self::Memory) {}
-    /// The value of `DBSIZE`.
-    fn size(&self) -> u64;
-    /// Extra `INFO` sections: a name, and CRLF-terminated `name:value` lines.
-    fn sections(&self) -> Vec<(&'static str, String)>;
-}
-
-/// The result of [`Commands::answer`].
-#[derive(Debug)]
-pub enum Next<L> {
-    /// The reply was written.
-    Answered,
-    /// The command is deferred to [`Commands::wait`] or [`Commands::wait_alone`].
-    Later(L),
-}
+pub use seawall_resp::service::{Commands, Next};
 
 /// The limits of a RESP port.
 #[derive(Debug, Clone)]
@@ -453,9 +376,33 @@ impl<C: Commands> Port<C> {
     pub(super) fn deadline(&self, now: Mono) -> Deadline {
         Deadline::after(now, self.limits.deadline)
     }
+}
 
-    /// The `INFO` sections, built-in ones first.
-    pub(super) fn sections(&self, now: Mono) -> Vec<(&'static str, String)> {
+impl<C: Commands> seawall_resp::port::Port for Port<C> {
+    type Commands = C;
+    type Access = PortAccess;
+
+    fn commands(&self) -> &C {
+        &self.commands
+    }
+
+    fn access(&self) -> &PortAccess {
+        &self.access
+    }
+
+    fn clients(&self) -> &ClientList {
+        &self.clients
+    }
+
+    fn request_max(&self) -> usize {
+        self.limits.request.request_max
+    }
+
+    fn wall(&self) -> Wall {
+        self.clock.wall()
+    }
+
+    fn sections(&self, now: Mono) -> Vec<(&'static str, String)> {
         let (name, version) = self.commands.name();
         let mut server = String::new();
         let uptime = now.since(self.started_at).as_secs();
@@ -470,7 +417,7 @@ impl<C: Commands> Port<C> {
         );
         let clients = format!(
             "connected_clients:{}\r\nmaxclients:{}\r\nclient_unsent_bytes:{}\r\n",
-            self.clients.len(),
+            self.clients.count(),
             self.limits.connections_max,
             self.unsent.load(Ordering::Relaxed),
         );

@@ -1,19 +1,17 @@
-//! Per-connection state, and the client list behind `CLIENT LIST`.
+//! Per-connection state.
 
-use std::collections::BTreeMap;
-use std::fmt::Write;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use seawall_policy::Mono;
+use seawall_resp::clients::ClientInfo;
+use seawall_resp::context::BuiltinContext;
+use seawall_resp::encoder::Protocol;
+use seawall_resp::port::Port;
+use seawall_resp::service::Commands;
+use seawall_resp::transaction::Block;
 
-use super::access::Identity;
-use super::encoder::Protocol;
+use super::access::{Identity, PortAccess};
 use super::trace::Announced;
-use super::transaction::Block;
-
-/// Maximum length of a client name, library name or library version. Redis has no limit.
-const NAME_MAX: usize = 256;
 
 /// The state of one connection.
 #[derive(Debug)]
@@ -28,97 +26,15 @@ pub struct Session {
     pub(super) announced: Option<Box<Announced>>,
 }
 
-#[derive(Debug)]
-pub(super) struct ClientInfo {
-    pub(super) id: i64,
-    peer: SocketAddr,
-    local: SocketAddr,
-    connected_at: Mono,
-    attributes: Mutex<ClientAttributes>,
-}
-
-#[derive(Debug, Clone, Default)]
-pub(super) struct ClientAttributes {
-    pub(super) name: String,
-    pub(super) library: String,
-    pub(super) library_version: String,
-    pub(super) protocol: Protocol,
-}
-
-impl ClientInfo {
-    pub(super) fn attributes(&self) -> ClientAttributes {
-        self.attributes.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(super) fn update(&self, update: impl FnOnce(&mut ClientAttributes)) {
-        update(&mut self.attributes.lock().unwrap_or_else(PoisonError::into_inner));
-    }
-
-    /// Appends one line of `CLIENT LIST`, with those Redis fields that apply here.
-    pub(super) fn write_line(&self, now: Mono, out: &mut String) {
-        let ClientAttributes { name, library, library_version, protocol } = self.attributes();
-        let ClientInfo { id, peer, local, connected_at, .. } = self;
-        let age = now.since(*connected_at).as_secs();
-        let resp = protocol.number();
-        let _ = writeln!(
-            out,
-            "id={id} addr={peer} laddr={local} name={name} age={age} flags=N db=0 user=default resp={resp} \
-             lib-name={library} lib-ver={library_version}"
-        );
-    }
-}
-
-/// Accepts `text` if it is safe in a `CLIENT LIST` line: printable ASCII without spaces, up to [`NAME_MAX`]
-/// bytes.
-pub(super) fn parse_name(text: &[u8]) -> Option<String> {
-    let is_valid = text.len() <= NAME_MAX && text.iter().all(|byte| (b'!'..=b'~').contains(byte));
-    is_valid.then(|| String::from_utf8_lossy(text).into_owned())
-}
-
-/// All connections of a port, for `CLIENT LIST`.
-#[derive(Debug, Default)]
-pub(super) struct ClientList(Mutex<ClientTable>);
-
-#[derive(Debug, Default)]
-struct ClientTable {
-    last_id: i64,
-    clients: BTreeMap<i64, Arc<ClientInfo>>,
-}
-
-impl ClientList {
-    fn lock(&self) -> MutexGuard<'_, ClientTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn add(&self, peer: SocketAddr, local: SocketAddr, connected_at: Mono) -> Arc<ClientInfo> {
-        let mut table = self.lock();
-        table.last_id += 1;
-        let id = table.last_id;
-        let client = Arc::new(ClientInfo { id, peer, local, connected_at, attributes: Mutex::default() });
-        table.clients.insert(id, client.clone());
-        client
-    }
-
-    pub(super) fn remove(&self, id: i64) {
-        self.lock().clients.remove(&id);
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.lock().clients.len()
-    }
-
-    /// Formats the clients with these ids, or all clients if `ids` is empty.
-    pub(super) fn lines(&self, ids: &[i64], now: Mono) -> String {
-        // Format outside the lock, so that connections can open and close meanwhile.
-        let clients: Vec<_> = {
-            let table = self.lock();
-            match ids {
-                [] => table.clients.values().cloned().collect(),
-                ids => ids.iter().filter_map(|id| table.clients.get(id).cloned()).collect(),
-            }
-        };
-        let mut out = String::new();
-        clients.iter().for_each(|client| client.write_line(now, &mut out));
-        out
+impl Session {
+    /// Lends the state to a built-in command.
+    pub(super) fn context<'h, P: Port<Access = PortAccess>>(
+        &'h mut self,
+        port: &'h P,
+        state: &'h mut <P::Commands as Commands>::Memory,
+        now: Mono,
+    ) -> BuiltinContext<'h, P> {
+        let Session { client, protocol, identity, block, .. } = self;
+        BuiltinContext { port, client, protocol, identity, block, state, now }
     }
 }

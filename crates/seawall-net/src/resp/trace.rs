@@ -6,19 +6,18 @@
 
 use std::sync::Arc;
 
-use super::client::Pipeline;
-use super::command::Spec;
-use super::decoder::Command;
-use super::encoder::Reply;
-use super::number::parse_int;
-use crate::trace::{Context, Span, Tracer};
+use seawall_resp::builtin::Builtin;
+use seawall_resp::decoder::Command;
+use seawall_resp::encoder::Reply;
+use seawall_resp::number::parse_int;
 
-pub(super) const SPEC: Spec = Spec { name: "traceparent", arity: -3, ..Spec::NONE };
+use super::client::Pipeline;
+use crate::trace::{Context, Span, Tracer};
 
 /// The command that announces `count` others.
 pub(super) fn announce(context: &Context, count: usize) -> Pipeline {
     let (mut pipeline, state) = (Pipeline::new(), context.tracestate());
-    pipeline.command(3 + usize::from(state.is_some())).arg(SPEC.name);
+    pipeline.command(3 + usize::from(state.is_some())).arg(Builtin::TraceParent.spec().name);
     pipeline.arg(context.traceparent().encode()).number(count as u64);
     state.into_iter().for_each(|state| _ = pipeline.arg(state));
     pipeline

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use seawall_outbox::{Counts, Leased, Message, Table};
 use seawall_policy::{Clock, Wall};
+use tokio::sync::watch;
 
-use super::{Failure, Message};
 use crate::{Batch, Freshness, Mismatch, Op, ReadError, Row, Rows, Shard, Sql, Value, WriteOutcome, limits};
 
 /// The SQL of the migration that creates the table. It never changes.
@@ -124,22 +125,6 @@ impl From<Mismatch> for OutboxError {
     }
 }
 
-/// A message that no other attempt takes before `until`.
-#[derive(Clone)]
-pub(super) struct Leased {
-    pub(super) message: Message,
-    hk: i64,
-    until: i64,
-}
-
-/// One destination's messages on one shard.
-pub(super) struct Counts {
-    pub(super) pending: u64,
-    pub(super) failed: u64,
-    pub(super) pending_since: Option<Wall>,
-    pub(super) failed_since: Option<Wall>,
-}
-
 /// Statements that add a row for each id and destination.
 pub(super) fn insert<'a>(
     hk: i64,
@@ -157,117 +142,14 @@ pub(super) fn insert<'a>(
     std::iter::once(Op::any(&INSERT, args)).chain(rows.map(copy)).collect()
 }
 
-pub(super) struct Table {
-    pub(super) shard: Shard,
+pub(super) struct ShardTable {
+    shard: Shard,
     clock: Arc<dyn Clock>,
 }
 
-impl Table {
-    pub(super) fn new(shard: Shard, clock: Arc<dyn Clock>) -> Table {
-        Table { shard, clock }
-    }
-
-    /// For each destination that has rows, the time until the first is due; `None` if all have failed.
-    pub(super) async fn next_due(&self) -> Result<Vec<(String, Option<Duration>)>, OutboxError> {
-        let rows = self.read(&NEXT_DUE, Vec::new()).await?;
-        let now = self.clock.wall();
-        let wait = |at: i64| (at != NEVER).then(|| Duration::from_millis(at.max(now.0).abs_diff(now.0)));
-        rows.iter().map(|row| Ok((row.text(0)?.to_owned(), wait(row.int(1)?)))).collect()
-    }
-
-    /// Leases up to `max` due messages. A shard commits one write at a time, so two processes never get the same.
-    pub(super) async fn lease(
-        &self,
-        destination: &str,
-        max: usize,
-        time: Duration,
-    ) -> Result<Vec<Leased>, OutboxError> {
-        let now = self.clock.wall();
-        let until = later(now, time);
-        let args = vec![destination.into(), now.0.into(), until.into(), (max as i64).into()];
-        let rows = self.write(Op::any(&LEASE, args), false).await?;
-        rows.iter().map(|row| Ok(Leased { message: message(row)?, hk: row.int(6)?, until })).collect()
-    }
-
-    pub(super) async fn delete(&self, leased: &Leased) -> Result<(), OutboxError> {
-        let args = vec![leased.hk.into(), leased.message.id.as_str().into()];
-        self.write(Op::any(&DELETE, args), false).await.map(drop)
-    }
-
-    /// Makes the message due after `delay`, or failed without one.
-    pub(super) async fn reschedule(
-        &self,
-        Leased { message, hk, until }: &Leased,
-        delay: Option<Duration>,
-        failure: &Failure,
-    ) -> Result<(), OutboxError> {
-        let now = self.clock.wall();
-        let args = vec![
-            (*hk).into(),
-            message.id.as_str().into(),
-            (*until).into(),
-            delay.map_or(NEVER, |delay| later(now, delay)).into(),
-            failure.reason.as_str().into(),
-            delay.is_none().then_some(now.0).into(),
-        ];
-        self.write(Op::any(&RESCHEDULE, args), false).await.map(drop)
-    }
-
-    pub(super) async fn counts(&self) -> Result<Vec<(String, Counts)>, OutboxError> {
-        let parse = |row: &Row| {
-            let counts = Counts {
-                pending: row.int(1)?.cast_unsigned(),
-                failed: row.int(2)?.cast_unsigned(),
-                pending_since: row.opt_int(3)?.map(Wall),
-                failed_since: row.opt_int(4)?.map(Wall),
-            };
-            Ok((row.text(0)?.to_owned(), counts))
-        };
-        self.read(&COUNTS, vec![NEVER.into()]).await?.iter().map(parse).collect()
-    }
-
-    pub(super) async fn failed(
-        &self,
-        destination: &str,
-        after: &str,
-        max: u32,
-    ) -> Result<Vec<Message>, OutboxError> {
-        let args = vec![destination.into(), after.into(), NEVER.into(), i64::from(max).into()];
-        self.read(&FAILED, args).await?.iter().map(message).collect()
-    }
-
-    /// Goes by id, because a retried message may fail again before the last chunk.
-    pub(super) async fn retry(&self, destination: &str) -> Result<u64, OutboxError> {
-        let (mut after, mut count) = (String::new(), 0);
-        loop {
-            let now = self.clock.wall().0;
-            let args = vec![destination.into(), after.into(), now.into(), (CHUNK_ROWS as i64).into()];
-            let rows = self.write(Op::any(&RETRY, args), true).await?;
-            count += rows.len() as u64;
-            match rows.iter().filter_map(|row| row.text(0).ok()).max() {
-                Some(last) if rows.len() == CHUNK_ROWS => after = last.to_owned(),
-                _ => return Ok(count),
-            }
-        }
-    }
-
-    /// Fails the messages that have been pending since before `cutoff`.
-    pub(super) async fn expire(&self, destination: &str, cutoff: Wall) -> Result<u64, OutboxError> {
-        let now = self.clock.wall();
-        self.in_chunks(&EXPIRE, vec![destination.into(), NEVER.into(), cutoff.0.into(), now.0.into()]).await
-    }
-
-    /// Deletes the messages that failed before `cutoff`.
-    pub(super) async fn delete_failed(&self, destination: &str, cutoff: Wall) -> Result<u64, OutboxError> {
-        self.in_chunks(&DELETE_FAILED, vec![destination.into(), NEVER.into(), cutoff.0.into()]).await
-    }
-
-    /// Deletes all but the newest `count` messages. It deletes up to an id and not a number of rows, so that processes
-    /// can do it at the same time.
-    pub(super) async fn keep_newest(&self, destination: &str, count: u32) -> Result<u64, OutboxError> {
-        let rows = self.read(&NTH_NEWEST, vec![destination.into(), i64::from(count).into()]).await?;
-        let Some(last) = rows.first() else { return Ok(0) };
-        self.in_chunks(&DELETE_UP_TO, vec![destination.into(), last.text(0)?.into()]).await
+impl ShardTable {
+    pub(super) fn new(shard: Shard, clock: Arc<dyn Clock>) -> ShardTable {
+        ShardTable { shard, clock }
     }
 
     /// Repeats a statement, whose last argument is its limit, until it has no more rows. Returns their number.
@@ -302,17 +184,121 @@ impl Table {
     }
 }
 
+impl Table for ShardTable {
+    type Error = OutboxError;
+    type Position = crate::Position;
+
+    fn set(&self) -> &str {
+        &self.shard.running.core.set
+    }
+
+    fn commits(&self) -> watch::Receiver<Self::Position> {
+        self.shard.changed()
+    }
+
+    async fn outdated(&self) {
+        self.shard.running.core.outdated.wait().await;
+    }
+
+    async fn next_due(&self) -> Result<Vec<(String, Option<Duration>)>, OutboxError> {
+        let rows = self.read(&NEXT_DUE, Vec::new()).await?;
+        let now = self.clock.wall();
+        let wait = |at: i64| (at != NEVER).then(|| Duration::from_millis(at.max(now.0).abs_diff(now.0)));
+        rows.iter().map(|row| Ok((row.text(0)?.to_owned(), wait(row.int(1)?)))).collect()
+    }
+
+    /// A shard commits one write at a time, so two processes never get the same.
+    async fn lease(&self, destination: &str, max: usize, time: Duration) -> Result<Vec<Leased>, OutboxError> {
+        let now = self.clock.wall();
+        let until = later(now, time);
+        let args = vec![destination.into(), now.0.into(), until.into(), (max as i64).into()];
+        let rows = self.write(Op::any(&LEASE, args), false).await?;
+        rows.iter().map(|row| Ok(Leased { message: message(row)?, hk: row.int(6)?, until })).collect()
+    }
+
+    async fn delete(&self, leased: &Leased) -> Result<(), OutboxError> {
+        let args = vec![leased.hk.into(), leased.message.id.as_str().into()];
+        self.write(Op::any(&DELETE, args), false).await.map(drop)
+    }
+
+    async fn reschedule(
+        &self,
+        Leased { message, hk, until }: &Leased,
+        delay: Option<Duration>,
+        reason: &str,
+    ) -> Result<(), OutboxError> {
+        let now = self.clock.wall();
+        let args = vec![
+            (*hk).into(),
+            message.id.as_str().into(),
+            (*until).into(),
+            delay.map_or(NEVER, |delay| later(now, delay)).into(),
+            reason.into(),
+            delay.is_none().then_some(now.0).into(),
+        ];
+        self.write(Op::any(&RESCHEDULE, args), false).await.map(drop)
+    }
+
+    async fn counts(&self) -> Result<Vec<(String, Counts)>, OutboxError> {
+        let parse = |row: &Row| {
+            let counts = Counts {
+                pending: row.int(1)?.cast_unsigned(),
+                failed: row.int(2)?.cast_unsigned(),
+                pending_since: row.opt_int(3)?.map(Wall),
+                failed_since: row.opt_int(4)?.map(Wall),
+            };
+            Ok((row.text(0)?.to_owned(), counts))
+        };
+        self.read(&COUNTS, vec![NEVER.into()]).await?.iter().map(parse).collect()
+    }
+
+    async fn failed(&self, destination: &str, after: &str, max: u32) -> Result<Vec<Message>, OutboxError> {
+        let args = vec![destination.into(), after.into(), NEVER.into(), i64::from(max).into()];
+        self.read(&FAILED, args).await?.iter().map(message).collect()
+    }
+
+    /// Goes by id, because a retried message may fail again before the last chunk.
+    async fn retry(&self, destination: &str) -> Result<u64, OutboxError> {
+        let (mut after, mut count) = (String::new(), 0);
+        loop {
+            let now = self.clock.wall().0;
+            let args = vec![destination.into(), after.into(), now.into(), (CHUNK_ROWS as i64).into()];
+            let rows = self.write(Op::any(&RETRY, args), true).await?;
+            count += rows.len() as u64;
+            match rows.iter().filter_map(|row| row.text(0).ok()).max() {
+                Some(last) if rows.len() == CHUNK_ROWS => after = last.to_owned(),
+                _ => return Ok(count),
+            }
+        }
+    }
+
+    async fn expire(&self, destination: &str, cutoff: Wall) -> Result<u64, OutboxError> {
+        let now = self.clock.wall();
+        self.in_chunks(&EXPIRE, vec![destination.into(), NEVER.into(), cutoff.0.into(), now.0.into()]).await
+    }
+
+    async fn delete_failed(&self, destination: &str, cutoff: Wall) -> Result<u64, OutboxError> {
+        self.in_chunks(&DELETE_FAILED, vec![destination.into(), NEVER.into(), cutoff.0.into()]).await
+    }
+
+    /// Deletes up to an id and not a number of rows, so that processes can do it at the same time.
+    async fn keep_newest(&self, destination: &str, count: u32) -> Result<u64, OutboxError> {
+        let rows = self.read(&NTH_NEWEST, vec![destination.into(), i64::from(count).into()]).await?;
+        let Some(last) = rows.first() else { return Ok(0) };
+        self.in_chunks(&DELETE_UP_TO, vec![destination.into(), last.text(0)?.into()]).await
+    }
+}
+
 fn later(now: Wall, by: Duration) -> i64 {
     now.0.saturating_add(by.as_millis().try_into().unwrap_or(NEVER)).min(NEVER - 1)
 }
 
 fn message(row: &Row) -> Result<Message, OutboxError> {
-    Ok(Message {
-        id: row.text(0)?.to_owned(),
-        destination: row.text(1)?.to_owned(),
-        body: Bytes::copy_from_slice(row.blob(2)?),
-        created_at: Wall(row.int(3)?),
-        attempts: row.int(4)?.try_into().unwrap_or(u32::MAX),
-        error: row.opt_text(5)?.map(str::to_owned),
-    })
+    let id = row.text(0)?.to_owned();
+    let destination = row.text(1)?.to_owned();
+    let body = Bytes::copy_from_slice(row.blob(2)?);
+    let created_at = Wall(row.int(3)?);
+    let attempts = row.int(4)?.try_into().unwrap_or(u32::MAX);
+    let error = row.opt_text(5)?.map(str::to_owned);
+    Ok(Message::stored(id, destination, body, created_at, attempts, error))
 }

@@ -6,13 +6,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use seawall_policy::placement::hash::hk;
 use seawall_policy::rng::Rng;
 use seawall_policy::{Mono, Outcome};
 use tokio::time::{sleep, timeout};
 
-use super::table::Leased;
-use super::throttle::Permit;
-use super::{Failure, Message, OutboxError, Queue, Shared};
+use crate::state::{Queue, Shared};
+use crate::throttle::Permit;
+use crate::{Failure, Leased, Message, Table};
+
+const LOG_TARGET: &str = "seawall_store::outbox::worker";
 
 /// What a lease lasts beyond the attempt's timeout: 5 s each for two writes and for clocks that differ.
 const LEASE_MARGIN: Duration = Duration::from_secs(15);
@@ -39,17 +42,18 @@ struct Scan {
     wait: Option<Duration>,
 }
 
-pub(super) async fn run(shared: Arc<Shared>, queue: Arc<Queue>) {
+pub(crate) async fn run<T: Table>(shared: Arc<Shared<T>>, queue: Arc<Queue<T>>) {
     tokio::select! {
         biased;
         _ = shared.tasks.stopping() => {}
-        _ = queue.table.shard.running.core.outdated.wait() => {}
+        () = queue.table.outdated() => {}
         () = work(&shared, &queue) => {}
     }
 }
 
-async fn work(shared: &Arc<Shared>, queue: &Arc<Queue>) {
-    let (mut commits, mut released) = (queue.table.shard.changed(), shared.throttles.released.subscribe());
+async fn work<T: Table>(shared: &Arc<Shared<T>>, queue: &Arc<Queue<T>>) {
+    let mut commits = queue.table.commits();
+    let mut released = shared.throttles.released.subscribe();
     let mut next_batches = NextBatches::new();
     loop {
         commits.mark_unchanged();
@@ -69,18 +73,18 @@ async fn work(shared: &Arc<Shared>, queue: &Arc<Queue>) {
             }
             Err(error) => {
                 // The store reports its own failures.
-                tracing::debug!(%error, "cannot look for due messages");
+                tracing::debug!(target: LOG_TARGET, %error, "cannot look for due messages");
                 sleep(STORE_ERROR_PAUSE).await;
             }
         }
     }
 }
 
-async fn scan(
-    shared: &Arc<Shared>,
-    queue: &Arc<Queue>,
+async fn scan<T: Table>(
+    shared: &Arc<Shared<T>>,
+    queue: &Arc<Queue<T>>,
     next_batches: &mut NextBatches,
-) -> Result<Scan, OutboxError> {
+) -> Result<Scan, T::Error> {
     let mut scan = Scan::default();
     for (destination, due_in) in queue.table.next_due().await? {
         queue.may_have_rows.store(true, Ordering::Relaxed);
@@ -102,13 +106,13 @@ async fn scan(
 }
 
 /// Starts an attempt for each permit, or one for a batch. False if another process took the messages first.
-async fn start(
-    shared: &Arc<Shared>,
-    queue: &Arc<Queue>,
+async fn start<T: Table>(
+    shared: &Arc<Shared<T>>,
+    queue: &Arc<Queue<T>>,
     destination: &str,
     mut permits: Vec<Permit>,
     next_batches: &mut NextBatches,
-) -> Result<bool, OutboxError> {
+) -> Result<bool, T::Error> {
     let batch_max = shared.sender.batch_max(destination).max(1);
     if batch_max > 1 {
         permits.truncate(1);
@@ -128,7 +132,12 @@ async fn start(
     Ok(!leased.is_empty())
 }
 
-async fn attempt(shared: Arc<Shared>, queue: Arc<Queue>, batch: Vec<Leased>, mut permit: Permit) {
+async fn attempt<T: Table>(
+    shared: Arc<Shared<T>>,
+    queue: Arc<Queue<T>>,
+    batch: Vec<Leased>,
+    mut permit: Permit,
+) {
     let messages: Vec<Message> = batch.iter().map(|leased| leased.message.clone()).collect();
     let sending = match &messages[..] {
         [] => return,
@@ -145,7 +154,12 @@ async fn attempt(shared: Arc<Shared>, queue: Arc<Queue>, batch: Vec<Leased>, mut
 }
 
 /// Each message gets its own jitter, so a batch that one message spoils comes apart in its retries.
-async fn record(shared: &Shared, queue: &Queue, leased: &Leased, result: &Result<(), Failure>) {
+async fn record<T: Table>(
+    shared: &Shared<T>,
+    queue: &Queue<T>,
+    leased: &Leased,
+    result: &Result<(), Failure>,
+) {
     let Shared { options, metrics, .. } = shared;
     let message = &leased.message;
     let recorded = match result {
@@ -157,15 +171,14 @@ async fn record(shared: &Shared, queue: &Queue, leased: &Leased, result: &Result
             metrics.errors.inc();
             let is_last = failure.is_permanent || message.attempts >= options.attempts_max;
             metrics.failed.inc_by(is_last.into());
-            let mut rng =
-                Rng::new(crate::hk(message.id.as_bytes()).cast_unsigned() ^ u64::from(message.attempts));
+            let mut rng = Rng::new(hk(message.id.as_bytes()).cast_unsigned() ^ u64::from(message.attempts));
             let delay = options.delay(message.attempts, &mut rng).max(failure.retry_after);
-            let recorded = queue.table.reschedule(leased, (!is_last).then_some(delay), failure).await;
+            let recorded = queue.table.reschedule(leased, (!is_last).then_some(delay), &failure.reason).await;
             queue.rescheduled.notify_one();
             recorded
         }
     };
     if let Err(error) = recorded {
-        tracing::debug!(%error, id = message.id, "cannot record an attempt; it is repeated when its lease ends");
+        tracing::debug!(target: LOG_TARGET, %error, id = message.id, "cannot record an attempt; it is repeated when its lease ends");
     }
 }

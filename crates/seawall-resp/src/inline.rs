@@ -1,11 +1,11 @@
 //! Parses inline commands, as typed into telnet: space-separated arguments on one line, optionally quoted.
 
-use super::decoder::Span;
+use crate::decoder::Span;
 
 /// Splits `line`, appending the unescaped arguments to `args` and their ranges to `spans`. Returns false if a
 /// quote is unterminated or followed by anything but whitespace. Follows Redis's rules, including its quirks:
 /// a quote may open inside an argument, and a vertical tab is whitespace only outside an argument.
-pub(super) fn split(line: &[u8], args: &mut Vec<u8>, spans: &mut Vec<Span>) -> bool {
+pub(crate) fn split(line: &[u8], args: &mut Vec<u8>, spans: &mut Vec<Span>) -> bool {
     let at = |n: usize| line.get(n).copied();
     let mut n = 0;
     loop {
@@ -84,7 +84,8 @@ mod tests {
     use super::*;
 
     fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
-        let (mut args, mut spans) = (Vec::new(), Vec::new());
+        let mut args = Vec::new();
+        let mut spans = Vec::new();
         split(line, &mut args, &mut spans)
             .then(|| spans.iter().map(|span| args[span.range()].to_vec()).collect())
     }

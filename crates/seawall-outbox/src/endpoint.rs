@@ -8,7 +8,7 @@ use seawall_net::endpoint::{self, SendError};
 use seawall_net::host::{Fault, Host};
 use seawall_net::tls::ClientOptions;
 
-use super::{Failure, is_private_address};
+use crate::{Failure, is_private_address};
 
 /// A server, with its own connection pool. For a URL from a user, see [`Endpoint::public_only`].
 pub struct Endpoint {

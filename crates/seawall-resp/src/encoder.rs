@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use super::number::{Digits, push_int, push_line};
+use crate::number::{Digits, push_int, push_line};
 
 /// The protocol version of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -79,7 +79,8 @@ impl<'o> Reply<'o> {
         match number {
             0..10 => self.out.extend_from_slice(&[marker, b'0' + number as u8, b'\r', b'\n']),
             10..100 => {
-                let (tens, ones) = (b'0' + number as u8 / 10, b'0' + number as u8 % 10);
+                let tens = b'0' + number as u8 / 10;
+                let ones = b'0' + number as u8 % 10;
                 self.out.extend_from_slice(&[marker, tens, ones, b'\r', b'\n']);
             }
             _ => push_line(self.out, marker, number),
@@ -130,7 +131,7 @@ impl<'o> Reply<'o> {
     }
 
     /// Map entries whose keys and values are bulk strings.
-    pub(super) fn pairs(&mut self, pairs: &[(&str, &str)]) {
+    pub(crate) fn pairs(&mut self, pairs: &[(&str, &str)]) {
         for (key, value) in pairs {
             self.bulk(key.as_bytes());
             self.bulk(value.as_bytes());

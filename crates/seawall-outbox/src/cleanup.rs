@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use seawall_policy::Wall;
 
-use super::{OutboxError, Queue, Shared};
+use crate::Table;
+use crate::state::{Queue, Shared};
+
+const LOG_TARGET: &str = "seawall_store::outbox::cleanup";
 
 #[derive(Default)]
 struct Totals {
@@ -19,7 +22,7 @@ struct Totals {
     overflowing: HashSet<String>,
 }
 
-pub(super) async fn run(shared: Arc<Shared>) {
+pub(crate) async fn run<T: Table>(shared: Arc<Shared<T>>) {
     let mut overflowing = HashSet::new();
     while shared.tasks.sleep(shared.options.cleanup_interval).await {
         let mut totals = Totals::default();
@@ -28,13 +31,13 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 && let Err(error) = clean(&shared, &queue, &mut totals).await
             {
                 // The store reports its own failures.
-                tracing::debug!(%error, "cannot clean up messages");
+                tracing::debug!(target: LOG_TARGET, %error, "cannot clean up messages");
                 queue.may_have_rows.store(true, Ordering::Relaxed);
             }
         }
         for destination in totals.overflowing.difference(&overflowing) {
             let limit = shared.options.backlog_max;
-            tracing::error!(destination, limit, "too many undelivered messages; dropping the oldest");
+            tracing::error!(target: LOG_TARGET, destination, limit, "too many undelivered messages; dropping the oldest");
         }
         overflowing = totals.overflowing;
         shared.throttles.retain(|destination| totals.destinations.contains(destination));
@@ -46,8 +49,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 /// Writes only if a limit is exceeded.
-async fn clean(shared: &Shared, queue: &Queue, totals: &mut Totals) -> Result<(), OutboxError> {
-    let (Shared { options, metrics, .. }, table, now) = (shared, &queue.table, shared.clock.wall());
+async fn clean<T: Table>(shared: &Shared<T>, queue: &Queue<T>, totals: &mut Totals) -> Result<(), T::Error> {
+    let Shared { options, metrics, .. } = shared;
+    let table = &queue.table;
+    let now = shared.clock.wall();
     let ago = |time: Duration| Wall(now.0.saturating_sub(time.as_millis().try_into().unwrap_or(i64::MAX)));
     for (destination, counts) in table.counts().await? {
         queue.may_have_rows.store(true, Ordering::Relaxed);

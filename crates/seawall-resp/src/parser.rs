@@ -3,7 +3,7 @@
 //! It supports only RESP2, which is all that a client receives unless it sends HELLO. In RESP2 a map is an
 //! array of names and values, and numbers in it are strings ([`Value::number`] reads both forms).
 
-use super::number::parse_int;
+use crate::number::parse_int;
 
 /// Maximum length of a line, such as an integer or an error message.
 const LINE_MAX: usize = 64 << 10;
@@ -57,18 +57,18 @@ pub struct Malformed;
 
 /// Finds where replies end, without interpreting them. Resumes where it stopped when more bytes arrive.
 #[derive(Debug, Default)]
-pub(super) struct ReplyScanner {
+pub struct ReplyScanner {
     offset: usize,
     remaining: usize,
 }
 
 impl ReplyScanner {
-    pub(super) fn new(replies: usize) -> ReplyScanner {
+    pub fn new(replies: usize) -> ReplyScanner {
         ReplyScanner { offset: 0, remaining: replies }
     }
 
     /// The offset at which the last reply ends, or `None` if it is incomplete.
-    pub(super) fn end(&mut self, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
+    pub fn end(&mut self, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
         while self.remaining > 0 {
             let Some((value, after)) = parse_value(bytes, self.offset)? else { return Ok(None) };
             self.offset = after;
@@ -132,7 +132,8 @@ fn parse_value(bytes: &[u8], offset: usize) -> Result<Option<(Value<'_>, usize)>
         Some(b'\n') => {}
         Some(_) => return Err(Malformed),
     }
-    let (line, after) = (&rest[1..end.max(1)], offset + end + 2);
+    let line = &rest[1..end.max(1)];
+    let after = offset + end + 2;
     let number = || parse_int(line).ok_or(Malformed);
     let value = match rest[0] {
         b'+' => Value::Word(line),

@@ -1,7 +1,7 @@
 //! The `COMMAND` family of replies, which client tools use for help and completion.
 
-use super::command::{Argument, Order, Spec};
-use super::encoder::Reply;
+use crate::command::{Argument, Order, Spec};
+use crate::encoder::Reply;
 
 /// Writes one entry of `COMMAND` or `COMMAND INFO`: ten values, as in Redis 7.
 fn info(spec: &Spec, reply: &mut Reply<'_>) {
@@ -89,24 +89,24 @@ fn find<'t>(tables: &[&'t [Spec]], name: &[u8]) -> Option<&'t Spec> {
 }
 
 /// Plain `COMMAND`.
-pub(super) fn all(tables: &[&[Spec]], reply: &mut Reply<'_>) {
+pub(crate) fn all(tables: &[&[Spec]], reply: &mut Reply<'_>) {
     reply.array(count(tables));
     tables.iter().copied().flatten().for_each(|spec| info(spec, reply));
 }
 
 /// `COMMAND COUNT`.
-pub(super) fn count(tables: &[&[Spec]]) -> usize {
+pub(crate) fn count(tables: &[&[Spec]]) -> usize {
     tables.iter().map(|table| table.len()).sum()
 }
 
 /// `COMMAND LIST`.
-pub(super) fn list(tables: &[&[Spec]], reply: &mut Reply<'_>) {
+pub(crate) fn list(tables: &[&[Spec]], reply: &mut Reply<'_>) {
     reply.array(count(tables));
     tables.iter().copied().flatten().for_each(|spec| reply.bulk(spec.name.as_bytes()));
 }
 
 /// `COMMAND INFO` for the named commands, or for all if none is named.
-pub(super) fn infos<'n>(
+pub(crate) fn infos<'n>(
     tables: &[&[Spec]],
     names: impl Iterator<Item = &'n [u8]> + Clone,
     reply: &mut Reply<'_>,
@@ -125,7 +125,7 @@ pub(super) fn infos<'n>(
 }
 
 /// `COMMAND DOCS` for the named commands, or for all if none is named. Unknown names are omitted.
-pub(super) fn docs_of<'n>(
+pub(crate) fn docs_of<'n>(
     tables: &[&[Spec]],
     names: impl Iterator<Item = &'n [u8]> + Clone,
     reply: &mut Reply<'_>,

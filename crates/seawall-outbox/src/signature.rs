@@ -21,7 +21,8 @@ const FILE_BYTES_MAX: u64 = 4096;
 /// # Errors
 /// The error names the file and never quotes it.
 pub fn read_secret(file: &Path) -> Result<String, String> {
-    let (mut text, name) = (String::new(), file.display());
+    let mut text = String::new();
+    let name = file.display();
     let read = File::open(file).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
     if read.map_err(|error| format!("cannot read {name}: {error}"))? as u64 > FILE_BYTES_MAX {
         return Err(format!("{name} is longer than {FILE_BYTES_MAX} bytes"));

@@ -13,7 +13,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// What every page refers to.
-pub(super) static SHARED: LazyLock<Assets> = LazyLock::new(|| {
+pub(crate) static SHARED: LazyLock<Assets> = LazyLock::new(|| {
     let mut files = files("page", include_str!("page.css"), include_str!("page.js"));
     files.push(("/static/icon.svg".to_owned(), "image/svg+xml", include_str!("icon.svg")));
     Assets::of("page", files)
@@ -22,13 +22,13 @@ pub(super) static SHARED: LazyLock<Assets> = LazyLock::new(|| {
 /// A path, its media type and its content.
 type File = (String, &'static str, &'static str);
 
-/// A stylesheet and a script that a site adds to the shared ones. See [`super::Layout::assets`].
+/// A stylesheet and a script that a site adds to the shared ones.
 #[derive(Debug)]
 pub struct Assets {
     name: &'static str,
     files: Vec<File>,
     /// The query of an asset's URL, so that browsers fetch new assets right after an upgrade.
-    pub(super) version: String,
+    pub(crate) version: String,
 }
 
 impl Assets {
@@ -54,7 +54,7 @@ impl Assets {
     }
 
     /// The elements that load the files.
-    pub(super) fn elements(&self) -> String {
+    pub(crate) fn elements(&self) -> String {
         let Assets { name, version, .. } = self;
         format!(
             "<link rel=\"stylesheet\" href=\"/static/{name}.css?{version}\">\n\

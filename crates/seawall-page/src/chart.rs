@@ -3,7 +3,7 @@
 
 use std::fmt::{self, Display};
 
-use super::{Escaped, Thousands};
+use crate::text::{Escaped, Thousands};
 
 /// A column for each period, with both axes, and the numbers in a table that opens below. `name` says what is counted,
 /// and `points` are each period's label and value, oldest first, including those with zero.
@@ -67,7 +67,8 @@ impl Display for TimeSeries<'_> {
         }
         write!(f, r#"<details class="small"><summary>Show as a table</summary><table aria-label="{name}">"#)?;
         for (_, (label, value)) in filled() {
-            let (label, value) = (Escaped(label), Thousands(*value));
+            let label = Escaped(label);
+            let value = Thousands(*value);
             write!(f, r#"<tr><th scope="row">{label}</th><td class="number">{value}</td></tr>"#)?;
         }
         f.write_str("</table></details>")
@@ -123,7 +124,8 @@ mod tests {
     #[test]
     fn charts_scale_values_and_escape_labels() {
         let rows = [("<b>\"".to_owned(), 3000), ("none".to_owned(), 0), ("few".to_owned(), 1)];
-        let (series, bars) = (time_series("<b>", &rows), ranked_bars("<b>", &rows, 6000));
+        let series = time_series("<b>", &rows);
+        let bars = ranked_bars("<b>", &rows, 6000);
         for chart in [&series, &bars] {
             assert!(!chart.contains("<b>") && chart.contains("&#60;b&#62;&#34;") && chart.contains("3,000"));
         }

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use http::Response;
 use seawall_policy::{Outcome, Wall};
 
-use super::options::DELAY_MAX;
+use crate::options::DELAY_MAX;
 
 /// A failure's reason is stored with every message.
 const REASON_CHARS_MAX: usize = 300;
 
-/// One attempt to deliver a message. It is dropped at [`Options::timeout`](super::Options::timeout).
+/// One attempt to deliver a message. It is dropped at [`Options::timeout`](crate::Options::timeout).
 pub type Attempt<'a> = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>;
 
 /// Delivers a system's messages. Rows hold only the names of destinations, so addresses and secrets stay here.
@@ -58,6 +58,22 @@ pub struct Message {
     pub error: Option<String>,
 }
 
+impl Message {
+    /// For a [`Table`](crate::Table), which reads the fields from a row.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored(
+        id: String,
+        destination: String,
+        body: Bytes,
+        created_at: Wall,
+        attempts: u32,
+        error: Option<String>,
+    ) -> Message {
+        Message { id, destination, body, created_at, attempts, error }
+    }
+}
+
 /// The messages of one destination.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
@@ -76,10 +92,10 @@ pub struct Backlog {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Failure {
-    pub(super) reason: String,
-    pub(super) outcome: Outcome,
-    pub(super) retry_after: Duration,
-    pub(super) is_permanent: bool,
+    pub(crate) reason: String,
+    pub(crate) outcome: Outcome,
+    pub(crate) retry_after: Duration,
+    pub(crate) is_permanent: bool,
 }
 
 impl Failure {

@@ -7,7 +7,7 @@ use seawall_policy::rng::Rng;
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// The longest wait between attempts, also if `Retry-After` asks for more.
-pub(super) const DELAY_MAX: Duration = HOUR;
+pub(crate) const DELAY_MAX: Duration = HOUR;
 
 /// The outbox's limits. Processes that share a store should use the same.
 #[derive(Debug, Clone)]
@@ -53,7 +53,7 @@ impl Default for Options {
 
 impl Options {
     /// The wait after attempt number `attempt`, from 1.
-    pub(super) fn delay(&self, attempt: u32, rng: &mut Rng) -> Duration {
+    pub(crate) fn delay(&self, attempt: u32, rng: &mut Rng) -> Duration {
         let full = self.backoff.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1)));
         full.min(DELAY_MAX).mul_f64(1.0 - rng.unit() / 2.0)
     }
@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn delay_doubles_up_to_an_hour_with_jitter() {
-        let (options, mut rng) = (Options::default(), Rng::new(1));
+        let options = Options::default();
+        let mut rng = Rng::new(1);
         for (attempt, seconds) in [(1, 1), (2, 2), (8, 128), (13, 3600), (u32::MAX, 3600)] {
             let full = Duration::from_secs(seconds);
             let delays = [(); 2].map(|()| options.delay(attempt, &mut rng));

@@ -7,7 +7,7 @@ use seawall_net::host::{Fault, Host, chain};
 use seawall_net::tls;
 use url::{Position, Url};
 
-use super::{Endpoint, SigningKeys};
+use crate::{Endpoint, SigningKeys};
 
 const NAME_LEN_MAX: usize = 64;
 
@@ -53,7 +53,8 @@ impl Receiver<'_> {
         };
         let is_unique = earlier.insert(self.destination());
         require(is_unique, "name", "set one that no other entry has; the default is the URL's host");
-        let (has_secret, has_ca) = (!self.secret_file.as_os_str().is_empty(), self.ca_file().is_some());
+        let has_secret = !self.secret_file.as_os_str().is_empty();
+        let has_ca = self.ca_file().is_some();
         require(has_secret || !self.is_signed, "secret_file", SigningKeys::ADVICE);
         require(!has_ca || url.scheme() == "https", "ca_file", "remove it, or use an https URL");
         errors

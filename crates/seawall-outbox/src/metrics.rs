@@ -2,18 +2,18 @@
 
 use seawall_net::telemetry::{Counter, Gauge, Scope};
 
-pub(super) struct Metrics {
-    pub(super) delivered: Counter,
-    pub(super) errors: Counter,
-    pub(super) failed: Counter,
-    pub(super) dropped: Counter,
-    pub(super) pending_now: Gauge,
-    pub(super) failed_now: Gauge,
-    pub(super) pending_age: Gauge,
+pub(crate) struct Metrics {
+    pub(crate) delivered: Counter,
+    pub(crate) errors: Counter,
+    pub(crate) failed: Counter,
+    pub(crate) dropped: Counter,
+    pub(crate) pending_now: Gauge,
+    pub(crate) failed_now: Gauge,
+    pub(crate) pending_age: Gauge,
 }
 
 impl Metrics {
-    pub(super) fn new(scope: &Scope) -> Metrics {
+    pub(crate) fn new(scope: &Scope) -> Metrics {
         Metrics {
             delivered: scope.counter("outbox_delivered", "Messages that this process delivered"),
             errors: scope.counter("outbox_errors", "Attempts that did not deliver their message"),

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::ops::Range;
 
-use super::inline;
-use super::number::parse_int;
+use crate::inline;
+use crate::number::parse_int;
 
 /// Maximum line length, as in Redis: an inline command or a length prefix.
 pub const LINE_MAX: usize = 64 * 1024;
@@ -95,18 +95,18 @@ impl fmt::Display for ProtocolError {
 impl std::error::Error for ProtocolError {}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Span {
+pub(crate) struct Span {
     begin: u32,
     end: u32,
 }
 
 impl Span {
     /// Commands are far smaller than 4 GiB, so the casts are lossless.
-    pub(super) fn new(begin: usize, end: usize) -> Span {
+    pub(crate) fn new(begin: usize, end: usize) -> Span {
         Span { begin: begin as u32, end: end as u32 }
     }
 
-    pub(super) fn range(self) -> Range<usize> {
+    pub(crate) fn range(self) -> Range<usize> {
         self.begin as usize..self.end as usize
     }
 }

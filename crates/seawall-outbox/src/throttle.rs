@@ -9,12 +9,14 @@ use seawall_policy::breaker::{self, Event, State};
 use seawall_policy::{Clock, Mono, Outcome};
 use tokio::sync::watch;
 
-use super::{Failure, Options};
+use crate::{Failure, Options};
 
-pub(super) struct Throttles {
+const LOG_TARGET: &str = "seawall_store::outbox::throttle";
+
+pub(crate) struct Throttles {
     by_destination: Mutex<HashMap<String, Throttle>>,
     /// Signals that a permit was returned.
-    pub(super) released: watch::Sender<()>,
+    pub(crate) released: watch::Sender<()>,
     concurrency: usize,
     policy: breaker::Policy,
     clock: Arc<dyn Clock>,
@@ -28,14 +30,14 @@ struct Throttle {
 }
 
 /// Permission for one attempt. Dropping it returns it.
-pub(super) struct Permit {
+pub(crate) struct Permit {
     throttles: Arc<Throttles>,
     destination: String,
     unreported: Option<breaker::Permit>,
 }
 
 impl Throttles {
-    pub(super) fn new(options: &Options, clock: Arc<dyn Clock>) -> Arc<Throttles> {
+    pub(crate) fn new(options: &Options, clock: Arc<dyn Clock>) -> Arc<Throttles> {
         Arc::new(Throttles {
             by_destination: Mutex::default(),
             released: watch::Sender::new(()),
@@ -46,8 +48,9 @@ impl Throttles {
     }
 
     /// Takes all free permits. Without any, returns how long to wait unless one is released first.
-    pub(super) fn acquire(self: &Arc<Self>, destination: &str) -> Result<Vec<Permit>, Duration> {
-        let (now, mut all) = (self.clock.now(), self.lock());
+    pub(crate) fn acquire(self: &Arc<Self>, destination: &str) -> Result<Vec<Permit>, Duration> {
+        let now = self.clock.now();
+        let mut all = self.lock();
         let throttle = all.entry(destination.to_owned()).or_insert_with(|| Throttle {
             breaker: breaker::Core::new(&self.policy),
             in_flight: 0,
@@ -72,12 +75,12 @@ impl Throttles {
         if permits.is_empty() { Err(throttle.breaker.retry_at(&self.policy).0 - now) } else { Ok(permits) }
     }
 
-    pub(super) fn last_error(&self, destination: &str) -> Option<String> {
+    pub(crate) fn last_error(&self, destination: &str) -> Option<String> {
         self.lock().get(destination)?.last_error.clone()
     }
 
     /// Closes the breaker and ends the pause.
-    pub(super) fn reset(&self, destination: &str) {
+    pub(crate) fn reset(&self, destination: &str) {
         if let Some(throttle) = self.lock().get_mut(destination) {
             (throttle.breaker, throttle.paused_until) = (breaker::Core::new(&self.policy), Mono::default());
         }
@@ -85,12 +88,12 @@ impl Throttles {
     }
 
     /// Forgets the idle destinations that have no messages.
-    pub(super) fn retain(&self, has_messages: impl Fn(&str) -> bool) {
+    pub(crate) fn retain(&self, has_messages: impl Fn(&str) -> bool) {
         let now = self.clock.now();
         self.lock().retain(|destination, throttle| {
             let is_used = throttle.in_flight > 0 || now < throttle.paused_until || has_messages(destination);
             if !is_used && throttle.last_error.is_some() {
-                tracing::info!(destination, "no undelivered messages are left");
+                tracing::info!(target: LOG_TARGET, destination, "no undelivered messages are left");
             }
             is_used
         });
@@ -103,16 +106,17 @@ impl Throttles {
 
 impl Permit {
     /// Records how the attempt ended.
-    pub(super) fn report(&mut self, failure: Option<&Failure>) {
+    pub(crate) fn report(&mut self, failure: Option<&Failure>) {
         let Permit { throttles, destination, unreported } = self;
-        let (now, mut all) = (throttles.clock.now(), throttles.lock());
+        let now = throttles.clock.now();
+        let mut all = throttles.lock();
         let (Some(throttle), Some(permit)) = (all.get_mut(destination), unreported.take()) else { return };
         let outcome = failure.map_or(Outcome::Success, |failure| failure.outcome);
         throttle.breaker.step(&throttles.policy, now, Event::Report(permit, outcome));
         if let Some(failure) = failure {
             throttle.paused_until = throttle.paused_until.max(now + failure.retry_after);
             if throttle.last_error.replace(failure.reason.clone()).is_none() {
-                tracing::warn!(destination, error = %failure, "cannot deliver a message; it is kept");
+                tracing::warn!(target: LOG_TARGET, destination, error = %failure, "cannot deliver a message; it is kept");
             }
         }
     }

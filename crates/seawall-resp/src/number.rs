@@ -96,7 +96,8 @@ fn digit_count(value: u64) -> usize {
 fn write_digits(buffer: &mut [u8; BUFFER_LEN], value: u64) -> usize {
     let len = digit_count(value);
     let text = |value: u64| split_eight(value) | 0x3030_3030_3030_3030;
-    let (rest, last) = (value / TEN_POW_8, value % TEN_POW_8);
+    let rest = value / TEN_POW_8;
+    let last = value % TEN_POW_8;
     let leading = match len {
         0..=8 => last,
         9..=16 => rest,
@@ -150,7 +151,7 @@ pub fn push_int(out: &mut Vec<u8>, value: i64) {
 /// Appends a marker, a number and CRLF. Not inlined, so that callers that mostly write short numbers stay
 /// small enough to inline.
 #[inline(never)]
-pub(super) fn push_line(out: &mut Vec<u8>, marker: u8, value: u64) {
+pub(crate) fn push_line(out: &mut Vec<u8>, marker: u8, value: u64) {
     let begin = out.len() + 1;
     out.extend_from_slice(&[marker; 1 + BUFFER_LEN + 2]);
     let buffer = out[begin..].first_chunk_mut().expect("the buffer was just extended");

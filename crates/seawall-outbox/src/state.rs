@@ -1,0 +1,37 @@
+//! What the workers and the cleanup share.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use seawall_net::tasks::Tasks;
+use seawall_policy::Clock;
+use tokio::sync::Notify;
+
+use crate::metrics::Metrics;
+use crate::throttle::Throttles;
+use crate::{Options, Sender};
+
+pub(crate) struct Shared<T> {
+    pub(crate) options: Options,
+    pub(crate) sender: Arc<dyn Sender>,
+    pub(crate) throttles: Arc<Throttles>,
+    pub(crate) queues: Mutex<Vec<Arc<Queue<T>>>>,
+    pub(crate) metrics: Metrics,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) tasks: Tasks,
+}
+
+/// One shard's messages.
+pub(crate) struct Queue<T> {
+    pub(crate) table: T,
+    /// False if the last cleanup found no rows, and the worker has seen none since.
+    pub(crate) may_have_rows: AtomicBool,
+    /// This process has given a message a new due time.
+    pub(crate) rescheduled: Notify,
+}
+
+impl<T> Shared<T> {
+    pub(crate) fn queues(&self) -> Vec<Arc<Queue<T>>> {
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
