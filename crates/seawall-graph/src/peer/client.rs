@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use seawall_cluster::ownership::{Member, Ownership};
+use seawall_cluster::ownership::{CallError, Member, Ownership};
 use seawall_net::host::Host;
 use seawall_net::trace::{Kind, Span};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -46,14 +46,22 @@ pub(crate) struct Link {
     is_silent: AtomicBool,
 }
 
-/// `None` says that the call was never sent.
-type ReplySender = oneshot::Sender<Option<Reply>>;
+type ReplySender = oneshot::Sender<Result<Reply, CallError>>;
+
+impl From<CallError> for GraphError {
+    fn from(error: CallError) -> GraphError {
+        match error {
+            CallError::NotProcessed => GraphError::Standby,
+            CallError::OutcomeUnknown => GraphError::OutcomeUnknown,
+        }
+    }
+}
 
 impl Link {
     /// The caller sets the time limit; `timeout` is for the leader.
     ///
     /// # Errors
-    /// [`GraphError::Standby`] and [`GraphError::Busy`] if it was not sent, else [`GraphError::OutcomeUnknown`].
+    /// [`GraphError::Busy`] if the queue is full, or else a converted [`CallError`].
     pub(crate) async fn call(
         &self,
         request: Request,
@@ -65,15 +73,17 @@ impl Link {
         let span = Span::start(Kind::Client, request.span_name());
         let trace = span.context().map(TraceHeaders::of);
         span.fail("no_response");
-        let reply = match self
-            .queue
-            .try_send((Call { id: 0, timeout_ms, schema_revision, request, trace }, sender))
-        {
-            Ok(()) => reply.await.map_err(|_| GraphError::OutcomeUnknown)?.ok_or(GraphError::Standby),
-            Err(TrySendError::Full(_)) => Err(GraphError::Busy),
-            Err(TrySendError::Closed(_)) => Err(GraphError::Standby),
-        };
-        reply.inspect(|_| span.clear_failure())
+
+        let call = Call { id: 0, timeout_ms, schema_revision, request, trace };
+        match self.queue.try_send((call, sender)) {
+            Ok(()) => {}
+            Err(TrySendError::Full(_)) => return Err(GraphError::Busy),
+            Err(TrySendError::Closed(_)) => return Err(CallError::NotProcessed.into()),
+        }
+
+        let reply = reply.await.unwrap_or(Err(CallError::OutcomeUnknown))?;
+        span.clear_failure();
+        Ok(reply)
     }
 
     pub(crate) fn is_silent(&self) -> bool {
@@ -128,7 +138,7 @@ impl Peers {
         }
         calls.close();
         while let Some((_, sender)) = calls.recv().await {
-            drop(sender.send(None));
+            drop(sender.send(Err(CallError::NotProcessed)));
         }
         sleep(RECONNECT_DELAY).await;
         self.links().remove(&member.number());
@@ -180,7 +190,7 @@ async fn exchange(
                 let reply: Reply = rmp_serde::from_slice(&frame?).map_err(io::Error::other)?;
                 link.is_silent.store(false, Ordering::Relaxed);
                 if let Some(sender) = pending.remove(&reply.id) {
-                    drop(sender.send(Some(reply)));
+                    drop(sender.send(Ok(reply)));
                 }
             }
         }
