@@ -13,7 +13,7 @@
 //! | `invites` | who may sign up |
 //! | `attempts` | limits on guessing |
 //! | [`hasher`] | Argon2id in bounded memory |
-//! | `deletion`, `user_tables` | the records of deleted accounts, and the tables that hold a user's data |
+//! | `deletion` | the records of deleted accounts |
 //! | `storage` | the tables |
 
 mod attempts;
@@ -28,7 +28,6 @@ mod page;
 mod passwords;
 pub mod revocable;
 mod storage;
-mod user_tables;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -52,7 +51,6 @@ pub use identities::{IDENTITY_SCHEMA, revoke_rows};
 pub use page::{clear_storage, is_page, login_token, set_login_cookie};
 pub use seawall_store::Sql;
 pub use storage::{SCHEMA, Statements, delete_rows};
-pub use user_tables::UserTables;
 
 use self::hasher::Hasher;
 use self::storage::Store;

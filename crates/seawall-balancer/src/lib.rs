@@ -23,6 +23,7 @@ pub mod backend;
 mod backend_metrics;
 mod compress;
 pub mod config;
+mod descriptor;
 mod dialogue;
 pub mod error_page;
 pub mod exchange;

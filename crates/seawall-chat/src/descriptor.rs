@@ -16,6 +16,7 @@ use crate::{Config, storage};
 const DEFINITION: Definition = Definition {
     sets: &[(storage::SET, storage::SCHEMA)],
     credentials: storage::CREDENTIALS,
+    user_tables: Some(storage::user_tables::USER_TABLES),
     policy_keys: &[
         ("chat.store_breaker", "breaker"),
         ("chat.redis.breaker", "breaker"),

@@ -25,7 +25,7 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use seawall_cluster::descriptor::{Definition, ShardedSystem};
+use seawall_cluster::descriptor::{Definition, ShardedSystem, SystemConfig};
 use seawall_net::host::Starting;
 use seawall_net::systems::SHARDED;
 use seawall_policy::file;
@@ -36,6 +36,7 @@ use tracing_subscriber::EnvFilter;
 use self::environment::Environment;
 use self::node::{ExposureSection, Tls};
 pub(crate) use self::sections::{Log, LogFormat, Store, Up};
+use self::sharded::bind_sections;
 use self::source::Source;
 pub(crate) use self::table::parse;
 use self::table::{apply_override, from_table, key_errors, take_section};
@@ -50,54 +51,51 @@ pub(crate) const SHIPPED: &str = include_str!("config/shipped.toml");
 /// Loaded if it exists and neither `--config` nor `SEAWALL_CONFIG` names a file.
 const DEFAULT_FILE: &str = "seawall.toml";
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Config {
-    pub(crate) up: Up,
-    pub(crate) log: Log,
-    pub(crate) tracing: seawall_net::trace::Config,
-    pub(crate) tls: Tls,
-    pub(crate) exposure: ExposureSection,
-    pub(crate) sso: seawall_oidc::Config,
-    pub(crate) store: Store,
-    pub(crate) backup: seawall_backup::Config,
-    pub(crate) discovery: seawall_cluster::discovery::Section,
-    pub(crate) registry: seawall_registry::Config,
-    pub(crate) agent: seawall_registry::agent::Config,
-    pub(crate) balancer: seawall_balancer::Config,
-    pub(crate) links: Links,
-    pub(crate) chat: Chat,
-    pub(crate) graph: Graph,
-    pub(crate) feed: Feed,
-    pub(crate) operator: seawall_operator::Config,
-    /// In a loaded configuration, `balancer` and `operator` have what these expand to.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) app: BTreeMap<String, app::App>,
-    /// The raw `[policy.KIND.NAME]` sections.
-    #[serde(skip_serializing_if = "Table::is_empty")]
-    pub(crate) policy: Table,
-    /// The raw `[degradation.NAME]` sections.
-    #[serde(skip_serializing_if = "Table::is_empty")]
-    pub(crate) degradation: Table,
-    /// The same under the older spelling `[ladder.NAME]`.
-    #[serde(skip_serializing_if = "Table::is_empty")]
-    pub(crate) ladder: Table,
-    /// The parsed contents of those sections, plus all presets.
-    #[serde(skip)]
-    pub(crate) policies: file::Set,
-    /// Settings that are valid but probably mistakes.
-    #[serde(skip)]
-    pub(crate) warnings: Vec<String>,
-    #[serde(skip)]
-    pub(crate) origin: Origin,
+/// A macro, so that each sharded system gets a field without being listed here.
+macro_rules! define_config {
+    ($($row:ident => $field:ident: $alias:ident = $config:ty, if $feature:literal;)*) => {
+        #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+        #[serde(default, deny_unknown_fields)]
+        pub(crate) struct Config {
+            pub(crate) up: Up,
+            pub(crate) log: Log,
+            pub(crate) tracing: seawall_net::trace::Config,
+            pub(crate) tls: Tls,
+            pub(crate) exposure: ExposureSection,
+            pub(crate) sso: seawall_oidc::Config,
+            pub(crate) store: Store,
+            pub(crate) backup: seawall_backup::Config,
+            pub(crate) discovery: seawall_cluster::discovery::Section,
+            pub(crate) registry: seawall_registry::Config,
+            pub(crate) agent: seawall_registry::agent::Config,
+            pub(crate) balancer: seawall_balancer::Config,
+            $(pub(crate) $field: $alias,)*
+            pub(crate) operator: seawall_operator::Config,
+            /// In a loaded configuration, `balancer` and `operator` have what these expand to.
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub(crate) app: BTreeMap<String, app::App>,
+            /// The raw `[policy.KIND.NAME]` sections.
+            #[serde(skip_serializing_if = "Table::is_empty")]
+            pub(crate) policy: Table,
+            /// The raw `[degradation.NAME]` sections.
+            #[serde(skip_serializing_if = "Table::is_empty")]
+            pub(crate) degradation: Table,
+            /// The same under the older spelling `[ladder.NAME]`.
+            #[serde(skip_serializing_if = "Table::is_empty")]
+            pub(crate) ladder: Table,
+            /// The parsed contents of those sections, plus all presets.
+            #[serde(skip)]
+            pub(crate) policies: file::Set,
+            /// Settings that are valid but probably mistakes.
+            #[serde(skip)]
+            pub(crate) warnings: Vec<String>,
+            #[serde(skip)]
+            pub(crate) origin: Origin,
+        }
+    };
 }
-
-sharded::bind_sections! {
-    LINKS => links: Links = seawall_links::Config, if "links";
-    CHAT => chat: Chat = seawall_chat::Config, if "chat";
-    GRAPH => graph: Graph = seawall_graph::Config, if "graph";
-    FEED => feed: Feed = seawall_feed::Config, if "feed";
-}
+seawall_net::sharded_systems!(define_config);
+seawall_net::sharded_systems!(bind_sections);
 
 /// Where a configuration came from. It is no setting, so it does not make two configurations differ.
 #[derive(Debug, Clone, Default)]
@@ -307,8 +305,10 @@ impl Config {
         let mut config = config.map_err(|error| Failure::Config(vec![error]))?;
         config.agent.fill_from_files();
         config.warnings = policies::format_problems(&loaded.warnings);
-        config.warnings.extend(config.operator.alerts.warnings());
-        config.warnings.extend(config.balancer.route_warnings());
+        for system in System::ALL {
+            let warnings = system.section(&config).warnings();
+            config.warnings.extend(warnings);
+        }
         (config.policy, config.ladder, config.policies) = (policy, ladder, loaded.set);
         config.degradation = degradation;
         let sets_registry = table.get("discovery").is_some_and(|section| section.get("registry").is_some());
@@ -357,11 +357,8 @@ impl Config {
             problems.extend_from_slice(&self.origin.apps.problems);
         }
         problems.extend(systems.iter().flat_map(|system| match system {
-            System::Registry => self.registry.check(),
             System::Agent => self.check_agent(systems.contains(&System::Registry)),
-            System::Balancer => self.balancer.check(),
-            System::Sharded(index) => self.sharded()[*index].check(),
-            System::Operator => self.operator.check(),
+            _ => system.section(self).problems(),
         }));
         problems
     }

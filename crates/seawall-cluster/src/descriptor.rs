@@ -1,4 +1,4 @@
-//! What the binary needs from a sharded system to check, start, back up and restore it. Not a stable API.
+//! What the binary needs from a system to check, start, back up and restore it. Not a stable API.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,6 +11,72 @@ use seawall_store::uploads::FileStore;
 use seawall_store::{Files, Migration, Server, Spread};
 
 use crate::Deps;
+use crate::user_tables::UserTables;
+
+/// Implemented by the configuration of every system. A sharded one gets it through [`ShardedSystem`].
+pub trait SystemConfig {
+    /// The configuration keys that hold a policy, each with the policy's kind.
+    fn policy_keys() -> &'static [(&'static str, &'static str)]
+    where
+        Self: Sized,
+    {
+        &[]
+    }
+
+    /// Returns every invalid value with its key and a fix.
+    fn problems(&self) -> Vec<String>;
+
+    /// The same for the files that the configuration names.
+    fn file_problems(&self) -> Vec<String>;
+
+    /// Settings that are valid but probably mistakes.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The address that serves `/-/ready`.
+    fn ops_addr(&self) -> SocketAddr;
+
+    /// The addresses that it binds, each with its key.
+    fn bound_addresses(&self) -> Vec<(String, SocketAddr, Purpose)>;
+}
+
+impl<T: ShardedSystem> SystemConfig for T {
+    fn policy_keys() -> &'static [(&'static str, &'static str)] {
+        T::definition().policy_keys
+    }
+
+    fn problems(&self) -> Vec<String> {
+        self.check()
+    }
+
+    fn file_problems(&self) -> Vec<String> {
+        self.check_files()
+    }
+
+    fn ops_addr(&self) -> SocketAddr {
+        self.listener().listen
+    }
+
+    fn bound_addresses(&self) -> Vec<(String, SocketAddr, Purpose)> {
+        let ports = self.ports().into_iter().filter(|port| port.is_bound);
+        ports.map(|port| (port.key.to_owned(), port.addr, port.purpose)).collect()
+    }
+}
+
+/// The fix for a key whose file is unusable.
+pub const FILE_ADVICE: &str = "correct the path or the file, or remove the key";
+
+/// The problem of a key that is set to a file that cannot be opened.
+#[must_use]
+pub fn unreadable(key: &str, file: &Path) -> Option<String> {
+    if file.as_os_str().is_empty() {
+        return None;
+    }
+
+    let error = std::fs::File::open(file).err()?;
+    Some(format!("{key}: cannot read {}: {error}; {FILE_ADVICE}", file.display()))
+}
 
 /// Implemented by the configuration of each system in [`seawall_net::systems::SHARDED`].
 pub trait ShardedSystem {
@@ -91,6 +157,8 @@ pub struct Definition {
     pub sets: &'static [(&'static str, &'static [Migration])],
     /// The main set's tables whose later revocations a restore repeats.
     pub credentials: &'static [Credential],
+    /// The main set's tables that hold a user's data. `None` if the system has no accounts.
+    pub user_tables: Option<UserTables>,
     /// The configuration keys that hold a policy, each with the policy's kind.
     pub policy_keys: &'static [(&'static str, &'static str)],
 }

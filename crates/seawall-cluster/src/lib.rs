@@ -20,6 +20,8 @@ pub mod registry;
 pub mod relay;
 pub mod shards;
 pub mod tokens;
+#[doc(hidden)]
+pub mod user_tables;
 
 use std::sync::Arc;
 

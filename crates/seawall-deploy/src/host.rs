@@ -6,6 +6,7 @@ use std::path::Path;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use seawall_net::access::Token;
 use seawall_net::resolve::with_port;
+use seawall_net::systems;
 use seawall_net::tls::PEER_NAME;
 use seawall_operator::regions::topology::BALANCER_ADMIN_PORT;
 use toml::{Table, Value};
@@ -22,12 +23,8 @@ pub const OWN_TOKEN: &str = "host.token";
 /// The hashes of the tokens that it accepts.
 pub const TOKENS: &str = "tokens.jsonl";
 
-/// What one host's systems do on the others: register and hold leases, store the feed's posts, and rank them.
-/// `seawall status` and the operator read all metrics. The operator also reads and pins degradation levels, shows who
-/// owns each range, and drains backends. Only names that every release knows are used, or an older host would refuse
-/// the token during an upgrade.
-const SCOPES: [&str; 6] =
-    ["registry:write", "balancer:write", "chat:admin", "graph:admin", "feed:admin", "all:metrics"];
+/// `seawall status` and the operator read all metrics.
+const METRICS_SCOPE: &str = "all:metrics";
 /// The operators of different regions ask each other what they can reach.
 const REGION_SCOPE: &str = "operator:read";
 /// Of RFC 5280.
@@ -47,7 +44,9 @@ pub fn write_token(file: &Path, name: &str, scopes: &[&str]) -> Result<Token, Er
 }
 
 pub fn write_own_token(dir: &Path, host: &str, has_regions: bool) -> Result<Token, Error> {
-    let scopes: Vec<_> = SCOPES.into_iter().chain(has_regions.then_some(REGION_SCOPE)).collect();
+    let mut scopes: Vec<_> = systems::all().filter_map(|system| system.host_scope).collect();
+    scopes.push(METRICS_SCOPE);
+    scopes.extend(has_regions.then_some(REGION_SCOPE));
     write_token(&dir.join(OWN_TOKEN), &token_name(host), &scopes)
 }
 

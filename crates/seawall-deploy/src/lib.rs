@@ -20,6 +20,7 @@ pub mod patroni;
 pub mod prometheus;
 pub mod regions;
 pub mod relay;
+mod template;
 pub mod yaml;
 
 use std::path::Path;

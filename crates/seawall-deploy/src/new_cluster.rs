@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use seawall_net::tls::PEER_NAME;
 use seawall_store::installation::InstallationId;
 use toml::Table;
 
@@ -10,9 +9,8 @@ use crate::authority::{Authority, CA_CERTIFICATE};
 use crate::database::Databases;
 use crate::directory::{self, ADMIN_TOKEN, METRICS_TOKEN, Manifest};
 use crate::error::Error;
-use crate::{host, random_hex};
+use crate::{host, random_hex, template};
 
-const TEMPLATE: &str = include_str!("templates/template.toml");
 // A symbolic link to the packages' unit: `cargo package` includes only files inside the crate.
 const UNIT: &str = include_str!("templates/seawall.service");
 
@@ -63,8 +61,7 @@ impl<'a> NewCluster<'a> {
         adjust: Adjust<'_>,
     ) -> Result<(), Error> {
         let domain = &self.manifest.domain;
-        let template = TEMPLATE.replace("{domain}", domain).replace("{peer_name}", PEER_NAME);
-        let mut shared: Table = template.parse().map_err(Error::internal)?;
+        let mut shared = template::render(domain)?;
         host::set(&mut shared, "up.installation", self.installation.to_string())?;
         for (key, value) in &databases.keys {
             host::set(&mut shared, key, value.clone())?;

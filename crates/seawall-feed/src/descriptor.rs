@@ -15,6 +15,7 @@ use crate::{Config, NAME, Role, home, storage};
 const DEFINITION: Definition = Definition {
     sets: &[(storage::SET, storage::SCHEMA)],
     credentials: storage::CREDENTIALS,
+    user_tables: Some(storage::user_tables::USER_TABLES),
     policy_keys: &[
         ("feed.rank_breaker", "breaker"),
         ("feed.degradation", "degradation"),

@@ -13,6 +13,7 @@ use crate::{Config, NAME, RESP_NAME, storage};
 const DEFINITION: Definition = Definition {
     sets: &[(storage::SET, storage::SCHEMA)],
     credentials: &[],
+    user_tables: None,
     policy_keys: &[
         ("graph.store_breaker", "breaker"),
         ("graph.degradation", "degradation"),

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use seawall_cluster::Deps;
-use seawall_cluster::descriptor::{Definition, OwnDatabase, Port, ShardedSystem};
+use seawall_cluster::descriptor::{Definition, OwnDatabase, Port, ShardedSystem, unreadable};
 use seawall_net::host::Starting;
 use seawall_net::listener_config::ListenerConfig;
 use seawall_net::listeners::Purpose;
@@ -14,6 +14,7 @@ use crate::{Config, abuse, analytics, notifications, storage};
 const DEFINITION: Definition = Definition {
     sets: &[(storage::SET, storage::SCHEMA), (analytics::SET, analytics::SCHEMA)],
     credentials: storage::CREDENTIALS,
+    user_tables: None,
     policy_keys: &[
         ("links.store_breaker", "breaker"),
         ("links.redis.breaker", "breaker"),
@@ -51,15 +52,7 @@ impl ShardedSystem for Config {
         let mut problems = notifications::check_files(self);
         problems.extend(abuse::check_files(&self.abuse));
         problems.extend(self.geo.check_file());
-
-        let file = &self.analytics.password_file;
-        if !file.as_os_str().is_empty()
-            && let Err(error) = std::fs::File::open(file)
-        {
-            let advice = "correct the path or the file, or remove the key";
-            let file = file.display();
-            problems.push(format!("links.analytics.password_file: cannot read {file}: {error}; {advice}"));
-        }
+        problems.extend(unreadable("links.analytics.password_file", &self.analytics.password_file));
         problems
     }
 

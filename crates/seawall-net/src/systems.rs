@@ -1,16 +1,16 @@
-//! The table of Seawall's sharded systems, from which the lists of systems are derived. Not a stable API.
+//! The table of Seawall's systems, from which the lists of systems are derived. Not a stable API.
 //!
 //! It has what a process must know without a system's code, since a build may leave the system out and still route to
 //! it, watch it and issue its tokens. The rest is in the system's `descriptor` module.
 
-/// A system that keeps its data in shards and registers its instances.
+/// One system. Its keys are relative to its configuration section.
 #[derive(Debug)]
 pub struct Descriptor {
     /// The name of its scope, configuration section, registry service, main shard set and Cargo feature.
     pub name: &'static str,
     /// Its line in the command-line help.
     pub summary: &'static str,
-    /// The default of `NAME.listen`.
+    /// The default port of `/-/ready`.
     pub port: u16,
     /// The further HTTP services that it may register.
     pub other_services: &'static [&'static str],
@@ -26,72 +26,175 @@ pub struct Descriptor {
     pub is_backend: bool,
     /// The backend that holds a part of its data.
     pub needs: Option<&'static str>,
+    /// Whether it keeps users' data, which needs backups.
+    pub stores_data: bool,
+    /// The scope that a cluster's hosts need on each other. An older release refuses a token with a scope that it does
+    /// not know, also during an upgrade.
+    pub host_scope: Option<&'static str>,
+    /// The keys and subsections that describe one host or its role.
+    pub per_host_keys: &'static [&'static str],
+    /// The keys that name an input file, although they do not end in `_file`.
+    pub file_keys: &'static [&'static str],
+    /// The keys that name a directory.
+    pub directory_keys: &'static [&'static str],
+    /// The keys that hold a database's URL, whose parameters may name files.
+    pub url_keys: &'static [&'static str],
+    /// The keys that put a part of its data into a shared store, which any host may back up.
+    pub shared_data_keys: &'static [&'static str],
 }
+
+/// The service registry.
+pub const REGISTRY: Descriptor = Descriptor {
+    // Hosts register and hold leases.
+    host_scope: Some("registry:write"),
+    per_host_keys: &[
+        "advertise",
+        "node_name",
+        "backup",
+        "cluster.address",
+        "cluster.join",
+        "cluster.name",
+        "cluster.votes",
+    ],
+    directory_keys: &["backup.dir"],
+    ..Descriptor::new("registry", "Service discovery and key-value store with the Consul API", 8500)
+};
+
+/// The registry's agent, which uses the registry's scopes.
+pub const AGENT: Descriptor = Descriptor {
+    directory_keys: &["config_dir"],
+    ..Descriptor::new(
+        "agent",
+        "This machine's agent for a registry on other machines; runs only if named",
+        REGISTRY.port,
+    )
+};
+
+/// The load balancer.
+pub const BALANCER: Descriptor = Descriptor {
+    stores_data: false,
+    // The operator drains backends.
+    host_scope: Some("balancer:write"),
+    per_host_keys: &["anycast", "kernel_l4", "rate_peers", "workers", "zone"],
+    ..Descriptor::new("balancer", "L7 load balancer", 8081)
+};
+
+/// The operator.
+pub const OPERATOR: Descriptor =
+    Descriptor { stores_data: false, ..Descriptor::new("operator", "Console, alerts and autoscaling", 7000) };
 
 /// The link shortener.
 pub const LINKS: Descriptor = Descriptor {
-    name: "links",
-    summary: "URL shortener",
-    port: 7010,
     other_services: &["links-edge"],
     other_sets: &["analytics"],
-    has_owners: false,
-    names_owners: false,
-    has_levels: false,
-    is_backend: false,
-    needs: None,
+    per_host_keys: &["redirect_only"],
+    url_keys: &["redis.url", "analytics.database"],
+    ..Descriptor::new("links", "URL shortener", 7010)
 };
 
 /// The chat server.
 pub const CHAT: Descriptor = Descriptor {
-    name: "chat",
-    summary: "Chat with the Discord gateway and REST APIs",
-    port: 7020,
-    other_services: &[],
-    other_sets: &[],
     has_owners: true,
     names_owners: true,
     has_levels: true,
-    is_backend: false,
-    needs: None,
+    // The operator pins degradation levels, and shows who owns each range.
+    host_scope: Some("chat:admin"),
+    per_host_keys: &["history.datacenter", "history.nodes"],
+    url_keys: &["redis.url"],
+    shared_data_keys: &["files.url", "history.nodes"],
+    ..Descriptor::new("chat", "Chat with the Discord gateway and REST APIs", 7020)
 };
 
 /// The graph store.
 pub const GRAPH: Descriptor = Descriptor {
-    name: "graph",
-    summary: "Graph store of objects and associations, over RESP and HTTP",
-    port: 7030,
-    other_services: &[],
-    other_sets: &[],
     has_owners: true,
-    names_owners: false,
     has_levels: true,
     is_backend: true,
-    needs: None,
+    host_scope: Some("graph:admin"),
+    file_keys: &["schema"],
+    ..Descriptor::new("graph", "Graph store of objects and associations, over RESP and HTTP", 7030)
 };
 
 /// The social feed.
 pub const FEED: Descriptor = Descriptor {
-    name: "feed",
-    summary: "Social feed with posts, follows and a ranked home feed",
-    port: 7040,
     other_services: &["feed-ranker"],
-    other_sets: &[],
     has_owners: true,
     names_owners: true,
     has_levels: true,
-    is_backend: false,
     needs: Some(GRAPH.name),
+    host_scope: Some("feed:admin"),
+    per_host_keys: &["role"],
+    shared_data_keys: &["files.url"],
+    ..Descriptor::new("feed", "Social feed with posts, follows and a ranked home feed", 7040)
 };
 
-/// All sharded systems. Each comes after the one that it needs.
-pub const SHARDED: &[Descriptor] = &[LINKS, CHAT, GRAPH, FEED];
+/// Calls the macro `$callback` with the systems that keep their data in shards, each after the one that it needs.
+///
+/// A line is `DESCRIPTOR => section: Alias = configuration type, if Cargo feature`. Only the binary resolves the types.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! sharded_systems {
+    ($callback:ident) => {
+        $callback! {
+            LINKS => links: Links = seawall_links::Config, if "links";
+            CHAT => chat: Chat = seawall_chat::Config, if "chat";
+            GRAPH => graph: Graph = seawall_graph::Config, if "graph";
+            FEED => feed: Feed = seawall_feed::Config, if "feed";
+        }
+    };
+}
+
+macro_rules! define_table {
+    ($($row:ident => $field:ident: $alias:ident = $config:ty, if $feature:literal;)*) => {
+        /// All sharded systems.
+        pub const SHARDED: &[Descriptor] = &[$($row),*];
+    };
+}
+sharded_systems!(define_table);
+
+/// The systems that the balancer serves as `NAME.localhost` by default, in the order of its routes.
+pub const ROUTED: &[Descriptor] = &[LINKS, FEED, CHAT];
+
+const UNSHARDED: &[Descriptor] = &[REGISTRY, AGENT, BALANCER, OPERATOR];
 
 impl Descriptor {
-    /// The names of its shard sets, the main one first.
+    const fn new(name: &'static str, summary: &'static str, port: u16) -> Descriptor {
+        Descriptor {
+            name,
+            summary,
+            port,
+            other_services: &[],
+            other_sets: &[],
+            has_owners: false,
+            names_owners: false,
+            has_levels: false,
+            is_backend: false,
+            needs: None,
+            stores_data: true,
+            host_scope: None,
+            per_host_keys: &[],
+            file_keys: &[],
+            directory_keys: &[],
+            url_keys: &[],
+            shared_data_keys: &[],
+        }
+    }
+
+    /// The names of a sharded system's sets, the main one first.
     pub fn sets(&self) -> impl Iterator<Item = &'static str> {
         std::iter::once(self.name).chain(self.other_sets.iter().copied())
     }
+}
+
+/// All systems, sharded or not.
+pub fn all() -> impl Iterator<Item = &'static Descriptor> {
+    UNSHARDED.iter().chain(SHARDED)
+}
+
+/// The system that has the configuration section `name`.
+#[must_use]
+pub fn of_section(name: &str) -> Option<&'static Descriptor> {
+    all().find(|system| system.name == name)
 }
 
 /// The sharded system with this name.

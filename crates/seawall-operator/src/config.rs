@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use seawall_net::access::SYSTEMS;
 use seawall_net::listener_config::ListenerConfig;
+use seawall_net::systems::OPERATOR;
 use seawall_policy::duration;
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +58,7 @@ impl Default for Config {
             listener: ListenerConfig {
                 in_flight_max: 256,
                 deadline: Duration::from_secs(15),
-                ..ListenerConfig::loopback(7000)
+                ..ListenerConfig::loopback(OPERATOR.port)
             },
             systems: SYSTEMS.map(str::to_owned).into(),
             probe_interval: Duration::from_secs(1),

@@ -12,6 +12,7 @@ pub mod backups;
 pub mod collect;
 mod config;
 mod console;
+mod descriptor;
 pub mod drills;
 pub mod health;
 mod inventory;

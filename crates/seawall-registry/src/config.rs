@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use seawall_consensus::Timing;
 use seawall_net::resolve::{is_host_and_port, is_host_name, with_port};
+use seawall_net::systems::REGISTRY;
 use seawall_policy::{duration, size};
 use serde::{Deserialize, Serialize};
 
@@ -130,7 +131,7 @@ impl Default for Config {
         Config {
             mode: Default::default(),
             gossip: Default::default(),
-            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 8500)),
+            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, REGISTRY.port)),
             advertise: String::new(),
             node_name: String::new(),
             datacenter: "dc1".into(),

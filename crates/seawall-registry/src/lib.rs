@@ -27,6 +27,7 @@ mod cluster;
 mod compat;
 pub mod config;
 pub mod decode;
+mod descriptor;
 pub mod dns;
 mod error;
 mod eureka;

@@ -33,6 +33,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use seawall_cluster::kubernetes::Access;
+use seawall_net::systems::{BALANCER, ROUTED};
 use seawall_policy::retry::Class;
 use seawall_policy::{breaker, duration, retry};
 use serde::{Deserialize, Serialize};
@@ -175,7 +176,7 @@ pub struct Admin {
 
 impl Default for Admin {
     fn default() -> Admin {
-        Admin { listen: SocketAddr::from(([127, 0, 0, 1], 8081)), audit_days: 90 }
+        Admin { listen: SocketAddr::from(([127, 0, 0, 1], BALANCER.port)), audit_days: 90 }
     }
 }
 
@@ -222,7 +223,7 @@ impl Default for Config {
             kubernetes: None,
             geodns: None,
             pool: BTreeMap::new(),
-            route: ["links", "feed", "chat"].map(Route::to_service).into(),
+            route: ROUTED.iter().map(|system| Route::to_service(system.name)).collect(),
             pinned: Pinned::default(),
         }
     }

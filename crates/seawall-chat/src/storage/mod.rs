@@ -49,7 +49,7 @@ mod summary;
 mod sweep;
 mod threads;
 pub(crate) mod tier;
-mod user_tables;
+pub(crate) mod user_tables;
 mod users;
 
 use std::sync::atomic::AtomicU64;

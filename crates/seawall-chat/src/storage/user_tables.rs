@@ -1,8 +1,9 @@
 //! The tables that hold a user's data, and what removes it when the account is deleted.
 
-use seawall_accounts::{UserTables, user_rows};
+use seawall_cluster::user_rows;
+use seawall_cluster::user_tables::UserTables;
 
-pub(super) const USER_TABLES: UserTables = UserTables {
+pub(crate) const USER_TABLES: UserTables = UserTables {
     deleted: &[
         user_rows!("chat_users", "id"),
         user_rows!("chat_deactivations", "user_id"),
@@ -51,15 +52,3 @@ pub(super) const USER_TABLES: UserTables = UserTables {
         "chat_webhooks",
     ],
 };
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::storage::SCHEMA;
-
-    #[test]
-    fn every_table_with_a_user_column_is_declared() {
-        let undeclared = USER_TABLES.undeclared(SCHEMA);
-        assert!(undeclared.is_empty(), "add {undeclared:?} to USER_TABLES");
-    }
-}

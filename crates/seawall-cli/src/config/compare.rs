@@ -16,7 +16,7 @@ const RELOADED: &[&str] = &["app", "store.lag", "registry.federation", "registry
 /// These are compared where they are used.
 const NAMED_POLICIES: &[&str] = &["policy", "degradation", "ladder"];
 
-/// Keys and sections that describe one host or its role.
+/// Keys and sections that describe one host or its role, besides those in the systems' descriptors.
 const PER_HOST: &[&str] = &[
     "up",
     "log",
@@ -26,22 +26,6 @@ const PER_HOST: &[&str] = &[
     "backup.host",
     "backup.postgres",
     "discovery.registry",
-    "registry.advertise",
-    "registry.node_name",
-    "registry.backup",
-    "registry.cluster.address",
-    "registry.cluster.join",
-    "registry.cluster.name",
-    "registry.cluster.votes",
-    "balancer.anycast",
-    "balancer.kernel_l4",
-    "balancer.rate_peers",
-    "balancer.workers",
-    "balancer.zone",
-    "chat.history.datacenter",
-    "chat.history.nodes",
-    "links.redirect_only",
-    "feed.role",
 ];
 
 /// The values of a configuration, by dotted key. A pool is one value.
@@ -92,7 +76,10 @@ impl Settings {
 }
 
 fn is_per_host(key: &str) -> bool {
-    is_in(key, PER_HOST) || key.strip_suffix(".follower_only").and_then(systems::find).is_some()
+    let (section, rest) = key.split_once('.').unwrap_or((key, ""));
+    is_in(key, PER_HOST)
+        || systems::of_section(section).is_some_and(|system| is_in(rest, system.per_host_keys))
+        || (rest == "follower_only" && systems::find(section).is_some())
 }
 
 fn is_reloaded(key: &str) -> bool {

@@ -3,7 +3,7 @@
 use seawall_operator::collect::{Layout, Listener, registers};
 use seawall_store::Server;
 
-use super::{Config, preflight};
+use super::Config;
 use crate::up::System;
 
 impl Config {
@@ -36,9 +36,9 @@ impl Config {
     /// The key of another system's listener that has the operator's port.
     pub(crate) fn rival_of_operator(&self) -> Option<String> {
         let others = System::ALL.into_iter().filter(|system| *system != System::Operator);
-        let mut listeners = others.flat_map(|system| preflight::listeners(self, system));
+        let mut listeners = others.flat_map(|system| system.section(self).bound_addresses());
         listeners
-            .find(|(_, addr, _)| addr.port() == self.operator.listener.listen.port())
+            .find(|(_, addr, _)| addr.port() == System::Operator.ops_addr(self).port())
             .map(|(key, ..)| key)
     }
 }

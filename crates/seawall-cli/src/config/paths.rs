@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use seawall_deploy::edit::map_url_files;
+use seawall_net::systems::{self, Descriptor};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
@@ -38,14 +39,15 @@ pub(super) fn resolve(table: &mut Table, file: &Path) -> Result<(), String> {
 pub(crate) fn files(mut table: Table) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for (key, value) in &mut table {
-        visit(value, &[key], &mut |text, key| match key {
-            ["store", "url"] | [_, "redis", "url"] | ["links", "analytics", "database"] => {
+        visit(value, &[key], &mut |text, key| {
+            if holds_database_url(key) {
                 drop(map_url_files(text, |_, path| {
-                    files.push(path.into());
+                    files.push(PathBuf::from(path));
                     Ok::<_, ()>(String::new())
                 }));
+            } else if !text.is_empty() && names_input_file(key) {
+                files.push(PathBuf::from(text.as_str()));
             }
-            _ => files.extend((!text.is_empty() && names_input_file(key)).then(|| text.as_str().into())),
         });
     }
     files
@@ -56,9 +58,21 @@ pub(super) fn names_input_file(key: &[&str]) -> bool {
         // Header and parameter names are the user's, and may look like the keys below.
         ["balancer", "route", ..] => false,
         _ if super::app::is_environment(key) => false,
-        ["graph", "schema"] | [.., "error_page" | "blocklist_files"] => true,
+        _ if is_listed(key, |system| system.file_keys) => true,
+        [.., "error_page" | "blocklist_files"] => true,
         _ => key.last().is_some_and(|name| name.ends_with("_file")),
     }
+}
+
+fn holds_database_url(key: &[&str]) -> bool {
+    matches!(key, ["store", "url"]) || is_listed(key, |system| system.url_keys)
+}
+
+/// Whether `key` is in that list of its system's descriptor.
+fn is_listed(key: &[&str], list: fn(&Descriptor) -> &'static [&'static str]) -> bool {
+    let [section, rest @ ..] = key else { return false };
+    let listed = systems::of_section(section).map(list).unwrap_or_default();
+    listed.iter().any(|name| name.split('.').eq(rest.iter().copied()))
 }
 
 /// Calls `on_text` with every string and its key.
@@ -78,17 +92,13 @@ fn resolved(text: &str, key: &[&str], dir: &Path) -> Option<String> {
     let join = |path: &str| dir.join(path).display().to_string();
     match key {
         _ if text.is_empty() => None,
-        ["store", "url"] | [_, "redis", "url"] | ["links", "analytics", "database"] => {
-            map_url_files(text, |_, path| Ok::<_, ()>(join(path))).ok()
-        }
+        _ if holds_database_url(key) => map_url_files(text, |_, path| Ok::<_, ()>(join(path))).ok(),
         ["balancer", .., "backends"] | ["balancer", .., "backends", "address"] => {
             text.strip_prefix("unix:").map(|path| format!("unix:{}", join(path)))
         }
         ["balancer", "access_log", "path"] => (text != "-").then(|| join(text)),
-        ["registry", "backup", "dir"] | ["app", _, "dir"] | ["operator", "scaling", "group", _, "dir"] => {
-            Some(join(text))
-        }
-        ["agent", "config_dir"] => Some(join(text)),
+        ["app", _, "dir"] | ["operator", "scaling", "group", _, "dir"] => Some(join(text)),
+        _ if is_listed(key, |system| system.directory_keys) => Some(join(text)),
         ["backup", "url"] | [_, "files", "url"] => (!text.contains("://")).then(|| join(text)),
         _ => names_input_file(key).then(|| join(text)),
     }

@@ -6,6 +6,7 @@
 
 use std::path::Path;
 
+use seawall_cluster::descriptor::SystemConfig;
 use seawall_policy::file::{self, Loaded};
 use toml::{Table, Value};
 
@@ -13,18 +14,10 @@ use crate::exit::Failure;
 
 /// The configuration keys that hold a policy, each with the policy's kind.
 pub(crate) fn policy_keys() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let of_sharded = super::definitions().into_iter().flat_map(|system| system.policy_keys).copied();
-    BALANCER_KEYS.into_iter().chain(of_sharded).chain([("operator.shed", "shed")])
+    let of_balancer = seawall_balancer::Config::policy_keys().iter();
+    let of_sharded = super::definitions().into_iter().flat_map(|system| system.policy_keys);
+    of_balancer.chain(of_sharded).chain(seawall_operator::Config::policy_keys()).copied()
 }
-
-const BALANCER_KEYS: [(&str, &str); 6] = [
-    ("balancer.breaker", "breaker"),
-    ("balancer.retry", "retry"),
-    ("balancer.retry_connect", "retry"),
-    ("balancer.retry_timeout", "retry"),
-    ("balancer.retry_budget", "budget"),
-    ("balancer.shed", "shed"),
-];
 
 /// Policy keys inside arrays of tables, as (array, key, kind).
 const POLICY_KEYS_IN_ARRAYS: [(&str, &str, &str); 2] =

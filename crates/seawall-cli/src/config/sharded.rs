@@ -11,7 +11,7 @@ use toml::Table;
 use super::{Config, definitions};
 use crate::up::System;
 
-/// Binds each row of `SHARDED`, in its order, to a field of [`Config`]. `$alias` becomes the field's type: `$config`,
+/// Binds each line of `sharded_systems!` to its field of [`Config`]. `$alias` becomes the field's type: `$config`,
 /// or `LeftOut` without the Cargo feature.
 macro_rules! bind_sections {
     ($($row:ident => $field:ident: $alias:ident = $config:ty, if $feature:literal;)*) => {
@@ -35,6 +35,10 @@ macro_rules! bind_sections {
 
         impl Config {
             pub(crate) fn sharded(&self) -> [&dyn ShardedSystem; SHARDED.len()] {
+                [$(&self.$field),*]
+            }
+
+            pub(crate) fn sharded_sections(&self) -> [&dyn SystemConfig; SHARDED.len()] {
                 [$(&self.$field),*]
             }
 
@@ -96,6 +100,19 @@ mod tests {
 
         let config: Table = "chat.files.url = ''\nfeed.files.url = '/srv'".parse().unwrap();
         assert!(with_files_url(&config).into_iter().map(System::name).eq(["feed"]));
+    }
+
+    #[test]
+    fn every_table_with_a_user_column_is_declared() {
+        for definition in definitions() {
+            let (name, schema) = definition.sets[0];
+            let has_accounts = schema.iter().any(|migration| migration.sql.contains("account_passwords"));
+            assert_eq!(definition.user_tables.is_some(), has_accounts, "{name}");
+
+            let undeclared =
+                definition.user_tables.map(|tables| tables.undeclared(schema)).unwrap_or_default();
+            assert!(undeclared.is_empty(), "add {undeclared:?} to the USER_TABLES of {name}");
+        }
     }
 
     #[test]

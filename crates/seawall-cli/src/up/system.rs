@@ -5,9 +5,9 @@ use std::sync::Arc;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use seawall_cluster::Deps;
-use seawall_cluster::descriptor::ShardedSystem;
+use seawall_cluster::descriptor::{ShardedSystem, SystemConfig};
 use seawall_net::host::{Fault, Host, Running, Starting, chain};
-use seawall_net::systems::SHARDED;
+use seawall_net::systems::{AGENT, BALANCER, Descriptor, OPERATOR, REGISTRY, SHARDED};
 use seawall_operator::collect::Layout;
 use tokio::sync::watch;
 
@@ -33,14 +33,7 @@ impl ValueEnum for System {
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
-        let help = match *self {
-            System::Operator => "Console, alerts and autoscaling",
-            System::Registry => "Service discovery and key-value store with the Consul API",
-            System::Agent => "This machine's agent for a registry on other machines; runs only if named",
-            System::Balancer => "L7 load balancer",
-            System::Sharded(index) => SHARDED[index].summary,
-        };
-        Some(PossibleValue::new(self.name()).help(help).hide(!self.is_built()))
+        Some(PossibleValue::new(self.name()).help(self.descriptor().summary).hide(!self.is_built()))
     }
 }
 
@@ -80,31 +73,39 @@ impl System {
         [callers, backends, vec![System::Balancer], vec![System::Agent], vec![System::Registry]]
     }
 
+    pub(crate) fn descriptor(self) -> &'static Descriptor {
+        match self {
+            System::Operator => &OPERATOR,
+            System::Registry => &REGISTRY,
+            System::Agent => &AGENT,
+            System::Balancer => &BALANCER,
+            System::Sharded(index) => &SHARDED[index],
+        }
+    }
+
+    pub(crate) fn section(self, config: &Config) -> &dyn SystemConfig {
+        match self {
+            System::Operator => &config.operator,
+            System::Registry => &config.registry,
+            System::Agent => &config.agent,
+            System::Balancer => &config.balancer,
+            System::Sharded(index) => config.sharded_sections()[index],
+        }
+    }
+
     /// The name used on the command line, in metrics and in logs.
     pub(crate) fn name(self) -> &'static str {
-        match self {
-            System::Operator => "operator",
-            System::Registry => "registry",
-            System::Agent => "agent",
-            System::Balancer => "balancer",
-            System::Sharded(index) => SHARDED[index].name,
-        }
+        self.descriptor().name
     }
 
     /// Whether the system stores its own data in the data directory.
     pub(super) fn stores_data(self) -> bool {
-        !matches!(self, System::Balancer | System::Operator)
+        self.descriptor().stores_data
     }
 
     /// The address of the system's operational endpoints, such as `/-/ready`.
     pub(crate) fn ops_addr(self, config: &Config) -> std::net::SocketAddr {
-        match self {
-            System::Operator => config.operator.listener.listen,
-            System::Registry => config.registry.listen,
-            System::Agent => config.agent.listen,
-            System::Balancer => config.balancer.admin.listen,
-            System::Sharded(index) => config.sharded()[index].listener().listen,
-        }
+        self.section(config).ops_addr()
     }
 
     pub(super) async fn start(

@@ -19,7 +19,7 @@ mod revocations;
 mod scan;
 mod schema;
 mod user_flags;
-mod user_tables;
+pub(crate) mod user_tables;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use seawall_net::systems::BALANCER;
 use seawall_policy::duration;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +33,7 @@ pub const GLOBAL_REGISTRY_PORT: u16 = 8510;
 pub const GLOBAL_RAFT_PORT: u16 = 8310;
 pub const REGISTRY_PORT: u16 = 8500;
 pub const BALANCER_PORT: u16 = 8443;
-pub const BALANCER_ADMIN_PORT: u16 = 8081;
+pub const BALANCER_ADMIN_PORT: u16 = BALANCER.port;
 pub const OPERATOR_PORT: u16 = 7000;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use seawall_net::resolve::is_host_and_port;
+use seawall_net::systems::AGENT;
 use seawall_policy::size;
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +54,7 @@ impl Default for Config {
         Config {
             servers: Vec::new(),
             token_file: PathBuf::new(),
-            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 8500)),
+            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, AGENT.port)),
             plain_http: false,
             node_name: String::new(),
             node_meta: BTreeMap::new(),

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use seawall_store::{Migration, Op, Sql};
-
-use crate::directory::UserId;
+pub use seawall_store::Sql;
+use seawall_store::{Migration, Op};
 
 /// A column whose name contains one of these refers to a user.
 const USER_WORDS: [&str; 8] =
     ["user", "author", "owner", "inviter", "member", "recipient", "profile", "application"];
 
 /// The tables that hold a user's data, by what happens when the account is deleted.
+#[derive(Debug, Clone, Copy)]
 pub struct UserTables {
     /// Tables that are placed with the user, each with the statement that deletes the user's rows.
     /// [`user_rows!`](crate::user_rows) builds an entry.
@@ -20,12 +20,13 @@ pub struct UserTables {
 }
 
 /// An entry of [`UserTables::deleted`], given the table and the column of the user's id.
+#[doc(hidden)]
 #[macro_export]
 macro_rules! user_rows {
     ($table:literal, $column:literal) => {
         (
             $table,
-            $crate::Sql {
+            $crate::user_tables::Sql {
                 name: concat!("delete a user's rows in ", $table),
                 text: concat!("DELETE FROM ", $table, " WHERE hk = $1 AND ", $column, " = $2"),
             },
@@ -36,7 +37,7 @@ macro_rules! user_rows {
 impl UserTables {
     /// The statements that delete a user's rows, for one batch.
     #[must_use]
-    pub fn delete(&self, hk: i64, user: UserId) -> Vec<Op> {
+    pub fn delete(&self, hk: i64, user: i64) -> Vec<Op> {
         self.deleted.iter().map(|(_, sql)| Op::any(sql, vec![hk.into(), user.into()])).collect()
     }
 
