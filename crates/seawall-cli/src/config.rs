@@ -109,8 +109,10 @@ pub(crate) struct Origin {
     /// The same for `links.public_url`.
     #[cfg(feature = "links")]
     sets_public_url: bool,
-    /// The systems that set `files.url`, including those that this build leaves out.
-    pub(crate) with_files_url: Vec<System>,
+    /// The systems that keep data in a shared store, including those that this build leaves out.
+    pub(crate) with_shared_data: Vec<System>,
+    /// The files that the sections of left-out systems name.
+    left_out_files: Vec<PathBuf>,
     /// Whether `seawall backup open` has built it. See [`seawall_net::node::Node::is_isolated`].
     pub(crate) is_isolated: bool,
     pub(crate) apps: app::Expansion,
@@ -208,7 +210,10 @@ impl Config {
     pub(crate) fn files(&self) -> Vec<PathBuf> {
         let mut table = Table::try_from(self).unwrap_or_default();
         table.remove("backup");
-        let files: BTreeSet<PathBuf> = self.origin.file.iter().cloned().chain(paths::files(table)).collect();
+
+        let mut files = BTreeSet::from_iter(paths::files(table));
+        files.extend(self.origin.file.clone());
+        files.extend(self.origin.left_out_files.iter().cloned());
         files.into_iter().collect()
     }
 
@@ -314,7 +319,6 @@ impl Config {
         let sets_registry = table.get("discovery").is_some_and(|section| section.get("registry").is_some());
         let file = source.map(|source| source.path.clone());
         let sets_operator = table.contains_key("operator") || !config.app.is_empty();
-        let with_files_url = sharded::with_files_url(&table);
         let apps = app::apply(&mut config, &table);
         config.origin = Origin {
             #[cfg(feature = "links")]
@@ -322,7 +326,8 @@ impl Config {
             file,
             sets_registry,
             sets_operator,
-            with_files_url,
+            with_shared_data: sharded::with_shared_data(&table),
+            left_out_files: crate::left_out::files(&table),
             is_isolated: false,
             apps,
         };

@@ -4,7 +4,7 @@
 //! would back up, restore or move only a part.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use seawall_backup::finish::shard_files;
 use seawall_cluster::Deps;
@@ -13,8 +13,9 @@ use seawall_net::host::{Fault, Starting};
 use seawall_net::listener_config::ListenerConfig;
 use seawall_store::installation::Record;
 use serde::{Deserialize, Serialize};
+use toml::Table;
 
-use crate::config::Config;
+use crate::config::{Config, paths};
 use crate::exit::Failure;
 use crate::up::System;
 
@@ -47,9 +48,22 @@ pub(crate) fn require_users_of(data: &Path) -> Result<(), NotBuilt> {
     require(&systems)
 }
 
-/// Requires the systems whose uploads any host can reach: a shared store has them, and PostgreSQL lists them.
+/// Requires the systems whose uploads or history any host can reach: a shared store has them, and PostgreSQL lists them.
 pub(crate) fn require_uploaders(config: &Config) -> Result<(), NotBuilt> {
-    if config.store.url.is_empty() { Ok(()) } else { require(&config.origin.with_files_url) }
+    if config.store.url.is_empty() { Ok(()) } else { require(&config.origin.with_shared_data) }
+}
+
+/// The files that their sections of `config` name. A restored configuration needs them to run on a full build.
+pub(crate) fn files(config: &Table) -> Vec<PathBuf> {
+    let mut sections = Table::new();
+    for system in System::ALL {
+        if !system.is_built()
+            && let Some(section) = config.get(system.name())
+        {
+            sections.insert(system.name().to_owned(), section.clone());
+        }
+    }
+    paths::files(sections)
 }
 
 /// A directory of version 0.2 has no record, and a set in PostgreSQL has no files.

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use seawall_backup::finish::Set;
 use seawall_backup::revocations::Credentials;
 use seawall_cluster::descriptor::{OwnDatabase, ShardedSystem};
-use toml::Table;
+use toml::{Table, Value};
 
 use super::{Config, definitions};
 use crate::up::System;
@@ -76,9 +76,23 @@ pub(crate) fn set_names() -> Vec<&'static str> {
     SETS.iter().map(|(name, _)| *name).collect()
 }
 
-pub(super) fn with_files_url(config: &Table) -> Vec<System> {
-    let url = |system: System| config.get(system.name())?.get("files")?.get("url")?.as_str();
-    System::ALL.into_iter().filter(|system| url(*system).is_some_and(|url| !url.is_empty())).collect()
+pub(super) fn with_shared_data(config: &Table) -> Vec<System> {
+    let mut systems = Vec::new();
+    for system in System::ALL {
+        let Some(section) = config.get(system.name()) else { continue };
+        if system.descriptor().shared_data_keys.iter().any(|key| is_set(section, key)) {
+            systems.push(system);
+        }
+    }
+    systems
+}
+
+fn is_set(section: &Value, key: &str) -> bool {
+    match key.split('.').try_fold(section, |value, name| value.get(name)) {
+        Some(Value::String(text)) => !text.is_empty(),
+        Some(Value::Array(items)) => !items.is_empty(),
+        other => other.is_some(),
+    }
 }
 
 impl Config {
@@ -99,7 +113,10 @@ mod tests {
         assert_eq!(*FILES_URL_KEYS, ["chat.files.url", "feed.files.url"]);
 
         let config: Table = "chat.files.url = ''\nfeed.files.url = '/srv'".parse().unwrap();
-        assert!(with_files_url(&config).into_iter().map(System::name).eq(["feed"]));
+        assert!(with_shared_data(&config).into_iter().map(System::name).eq(["feed"]));
+
+        let config: Table = "chat.history.nodes = ['a']".parse().unwrap();
+        assert!(with_shared_data(&config).into_iter().map(System::name).eq(["chat"]));
     }
 
     #[test]
@@ -126,6 +143,9 @@ mod tests {
                 definition.policy_keys.iter().any(|key| key.1 == "degradation"),
                 "{name}"
             );
+
+            let has_uploads = section.file_store(Path::new("")).is_some();
+            assert_eq!(row.shared_data_keys.contains(&"files.url"), has_uploads, "{name}");
 
             let ports = section.ports();
             assert_eq!(ports[0].key, format!("{name}.listen"));

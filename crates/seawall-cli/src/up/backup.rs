@@ -39,6 +39,8 @@ pub(super) fn start(
     if let Some(problem) = config.backup.check_files().into_iter().next() {
         return Err(problem);
     }
+    crate::left_out::require_uploaders(&config)
+        .map_err(|error| format!("backup.url: cannot back up the shared uploads or history: {error}"))?;
     if config.store.url.is_empty() {
         coverage::require_shards(data, systems).map_err(|error| chain(&error))?;
     }
