@@ -3,22 +3,12 @@
 
 use super::bans::{has_word, numbered};
 use super::source::code_and_comments;
+use super::systems::{self, System};
 use super::tree::{Problem, Tree, check_lines};
 use crate::test;
 
 /// Every system has the same files, so that knowing one system helps to navigate the others.
-const SYSTEM_FILES: &[&str] = &["lib", "config", "api", "stack", "service", "metrics"];
-
-/// Each system, and whether it stores data. If it does, only its `storage` module knows the format.
-pub(super) const SYSTEMS: &[(&str, bool)] = &[
-    ("seawall-registry", true),
-    ("seawall-balancer", false),
-    ("seawall-chat", true),
-    ("seawall-graph", true),
-    ("seawall-feed", true),
-    ("seawall-links", true),
-    ("seawall-operator", false),
-];
+const SYSTEM_FILES: &[&str] = &["lib", "config", "api", "stack", "service", "metrics", "descriptor"];
 
 /// A longer file can usually be split by role or phase.
 const LINES_MAX: usize = 800;
@@ -31,8 +21,8 @@ const CRATES_IO: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
 pub(crate) fn system_files(tree: &Tree) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (krate, keeps_data) in SYSTEMS.iter().filter(|(krate, _)| tree.has(&format!("crates/{krate}"))) {
-        let storage = keeps_data.then_some(&"storage");
+    for System { krate, stores_data } in systems::all(tree) {
+        let storage = stores_data.then_some(&"storage");
         for file in SYSTEM_FILES.iter().chain(storage) {
             let path = format!("crates/{krate}/src/{file}.rs");
             if !tree.has(&path) && !tree.has(&format!("crates/{krate}/src/{file}/mod.rs")) {
@@ -175,6 +165,7 @@ mod tests {
         let mut files: Vec<(String, &str)> =
             SYSTEM_FILES.iter().map(|file| (format!("crates/seawall-links/src/{file}.rs"), "")).collect();
         files.push(("crates/seawall-links/src/storage/mod.rs".to_owned(), ""));
+        files.push(("crates/seawall-links/Cargo.toml".to_owned(), systems::MANIFEST));
         let tree = |files: &[(String, &str)]| {
             Tree::from_files(&files.iter().map(|(path, text)| (path.as_str(), *text)).collect::<Vec<_>>())
         };

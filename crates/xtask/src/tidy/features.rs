@@ -4,21 +4,20 @@
 //! `cargo test -p CRATE` or `cargo xtask bench` compile minutes of code a second time.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
-use super::conventions::SYSTEMS;
-use super::tree::Problem;
+use super::systems;
+use super::tree::{Problem, Tree};
 use crate::run::{self, Failure};
 
 const WITH_TESTS: &str = "--edges=normal,build,dev";
 
-pub(super) fn unified() -> Result<Vec<Problem>, Failure> {
+pub(super) fn unified(tree: &Tree) -> Result<Vec<Problem>, Failure> {
     let workspace = resolved(&[WITH_TESTS, "--workspace"])?;
     let mut problems =
         BTreeSet::from_iter(differences(&resolved(&["--edges=normal,build"])?, &workspace, "seawall"));
-    for (system, _) in SYSTEMS.iter().filter(|(system, _)| Path::new("crates").join(system).exists()) {
+    for system in systems::all(tree) {
         problems.extend(differences(
-            &resolved(&[WITH_TESTS, "--package", system])?,
+            &resolved(&[WITH_TESTS, "--package", system.krate])?,
             &workspace,
             "seawall-testkit",
         ));

@@ -5,6 +5,7 @@
 
 use toml::{Table, Value};
 
+use super::systems;
 use super::tree::{Problem, Tree, crate_of};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,20 +24,14 @@ enum Layer {
 
 const TESTKIT: &str = "seawall-testkit";
 
-/// The lowest layer that holds systems.
+/// The layer of the systems.
 const SYSTEMS_LAYER: u8 = 3;
 
+/// The crates that are not systems.
 const LAYERS: &[(&str, Layer)] = &[
     ("seawall", Layer::Product(6)),
     ("seawall-cli", Layer::Product(5)),
     ("seawall-deploy", Layer::Product(4)),
-    ("seawall-registry", Layer::Product(3)),
-    ("seawall-balancer", Layer::Product(3)),
-    ("seawall-chat", Layer::Product(3)),
-    ("seawall-graph", Layer::Product(3)),
-    ("seawall-feed", Layer::Product(3)),
-    ("seawall-links", Layer::Product(3)),
-    ("seawall-operator", Layer::Product(3)),
     ("seawall-accounts", Layer::Product(2)),
     ("seawall-backup", Layer::Product(2)),
     ("seawall-media", Layer::Product(2)),
@@ -108,8 +103,9 @@ struct Dependency {
 pub(crate) fn edges(tree: &Tree) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (krate, manifest) in tree.manifests() {
-        let Some(layer) = layer(krate) else {
-            problems.push(problem(krate, format!("{krate} has no layer: add it to LAYERS in xtask")));
+        let Some(layer) = layer(krate, tree) else {
+            let advice = "set package.metadata.system.stores-data, or add it to LAYERS in xtask";
+            problems.push(problem(krate, format!("{krate} has no layer: {advice}")));
             continue;
         };
         for dependency in dependencies(manifest) {
@@ -173,7 +169,9 @@ pub(crate) fn one_feature_list(tree: &Tree) -> Vec<Problem> {
             let from_root = value.get("workspace").and_then(Value::as_bool) == Some(true);
             // The root's entry for the test kit has no version, and a normal dependency needs one to be packaged.
             let is_exempt = name == TESTKIT && !dev;
-            if !(from_root || is_exempt) || value.get("features").is_some() {
+            // A system has no features to unify, so a new one needs no entry in the root.
+            let is_system = value.get("path").is_some() && systems::find(tree, &name).is_some();
+            if !(from_root || is_exempt || is_system) || value.get("features").is_some() {
                 let message = format!("{name}: version and features belong in [workspace.dependencies]");
                 problems.push(problem(krate, message));
             }
@@ -245,14 +243,16 @@ fn problem(krate: &str, message: String) -> Problem {
     Problem::in_file(&format!("crates/{krate}/Cargo.toml"), message)
 }
 
-fn layer(krate: &str) -> Option<Layer> {
-    LAYERS.iter().find(|(name, _)| *name == krate).map(|(_, layer)| *layer)
+fn layer(krate: &str, tree: &Tree) -> Option<Layer> {
+    let listed = LAYERS.iter().find(|(name, _)| *name == krate).map(|(_, layer)| *layer);
+    listed.or_else(|| systems::find(tree, krate).map(|_| Layer::Product(SYSTEMS_LAYER)))
 }
 
 /// A workspace crate without a layer is reported for its own manifest. Here it gets the top layer, so that no
 /// product crate may depend on it.
 fn workspace_layer(name: &str, tree: &Tree) -> Option<Layer> {
-    layer(name).or_else(|| tree.has(&format!("crates/{name}/Cargo.toml")).then_some(Layer::Product(u8::MAX)))
+    layer(name, tree)
+        .or_else(|| tree.has(&format!("crates/{name}/Cargo.toml")).then_some(Layer::Product(u8::MAX)))
 }
 
 /// All dependencies of a manifest, including platform-specific and `cfg` ones.
@@ -284,11 +284,18 @@ fn parse(manifest: &str) -> Table {
 mod tests {
     use super::*;
 
-    const GOOD: &str = "[package]\nname = \"seawall-links\"\nversion.workspace = true\nedition.workspace = true\nrust-version.workspace = true\nlicense.workspace = true\n[dependencies]\nseawall-store.workspace = true\n[dev-dependencies]\nseawall-testkit.workspace = true\n[lints]\nworkspace = true\n";
+    const GOOD: &str = "[package]\nname = \"seawall-links\"\nversion.workspace = true\nedition.workspace = true\nrust-version.workspace = true\nlicense.workspace = true\n[package.metadata.system]\nstores-data = true\n[dependencies]\nseawall-store.workspace = true\n[dev-dependencies]\nseawall-testkit.workspace = true\n[lints]\nworkspace = true\n";
 
     /// The layering problems of one crate with these dependencies.
     fn problems_for(krate: &str, dependencies: &str) -> Vec<String> {
-        let tree = Tree::from_files(&[(&format!("crates/{krate}/Cargo.toml"), dependencies)]);
+        let kind = if matches!(krate, "seawall-links" | "seawall-registry") { systems::MANIFEST } else { "" };
+        let path = format!("crates/{krate}/Cargo.toml");
+        let manifest = format!("{kind}{dependencies}");
+        let tree = Tree::from_files(&[
+            ("crates/seawall-chat/Cargo.toml", systems::MANIFEST),
+            ("crates/seawall-registry/Cargo.toml", systems::MANIFEST),
+            (path.as_str(), manifest.as_str()),
+        ]);
         [edges, owned_dependencies].iter().flat_map(|rule| rule(&tree)).map(|p| p.to_string()).collect()
     }
 
@@ -297,6 +304,18 @@ mod tests {
         let tree = Tree::from_files(&[("crates/seawall-links/Cargo.toml", GOOD), ("Cargo.toml", "")]);
         for rule in [edges, owned_dependencies, one_feature_list, inherited, flat, names] {
             assert_eq!(rule(&tree), []);
+        }
+    }
+
+    #[test]
+    fn new_system_needs_no_entry_in_xtask_or_the_root() {
+        for (manifest, is_accepted) in [(systems::MANIFEST, true), ("", false)] {
+            let tree = Tree::from_files(&[
+                ("crates/seawall-new/Cargo.toml", manifest),
+                ("crates/seawall-cli/Cargo.toml", "[dependencies]\nseawall-new.path = '../seawall-new'\n"),
+            ]);
+            assert_eq!(edges(&tree).is_empty(), is_accepted);
+            assert_eq!(one_feature_list(&tree).is_empty(), is_accepted);
         }
     }
 

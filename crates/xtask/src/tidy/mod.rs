@@ -14,6 +14,7 @@ mod features;
 mod layers;
 mod metadata;
 pub(crate) mod source;
+mod systems;
 pub(crate) mod tree;
 
 type Rule = fn(&Tree) -> Vec<Problem>;
@@ -54,7 +55,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     let metadata = Metadata::read()?;
     let mut problems: Vec<Problem> = RULES.iter().flat_map(|rule| rule(&tree)).collect();
     problems.extend(GRAPH_RULES.iter().flat_map(|rule| rule(&metadata)));
-    problems.extend(features::unified()?);
+    problems.extend(features::unified(&tree)?);
     problems.sort();
     for problem in &problems {
         println!("{problem}");
