@@ -87,6 +87,7 @@ pub struct Scenario {
 
 type RepeatFuture = Pin<Box<dyn Future<Output = Result<Repeat, DrillError>>>>;
 
+#[derive(Clone)]
 struct RunContext {
     options: Options,
     seed: u64,

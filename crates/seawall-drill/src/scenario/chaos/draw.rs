@@ -50,7 +50,7 @@ impl Schedule {
     /// The schedule of a seed. It has at least ten events, or with `quick` only its first two rounds.
     #[must_use]
     pub fn draw(topology: Topology, seed: u64, quick: bool) -> Schedule {
-        let schedule = Schedule { topology, regions: Regions::default(), seed, rounds: Vec::new() };
+        let schedule = Schedule { topology, seed, ..Schedule::default() };
         let mut draw = Draw { rng: Rng::new(seed), schedule };
         if topology == Topology::TwoRegions {
             draw.schedule.regions = draw.pick(&[Regions::Approval, Regions::Automatic, Regions::Synchronous]);

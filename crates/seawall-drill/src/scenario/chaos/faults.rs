@@ -5,16 +5,19 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use seawall_net::clock::SystemClock;
-use seawall_rig::hosts::{Host, LinkFault, Machine, MachineFault, Network, Processes, Redis, RigError, S3};
+use seawall_rig::hosts::{
+    Host, LinkFault, Machine, MachineFault, Network, Postgres, Processes, Redis, RigError, S3,
+};
 
 use super::schedule::{Fault, Process};
-use super::site::{CLIENT, Site, blocking};
+use super::site::{CLIENT, OPERATOR_SERVICE, Site, blocking};
 use crate::scenario::DrillError;
 
 const SEAWALL: &str = "seawall";
 const PATRONI: &str = "patroni";
-const ALL_SERVICES: [&str; 7] = [
+const ALL_SERVICES: [&str; 8] = [
     SEAWALL,
+    OPERATOR_SERVICE,
     PATRONI,
     "seawall-global",
     "seawall-relay",
@@ -52,6 +55,7 @@ pub(super) async fn inject(
             peers: others.filter(|other| is_peer(other.name(), fault, hosts, peers)).cloned().collect(),
             machine: site.machine(name),
             redis: site.redis(name),
+            postgres: site.postgres(name),
             s3: site.s3(),
         };
         blocking(move || target.inject(fault))
@@ -86,9 +90,10 @@ struct Target {
     network: Network,
     host: Host,
     peers: Vec<Host>,
-    /// `None` for the hosts of Redis and S3.
+    /// `None` for a provider's host.
     machine: Option<Arc<Machine>>,
     redis: Option<Arc<Mutex<Redis>>>,
+    postgres: Option<Arc<Mutex<Postgres>>>,
     s3: Option<Arc<Mutex<S3>>>,
 }
 
@@ -110,6 +115,8 @@ impl Target {
                 link_repairs([LinkFault::delay(network, host, peers, delay, Arc::new(SystemClock::new()))])
             }
 
+            Fault::Shutdown => self.stop_postgres(Postgres::stop),
+            Fault::Kill(_) if self.postgres.is_some() => self.stop_postgres(Postgres::crash),
             Fault::Kill(_) if self.machine.is_none() => Ok(vec![self.kill_provider()?]),
             Fault::Kill(process) => self.kill(process),
             Fault::Freeze(_) if self.machine.is_none() => {
@@ -146,6 +153,7 @@ impl Target {
     fn kill(&self, process: Process) -> Result<Vec<Repair>, RigError> {
         let services: &[&'static str] = match process {
             Process::Seawall => &[SEAWALL],
+            Process::Operator => &[OPERATOR_SERVICE],
             Process::Database => &[PATRONI],
             Process::All => &ALL_SERVICES,
             Process::Postgres | Process::Patroni => {
@@ -159,6 +167,17 @@ impl Target {
             self.host.kill_processes(Processes::Service(service))?;
         }
         Ok(repairs)
+    }
+
+    fn stop_postgres(
+        &self,
+        stop: fn(&mut Postgres) -> Result<(), RigError>,
+    ) -> Result<Vec<Repair>, RigError> {
+        let Some(postgres) = self.postgres.clone() else {
+            return Err(RigError::Invalid(format!("{} is not the provider's database", self.host.name())));
+        };
+        stop(&mut postgres.lock())?;
+        Ok(vec![Box::new(move || postgres.lock().start())])
     }
 
     fn kill_provider(&self) -> Result<Repair, RigError> {
@@ -176,6 +195,7 @@ impl Target {
 fn processes(process: Process) -> Processes {
     match process {
         Process::Seawall => Processes::Service(SEAWALL),
+        Process::Operator => Processes::Service(OPERATOR_SERVICE),
         Process::Database => Processes::Service(PATRONI),
         Process::Postgres => Processes::Program("postgres"),
         Process::Patroni => Processes::Program(PATRONI),

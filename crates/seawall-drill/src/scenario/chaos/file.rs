@@ -9,7 +9,7 @@ use serde::de::IntoDeserializer;
 use serde::{Deserialize, Serialize};
 
 use super::rules;
-use super::schedule::{Action, Event, Fault, Kind, Schedule, Selector, Topology};
+use super::schedule::{Action, Clients, Database, Event, Fault, Kind, Schedule, Selector, Topology};
 use crate::scenario::DrillError;
 
 /// An event as the file has it.
@@ -79,6 +79,17 @@ impl fmt::Display for Schedule {
         if self.topology == Topology::TwoRegions {
             writeln!(f, "regions = \"{}\"", self.regions)?;
         }
+        for (key, is_set, value) in [
+            ("database", self.database != Database::default(), toml::Value::from(self.database.to_string())),
+            ("separate_operator", self.separate_operator, true.into()),
+            ("settings", !self.settings.is_empty(), self.settings.as_str().into()),
+            ("clients", self.clients != Clients::default(), self.clients.to_string().into()),
+            ("skip_restore", self.skip_restore, true.into()),
+        ] {
+            if is_set {
+                writeln!(f, "{key} = {value}")?;
+            }
+        }
         writeln!(f, "seed = {}", self.seed)?;
         for round in &self.rounds {
             writeln!(f, "\n[[round]]\nevents = [")?;
@@ -117,6 +128,9 @@ mod tests {
             ("{ fault = 'partition', on = 's3', peer = 's3', for = '1s' }", "both sides"),
             ("{ fault = 'disk-full', on = 'redis', for = '1s' }", "does not apply to redis"),
             ("{ fault = { packet-loss = 101 }, on = 'all', for = '1s' }", "1 to 100"),
+            ("{ fault = 'shutdown', on = 'provider', for = '1s' }", "has no provider"),
+            ("{ fault = 'shutdown', on = 'all', for = '1s' }", "does not apply to all"),
+            ("{ fault = { kill = 'operator' }, on = 'all', for = '1s' }", "`separate_operator` is missing"),
         ] {
             let text = format!("topology = 'three-hosts'\n[[round]]\nevents = [{events}]");
             let error = text.parse::<Schedule>().unwrap_err().to_string();
@@ -125,11 +139,13 @@ mod tests {
     }
 
     #[test]
-    fn regression_schedules_are_valid() {
-        for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/regressions")).unwrap() {
+    fn shipped_schedules_are_valid_and_can_be_written_again() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+        for entry in ["regressions", "schedules"].iter().flat_map(|dir| root.join(dir).read_dir().unwrap()) {
             let path = entry.unwrap().path();
             let parsed = std::fs::read_to_string(&path).unwrap().parse::<Schedule>();
-            assert!(parsed.is_ok(), "{}: {parsed:?}", path.display());
+            let schedule = parsed.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+            assert_eq!(schedule.to_string().parse::<Schedule>().unwrap(), schedule);
         }
     }
 }

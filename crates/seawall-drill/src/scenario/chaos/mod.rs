@@ -3,14 +3,17 @@
 //! A `schedule` comes from a `file` or a `draw`, and obeys the `rules`. `run` installs a `site`, starts the `workload`
 //! and `observe`, and plays each `round` of `faults` and `actions`. The result is a `record`, which pure functions judge:
 //! the workload's for the data, and `checks` for the service. `report` renders it, and `shrink` reduces a failure.
+//! The `named` drills are written schedules with measures of their own.
 
 mod actions;
 mod checks;
 mod controls;
 mod draw;
+mod drill;
 mod faults;
 mod file;
 pub(super) mod interrupt;
+pub(super) mod named;
 mod observe;
 mod record;
 mod report;

@@ -9,7 +9,7 @@ use seawall_policy::Mono;
 use serde::{Deserialize, Serialize};
 
 use super::observe::Samples;
-use super::schedule::{Event, Regions, Schedule, Topology};
+use super::schedule::{Database, Event, Regions, Schedule, Topology};
 use super::workload::History;
 use crate::scenario::Value;
 use crate::scenario::matrix::first_and_last_line;
@@ -21,6 +21,8 @@ pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Record {
     pub(super) topology: Topology,
     pub(super) regions: Regions,
+    #[serde(default)]
+    pub(super) database: Database,
     pub(super) seed: u64,
     /// From when everything first served until the load stopped.
     pub(super) load: Span,
@@ -29,6 +31,18 @@ pub(super) struct Record {
     pub(super) loss_allowed: Vec<Span>,
     pub(super) history: History,
     pub(super) samples: Samples,
+    #[serde(default)]
+    pub(super) notes: Vec<Note>,
+    /// Why the run ended before its schedule and its audit did.
+    pub(super) stopped_early: Option<String>,
+}
+
+/// What a named drill has observed, for its timeline.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Note {
+    #[serde(with = "seconds")]
+    pub(super) at: Mono,
+    pub(super) text: String,
 }
 
 impl Record {
@@ -85,6 +99,11 @@ pub(super) struct PlayedEvent {
 }
 
 impl PlayedEvent {
+    /// From the injection of a fault until its repair began.
+    pub(super) fn held(&self) -> Span {
+        Span { start: self.span.start, end: self.span.start + self.event.duration }
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         matches!(self.outcome, Outcome::Failed(_))
     }
@@ -248,8 +267,8 @@ pub struct Run {
 
 impl Run {
     pub(super) fn new(schedule: &Schedule) -> Run {
-        let Schedule { topology, regions, seed, .. } = *schedule;
-        let record = Record { topology, regions, seed, ..Record::default() };
+        let Schedule { topology, regions, database, seed, .. } = *schedule;
+        let record = Record { topology, regions, database, seed, ..Record::default() };
         Run { schedule: schedule.clone(), record, findings: Findings::default(), logs: None }
     }
 }

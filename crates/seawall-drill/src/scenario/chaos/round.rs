@@ -8,9 +8,10 @@ use futures_util::future::join_all;
 use seawall_policy::Mono;
 use tokio::time::sleep;
 
+use super::drill::Drill;
 use super::observe::Observer;
-use super::record::{Outcome, PlayedEvent, PlayedRound, RECOVERY_MAX, Record, Span};
-use super::schedule::{Action, Event, Kind, Round, Selector};
+use super::record::{Note, Outcome, PlayedEvent, PlayedRound, RECOVERY_MAX, Record, Span};
+use super::schedule::{Action, Event, Fault, Kind, Round, Selector};
 use super::site::Site;
 use super::workload::Workload;
 use super::{actions, faults, progress};
@@ -30,18 +31,26 @@ pub(super) struct Player<'a> {
     pub(super) observer: Observer,
     /// The runbook's steps in the current round, and when each ended.
     pub(super) manual_steps: RefCell<Vec<(Mono, String)>>,
+    pub(super) notes: RefCell<Vec<Note>>,
 }
 
 impl Player<'_> {
     /// Stops after a round that leaves something broken, because later failures could not be attributed.
-    pub(super) async fn play(&self, rounds: &[Round], record: &mut Record) -> Result<(), DrillError> {
+    pub(super) async fn play(
+        &self,
+        drill: &impl Drill,
+        rounds: &[Round],
+        record: &mut Record,
+    ) -> Result<(), DrillError> {
         let script = async {
             let serving = self.settle(self.now()).await;
             record.load.start = self.now();
             serving?;
-            for (number, round) in (1..).zip(rounds) {
-                self.note(&format!("round {number} of {}", rounds.len()));
-                self.play_round(round, record).await?;
+            for (index, round) in rounds.iter().enumerate() {
+                self.log(&format!("round {} of {}", index + 1, rounds.len()));
+                drill.before_round(self, index).await?;
+                self.play_round(drill, round, record).await?;
+                drill.after_round(self, index).await?;
                 self.workload.start_transactions(self.site).await?;
             }
 
@@ -61,20 +70,25 @@ impl Player<'_> {
     async fn follow_runbook(&self) -> Infallible {
         loop {
             for step in self.site.follow_runbook().await {
-                self.note(&step);
+                self.log(&step);
                 self.manual_steps.borrow_mut().push((self.now(), step));
             }
             sleep(RUNBOOK_INTERVAL).await;
         }
     }
 
-    async fn play_round(&self, round: &Round, record: &mut Record) -> Result<(), DrillError> {
+    async fn play_round(
+        &self,
+        drill: &impl Drill,
+        round: &Round,
+        record: &mut Record,
+    ) -> Result<(), DrillError> {
         let start = self.now();
         let members = self.site.members();
-        let mut events = join_all(round.events.iter().map(|event| self.play_event(event))).await;
+        let mut events = join_all(round.events.iter().map(|event| self.play_event(drill, event))).await;
 
         let mut unfinished = None;
-        for attempts in join_all(events.drain(..).map(|first| self.finish(first))).await {
+        for attempts in join_all(events.drain(..).map(|first| self.finish(drill, first))).await {
             unfinished =
                 unfinished.or(attempts.last().filter(|last| last.has_failed()).map(ToString::to_string));
             events.extend(attempts);
@@ -98,7 +112,7 @@ impl Player<'_> {
         outcome
     }
 
-    async fn play_event(&self, event: &Event) -> PlayedEvent {
+    async fn play_event(&self, drill: &impl Drill, event: &Event) -> PlayedEvent {
         sleep(event.at).await;
         let resolved = tokio::try_join!(self.resolve(event.on), self.resolve(event.peer));
         let skip_reason = resolved.as_ref().err().map(|error| chain(error));
@@ -112,7 +126,7 @@ impl Player<'_> {
         let span = Span { start: self.now(), end: self.now() };
         let outcome = skip_reason.map_or(Outcome::Done, Outcome::Skipped);
         let played = PlayedEvent { event: event.clone(), hosts, peers, span, is_repetition: false, outcome };
-        if played.outcome == Outcome::Done { self.attempt(played).await } else { played }
+        if played.outcome == Outcome::Done { self.attempt(drill, played).await } else { played }
     }
 
     async fn resolve(&self, selector: Option<Selector>) -> Result<Vec<String>, DrillError> {
@@ -121,7 +135,7 @@ impl Player<'_> {
     }
 
     /// Repeats a failed action until it succeeds, or has failed after the time for recovery. Returns all attempts.
-    async fn finish(&self, first: PlayedEvent) -> Vec<PlayedEvent> {
+    async fn finish(&self, drill: &impl Drill, first: PlayedEvent) -> Vec<PlayedEvent> {
         let deadline = self.now() + RECOVERY_MAX;
         let mut attempts = vec![first];
         while let Some(last) = attempts.last()
@@ -130,34 +144,70 @@ impl Player<'_> {
             && last.span.start < deadline
         {
             sleep(REPETITION_PAUSE).await;
-            attempts.push(self.attempt(PlayedEvent { is_repetition: true, ..last.clone() }).await);
+            attempts.push(self.attempt(drill, PlayedEvent { is_repetition: true, ..last.clone() }).await);
         }
         attempts
     }
 
-    async fn attempt(&self, mut played: PlayedEvent) -> PlayedEvent {
-        self.note(&format!("  {} begins", played.event));
-        let start = self.now();
-        played.outcome = self
-            .perform(&played)
-            .await
-            .map_or_else(|error| Outcome::Failed(chain(&error)), |()| Outcome::Done);
-        played.span = Span { start, end: self.now() };
-        self.note(&format!("  {played}"));
+    async fn attempt(&self, drill: &impl Drill, mut played: PlayedEvent) -> PlayedEvent {
+        let outcome = self.perform(drill, &mut played).await;
+        played.outcome = outcome.map_or_else(|error| Outcome::Failed(chain(&error)), |()| Outcome::Done);
+        self.log(&format!("  {played}"));
         played
     }
 
-    async fn perform(&self, played: &PlayedEvent) -> Result<(), DrillError> {
-        match played.event.kind {
-            Kind::Fault(fault) => {
-                let injected = faults::inject(self.site, &fault, &played.hosts, &played.peers).await?;
-                sleep(played.event.duration).await;
-                injected.repair().await
-            }
-            Kind::Action(Action::Revoke) => self.workload.revoke(self.site).await,
-            Kind::Action(Action::Erase) => self.workload.erase(self.site).await,
-            Kind::Action(action) => actions::perform(self.site, action, &played.hosts).await,
+    async fn perform(&self, drill: &impl Drill, played: &mut PlayedEvent) -> Result<(), DrillError> {
+        if !played.is_repetition {
+            drill.before(self, played).await?;
         }
+
+        self.log(&format!("  {} begins", played.event));
+        played.span.start = self.now();
+        let outcome = match played.event.kind {
+            Kind::Fault(fault) => self.hold(drill, fault, played).await,
+            Kind::Action(action) => drill.perform(self, action, &played.hosts).await,
+        };
+        played.span.end = self.now();
+        outcome?;
+        drill.after(self, played).await
+    }
+
+    /// Injects and repairs a fault. If the drill prolongs it, the event gets the actual duration.
+    async fn hold(
+        &self,
+        drill: &impl Drill,
+        fault: Fault,
+        played: &mut PlayedEvent,
+    ) -> Result<(), DrillError> {
+        let injected = faults::inject(self.site, &fault, &played.hosts, &played.peers).await?;
+        let due = self.now() + played.event.duration;
+        let outcome = drill.during(self, played).await;
+        if self.now() > due {
+            played.event.duration =
+                Duration::from_millis(self.now().since(played.span.start).as_millis() as u64);
+        }
+
+        sleep(due.since(self.now())).await;
+        injected.repair().await.and(outcome)
+    }
+
+    pub(super) async fn act(&self, action: Action, hosts: &[String]) -> Result<(), DrillError> {
+        match action {
+            Action::Revoke => self.workload.revoke(self.site).await,
+            Action::Erase => self.workload.erase(self.site).await,
+            _ => Box::pin(actions::perform(self.site, action, hosts)).await,
+        }
+    }
+
+    /// Waits until the ordinary clients are served steadily. False if they are not, `limit` after `since`.
+    pub(super) async fn wait_for_clients(&self, since: Mono, limit: Duration) -> bool {
+        while !self.workload.serves_ordinary_clients(since) {
+            if self.now() > since + limit {
+                return false;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        true
     }
 
     /// Waits until everything serves and `status` succeeds, so that the next round starts with full redundancy. A
@@ -176,12 +226,18 @@ impl Player<'_> {
         }
     }
 
-    fn now(&self) -> Mono {
+    pub(super) fn now(&self) -> Mono {
         self.ctx.clock.now()
     }
 
+    /// Adds a line to the report's timeline.
+    pub(super) fn note(&self, line: &str) {
+        self.log(&format!("  {line}"));
+        self.notes.borrow_mut().push(Note { at: self.now(), text: line.to_owned() });
+    }
+
     /// The wall time leads to the hosts' logs, and the other to the record.
-    fn note(&self, line: &str) {
+    fn log(&self, line: &str) {
         progress(&format!("{} {:.1?} {line}", self.ctx.clock.wall(), self.now().since(Mono::default())));
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use seawall_policy::duration;
 
-use super::schedule::{Action, Event, Fault, Kind, Process, Regions, Schedule, Selector, Topology};
+use super::schedule::{Action, Database, Event, Fault, Kind, Process, Regions, Schedule, Selector, Topology};
 use super::{actions, site};
 
 /// The record of a run is kept in memory.
@@ -19,6 +19,10 @@ const CLOCK_SECONDS_MAX: u64 = 3650 * 86_400;
 pub(super) enum InvalidSchedule {
     #[error("`regions` applies only to the topology two-regions")]
     Regions,
+    #[error("`database` and `separate_operator` need the topology three-hosts and `skip_restore`")]
+    Placement,
+    #[error("`settings` is not valid TOML: {0}")]
+    Settings(Box<toml::de::Error>),
     #[error("the schedule has {0} rounds; the limit is {ROUNDS_MAX}")]
     Rounds(usize),
     #[error("round {round} has {count} events; it needs 1 to {EVENTS_MAX}")]
@@ -45,6 +49,8 @@ pub(super) enum InvalidEvent {
     WrongHost(Selector),
     #[error("the same hosts are on both sides")]
     SameSide,
+    #[error("it is not possible with this `database` or `separate_operator`")]
+    Placement,
     #[error("it cannot share a round with {0}")]
     Conflict(Kind),
     #[error("fewer than three hosts would remain; add one in an earlier round")]
@@ -58,11 +64,20 @@ pub(super) fn check(schedule: &Schedule) -> Result<(), InvalidSchedule> {
     if schedule.regions != Regions::default() && topology != Topology::TwoRegions {
         return Err(InvalidSchedule::Regions);
     }
+    if has_own_placement(schedule) && !(topology == Topology::ThreeHosts && schedule.skip_restore) {
+        return Err(InvalidSchedule::Placement);
+    }
+    schedule.settings.parse::<toml::Table>().map_err(|error| InvalidSchedule::Settings(Box::new(error)))?;
     if schedule.rounds.len() > ROUNDS_MAX {
         return Err(InvalidSchedule::Rounds(schedule.rounds.len()));
     }
 
-    let mut members = Members { topology, count: site::initial_members(topology), spares_used: 0 };
+    let mut members = Members {
+        topology,
+        database: schedule.database,
+        count: site::initial_members(topology),
+        spares_used: 0,
+    };
     for (round, events) in (1..).zip(schedule.rounds.iter().map(|round| &round.events)) {
         if !(1..=EVENTS_MAX).contains(&events.len()) {
             return Err(InvalidSchedule::Events { round, count: events.len() });
@@ -71,7 +86,9 @@ pub(super) fn check(schedule: &Schedule) -> Result<(), InvalidSchedule> {
             let conflict = events[..index].iter().find(|other| !may_overlap(other.kind, event.kind));
             let result = match conflict {
                 Some(other) => Err(InvalidEvent::Conflict(other.kind)),
-                None => check_keys(event).and_then(|()| members.apply(event)),
+                None => check_keys(event)
+                    .and(check_placement(schedule, event))
+                    .and_then(|()| members.apply(event)),
             };
             let number = index + 1;
             result.map_err(|problem| InvalidSchedule::Event {
@@ -153,14 +170,43 @@ fn check_keys(event: &Event) -> Result<(), InvalidEvent> {
     }
 }
 
+fn has_own_placement(schedule: &Schedule) -> bool {
+    schedule.database != Database::Members || schedule.separate_operator
+}
+
+/// Most actions assume that every host runs one Seawall process and Patroni.
+fn check_placement(schedule: &Schedule, event: &Event) -> Result<(), InvalidEvent> {
+    let is_on_database = matches!(event.on, Some(Selector::Primary | Selector::Standby | Selector::Standbys));
+    let is_shared = schedule.database == Database::Members;
+    let is_possible = match event.kind {
+        Kind::Fault(Fault::Kill(process) | Fault::Freeze(process)) => match process {
+            Process::Operator if !schedule.separate_operator => {
+                return Err(InvalidEvent::MissingKey("separate_operator"));
+            }
+            Process::Seawall | Process::Operator => is_shared || !is_on_database,
+            Process::Database | Process::Postgres | Process::Patroni => is_shared || is_on_database,
+            Process::All => true,
+        },
+        Kind::Fault(_) | Kind::Action(Action::Revoke | Action::Erase) => true,
+        Kind::Action(Action::Restart) => is_shared || !is_on_database,
+        Kind::Action(Action::Switchover) => schedule.database != Database::Provider,
+        Kind::Action(_) => !has_own_placement(schedule),
+    };
+    if is_possible { Ok(()) } else { Err(InvalidEvent::Placement) }
+}
+
 fn applies_to(kind: Kind, on: Selector) -> bool {
     match (kind, on) {
-        (Kind::Action(Action::Remove | Action::Replace | Action::Reinstall), Selector::All) => false,
+        (Kind::Fault(Fault::Shutdown), _) => on == Selector::Provider,
+        (
+            Kind::Action(Action::Remove | Action::Replace | Action::Reinstall),
+            Selector::All | Selector::Standbys,
+        ) => false,
         (
             Kind::Fault(Fault::Kill(process) | Fault::Freeze(process)),
-            Selector::Redis | Selector::S3 | Selector::Witness,
+            Selector::Redis | Selector::S3 | Selector::Witness | Selector::Provider,
         ) => process == Process::All,
-        (_, Selector::Redis | Selector::S3) => is_network(kind),
+        (_, Selector::Redis | Selector::S3 | Selector::Provider) => is_network(kind),
         (Kind::Action(_), Selector::Witness) => false,
         _ => true,
     }
@@ -169,6 +215,7 @@ fn applies_to(kind: Kind, on: Selector) -> bool {
 /// The Seawall hosts after the events so far.
 struct Members {
     topology: Topology,
+    database: Database,
     count: usize,
     spares_used: usize,
 }
@@ -205,10 +252,13 @@ impl Members {
         match selector {
             Selector::Host(position) => (1..=self.count).contains(&position),
             Selector::Added => self.spares_used > 0,
-            Selector::All => true,
-            Selector::Primary | Selector::Standby | Selector::RegistryLeader | Selector::S3 => {
-                self.topology != Topology::OneMachine
+            Selector::All | Selector::LeaseHolder => true,
+            Selector::Primary | Selector::Standby | Selector::Standbys => {
+                self.topology != Topology::OneMachine && self.database != Database::Provider
             }
+            Selector::Provider => self.database == Database::Provider,
+            Selector::RegistryLeader => self.topology != Topology::OneMachine,
+            Selector::S3 => self.topology != Topology::OneMachine && self.database == Database::Members,
             Selector::HomeRegion | Selector::OtherRegion => self.topology.has_regions(),
             Selector::Witness => self.topology == Topology::TwoRegions,
             Selector::Redis => self.topology == Topology::ThreeHosts,

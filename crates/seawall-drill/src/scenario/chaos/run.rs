@@ -8,6 +8,7 @@ use std::sync::Arc;
 use seawall_policy::Clock;
 use seawall_rig::hosts::Network;
 
+use super::drill::{Drill, Plain};
 use super::interrupt::Interrupt;
 use super::observe::Observer;
 use super::record::{Check, Findings, Outcome, Record, Run, Violation};
@@ -22,17 +23,42 @@ use crate::scenario::{DrillError, Options, RunContext, Value};
 
 /// Blocks. An error means that the load never started, or that a signal arrived.
 pub(super) fn run(schedule: &Schedule, options: &Options, clock: &Arc<dyn Clock>) -> Result<Run, DrillError> {
+    let name = format!("chaos-{}-{}", schedule.topology, schedule.seed);
+    let (ctx, _temporary) = RunContext::new(options, schedule.seed, &name, clock.clone())?;
+    run_drill(&ctx, schedule, &mut Plain, |_, run| announce(run))
+}
+
+/// Prints the checks that did not pass. Returns whether all did.
+fn announce(run: &Run) -> bool {
+    let open = Check::ALL.into_iter().filter(|check| run.findings.value(*check) != Value::Measured(0.0));
+    let open: Vec<String> =
+        open.map(|check| format!("{} {}", run.findings.value(check), check.name())).collect();
+    progress(&format!(
+        "seed {}: {}",
+        run.schedule.seed,
+        if open.is_empty() { "clean".to_owned() } else { open.join(", ") }
+    ));
+    open.is_empty()
+}
+
+/// Like [`run`]. The logs are kept unless the run `has_passed`.
+pub(super) fn run_drill<D: Drill + Send>(
+    ctx: &RunContext,
+    schedule: &Schedule,
+    drill: &mut D,
+    has_passed: impl FnOnce(&D, &Run) -> bool,
+) -> Result<Run, DrillError> {
     let interrupt = Interrupt::listen()?;
     interrupt.check()?;
-    let name = format!("chaos-{}-{}", schedule.topology, schedule.seed);
-    let (mut ctx, _temporary) = RunContext::new(options, schedule.seed, &name, clock.clone())?;
-    ctx.dir = logs::unused_dir(&ctx.dir);
+    let options = &ctx.options;
+    let ctx = RunContext { dir: logs::unused_dir(&ctx.dir), ..ctx.clone() };
 
     progress(&format!("installing {} for seed {}", schedule.topology, schedule.seed));
-    let network = Network::create_in(&ctx.dir, site::hosts(schedule.topology))?;
+    let network = Network::create_in(&ctx.dir, &site::hosts_of(schedule))?;
     let client =
         network.hosts().iter().find(|host| host.name() == site::CLIENT).expect("every topology has clients");
-    let result = client.enter(|| crate::block_on(Box::pin(play(&ctx, &network, schedule, &interrupt))));
+    let result =
+        client.enter(|| crate::block_on(Box::pin(play(&ctx, &network, schedule, &mut *drill, &interrupt))));
     if !matches!(result, Ok(Ok(Ok(_)))) {
         interrupt.check()?;
     }
@@ -45,17 +71,9 @@ pub(super) fn run(schedule: &Schedule, options: &Options, clock: &Arc<dyn Clock>
             None => error,
         })?;
 
-    let open = Check::ALL.into_iter().filter(|check| run.findings.value(*check) != Value::Measured(0.0));
-    let open: Vec<String> =
-        open.map(|check| format!("{} {}", run.findings.value(check), check.name())).collect();
-    progress(&format!(
-        "seed {}: {}",
-        schedule.seed,
-        if open.is_empty() { "clean".to_owned() } else { open.join(", ") }
-    ));
-
     // A negative control is meant to fail.
-    run.logs = if open.is_empty() || options.failpoint.is_some() { kept } else { keep_logs() };
+    let is_control = options.failpoint.is_some() || !options.without.is_empty();
+    run.logs = if has_passed(drill, &run) || is_control { kept } else { keep_logs() };
     if let Some(dir) = &run.logs {
         write(&dir.join("schedule.toml"), &schedule.to_string())?;
         write(&dir.join("run.json"), &serde_json::to_string(&run).expect("every map has names as keys"))?;
@@ -74,16 +92,24 @@ async fn play(
     ctx: &RunContext,
     network: &Network,
     schedule: &Schedule,
+    drill: &mut impl Drill,
     interrupt: &Interrupt,
 ) -> Result<Run, DrillError> {
-    let site = interrupt.guard(Box::pin(Site::install(ctx, network, schedule))).await?;
-    let workload = interrupt.guard(Box::pin(Workload::start(ctx, &site))).await?;
+    let site = interrupt.guard(Box::pin(Site::install(ctx, network, schedule, &*drill))).await?;
+    let workload = interrupt.guard(Box::pin(Workload::start(ctx, &site, schedule))).await?;
     let observer = Observer::start(ctx, &site);
-    let player = Player { ctx, site: &site, workload: &workload, observer, manual_steps: RefCell::default() };
+    let player = Player {
+        ctx,
+        site: &site,
+        workload: &workload,
+        observer,
+        manual_steps: RefCell::default(),
+        notes: RefCell::default(),
+    };
 
     let mut run = Run::new(schedule);
     let Run { record, findings, .. } = &mut run;
-    let outcome = interrupt.guard(Box::pin(player.play(&schedule.rounds, record))).await;
+    let outcome = interrupt.guard(Box::pin(player.play(&*drill, &schedule.rounds, record))).await;
     record.load.end = match outcome {
         // The record lacks the events that explain the failures of an unfinished round.
         Err(DrillError::Interrupted) => {
@@ -93,11 +119,12 @@ async fn play(
     };
     record.samples = player.observer.samples();
     record.loss_allowed = [site.loss_allowed(), site.restores()].concat();
+    record.notes = player.notes.take();
     drop(player);
     workload.stop().await?;
 
     let outcome = match outcome {
-        Ok(()) => interrupt.guard(Box::pin(audit(ctx, &site, &workload, findings))).await,
+        Ok(()) => interrupt.guard(Box::pin(audit(ctx, schedule, &site, &workload, findings))).await,
         stopped => stopped,
     };
     record.history = workload.history();
@@ -106,6 +133,7 @@ async fn play(
     findings.add(Check::Action, failed_actions(record));
     findings.violations.sort_by_key(|violation| violation.at);
     if let Err(error) = outcome {
+        record.stopped_early = Some(first_and_last_line(&chain(&error)));
         discard_passes(findings, &error);
     }
     Ok(run)
@@ -113,6 +141,7 @@ async fn play(
 
 async fn audit(
     ctx: &RunContext,
+    schedule: &Schedule,
     site: &Site<'_>,
     workload: &Workload,
     findings: &mut Findings,
@@ -120,6 +149,10 @@ async fn audit(
     progress("reading everything back without caches");
     site.restart_without_caches().await?;
     workload.audit(site, Audit::Final).await;
+    workload.audit_resp(findings).await;
+    if schedule.skip_restore {
+        return Ok(());
+    }
 
     progress("restoring a backup on empty disks");
     match actions::perform(site, Action::Restore, &[]).await {

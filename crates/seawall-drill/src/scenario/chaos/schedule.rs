@@ -42,13 +42,54 @@ pub(super) enum Regions {
     Synchronous,
 }
 
+/// Where PostgreSQL runs. Only `three-hosts` has a choice.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Database {
+    /// Under Patroni, on the Seawall hosts.
+    #[default]
+    Members,
+    /// Under Patroni, on three further hosts.
+    Apart,
+    /// One server, which the cluster does not manage.
+    Provider,
+}
+
+/// How the ordinary clients behave: those that are not tied to one host.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Clients {
+    /// A request every few seconds, retried on another host after 1 s.
+    #[default]
+    Light,
+    /// Enough requests to time an outage, and a shorter timeout.
+    Dense,
+    /// As many requests, each sent once and awaited for longer than any system's deadline.
+    Patient,
+    /// A request every second, with two attempts that each outlast a switchover.
+    Persistent,
+}
+
 /// The events of one run. Its `Display` form is the schedule file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Schedule {
     pub(super) topology: Topology,
     #[serde(default)]
     pub(super) regions: Regions,
+    #[serde(default)]
+    pub(super) database: Database,
+    /// Runs each host's operator in a process of its own, so that it can fail alone.
+    #[serde(default)]
+    pub(super) separate_operator: bool,
+    /// Sections for the cluster's `settings.toml`.
+    #[serde(default)]
+    pub(super) settings: String,
+    #[serde(default)]
+    pub(super) clients: Clients,
+    /// Ends the run without restoring a backup.
+    #[serde(default)]
+    pub(super) skip_restore: bool,
     /// Seed of the load.
     #[serde(default)]
     pub(super) seed: u64,
@@ -107,12 +148,16 @@ pub(super) enum Fault {
     DiskStall,
     /// Stops the machines and drops what they have not synced. The repair boots them.
     PowerCut,
+    /// Stops the provider's database cleanly. The repair starts it.
+    Shutdown,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Process {
     Seawall,
+    /// Needs `separate_operator`.
+    Operator,
     /// Patroni together with its PostgreSQL.
     Database,
     /// PostgreSQL alone. After a kill, Patroni starts it again without waiting for the repair.
@@ -184,6 +229,12 @@ pub(super) enum Selector {
     Primary,
     /// A synchronous standby if there is one, otherwise any.
     Standby,
+    /// Every database host except the primary.
+    Standbys,
+    /// The provider's database.
+    Provider,
+    /// The host whose operator has the lease.
+    LeaseHolder,
     /// With regions, the leader of the home's registry.
     RegistryLeader,
     /// Every host of the region that has the primary.
@@ -235,4 +286,4 @@ macro_rules! display_as_words {
     )*};
 }
 
-display_as_words!(Topology, Regions, Fault, Action, Secret, Selector);
+display_as_words!(Topology, Regions, Database, Clients, Fault, Action, Secret, Selector);

@@ -6,7 +6,7 @@ use seawall_net::tls::renewal::BACKDATED;
 
 use crate::scenario::chaos::record::{PlayedEvent, Span};
 use crate::scenario::chaos::schedule::{Action, Fault, Kind, Process};
-use crate::scenario::chaos::site::{REDIS, STORAGE, WITNESS};
+use crate::scenario::chaos::site::{DATABASE, DATABASE_HOSTS, REDIS, STORAGE, WITNESS};
 
 /// Keeps the round trip between regions within the supported 250 ms.
 const HARMLESS_DELAY: Duration = Duration::from_millis(100);
@@ -46,6 +46,12 @@ impl Damage<'_> {
         hosts.into_iter().map(|host| Damage { host, process, mode, cause }).collect()
     }
 
+    /// Limits it to what its host runs, where Seawall and the database share none.
+    pub(super) fn separate(&mut self) {
+        let has_database = self.host == DATABASE || DATABASE_HOSTS.contains(&self.host);
+        self.process = if has_database { Process::Database } else { Process::Seawall };
+    }
+
     pub(super) fn hits_seawall(&self) -> bool {
         self.is_on_member() && matches!(self.process, Process::Seawall | Process::All)
     }
@@ -83,8 +89,9 @@ fn effect(cause: &PlayedEvent) -> Option<(Process, Mode)> {
         return (cause.event.kind == Kind::Action(Action::Reinstall)).then_some((Process::All, Mode::Down));
     };
     Some(match fault {
+        Fault::Kill(Process::Operator) | Fault::Freeze(Process::Operator) => return None,
         Fault::Kill(process) | Fault::Freeze(process) => (process, Mode::Down),
-        Fault::Silence | Fault::PowerCut => (Process::All, Mode::Down),
+        Fault::Silence | Fault::Shutdown | Fault::PowerCut => (Process::All, Mode::Down),
         Fault::Partition | Fault::OneWayCut if cause.peers.is_empty() => (Process::All, Mode::Down),
         Fault::Delay(delay) if delay <= HARMLESS_DELAY => return None,
         Fault::DiskFull | Fault::PacketLoss(NOTICED_LOSS..) if cause.hosts.len() == 1 => {

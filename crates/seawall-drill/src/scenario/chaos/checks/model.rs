@@ -7,8 +7,8 @@ use super::damage::{Damage, Mode, without_successor};
 use super::entry_host;
 use crate::scenario::chaos::observe::{Group, Leadership};
 use crate::scenario::chaos::record::{Outcome, PlayedEvent, RECOVERY_MAX, Record, Span};
-use crate::scenario::chaos::schedule::{Action, Fault, Kind, Regions, Topology};
-use crate::scenario::chaos::site::{STORAGE, WITNESS};
+use crate::scenario::chaos::schedule::{Action, Database, Fault, Kind, Regions, Topology};
+use crate::scenario::chaos::site::{DATABASE, STORAGE, WITNESS};
 use crate::scenario::chaos::workload::{Operation, Request, System};
 
 /// Until balancers avoid a lost host and the others have its ranges.
@@ -41,7 +41,10 @@ pub(in crate::scenario::chaos) fn explain(record: &Record, request: &Request) ->
         if is_due && span.start < round.repaired && round.runbook.is_empty() {
             events.retain(|played| !is_fault(played));
         }
-        let damage = events.iter().flat_map(|event| Damage::of(event)).collect();
+        let mut damage = Vec::from_iter(events.iter().flat_map(|event| Damage::of(event)));
+        if record.database != Database::Members {
+            damage.iter_mut().for_each(Damage::separate);
+        }
         Situation { record, request, span, events, damage }.explain()
     })
 }
@@ -78,6 +81,7 @@ impl<'a> Situation<'a> {
             (self.has_lost_two(Damage::hits_seawall) && self.needs_two_hosts(), "two hosts are lost"),
             (self.is_host_failing_over(), "other hosts are taking over"),
             (system == System::Files && self.is_damaged(STORAGE), "the file store is damaged"),
+            (uses_database && self.is_damaged(DATABASE), "the provider's database is damaged"),
             (uses_database && self.has_database_lost_quorum(), "the database has no quorum"),
             (uses_database && self.is_database_failing_over(), "the database is failing over"),
             (uses_database && self.is_switching_over(), "the primary is being moved"),

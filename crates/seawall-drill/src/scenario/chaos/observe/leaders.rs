@@ -57,6 +57,7 @@ impl Group {
     pub(super) fn may_include(&self, host: &str) -> bool {
         match self {
             Group::Registry(Some(only)) => only == host,
+            Group::Database if host == site::DATABASE => true,
             _ => ![site::CLIENT, site::DATABASE, site::REDIS, site::STORAGE].contains(&host),
         }
     }

@@ -1,7 +1,7 @@
 //! Installs a topology with `seawall cluster init` and `seawall cluster apply`.
 
 use std::cell::RefCell;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -14,12 +14,14 @@ use super::commands::append;
 use super::runbook::Runbook;
 use super::steps::Progress;
 use super::{
-    Access, CLIENT, DATABASE, REDIS, REGIONS, STORAGE, Site, WITNESS, blocking, find, initial_members,
+    Access, CLIENT, DATABASE, DATABASE_HOSTS, OPERATOR_SERVICE, REDIS, REGIONS, STORAGE, Site, WITNESS,
+    blocking, find, initial_members,
 };
-use crate::scenario::chaos::schedule::{Regions, Schedule, Topology};
+use crate::scenario::chaos::drill::Drill;
+use crate::scenario::chaos::schedule::{Database, Regions, Schedule, Topology};
 use crate::scenario::hosts::regions::DELAY;
 use crate::scenario::hosts::regions::resolver::Resolver;
-use crate::scenario::hosts::setup::{DOMAIN, Setup};
+use crate::scenario::hosts::setup::{DOMAIN, SYSTEMS, Setup};
 use crate::scenario::{DrillError, RunContext};
 
 /// With the default of one shard, every transaction would be a single commit.
@@ -29,46 +31,34 @@ const GRAPH_SHARDS: i64 = 2;
 pub(super) struct Services {
     pub(super) redis: Option<Arc<Mutex<Redis>>>,
     pub(super) s3: Option<Arc<Mutex<S3>>>,
-    _postgres: Option<Postgres>,
+    pub(super) postgres: Option<Arc<Mutex<Postgres>>>,
 }
 
 impl<'a> Site<'a> {
-    pub(in crate::scenario) async fn install(
+    pub(in crate::scenario::chaos) async fn install(
         ctx: &'a RunContext,
         network: &'a Network,
         schedule: &Schedule,
+        drill: &impl Drill,
     ) -> Result<Site<'a>, DrillError> {
-        let site = Site::init(ctx, network, schedule.topology, schedule.regions)?;
+        let site = Site::init(ctx, network, schedule)?;
         append(&site.dir.join("settings.toml"), &format!("\n[graph]\nshards = {GRAPH_SHARDS}\n"))?;
         if ctx.options.upgrade_from.is_some() {
             for name in site.members() {
                 site.set_graph_shards(&name).map_err(DrillError::setup("edit a host's files"))?;
             }
         }
-        site.start("").await
-    }
-
-    /// For maintenance without faults. `settings` are sections of `settings.toml`.
-    pub(in crate::scenario) async fn install_three_hosts(
-        ctx: &'a RunContext,
-        network: &'a Network,
-        settings: &str,
-    ) -> Result<Site<'a>, DrillError> {
-        let mut site = Site::init(ctx, network, Topology::ThreeHosts, Regions::default())?;
-        site.is_fallible = false;
-        site.start(settings).await
+        site.start(schedule, drill).await
     }
 
     /// Starts the services, and writes the cluster's directory.
-    fn init(
-        ctx: &'a RunContext,
-        network: &'a Network,
-        topology: Topology,
-        regions: Regions,
-    ) -> Result<Site<'a>, DrillError> {
+    fn init(ctx: &'a RunContext, network: &'a Network, schedule: &Schedule) -> Result<Site<'a>, DrillError> {
+        let Schedule { topology, regions, database, .. } = *schedule;
         let release = ctx.options.upgrade_from.as_ref();
-        if release.is_some() && topology.has_regions() {
-            return Err(DrillError::Usage("--upgrade-from needs a topology without regions".to_owned()));
+        if release.is_some() && (topology.has_regions() || database != Database::Members) {
+            return Err(DrillError::Usage(
+                "--upgrade-from needs a topology without regions, and no `database`".to_owned(),
+            ));
         }
         let client = find(network, CLIENT).expect("every topology has clients");
         let admin = Machines::new(client)?;
@@ -79,7 +69,7 @@ impl<'a> Site<'a> {
 
         // An earlier release has no `settings.toml` to carry the bucket's credentials.
         let bucket = s3.as_ref().filter(|_| release.is_none());
-        let mut flags = service_flags(redis.as_ref(), bucket, postgres.as_ref())?;
+        let mut flags = service_flags(topology, redis.as_ref(), bucket, postgres.as_ref())?;
         let mut resolver = None;
         if topology.has_regions() {
             let file = client.dir().join("regions.toml");
@@ -93,7 +83,9 @@ impl<'a> Site<'a> {
             )));
         } else {
             let names: Vec<String> = members.iter().map(|host| host.name().to_owned()).collect();
-            flags.extend(postgres.is_none().then(|| format!("--patroni={}", names.join(","))));
+            let patroni =
+                if database == Database::Apart { DATABASE_HOSTS.join(",") } else { names.join(",") };
+            flags.extend(postgres.is_none().then(|| format!("--patroni={patroni}")));
             flags.extend(names);
         }
 
@@ -111,11 +103,15 @@ impl<'a> Site<'a> {
             ctx,
             network,
             topology,
+            database,
             dir,
             machines: RefCell::default(),
-            is_fallible: true,
             admin,
-            services: Services { redis: redis.map(shared), s3: s3.map(shared), _postgres: postgres },
+            services: Services {
+                redis: redis.map(shared),
+                s3: s3.map(shared),
+                postgres: postgres.map(shared),
+            },
             access: watch::Sender::new(Arc::new(Access { members, setup, resolver })),
             roles: RefCell::default(),
             progress: RefCell::new(Progress::new(ctx)),
@@ -123,13 +119,18 @@ impl<'a> Site<'a> {
         })
     }
 
-    async fn start(self, settings: &str) -> Result<Site<'a>, DrillError> {
+    async fn start(self, schedule: &Schedule, drill: &impl Drill) -> Result<Site<'a>, DrillError> {
+        let settings = &format!("\n{}{}\n", schedule.clients.settings(), schedule.settings);
         let members = self.members();
         append(&self.dir.join("settings.toml"), settings)?;
         for name in &members {
             self.adjust(name).map_err(DrillError::setup("edit a host's files"))?;
         }
         try_join_all(self.machine_names().iter().map(|name| self.provision(name))).await?;
+        for name in members.iter().filter(|_| schedule.separate_operator) {
+            self.separate_operator(name).map_err(DrillError::setup("write the operator's unit"))?;
+        }
+        drill.configure(&self)?;
 
         if let Some(release) = &self.ctx.options.upgrade_from {
             members.iter().try_for_each(|name| append(&self.config(name), settings))?;
@@ -162,6 +163,23 @@ impl<'a> Site<'a> {
         Ok(())
     }
 
+    /// Moves the operator to a copy of the host's unit, which starts with the original.
+    fn separate_operator(&self, name: &str) -> io::Result<()> {
+        let unit = self.dir.join(name).join("seawall.service");
+        let text = fs::read_to_string(&unit)?;
+        let running = |systems: &str| text.replace("=seawall up ", &format!("=seawall up {systems} "));
+
+        let shared_dir = format!("[Service]\nReadWritePaths={}\n", Machines::SHARED_DIR);
+        fs::write(self.operator_unit(name)?, running("operator") + &shared_dir)?;
+        let wants = format!("[Unit]\nWants={OPERATOR_SERVICE}.service");
+        fs::write(unit, running(&SYSTEMS.join(" ")).replace("[Unit]", &wants))
+    }
+
+    pub(in crate::scenario::chaos) fn operator_unit(&self, name: &str) -> io::Result<PathBuf> {
+        let machine = self.machine(name).ok_or(io::ErrorKind::NotFound)?;
+        Ok(machine.path(&format!("/etc/systemd/system/{OPERATOR_SERVICE}.service")))
+    }
+
     /// For an earlier release, which does not read `settings.toml`.
     fn set_graph_shards(&self, name: &str) -> io::Result<()> {
         let mut config: toml::Table =
@@ -178,12 +196,12 @@ impl<'a> Site<'a> {
         let host = self.host(name).clone();
         let machine = match self.machine(name) {
             Some(machine) => blocking(move || machine.reinstall().map(|()| machine)).await?,
-            None if self.is_fallible => Arc::new(blocking(move || admin.boot_fallible(&host)).await?),
-            None => Arc::new(blocking(move || admin.boot(&host)).await?),
+            None => Arc::new(blocking(move || admin.boot_fallible(&host)).await?),
         };
         self.machines.borrow_mut().insert(name.to_owned(), machine.clone());
 
-        if self.topology != Topology::OneMachine && name != WITNESS {
+        let is_shared = self.topology != Topology::OneMachine && self.database == Database::Members;
+        if (is_shared && name != WITNESS) || DATABASE_HOSTS.contains(&name) {
             blocking(move || machine.install_postgres()).await?;
         }
         Ok(())
@@ -195,6 +213,7 @@ fn shared<T>(service: T) -> Arc<Mutex<T>> {
 }
 
 fn service_flags(
+    topology: Topology,
     redis: Option<&Redis>,
     s3: Option<&S3>,
     postgres: Option<&Postgres>,
@@ -206,6 +225,8 @@ fn service_flags(
         flags.push(format!("--postgres={}", postgres.url()));
     } else {
         flags.push(format!("--postgres-bin-dir={}", Patroni::bin_dir()?.display()));
+    }
+    if topology != Topology::OneMachine {
         flags.push(format!("--files-url={location}/files"));
     }
     if let Some(redis) = redis {

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use seawall_rig::hosts::{Host, Machine, Machines, Network, Redis, RigError, S3};
+use seawall_rig::hosts::{Host, Machine, Machines, Network, Postgres, Redis, RigError, S3};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -25,7 +25,7 @@ use self::install::Services;
 use self::runbook::Runbook;
 use self::steps::Progress;
 pub(super) use self::steps::Step;
-use super::schedule::Topology;
+use super::schedule::{Database, Schedule, Topology};
 use crate::scenario::{DrillError, RunContext};
 
 /// The host of the clients and the administrator.
@@ -37,8 +37,12 @@ pub(super) const REGIONS: [&str; 2] = ["east", "west"];
 pub(super) const WITNESS: &str = "witness";
 pub(super) const REDIS: &str = "redis";
 pub(super) const STORAGE: &str = "s3";
-/// A provider's PostgreSQL, to which one machine moves its data.
+/// A provider's PostgreSQL. One machine only moves its data there.
 pub(super) const DATABASE: &str = "db";
+/// The hosts of a database that runs apart from the members.
+pub(super) const DATABASE_HOSTS: [&str; 3] = ["pg1", "pg2", "pg3"];
+/// The systemd service of an operator that has its own process.
+pub(super) const OPERATOR_SERVICE: &str = "seawall-operator";
 
 /// The hosts of the network, beginning with the members.
 pub(super) fn hosts(topology: Topology) -> &'static [&'static str] {
@@ -50,6 +54,17 @@ pub(super) fn hosts(topology: Topology) -> &'static [&'static str] {
         Topology::TwoRegions => &["east1", "west1", WITNESS, STORAGE, CLIENT],
         Topology::TwoSites => &["east1", "west1", STORAGE, CLIENT],
     }
+}
+
+/// Where the members have no database, there are no spares, and a shared directory replaces S3.
+pub(super) fn hosts_of(schedule: &Schedule) -> Vec<&'static str> {
+    let all = hosts(schedule.topology);
+    let databases: &[&str] = match schedule.database {
+        Database::Members => return all.to_vec(),
+        Database::Apart => &DATABASE_HOSTS,
+        Database::Provider => &[DATABASE],
+    };
+    [&all[..initial_members(schedule.topology)], databases, &[REDIS, CLIENT]].concat()
 }
 
 pub(super) fn initial_members(topology: Topology) -> usize {
@@ -64,12 +79,11 @@ pub(in crate::scenario) struct Site<'a> {
     ctx: &'a RunContext,
     pub(super) network: &'a Network,
     pub(super) topology: Topology,
+    database: Database,
     /// The cluster's directory.
     pub(in crate::scenario) dir: PathBuf,
     /// Removed hosts keep running.
     machines: RefCell<BTreeMap<String, Arc<Machine>>>,
-    /// Whether they can have faults, for which each needs a loop device and a preloaded clock.
-    is_fallible: bool,
     pub(super) admin: Machines,
     services: Services,
     access: watch::Sender<Arc<Access>>,
@@ -93,11 +107,25 @@ impl<'a> Site<'a> {
         self.machines.borrow().get(name).cloned()
     }
 
-    /// The members and the witness.
+    /// The members, the witness and the hosts that only run Patroni.
     pub(super) fn machine_names(&self) -> Vec<String> {
         let mut names = self.members();
-        names.extend(find(self.network, WITNESS).map(|host| host.name().to_owned()));
+        let others = DATABASE_HOSTS.into_iter().chain([WITNESS]);
+        names.extend(others.filter(|name| find(self.network, name).is_some()).map(str::to_owned));
         names
+    }
+
+    /// The hosts that run Patroni.
+    pub(super) fn database_hosts(&self) -> Vec<String> {
+        match self.database {
+            Database::Members => self.members(),
+            Database::Apart => DATABASE_HOSTS.map(str::to_owned).to_vec(),
+            Database::Provider => Vec::new(),
+        }
+    }
+
+    pub(super) fn postgres(&self, name: &str) -> Option<Arc<Mutex<Postgres>>> {
+        self.services.postgres.clone().filter(|_| name == DATABASE)
     }
 
     pub(super) fn redis(&self, name: &str) -> Option<Arc<Mutex<Redis>>> {

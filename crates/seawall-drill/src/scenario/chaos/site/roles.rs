@@ -4,11 +4,11 @@ use futures_util::future::join_all;
 use seawall_rig::hosts::Patroni;
 use serde_json::Value as Json;
 
-use super::{REDIS, STORAGE, Site, WITNESS, find};
+use super::{DATABASE, REDIS, STORAGE, Site, WITNESS, find};
 use crate::scenario::DrillError;
 use crate::scenario::chaos::schedule::{Selector, Topology};
 use crate::scenario::hosts::members;
-use crate::scenario::hosts::setup::REGISTRY_PORT;
+use crate::scenario::hosts::setup::{OPERATOR_PORT, REGISTRY_PORT};
 
 impl Site<'_> {
     /// While no host has the role, it is the one that was last found to have it.
@@ -20,10 +20,18 @@ impl Site<'_> {
         let service = |name: &str| find(self.network, name).map(|_| name.to_owned());
         let holder = match selector {
             Selector::All => return Ok(members),
+            Selector::Standbys => {
+                let primary = self.primary().await;
+                let mut hosts = self.database_hosts();
+                hosts.retain(|name| Some(name) != primary.as_ref());
+                return Ok(hosts);
+            }
             Selector::Host(position) => members.get(position.wrapping_sub(1)).cloned(),
             // Spares are used in the order of their names.
             Selector::Added => members.iter().max().cloned(),
             Selector::Witness => service(WITNESS),
+            Selector::Provider => service(DATABASE),
+            Selector::LeaseHolder => self.lease_holder().await,
             Selector::Redis => service(REDIS),
             Selector::S3 => service(STORAGE),
             Selector::Primary | Selector::HomeRegion => self.primary().await,
@@ -35,10 +43,12 @@ impl Site<'_> {
             .ok_or_else(|| DrillError::Unexpected(format!("no host is `{selector}`")))
     }
 
-    /// The response of each member; null where there is none.
-    pub(super) async fn ask_members(&self, port: u16, path: &str) -> Vec<(String, Json)> {
+    /// The response of each member, or on Patroni's port of each database host; null where there is none.
+    pub(in crate::scenario::chaos) async fn ask_members(&self, port: u16, path: &str) -> Vec<(String, Json)> {
         let access = self.access.borrow().clone();
-        join_all(access.members.iter().map(async |host| {
+        let names = if port == Patroni::API_PORT { self.database_hosts() } else { self.members() };
+        join_all(names.iter().map(async |name| {
+            let host = self.host(name);
             let server = if port == Patroni::API_PORT {
                 access.setup.patroni_api(host)
             } else {
@@ -74,7 +84,10 @@ impl Site<'_> {
 
     async fn standby(&self) -> Option<String> {
         let primary = self.primary().await?;
-        self.last_known(Selector::Standby).into_iter().chain(self.members()).find(|name| *name != primary)
+        self.last_known(Selector::Standby)
+            .into_iter()
+            .chain(self.database_hosts())
+            .find(|name| *name != primary)
     }
 
     pub(super) async fn registry_leader(&self) -> Option<String> {
@@ -87,12 +100,17 @@ impl Site<'_> {
         self.last_known(Selector::RegistryLeader)
     }
 
+    async fn lease_holder(&self) -> Option<String> {
+        let answers = self.ask_members(OPERATOR_PORT, "/v1/cluster").await;
+        answers.into_iter().find(|(_, cluster)| cluster["lease"]["held"] == true).map(|(name, _)| name)
+    }
+
     fn remember(&self, role: Selector, holder: Option<&str>) {
         self.roles.borrow_mut().extend(holder.map(|name| (role.to_string(), name.to_owned())));
     }
 
     fn last_known(&self, role: Selector) -> Option<String> {
-        self.roles.borrow().get(&role.to_string()).filter(|name| self.members().contains(name)).cloned()
+        self.roles.borrow().get(&role.to_string()).filter(|name| self.machine_names().contains(name)).cloned()
     }
 }
 

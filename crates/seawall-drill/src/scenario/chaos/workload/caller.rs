@@ -28,6 +28,7 @@ pub(super) type HttpRequest = http::Request<Full<Bytes>>;
 pub(super) struct Caller {
     pub(super) system: System,
     pub(super) client: Client,
+    pub(super) timeout: Duration,
     via: Option<String>,
     access: Arc<Access>,
     clock: Arc<dyn Clock>,
@@ -46,6 +47,7 @@ impl Caller {
         Caller {
             system,
             client: Client::for_endpoint(endpoint, TIMEOUT),
+            timeout: TIMEOUT,
             via: via.map(|host| host.name().to_owned()),
             access: access.clone(),
             clock: clock.clone(),
@@ -101,7 +103,8 @@ impl Caller {
     }
 
     pub(super) async fn send(&mut self, request: HttpRequest) -> Result<Response<Bytes>, Failure> {
-        let response = self.client.send(request, TIMEOUT).await.map_err(|error| Failure::from(&error))?;
+        let response =
+            self.client.send(request, self.timeout).await.map_err(|error| Failure::from(&error))?;
         self.is_stale |= response.headers().contains_key("seawall-stale");
         Ok(response)
     }

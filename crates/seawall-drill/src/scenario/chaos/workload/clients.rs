@@ -13,12 +13,14 @@ use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use super::caller::{Caller, TIMEOUT};
 use super::history::{Delivery, Operation, Outcome, RegistryCall, Request, Session, State, System};
 use super::pool::Write;
+use super::probes::{self, Probe};
 use super::roles::{Role, Work};
 use super::{Shared, credentials, items};
 use crate::chat::listener::Listener;
 use crate::check::linearizable::{self, key};
 use crate::load::Failure;
 use crate::registry::wire;
+use crate::scenario::chaos::schedule::Clients;
 use crate::scenario::chaos::site::Access;
 
 /// Reads after which a reader gives up on a deletion, which a failover may have lost.
@@ -26,6 +28,12 @@ const WATCH_READS_MAX: u32 = 20;
 /// Calls after which the clients contend for another key, because a restore ends a key's history.
 const CALLS_PER_KEY: usize = 100;
 const DELIVERY_POLL: Duration = Duration::from_millis(20);
+const DENSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for an acknowledged message to reach the session of a dense client.
+const DENSE_DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Chat's deadline, the longest, is 10 s.
+const PATIENT_TIMEOUT: Duration = Duration::from_secs(12);
+const PERSISTENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Client {
     shared: Arc<Shared>,
@@ -45,10 +53,14 @@ pub(super) async fn run(
 ) -> Result<(), JoinError> {
     let endpoint = match &role.via {
         Some(host) => access.setup.balanced(host, role.system.service()),
-        None => access.balanced(role.system.service()),
+        None => ordinary_endpoint(&shared, &access, &role),
     };
-    let caller = Caller::new(&shared.clock, &access, role.system, role.via.as_ref(), endpoint.clone());
-    let period = role.period(access.members.len() > 1);
+    let mut caller = Caller::new(&shared.clock, &access, role.system, role.via.as_ref(), endpoint.clone());
+    if role.via.is_none() && shared.clients == Clients::Dense {
+        caller.timeout = DENSE_TIMEOUT;
+    }
+
+    let period = role.period(access.members.len() > 1, shared.clients);
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     // Contenders stay in step, so that their calls overlap.
@@ -58,13 +70,27 @@ pub(super) async fn run(
 
     let mut client = Client { shared, caller, rng, ticks, running };
     match (role.work, &role.via) {
-        (Work::Listen, Some(host)) => client.listen(host, endpoint).await?,
+        (Work::Listen, via) => client.listen(via.as_ref(), endpoint).await?,
+        (Work::Probe(probe), _) => client.probe(probe).await,
         (Work::Contend, Some(host)) => client.contend(&access, host).await,
         (Work::Authenticate, Some(host)) => client.authenticate(&access, host).await,
         (Work::Write, _) => client.write().await,
         _ => client.read().await,
     }
     Ok(())
+}
+
+fn ordinary_endpoint(shared: &Shared, access: &Access, role: &Role) -> Endpoint {
+    let mut endpoint = access.balanced(role.system.service());
+    if role.work == Work::Probe(Probe::Unrouted) {
+        endpoint = endpoint.with_host("unrouted.invalid");
+    }
+    match shared.clients {
+        Clients::Patient => endpoint.without_retry().with_attempt_timeout(PATIENT_TIMEOUT),
+        Clients::Persistent => endpoint.with_attempt_timeout(PERSISTENT_TIMEOUT),
+        Clients::Light | Clients::Dense if shared.retries => endpoint,
+        Clients::Light | Clients::Dense => endpoint.without_retry(),
+    }
 }
 
 impl Client {
@@ -133,13 +159,21 @@ impl Client {
         }
     }
 
-    async fn listen(&mut self, host: &Host, endpoint: Endpoint) -> Result<(), JoinError> {
+    async fn probe(&mut self, probe: Probe) {
+        while self.next_tick().await {
+            let request = probes::send(&self.shared, &mut self.caller, probe, self.rng.next_u64()).await;
+            self.shared.history.lock().probes.push((probe, request));
+        }
+    }
+
+    async fn listen(&mut self, via: Option<&Host>, endpoint: Endpoint) -> Result<(), JoinError> {
         // Only with several servers does a listener leave a silent connection within seconds.
-        let endpoint = Endpoint::any_of([endpoint.clone(), endpoint]);
+        let endpoint =
+            if endpoint.count() > 1 { endpoint } else { Endpoint::any_of([endpoint.clone(), endpoint]) };
         let token = self.shared.items.users.listener.secret.clone();
         let listener = Listener::start(endpoint, token, self.rng.next_u64(), self.shared.clock.clone());
         while self.next_tick().await {
-            self.deliver(&listener).await;
+            self.deliver(&listener, if via.is_some() { TIMEOUT } else { DENSE_DELIVERY_TIMEOUT }).await;
         }
 
         let log = listener.stop().await?;
@@ -150,16 +184,19 @@ impl Client {
                     items::identify(&log.messages[index].content, log.messages[index].id.to_string())?;
                 Some(Delivery { message, at: log.arrived_at[index] })
             });
-            let session = Session { via: host.name().to_owned(), deliveries: deliveries.collect() };
+            let session = Session {
+                via: via.map_or("any host", Host::name).to_owned(),
+                deliveries: deliveries.collect(),
+            };
             self.shared.history.lock().sessions.push(session);
         }
         Ok(())
     }
 
-    async fn deliver(&mut self, listener: &Listener) {
+    async fn deliver(&mut self, listener: &Listener, limit: Duration) {
         let mut delivery = self.caller.begin(Operation::Deliver);
         // A session need not get a message that is older than itself.
-        let mut result = wait_until(|| listener.live_since().is_some(), "no session").await;
+        let mut result = wait_until(|| listener.live_since().is_some(), limit, "no session").await;
         if result.is_ok() {
             let number = self.shared.pool(System::Chat).next_number();
             let create = self.shared.items.create(&mut self.caller, number).await;
@@ -167,7 +204,7 @@ impl Client {
             self.record(create);
             let Ok(id) = id else { return };
             delivery = self.caller.begin(Operation::Deliver);
-            result = wait_until(|| listener.has_received(id), "not delivered").await;
+            result = wait_until(|| listener.has_received(id), limit, "not delivered").await;
         } else {
             // The host may be rebooting, and would then reset the idle connection long after its repair.
             self.caller.client.disconnect();
@@ -244,11 +281,15 @@ impl Client {
     }
 }
 
-async fn wait_until(condition: impl Fn() -> bool, problem: &'static str) -> Result<(), Failure> {
+async fn wait_until(
+    condition: impl Fn() -> bool,
+    limit: Duration,
+    problem: &'static str,
+) -> Result<(), Failure> {
     let waiting = async move {
         while !condition() {
             sleep(DELIVERY_POLL).await;
         }
     };
-    timeout(TIMEOUT, waiting).await.map_err(|_| Failure::WrongResponse(problem))
+    timeout(limit, waiting).await.map_err(|_| Failure::WrongResponse(problem))
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use seawall_policy::Mono;
 use serde::{Deserialize, Serialize};
 
+use super::probes::Probe;
 use super::transactions::log::Log;
 use crate::check::linearizable::{self, key};
 use crate::scenario::chaos::record::{Span, seconds};
@@ -121,6 +122,11 @@ pub(crate) struct Request {
 }
 
 impl Request {
+    /// Whether it is from one of the ordinary clients by which an outage is timed. Files are too rare for that.
+    pub(crate) fn is_ordinary(&self) -> bool {
+        self.via.is_none() && self.system != System::Files
+    }
+
     pub(super) fn span(&self) -> Span {
         Span { start: self.start, end: self.end }
     }
@@ -197,6 +203,8 @@ pub(crate) struct History {
     pub(crate) requests: Vec<Request>,
     /// Requests that say nothing about availability: the set-up, revocations, erasures and uses of credentials.
     pub(super) other_requests: Vec<Request>,
+    #[serde(default)]
+    pub(crate) probes: Vec<(Probe, Request)>,
     pub(super) registry: Vec<RegistryCall>,
     pub(super) sessions: Vec<Session>,
     #[serde(default)]
@@ -207,8 +215,21 @@ pub(crate) struct History {
 }
 
 impl History {
+    /// The ordinary reads by id that missed an item which nobody had begun to delete, however soon after its create.
+    pub(crate) fn missed_items(&self) -> impl Iterator<Item = &Request> {
+        let misses = self.requests.iter().filter(|read| {
+            // Chat's readers get a cached page.
+            let is_by_id = read.operation == Operation::Read && read.system != System::Chat;
+            read.is_ordinary() && is_by_id && !read.is_stale && read.state == Some(State::Absent)
+        });
+        misses.filter(|read| {
+            let mut deletes = self.all_requests().filter(|r| r.operation == Operation::Delete);
+            !deletes.any(|r| r.system == read.system && r.subject == read.subject && r.start <= read.end)
+        })
+    }
+
     /// Every request, up to those of the final audit.
-    pub(super) fn all_requests(&self) -> impl Iterator<Item = &Request> {
+    pub(crate) fn all_requests(&self) -> impl Iterator<Item = &Request> {
         let audit = self.final_state.iter().flat_map(|state| &state.reads);
         self.requests.iter().chain(&self.other_requests).chain(audit)
     }

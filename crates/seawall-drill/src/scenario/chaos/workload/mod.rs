@@ -5,6 +5,7 @@
 //! a failover or a restore was allowed to lose. The graph also gets [`transactions`].
 
 mod audit;
+mod caches;
 mod caller;
 mod checks;
 mod clients;
@@ -12,6 +13,8 @@ mod credentials;
 mod history;
 mod items;
 mod pool;
+mod probes;
+mod resp;
 mod roles;
 mod transactions;
 mod users;
@@ -26,17 +29,22 @@ use seawall_policy::{Clock, Mono, Rng};
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinError, JoinSet};
 
+pub(super) use self::caches::CachedItems;
 use self::caller::{Caller, retry, succeeded};
 pub(super) use self::checks::check;
 use self::credentials::{Credential, Purpose};
+use self::history::Stored;
 pub(super) use self::history::{History, Operation, Request, System};
 use self::items::Items;
 use self::pool::Pool;
+pub(super) use self::probes::Probe;
+use self::resp::RespClients;
 use self::roles::Role;
 use self::users::Users;
 use super::record::Findings;
+use super::schedule::{Clients, Schedule};
 use super::site::{Access, Site};
-use crate::scenario::{DrillError, RunContext};
+use crate::scenario::{DrillError, Mechanism, RunContext};
 
 /// How long no request must have failed for everything to count as serving. Every client sends one in that time.
 const STEADY: Duration = Duration::from_secs(5);
@@ -53,6 +61,11 @@ struct Shared {
     clock: Arc<dyn Clock>,
     access: watch::Receiver<Arc<Access>>,
     has_regions: bool,
+    clients: Clients,
+    /// Whether ordinary clients may try a second host.
+    retries: bool,
+    /// An item of each system, which the probes read and nobody deletes.
+    probed: Mutex<Vec<Stored>>,
     items: Items,
     pools: [Mutex<Pool>; System::ALL.len()],
     credentials: Mutex<Vec<Credential>>,
@@ -96,11 +109,16 @@ impl Shared {
 pub(super) struct Workload {
     shared: Arc<Shared>,
     supervisor: Mutex<JoinSet<Result<(), JoinError>>>,
+    resp: Mutex<Option<RespClients>>,
 }
 
 impl Workload {
     /// Creates the users and credentials, and starts the clients.
-    pub(super) async fn start(ctx: &RunContext, site: &Site<'_>) -> Result<Workload, DrillError> {
+    pub(super) async fn start(
+        ctx: &RunContext,
+        site: &Site<'_>,
+        schedule: &Schedule,
+    ) -> Result<Workload, DrillError> {
         let access = site.access().borrow().clone();
         let admin = |system| Caller::admin(&ctx.clock, &access, system);
         let users = Users::create(admin(System::Chat), admin(System::Feed)).await?;
@@ -112,6 +130,9 @@ impl Workload {
             clock: ctx.clock.clone(),
             access: site.access(),
             has_regions: site.topology.has_regions(),
+            clients: schedule.clients,
+            retries: !ctx.options.without.contains(&Mechanism::Retry),
+            probed: Mutex::default(),
             items: Items::new(users, retry(create_token).await?),
             pools: Default::default(),
             credentials: Mutex::default(),
@@ -134,10 +155,15 @@ impl Workload {
             retry(async || credentials::prepare(&shared, site, system, Purpose::Erase).await).await?;
         }
         transactions::set_up(&shared, site).await?;
+        if schedule.clients == Clients::Patient {
+            let items = caches::create(&shared).await?;
+            *shared.probed.lock() = items;
+        }
+        let resp = Mutex::new(RespClients::start(&shared, schedule).await?);
 
         let mut supervisor = JoinSet::new();
         supervisor.spawn(supervise(shared.clone(), Rng::new(ctx.seed)));
-        Ok(Workload { shared, supervisor: Mutex::new(supervisor) })
+        Ok(Workload { shared, supervisor: Mutex::new(supervisor), resp })
     }
 
     /// Starts the graph's transactions if the last round has installed the first release that has them.
@@ -148,7 +174,7 @@ impl Workload {
     /// `None` once every client has succeeded lately and after `since`, and none has failed lately.
     pub(super) fn not_serving(&self, since: Mono) -> Option<String> {
         let now = self.shared.clock.now();
-        let roles = Role::all(&self.shared.access.borrow(), self.shared.has_regions);
+        let roles = Role::all(&self.shared.access.borrow(), self.shared.has_regions, self.shared.clients);
         let history = self.shared.history.lock();
         let recent = history.requests.iter().rev().take_while(|request| now.since(request.end) < STEADY);
         if let Some(error) = recent.clone().find_map(|request| succeeded(request.clone()).err()) {
@@ -162,6 +188,20 @@ impl Workload {
         let waiting = roles.iter().find(|role| !role.is_among(&successes))?;
         let via = waiting.via.as_ref().map_or("any host", |host| host.name());
         Some(format!("{}: no recent response through {via}", waiting.system.name()))
+    }
+
+    /// Whether every ordinary client has succeeded lately, and none has failed for a while after `since`.
+    pub(super) fn serves_ordinary_clients(&self, since: Mono) -> bool {
+        let now = self.shared.clock.now();
+        let mut roles = Role::all(&self.shared.access.borrow(), self.shared.has_regions, self.shared.clients);
+        roles.retain(|role| role.via.is_none() && role.system != System::Files);
+
+        let history = self.shared.history.lock();
+        let recent = history.requests.iter().rev().take_while(|request| now.since(request.end) < STEADY);
+        let recent = Vec::from_iter(recent.filter(|request| request.is_ordinary()));
+        now >= since + STEADY
+            && recent.iter().all(|request| request.error.is_none())
+            && roles.iter().all(|role| role.is_among(&recent))
     }
 
     /// Whether the checkers have enough operations of every kind.
@@ -184,6 +224,7 @@ impl Workload {
     /// Stops the clients and waits for their requests in flight.
     pub(super) async fn stop(&self) -> Result<(), DrillError> {
         self.shared.stop.notify_one();
+        self.resp.lock().iter().for_each(RespClients::stop);
         let mut supervisor = std::mem::take(&mut *self.supervisor.lock());
         if let Some(result) = supervisor.join_next().await {
             result??;
@@ -208,6 +249,14 @@ impl Workload {
         self.shared.history.lock().restored_state = Some(found);
     }
 
+    /// Compares the graph with the ledger of the RESP clients, if there are any.
+    pub(super) async fn audit_resp(&self, findings: &mut Findings) {
+        let resp = self.resp.lock().take();
+        if let Some(resp) = resp {
+            resp.audit(self.shared.clock.now(), findings).await;
+        }
+    }
+
     pub(super) fn history(&self) -> History {
         self.shared.history.lock().clone()
     }
@@ -220,7 +269,7 @@ async fn supervise(shared: Arc<Shared>, mut rng: Rng) -> Result<(), JoinError> {
     loop {
         let access = changes.borrow_and_update().clone();
         let running = watch::Sender::new(());
-        for role in Role::all(&access, shared.has_regions) {
+        for role in Role::all(&access, shared.has_regions, shared.clients) {
             let rng = Rng::new(rng.next_u64());
             clients.spawn(clients::run(shared.clone(), access.clone(), role, rng, running.subscribe()));
         }
