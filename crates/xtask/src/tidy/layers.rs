@@ -43,6 +43,9 @@ const LAYERS: &[(&str, Layer)] = &[
     ("seawall-store", Layer::Product(1)),
     ("seawall-log", Layer::Product(1)),
     ("seawall-objects", Layer::Product(1)),
+    ("seawall-outbox", Layer::Product(1)),
+    ("seawall-page", Layer::Product(1)),
+    ("seawall-resp", Layer::Product(1)),
     ("seawall-oidc", Layer::Product(1)),
     ("seawall-history", Layer::Product(1)),
     ("seawall-net", Layer::Product(1)),
@@ -56,12 +59,17 @@ const LAYERS: &[(&str, Layer)] = &[
     ("xtask", Layer::Build),
 ];
 
-/// Allowed dependencies within a layer. Storage uses net's tasks, files and metrics, the store re-exports the log
-/// and object storage, single sign-on uses net's pages, and drills run on the rig.
+/// Allowed dependencies within a layer. Storage uses net's tasks, files and metrics, the store re-exports the log,
+/// object storage and the outbox, net re-exports RESP and the page shell,
+/// single sign-on uses net's pages, and drills run on the rig.
 const SAME_LAYER_EDGES: &[(&str, &str)] = &[
     ("seawall-store", "seawall-net"),
     ("seawall-store", "seawall-log"),
     ("seawall-store", "seawall-objects"),
+    ("seawall-store", "seawall-outbox"),
+    ("seawall-outbox", "seawall-net"),
+    ("seawall-net", "seawall-page"),
+    ("seawall-net", "seawall-resp"),
     ("seawall-log", "seawall-net"),
     ("seawall-objects", "seawall-net"),
     ("seawall-oidc", "seawall-net"),
