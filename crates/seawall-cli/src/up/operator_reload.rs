@@ -1,9 +1,10 @@
 //! Decides which configuration the operator runs with, and when it starts again with a new one.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use seawall_operator::{Lifecycle, ReloadPostponed, StopCause};
 use tokio::sync::watch;
 use toml::Table;
@@ -65,12 +66,12 @@ impl OperatorReload {
 
     /// What the next incarnation starts with.
     pub(super) fn config(&self) -> Arc<Config> {
-        self.state().running.config.clone()
+        self.state.lock().running.config.clone()
     }
 
     /// The unusable files of the incarnation that `reloaded` would start, if it would start one.
     pub(super) fn check_files(&self, reloaded: &Config) -> Vec<String> {
-        let next = self.state().running.changed_by(reloaded);
+        let next = self.state.lock().running.changed_by(reloaded);
         next.map(|next| next.config.operator.check_files()).unwrap_or_default()
     }
 
@@ -106,7 +107,7 @@ impl OperatorReload {
 
     /// Returns whether the settings have changed.
     fn adopt(&self, reloaded: &Arc<Config>) -> Result<bool, ReloadPostponed> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.tried.as_ref().is_some_and(|tried| Arc::ptr_eq(tried, reloaded)) {
             return Ok(false);
         }
@@ -123,7 +124,7 @@ impl OperatorReload {
     }
 
     pub(super) fn confirm_start(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.has_started = true;
         if state.fallback.take().is_some() {
             tracing::info!("the operator runs with its new settings");
@@ -132,19 +133,15 @@ impl OperatorReload {
 
     /// False if no operator has run here: the data directory's applications may then be another process's.
     pub(super) fn was_interrupted(&self) -> bool {
-        self.state().has_started && self.lifecycle.stop_cause() == StopCause::Interrupt
+        self.state.lock().has_started && self.lifecycle.stop_cause() == StopCause::Interrupt
     }
 
     /// Returns to the previous settings. False if the running ones have started before.
     pub(super) fn revert(&self) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let Some(previous) = state.fallback.take() else { return false };
         state.running = previous;
         true
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
