@@ -20,8 +20,10 @@ use crate::exit::Failure;
 
 pub(crate) fn init(log: &Log) -> Result<(), Failure> {
     // object_store and scylla log every retry. Their callers report an outage once.
-    let filter = EnvFilter::try_new(format!("object_store=warn,scylla=off,{}", log.level))
-        .map_err(|e| Failure::Internal(format!("log.level passed validation but is invalid: {e}")))?;
+    // hickory warns of each DNS query with a broken option, so any client could fill the log.
+    let filter =
+        EnvFilter::try_new(format!("object_store=warn,scylla=off,hickory_proto=error,{}", log.level))
+            .map_err(|e| Failure::Internal(format!("log.level passed validation but is invalid: {e}")))?;
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         // Its report of a failed write would panic, since it goes to standard error too.
