@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+#[cfg(feature = "operator")]
 use seawall_operator::scaling::DeployKind;
 
 use crate::cmd;
 use crate::config::Config;
 use crate::exit::Failure;
-use crate::up::{Run, System, Up};
+use crate::up::{System, Up};
 
 /// Keeps online services up: registry, balancer, link shortener, chat, graph, feed and operator in one binary.
 #[derive(Parser)]
@@ -41,17 +42,22 @@ enum Noun {
     #[command(
         after_help = "  seawall run shop -n 3 -- node shop.js\n  seawall run stock --health /health -- uvicorn stock:app --port {port}"
     )]
-    Run(Box<Run>),
+    #[cfg(feature = "operator")]
+    Run(Box<crate::up::Run>),
     /// Show the applications and their instances
+    #[cfg(feature = "operator")]
     Apps(cmd::apps::AppsArgs),
     /// Replace an application's instances with a new release, or revert if it is worse
     ///
     /// Each host reads the application from its own configuration again. If a deploy is in progress, waits for its
     /// end first. Interrupting the command does not stop a deploy that has begun. Exits 3 if it is reverted.
+    #[cfg(feature = "operator")]
     Deploy(cmd::apps::deploy::DeployArgs),
     /// Return an application to its previous release, or cancel the deploy in progress
+    #[cfg(feature = "operator")]
     Rollback(cmd::apps::deploy::DeployArgs),
     /// Print the output of an application's instances, from every host
+    #[cfg(feature = "operator")]
     Logs(cmd::logs::LogsArgs),
     /// Show the status of each system, on every host of the cluster
     #[command(
@@ -59,17 +65,22 @@ enum Noun {
                       cluster has a failed member or no leader, or if data is at risk, as when configured backups are not \
                       being taken."
     )]
+    #[cfg(feature = "operator")]
     Status(cmd::status::StatusArgs),
     /// List what is wrong or unknown, each with its remedy
     #[command(after_help = "Exits 1 on any finding that operator.ignore_findings does not list.")]
+    #[cfg(feature = "operator")]
     Doctor(cmd::status::doctor::DoctorArgs),
     /// List alerts, or export them and the dashboards for Prometheus and Grafana
+    #[cfg(feature = "operator")]
     Alerts(cmd::alerts::AlertsArgs),
     /// Generate the configuration, certificates and tokens for several machines
     #[command(subcommand)]
+    #[cfg(feature = "operator")]
     Cluster(cmd::cluster::Verb),
     /// Show the regions, and move service from one to another
     #[command(subcommand)]
+    #[cfg(feature = "operator")]
     Region(cmd::region::Verb),
     /// Create, list and revoke API tokens
     Token(cmd::token::TokenArgs),
@@ -81,6 +92,7 @@ enum Noun {
     Policy(cmd::policy::Verb),
     /// Simulate and control autoscaling
     #[command(subcommand)]
+    #[cfg(feature = "operator")]
     Scale(cmd::scale::Verb),
     /// Plan the instances, shards, replicas, cache and cost for a workload or for the live cluster
     ///
@@ -89,6 +101,7 @@ enum Noun {
     #[command(
         after_help = "  seawall plan\n  seawall plan --system chat --connections 5000000 --safety-factor 1.5 --regions 3\n  seawall plan workload.toml --explain"
     )]
+    #[cfg(feature = "operator")]
     Plan(Box<cmd::plan::PlanArgs>),
     /// Read and write keys, hold locks, and manage the cluster and its backups
     Registry(cmd::registry::RegistryArgs),
@@ -108,6 +121,7 @@ enum Noun {
     Feed(cmd::feed::FeedArgs),
     /// Migrate data to another database, or verify its integrity
     #[command(subcommand)]
+    #[cfg(feature = "operator")]
     Store(cmd::store::Verb),
     /// Show which installation a data directory belongs to, and resolve a refusal to start
     Installation(cmd::installation::InstallationArgs),
@@ -126,11 +140,13 @@ enum Noun {
     History(cmd::history::Verb),
     /// Inject faults into a test fleet and measure recovery against targets
     #[command(subcommand)]
+    #[cfg(feature = "drills")]
     Drill(cmd::drill::Verb),
     /// Send requests at a fixed rate, measuring latency from each scheduled start
     #[command(
         after_help = "  seawall load --rate 500 --for 30s --host links.localhost http://127.0.0.1:8080/abc1234"
     )]
+    #[cfg(feature = "drills")]
     Load(cmd::load::LoadArgs),
     /// Print the completion script for a shell
     #[command(after_help = "  seawall completions bash > ~/.local/share/bash-completion/completions/seawall")]
@@ -217,22 +233,33 @@ enum ConfigVerb {
 
 impl Cli {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
+        #[cfg(feature = "operator")]
         if matches!(self.noun, Noun::Cluster(_) | Noun::Store(_)) {
             crate::left_out::require_all()?;
         }
 
         match self.noun {
             Noun::Up(up) => up.run(),
+            #[cfg(feature = "operator")]
             Noun::Run(run) => run.run(),
+            #[cfg(feature = "operator")]
             Noun::Apps(args) => cmd::apps::run(&args),
+            #[cfg(feature = "operator")]
             Noun::Deploy(args) => cmd::apps::deploy::run(&args, DeployKind::Deploy),
+            #[cfg(feature = "operator")]
             Noun::Rollback(args) => cmd::apps::deploy::run(&args, DeployKind::Rollback),
+            #[cfg(feature = "operator")]
             Noun::Logs(args) => cmd::logs::run(&args),
+            #[cfg(feature = "operator")]
             Noun::Status(args) => cmd::status::run(&args),
+            #[cfg(feature = "operator")]
             Noun::Doctor(args) => cmd::status::doctor::run(&args),
+            #[cfg(feature = "operator")]
             Noun::Alerts(args) => cmd::alerts::run(args),
             Noun::Token(args) => cmd::token::run(args),
+            #[cfg(feature = "operator")]
             Noun::Cluster(verb) => cmd::cluster::run(verb),
+            #[cfg(feature = "operator")]
             Noun::Region(verb) => cmd::region::run(verb),
             Noun::Config(ConfigVerb::Check { systems, source, json }) => {
                 cmd::config::check(&systems, &source, json)
@@ -242,7 +269,9 @@ impl Cli {
                 cmd::config::explain(&key, &source, json)
             }
             Noun::Policy(verb) => cmd::policy::run(verb),
+            #[cfg(feature = "operator")]
             Noun::Scale(verb) => cmd::scale::run(verb),
+            #[cfg(feature = "operator")]
             Noun::Plan(args) => cmd::plan::run(&args),
             Noun::Registry(args) => cmd::registry::run(args),
             Noun::Balancer(args) => cmd::balancer::run(args),
@@ -254,13 +283,16 @@ impl Cli {
             Noun::Graph(args) => cmd::graph::run(args),
             #[cfg(feature = "feed")]
             Noun::Feed(args) => cmd::feed::run(args),
+            #[cfg(feature = "operator")]
             Noun::Store(verb) => cmd::store::run(verb),
             Noun::Installation(args) => cmd::installation::run(&args),
             Noun::Backup(args) => cmd::backup::run(args),
             Noun::Restore(args) => cmd::backup::restore(args),
             Noun::Files(verb) => cmd::files::run(verb),
             Noun::History(verb) => cmd::history::run(verb),
+            #[cfg(feature = "drills")]
             Noun::Drill(verb) => cmd::drill::run(verb),
+            #[cfg(feature = "drills")]
             Noun::Load(args) => cmd::load::run(args),
             Noun::Completions { shell } => cmd::generate::completions(Cli::command(), shell),
             Noun::Man { dir } => cmd::generate::man_pages(Cli::command(), &dir),

@@ -51,6 +51,11 @@ pub(crate) const SHIPPED: &str = include_str!("config/shipped.toml");
 /// Loaded if it exists and neither `--config` nor `SEAWALL_CONFIG` names a file.
 const DEFAULT_FILE: &str = "seawall.toml";
 
+#[cfg(feature = "operator")]
+type Operator = seawall_operator::Config;
+#[cfg(not(feature = "operator"))]
+type Operator = crate::left_out::LeftOut<{ seawall_net::systems::OPERATOR.port }>;
+
 /// A macro, so that each sharded system gets a field without being listed here.
 macro_rules! define_config {
     ($($row:ident => $field:ident: $alias:ident = $config:ty, if $feature:literal;)*) => {
@@ -70,7 +75,7 @@ macro_rules! define_config {
             pub(crate) agent: seawall_registry::agent::Config,
             pub(crate) balancer: seawall_balancer::Config,
             $(pub(crate) $field: $alias,)*
-            pub(crate) operator: seawall_operator::Config,
+            pub(crate) operator: Operator,
             /// In a loaded configuration, `balancer` and `operator` have what these expand to.
             #[serde(skip_serializing_if = "BTreeMap::is_empty")]
             pub(crate) app: BTreeMap<String, app::App>,

@@ -48,6 +48,7 @@ impl Failure {
     }
 }
 
+#[cfg(feature = "operator")]
 impl From<seawall_deploy::Error> for Failure {
     fn from(error: seawall_deploy::Error) -> Failure {
         match error {

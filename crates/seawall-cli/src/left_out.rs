@@ -19,6 +19,13 @@ use crate::config::{Config, paths};
 use crate::exit::Failure;
 use crate::up::System;
 
+/// The commands that need the operator's code.
+const OPERATOR_COMMANDS: &[&str] = &[
+    "run", "apps", "deploy", "rollback", "logs", "status", "doctor", "alerts", "cluster", "region", "scale",
+    "plan", "store",
+];
+const DRILL_COMMANDS: &[&str] = &["drill", "load"];
+
 #[derive(Debug, thiserror::Error)]
 #[error("this build leaves out {0}; use one with the Cargo feature `{0}`, which is on by default")]
 pub(crate) struct NotBuilt(&'static str);
@@ -36,9 +43,22 @@ pub(crate) fn require(systems: &[System]) -> Result<(), NotBuilt> {
     }
 }
 
-/// For work on a whole database or cluster, which may hold any system.
+/// Requires the feature that has the top-level command `name`.
+pub(crate) fn require_command(name: &str) -> Result<(), NotBuilt> {
+    if DRILL_COMMANDS.contains(&name) && !cfg!(feature = "drills") {
+        return Err(NotBuilt("drills"));
+    }
+    if OPERATOR_COMMANDS.contains(&name) {
+        return require(&[System::Operator]);
+    }
+    require(System::ALL.into_iter().find(|system| system.name() == name).as_slice())
+}
+
+/// For work on a whole database or cluster, which may hold any system's data.
 pub(crate) fn require_all() -> Result<(), NotBuilt> {
-    require(&System::ALL)
+    let mut systems = System::ALL.to_vec();
+    systems.retain(|system| system.descriptor().stores_data);
+    require(&systems)
 }
 
 /// Requires the systems that have run on the directory `data`.

@@ -7,7 +7,7 @@
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a CLI prints to the terminal")]
 #![cfg_attr(
     not(feature = "default"),
-    allow(dead_code, unused_imports, reason = "helpers of left-out commands")
+    allow(dead_code, unused_imports, unused_mut, reason = "helpers of left-out commands")
 )]
 
 mod cli;
@@ -24,7 +24,7 @@ mod up;
 use std::io::Write;
 use std::process::ExitCode;
 
-use clap::{Parser, ValueEnum};
+use clap::Parser;
 use seawall_net::auth::redact;
 
 /// Runs the command that the process's arguments name.
@@ -33,7 +33,8 @@ pub fn run() -> ExitCode {
     let cli = match cli::Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            if let Err(error) = left_out::require(system_of_command().as_slice()) {
+            let command = std::env::args_os().nth(1).unwrap_or_default();
+            if let Err(error) = left_out::require_command(&command.to_string_lossy()) {
                 eprintln!("seawall: {error}");
                 return exit::Failure::from(error).code();
             }
@@ -59,12 +60,6 @@ pub fn run() -> ExitCode {
             failure.code()
         }
     }
-}
-
-/// The system that the first argument names.
-fn system_of_command() -> Option<up::System> {
-    let command = std::env::args_os().nth(1)?;
-    up::System::from_str(command.to_str()?, false).ok()
 }
 
 /// What to use if the first argument is a command of other process managers.

@@ -11,6 +11,8 @@ mod compat;
 #[doc(hidden)]
 pub mod descriptor;
 pub mod discovery;
+#[doc(hidden)]
+pub mod facts;
 pub mod kubernetes;
 pub mod lease;
 pub mod ownership;

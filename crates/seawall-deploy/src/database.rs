@@ -8,9 +8,9 @@ use std::io::Read;
 use std::path::Path;
 
 use percent_encoding::{percent_decode_str, percent_encode};
+use seawall_input::edit::{ESCAPED_IN_URL, map_url_files};
 use toml::Value;
 
-use crate::edit::{ESCAPED_IN_URL, map_url_files};
 use crate::names::is_loopback;
 
 /// Several times the largest bundle of a cloud provider's CAs.

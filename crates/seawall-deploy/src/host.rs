@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use seawall_input::edit;
 use seawall_net::access::Token;
 use seawall_net::resolve::with_port;
 use seawall_net::systems;
@@ -13,7 +14,7 @@ use toml::{Table, Value};
 
 use crate::authority::Authority;
 use crate::error::Error;
-use crate::{directory, edit, names};
+use crate::{directory, names};
 
 pub const CONFIG: &str = "seawall.toml";
 pub const NODE_CERTIFICATE: &str = "node.pem";

@@ -11,7 +11,6 @@ pub mod acme;
 pub mod authority;
 pub mod database;
 pub mod directory;
-pub mod edit;
 mod error;
 pub mod host;
 pub mod names;

@@ -9,6 +9,7 @@
 //! | `dialect` | a tab-separated table | whether it quotes or escapes |
 //! | `table`, [`json`] | lines | [`Record`]s |
 //! | [`values`] | cells | timestamps and numbers |
+//! | [`edit`] | a configuration | the same with a key or a URL's files replaced |
 //!
 //! All stages stream. The reader does not guess when a file is ambiguous: it returns an [`Error`] with the
 //! line, the cause and the option that resolves it. Commands that write therefore read their input twice,
@@ -19,6 +20,7 @@
 mod dates;
 mod decode;
 mod dialect;
+pub mod edit;
 pub mod json;
 pub mod layout;
 pub mod lines;

@@ -16,6 +16,7 @@ pub(crate) fn check(systems: &[System], source: &ConfigSource, json: bool) -> Re
     let systems = if systems.is_empty() { &System::ALL } else { systems };
     let mut verdict = "the configuration is valid";
     let result = Config::load_to_start(source.file.as_deref(), &source.set, systems).map(|mut config| {
+        #[cfg(feature = "operator")]
         if systems.contains(&System::Operator) {
             let unusable = config.with_users_keys(&config.operator.scaling.check_commands());
             if !unusable.is_empty() {
@@ -108,9 +109,6 @@ fn explain_without_default(key: &str, value: Option<&Value>, json: bool) -> Resu
 /// Loads the configuration for display, with the passwords in its URLs and the values of variables masked.
 fn load_redacted(source: &ConfigSource) -> Result<Config, Failure> {
     let mut config = source.load()?;
-    for webhook in &mut config.operator.alerts.webhooks {
-        webhook.redact();
-    }
     for url in &mut config.store.url {
         *url = redact(url);
     }
@@ -118,12 +116,23 @@ fn load_redacted(source: &ConfigSource) -> Result<Config, Failure> {
         *url = redact(url);
     }
 
+    #[cfg(feature = "operator")]
+    redact_operator(&mut config);
+    Ok(config)
+}
+
+/// A build without the operator keeps none of these keys, and refuses applications.
+#[cfg(feature = "operator")]
+fn redact_operator(config: &mut Config) {
+    for webhook in &mut config.operator.alerts.webhooks {
+        webhook.redact();
+    }
+
     let of_apps = config.app.values_mut().map(|app| &mut app.env);
     let of_groups = config.operator.scaling.group.values_mut().map(|group| &mut group.env);
     for value in of_apps.chain(of_groups).flat_map(|env| env.values_mut()) {
         *value = "***".to_owned();
     }
-    Ok(config)
 }
 
 fn table(config: &Config) -> Result<Table, Failure> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_balancer::live::NEEDS_RESTART;
-use seawall_deploy::edit::map_url_files;
+use seawall_input::edit::map_url_files;
 use seawall_net::auth::redact;
 use seawall_net::systems;
 use seawall_policy::placement::hash;
@@ -90,6 +90,7 @@ fn is_reloaded(key: &str) -> bool {
 pub(crate) fn reload_suffices(key: &str) -> bool {
     match key.split_once('.') {
         Some(("balancer", key)) => !is_in(key, &NEEDS_RESTART),
+        #[cfg(feature = "operator")]
         Some(("operator", key)) => !is_in(key, &seawall_operator::Config::NEEDS_RESTART),
         _ => is_in(key, RELOADED),
     }

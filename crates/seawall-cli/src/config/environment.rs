@@ -8,7 +8,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use seawall_deploy::edit::insert;
+use seawall_input::edit::insert;
 use toml::{Table, Value};
 
 use super::source::is_within;

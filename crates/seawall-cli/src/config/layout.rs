@@ -1,5 +1,6 @@
 //! What a configuration says about the cluster, for the operator and `seawall status`.
 
+#[cfg(feature = "operator")]
 use seawall_operator::collect::{Layout, Listener, registers};
 use seawall_store::Server;
 
@@ -8,6 +9,7 @@ use crate::up::System;
 
 impl Config {
     /// Describes `systems`, of which those in `required` are known to run on this host.
+    #[cfg(feature = "operator")]
     pub(crate) fn layout(&self, systems: &[System], required: &[System]) -> Layout {
         let listener = |system: &System| Listener {
             system: system.name(),

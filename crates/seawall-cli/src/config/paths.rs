@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use seawall_deploy::edit::map_url_files;
+use seawall_input::edit::map_url_files;
 use seawall_net::systems::{self, Descriptor};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};

@@ -16,7 +16,7 @@ use crate::exit::Failure;
 pub(crate) fn policy_keys() -> impl Iterator<Item = (&'static str, &'static str)> {
     let of_balancer = seawall_balancer::Config::policy_keys().iter();
     let of_sharded = super::definitions().into_iter().flat_map(|system| system.policy_keys);
-    of_balancer.chain(of_sharded).chain(seawall_operator::Config::policy_keys()).copied()
+    of_balancer.chain(of_sharded).chain(super::Operator::policy_keys()).copied()
 }
 
 /// Policy keys inside arrays of tables, as (array, key, kind).

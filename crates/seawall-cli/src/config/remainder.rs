@@ -3,7 +3,7 @@
 //! Those keys are left out. Nothing more is reported about the route, pool or subsection that held one, because it
 //! may only be a consequence: a route with a misspelt `backends` also has no backends.
 
-use seawall_deploy::edit::insert;
+use seawall_input::edit::insert;
 use toml::{Table, Value};
 
 use super::table::{deserialize_error, from_table, leaves};

@@ -1,6 +1,6 @@
 //! The configuration as a TOML table: overrides, merging over the defaults, and an error for each key at fault.
 
-use seawall_deploy::edit::insert;
+use seawall_input::edit::insert;
 use toml::{Table, Value};
 
 use super::{Config, advice, policies, renamed};

@@ -42,7 +42,7 @@ pub(super) fn prepare(data: &Path) -> Result<(), String> {
             "a restore into {data} is running or was interrupted; let it finish, or run it again"
         ));
     }
-    let receipt = data.join(crate::cmd::cluster::restore::RECEIPT);
+    let receipt = data.join(super::backup::layout::RECEIPT);
     // Another process on this directory may delete it first.
     fs::remove_file(&receipt)
         .or_else(|error| if receipt.exists() { Err(unusable(error)) } else { Ok(()) })?;

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use seawall_cluster::facts::{Disk, Process};
 use seawall_net::facts::Facts;
-use seawall_operator::collect::registers;
-use seawall_operator::health::facts::{Disk, Process};
 use seawall_policy::Clock;
 use serde_json::json;
 use tokio::sync::watch;
@@ -54,7 +53,7 @@ pub(super) fn start(
 }
 
 fn describe(config: &Config, systems: &[System]) -> Process {
-    let has_shards = systems.iter().any(|system| registers(system.name()));
+    let has_shards = systems.iter().any(|system| matches!(system, System::Sharded(_)));
     let uses_postgres = has_shards && !config.store.url.is_empty();
     let has_local_data = systems.contains(&System::Registry) || (has_shards && !uses_postgres);
     Process {

@@ -14,16 +14,22 @@ pub(crate) mod backup;
 mod build_id;
 mod data;
 mod facts;
+#[cfg(feature = "operator")]
 mod launch;
 pub(crate) mod limits;
 mod logging;
 mod main_pid;
 mod node;
+#[cfg(feature = "operator")]
+mod operator;
+#[cfg(feature = "operator")]
 mod operator_reload;
 mod own_registry;
 mod ports;
 mod reserve;
+#[cfg(feature = "operator")]
 mod run;
+#[cfg(feature = "operator")]
 mod run_directory;
 mod shortcut;
 mod supervise;
@@ -33,6 +39,8 @@ mod table;
 mod tests;
 mod upgrade;
 pub(crate) mod uploads;
+#[cfg(not(feature = "operator"))]
+mod without_operator;
 mod workers;
 
 use std::collections::BTreeMap;
@@ -51,18 +59,20 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
 use crate::cli::ConfigSource;
-use crate::cmd::apps::foreground::Foreground;
 use crate::config::Config;
 use crate::exit::Failure;
 pub(crate) use data::{check as check_data_directory, random_seed};
 pub(crate) use logging::init as init_logging;
 use main_pid::PidFile;
-use operator_reload::OperatorReload;
+use operator::OperatorReload;
+#[cfg(feature = "operator")]
 pub(crate) use run::Run;
 use shortcut::Shortcut;
 use supervise::{Event, Shared, SystemThread};
 pub(crate) use system::{Start, System};
 use upgrade::Predecessor;
+#[cfg(not(feature = "operator"))]
+use without_operator as operator;
 
 /// Capacity of the main thread's event queue. A system normally sends two events.
 const EVENTS_MAX: usize = 64;
@@ -165,6 +175,7 @@ impl Up {
         let (reloads_tx, reloads) = mpsc::channel(1);
         let shared = Arc::new(Shared {
             systems: systems.clone(),
+            #[cfg(feature = "operator")]
             launch: launch::of(&self, &config, &systems),
             operator: Arc::new(OperatorReload::new(&config)),
             storage: storage.map_err(Failure::Failed)?,
@@ -215,10 +226,7 @@ impl Up {
         }
 
         // Only now has the balancer finished its requests to them.
-        if operator.was_interrupted() {
-            seawall_operator::scaling::stop_applications(&self.data, None)
-                .map_err(|error| Failure::Failed(format!("cannot stop the applications: {error}")))?;
-        }
+        operator::stop_applications_if_interrupted(&operator, &self.data)?;
         outcome
     }
 
@@ -242,7 +250,10 @@ impl Up {
 
     /// Whether the operator runs only by default. The other systems then start even if it cannot.
     fn is_operator_optional(&self, config: &Config) -> bool {
-        self.systems.is_empty() && self.shortcut.to.is_empty() && !config.origin.sets_operator
+        System::Operator.is_built()
+            && self.systems.is_empty()
+            && self.shortcut.to.is_empty()
+            && !config.origin.sets_operator
     }
 
     async fn supervise_all(
@@ -298,8 +309,8 @@ impl Up {
                         if first && ready.len() == systems.len() {
                             shared.listeners.close_unclaimed();
                             pid_file.iter().for_each(PidFile::write);
-                            match self.foreground(&ready, &config, &shared) {
-                                Some(foreground) => following.set(foreground.follow().fuse()),
+                            match operator::follow_foreground(self, &ready, &config, &shared) {
+                                Some(foreground) => following.set(foreground.fuse()),
                                 None => table::print(&ready, &config, self.json),
                             }
                             predecessor.take().map_or_else(|| main_pid::notify(std::process::id()), Predecessor::take_over);
@@ -326,7 +337,7 @@ impl Up {
                 signal = signals.next() => match signal {
                     SignalAction::Stop => break,
                     SignalAction::Interrupt => {
-                        shared.operator.lifecycle.interrupt();
+                        shared.operator.interrupt();
                         break;
                     }
                     SignalAction::Reload => {
@@ -365,7 +376,7 @@ impl Up {
         // Kills a successor that is still starting.
         drop(upgrading);
         if self.stops_apps {
-            shared.operator.lifecycle.interrupt();
+            shared.operator.interrupt();
         }
         if shared.failpoints.has("no-drain") {
             return outcome;
@@ -391,21 +402,6 @@ impl Up {
             }
         }
         outcome
-    }
-
-    fn foreground(
-        &self,
-        ready: &BTreeMap<System, Vec<Endpoint>>,
-        config: &Arc<Config>,
-        shared: &Shared,
-    ) -> Option<Foreground> {
-        Some(Foreground {
-            name: self.foreground.clone()?,
-            config: config.clone(),
-            data: self.data.clone(),
-            endpoints: ready.values().flatten().cloned().collect(),
-            token: shared.listeners.node().tokens.credential(),
-        })
     }
 
     fn load(&self, systems: &[System]) -> Result<Config, Failure> {

@@ -131,6 +131,14 @@ impl OperatorReload {
         }
     }
 
+    pub(super) fn discard_kept(&self) {
+        self.lifecycle.discard_kept();
+    }
+
+    pub(super) fn interrupt(&self) {
+        self.lifecycle.interrupt();
+    }
+
     /// False if no operator has run here: the data directory's applications may then be another process's.
     pub(super) fn was_interrupted(&self) -> bool {
         self.state.lock().has_started && self.lifecycle.stop_cause() == StopCause::Interrupt

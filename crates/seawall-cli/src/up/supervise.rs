@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::System;
 use super::data::Storage;
-use super::operator_reload::OperatorReload;
+use super::operator::OperatorReload;
 use crate::config::Config;
 use reopen::Reopenings;
 use store_wait::SystemStore;
@@ -51,6 +51,7 @@ const START_RETRIES_MAX: u64 = 6;
 /// Resources shared by all systems in the process.
 pub(super) struct Shared {
     pub(super) systems: Vec<System>,
+    #[cfg(feature = "operator")]
     pub(super) launch: seawall_operator::scaling::Launch,
     pub(super) operator: Arc<OperatorReload>,
     pub(super) clock: Arc<dyn Clock>,
@@ -248,7 +249,7 @@ impl Supervisor {
             let pause = restart.ended(self.shared.clock.now());
             self.history.record_restart(why.clone());
             if let Some(operator) = self.operator() {
-                operator.lifecycle.discard_kept();
+                operator.discard_kept();
             }
             let system = self.system.name();
             tracing::error!(system, why, ?pause, "system failed, restarting after a pause");

@@ -8,7 +8,6 @@ use seawall_cluster::Deps;
 use seawall_cluster::descriptor::{ShardedSystem, SystemConfig};
 use seawall_net::host::{Fault, Host, Running, Starting, chain};
 use seawall_net::systems::{AGENT, BALANCER, Descriptor, OPERATOR, REGISTRY, SHARDED};
-use seawall_operator::collect::Layout;
 use tokio::sync::watch;
 
 use super::supervise::Shared;
@@ -59,7 +58,11 @@ impl System {
     }
 
     pub(crate) fn is_built(self) -> bool {
-        !matches!(self, System::Sharded(index) if !IS_BUILT[index])
+        match self {
+            System::Operator => cfg!(feature = "operator"),
+            System::Registry | System::Agent | System::Balancer => true,
+            System::Sharded(index) => IS_BUILT[index],
+        }
     }
 
     /// Shutdown order. Systems in the same group stop concurrently.
@@ -117,15 +120,8 @@ impl System {
         let current = live_config.borrow().clone();
         match self {
             System::Operator => {
-                let current = shared.operator.config();
-                let layout = operator_layout(&current, shared);
-                let mut deps = deps(self, host, shared, live_config, |c| c.operator.clone());
-                // It opens no shards, but verifies a region's failover with a write to their database.
-                deps.files = shared.storage.store.clone();
-                let mut config = current.operator.clone();
-                config.scaling.launch = shared.launch.clone();
-                config.shared_key_file.clone_from(&current.registry.cluster.key_file);
-                seawall_operator::start(config, layout, shared.operator.lifecycle.clone(), deps).await
+                let deps = deps(self, host, shared, live_config, |c| c.operator.clone());
+                super::operator::start(shared, deps).await
             }
             System::Registry => {
                 let deps = deps(self, host, shared, live_config, |c| c.registry.clone());
@@ -167,18 +163,6 @@ impl Start<'_> {
         let current = section(&self.live_config.borrow());
         current.start(deps(self.system, self.host, self.shared, self.live_config, section))
     }
-}
-
-fn operator_layout(config: &Config, shared: &Shared) -> Layout {
-    let is_watched = |system: &System| config.operator.systems.iter().any(|name| name == system.name());
-    let mut layout =
-        config.layout(&Vec::from_iter(System::ALL.into_iter().filter(is_watched)), &shared.systems);
-    // As for its other calls to the registry: this host's comes first.
-    layout.registries.clone_from(&shared.listeners.node().registries);
-    if layout.registries.is_empty() {
-        layout.registries.extend(shared.own_registry.config.registry.iter().map(ToString::to_string));
-    }
-    layout
 }
 
 /// Builds a system's dependencies. The system sees only its own section of the live configuration.

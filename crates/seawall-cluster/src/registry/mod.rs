@@ -15,3 +15,7 @@ pub use key_value::KeyValue;
 pub use lock::{SessionLock, SessionOptions};
 pub use request::{KeyPath, Request};
 pub use transaction::Operation;
+
+/// Patroni's keys are `NAMESPACE/SCOPE/…`.
+#[doc(hidden)]
+pub const PATRONI_NAMESPACE: &str = "patroni";

@@ -1,12 +1,13 @@
-//! The contents of `/-/facts`, and how they are read.
+//! Reads each process's `/-/facts`.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use http::{HeaderValue, Method, StatusCode};
+pub use seawall_cluster::facts::{Disk, Process};
 use seawall_policy::{Clock, Wall};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::Offset;
 use crate::collect::Instance;
@@ -19,49 +20,6 @@ const BODY_MAX: usize = 256 << 10;
 /// In milliseconds. A process gathers its facts every second, unless its disk blocks it.
 const AGE_MAX: i64 = 30_000;
 pub(super) const TOO_OLD: &str = "its build is too old to report them";
-
-/// What one process says about itself.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Process {
-    /// When it gathered the rest, by its own clock.
-    pub gathered_ms: i64,
-    /// Tells apart two binaries of one version. Empty if it is unknown.
-    pub build: String,
-    pub architecture: String,
-    /// The configured port of each of its systems.
-    pub systems: BTreeMap<String, u16>,
-    /// Of the data directory. `None` if it cannot be examined.
-    pub disk: Option<Disk>,
-    /// Describes each shard whose file was deleted.
-    pub missing_shards: Vec<String>,
-    pub uses_postgres: bool,
-    /// Whether it keeps data in its directory, and has no `backup.url`.
-    pub lacks_backups: bool,
-    /// A digest of each key that should be the same on all hosts and is not at its default.
-    pub settings: BTreeMap<String, u16>,
-    /// Keys that a reload has changed, and that apply only at the next start.
-    pub pending_restart: Vec<String>,
-    pub is_file_rejected: bool,
-}
-
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Disk {
-    pub free_bytes: u64,
-    pub total_bytes: u64,
-}
-
-impl std::fmt::Display for Disk {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let free = self.free_bytes as f64;
-        write!(
-            f,
-            "{:.1} GiB ({:.0}%)",
-            free / f64::from(1 << 30),
-            100.0 * free / self.total_bytes.max(1) as f64
-        )
-    }
-}
 
 #[derive(Debug, Clone, Default)]
 pub struct HostFacts {

@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+pub use seawall_cluster::registry::PATRONI_NAMESPACE;
 use seawall_net::systems::BALANCER;
 use seawall_policy::duration;
 use serde::{Deserialize, Serialize};
@@ -21,8 +22,6 @@ pub use self::layout::{Cluster, Database, Dcs, GlobalMember, Member, NameServer}
 
 /// The file's name in a host's directory.
 pub const FILE: &str = "regions.toml";
-/// Patroni's keys are `NAMESPACE/SCOPE/…`.
-pub const PATRONI_NAMESPACE: &str = "patroni";
 /// The lifetime of Patroni's leader key, which is the home's lease. A stall of 10 s must not end it.
 pub const LEADER_TTL: Duration = Duration::from_secs(26);
 /// How long GeoDNS answers may be cached.

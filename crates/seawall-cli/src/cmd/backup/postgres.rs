@@ -28,6 +28,8 @@ use crate::config::sharded::{CREDENTIALS, SETS};
 use crate::exit::Failure;
 use crate::left_out;
 
+/// Beside Patroni's configuration: sets the roles as the hosts' files expect them. A restore runs it too.
+pub(crate) const ROLES_SCRIPT: &str = "seawall-roles.sql";
 /// How often `schedule` looks for a signal and for changed metrics.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -38,8 +40,7 @@ fn failed(error: Error) -> Failure {
 pub(crate) fn open(config: &Config) -> Result<PgBackRest, Failure> {
     let backups = PgBackRest::new(&config.backup, Arc::new(SystemClock::new()), stop_on_signal()?);
     // A backup from before a rotation has passwords that no host knows any more.
-    let roles =
-        config.origin.file.as_ref().map(|file| file.with_file_name(crate::cmd::cluster::ROLES_SCRIPT));
+    let roles = config.origin.file.as_ref().map(|file| file.with_file_name(ROLES_SCRIPT));
     Ok(backups.map_err(failed)?.after_restore(roles.filter(|file| file.exists())))
 }
 

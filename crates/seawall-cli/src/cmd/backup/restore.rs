@@ -143,6 +143,7 @@ fn next_steps(
 
     if !is_in_place && !request.takes_over {
         lines.push(describe_succession(data));
+        #[cfg(feature = "operator")]
         if config.operator.scaling.group.iter().any(|(name, group)| group.is_application(name)) {
             lines.push(
                 "The applications do not wait: they start with it, workers too, on their usual databases."

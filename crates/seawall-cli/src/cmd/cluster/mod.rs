@@ -22,7 +22,6 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use seawall_deploy::authority;
 
-pub(crate) use self::rotate::ROLES_SCRIPT;
 use crate::config::Config;
 use crate::exit::Failure;
 use crate::up::System;

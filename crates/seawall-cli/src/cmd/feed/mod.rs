@@ -7,6 +7,7 @@ mod accounts;
 mod client;
 mod deletion;
 mod interactions;
+#[cfg(feature = "drills")]
 mod load;
 mod moderation;
 mod operator;
@@ -121,6 +122,7 @@ enum Verb {
     ///
     /// First creates users that follow each other. The users and their posts remain on the server.
     #[command(after_help = "  seawall feed load --users 200 --seconds 30 --rate 500")]
+    #[cfg(feature = "drills")]
     Load(load::LoadArgs),
 }
 
@@ -146,6 +148,7 @@ pub(crate) fn run(args: FeedArgs) -> Result<ExitCode, Failure> {
             Verb::Model(verb) => operator::model(&feed, verb).await,
             Verb::Warming => warming::show(&feed).await,
             Verb::Deletions { user } => deletion::list(&feed, user).await,
+            #[cfg(feature = "drills")]
             Verb::Load(args) => load::run(&feed, &args).await,
             Verb::Train(_) => Ok(()),
         }

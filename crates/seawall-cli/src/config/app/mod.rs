@@ -1,11 +1,16 @@
 //! `[app.NAME]`: a user's application. It is shorthand for keys of the operator and the balancer, to which [`expand`]
 //! adds it while the configuration is loaded.
 
+#[cfg(feature = "operator")]
 mod check;
+#[cfg(feature = "operator")]
 mod expand;
 mod instances;
 #[cfg(test)]
 mod tests;
+#[cfg(not(feature = "operator"))]
+mod without_operator;
+#[cfg(feature = "operator")]
 mod workload;
 
 use std::collections::BTreeMap;
@@ -21,9 +26,13 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use toml::Value;
 
+#[cfg(feature = "operator")]
 pub(crate) use self::check::name_problem;
+#[cfg(feature = "operator")]
 pub(super) use self::expand::{Expansion, apply};
 pub(crate) use self::instances::Instances;
+#[cfg(not(feature = "operator"))]
+pub(super) use self::without_operator::{Expansion, apply};
 
 /// Below the kernel's ephemeral ports and Kubernetes' node ports. Running processes have their port in a variable, so
 /// the range must never change.

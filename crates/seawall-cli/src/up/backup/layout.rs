@@ -15,6 +15,8 @@ use crate::up::System;
 
 /// Where `Installation::forget` puts shards. It is not backed up.
 pub(crate) const FORGOTTEN_DIR: &str = "forgotten";
+/// States that `seawall cluster restore` has all files. It holds only until the first start, which deletes it.
+pub(crate) const RECEIPT: &str = "cluster-restore.tmp";
 /// Each `seawall up` holds a shared lock on this file, which exists already and so needs no free space.
 const LOCKED_FILE: &str = "format";
 

@@ -15,9 +15,9 @@ use seawall_net::file::{Durability, Replacement, sync_dir};
 
 use crate::exit::Failure;
 use crate::up::backup::finish::remove_directory;
+use crate::up::backup::layout::RECEIPT;
 
-/// It holds only until the first start. `seawall up` deletes it, and PostgreSQL writes [`POSTGRES_STARTED`].
-pub(crate) const RECEIPT: &str = "cluster-restore.tmp";
+/// PostgreSQL writes it at its first start, after which a receipt no longer holds.
 pub(super) const POSTGRES_STARTED: &str = "postmaster.opts";
 const POSTGRES_CONTROL_DIR: &str = "global";
 

@@ -20,7 +20,6 @@ use seawall_policy::Wall;
 
 use self::data::DataPart;
 use self::database::DatabasePart;
-pub(crate) use self::destination::RECEIPT;
 use self::roles::Roles;
 use crate::cmd::terminal::{escape, print_line};
 use crate::exit::Failure;

@@ -14,10 +14,9 @@ use super::layout::{self, Layout, Server};
 use super::state::{Pair, Phase};
 use super::step::{Login, Request, Step};
 use super::{Change, Steps, keys};
+use crate::cmd::backup::postgres::ROLES_SCRIPT;
 use crate::exit::Failure;
 
-/// Beside Patroni's configuration: sets the roles as the hosts' files expect them. A restore runs it too.
-pub(crate) const ROLES_SCRIPT: &str = "seawall-roles.sql";
 pub(super) const NOT_OURS: &str =
     "this cluster was created without --patroni; see \"Your own database\" in docs/operations/secrets.md";
 

@@ -22,7 +22,6 @@ use clap::Args;
 use seawall_deploy::authority::CA_CERTIFICATE;
 use seawall_deploy::directory::{self, ADMIN_TOKEN, METRICS_TOKEN};
 
-pub(crate) use self::database::ROLES_SCRIPT;
 use self::layout::Layout;
 use self::state::{Phase, Rotation, Secrets};
 use self::step::Step;

@@ -6,8 +6,8 @@ use toml::{Table, Value};
 /// The parameters of PostgreSQL and Redis URLs that name a file.
 const URL_FILES: [&str; 8] =
     ["sslrootcert", "sslcert", "sslkey", "sslcrl", "passfile", "ssl_ca_certs", "ssl_certfile", "ssl_keyfile"];
-pub(crate) const ESCAPED_IN_URL: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
+/// The characters of a path that are percent-encoded in such a parameter.
+pub const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
 /// Sets the key at `path`, creating its sections.
 pub fn insert(table: &mut Table, path: &[&str], value: Value) -> Result<(), String> {
