@@ -10,7 +10,7 @@ mod properties;
 #[path = "../../crates/seawall-net/tests/it/properties/mod.rs"]
 mod net;
 
-// The query parser needs only `std`, so the balancer is not built.
+// The query parser needs only hickory, so the balancer is not built.
 #[path = "../../crates/seawall-balancer/src/geodns/fuzz.rs"]
 mod geodns;
 #[allow(dead_code, reason = "the responder uses the rest")]

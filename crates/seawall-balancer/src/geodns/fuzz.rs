@@ -3,7 +3,9 @@
 use hickory_proto::op;
 use hickory_proto::serialize::binary::BinDecodable;
 
-use super::query::{HEADER_LEN, NAME_LEN_MAX, Query};
+use super::query::{NAME_LEN_MAX, Query};
+
+const HEADER_LEN: usize = 12;
 
 /// hickory reads the same question and EDNS flags from a query that we accept.
 pub(super) fn check(packet: &[u8]) {
@@ -24,7 +26,7 @@ pub(super) fn check(packet: &[u8]) {
 
     // hickory also decodes the records and options that we skip, and may reject them.
     if let Ok(message) = op::Message::from_vec(packet) {
-        let dnssec_ok = query.edns.map(|edns| edns.flags & super::query::EDNS_DNSSEC_OK != 0);
+        let dnssec_ok = query.edns.map(|edns| edns.dnssec_ok);
         assert_eq!(dnssec_ok, message.edns.as_ref().map(|edns| edns.flags().dnssec_ok));
     }
 }

@@ -1,8 +1,7 @@
 //! GeoDNS metrics. They exist only once `[balancer.geodns]` has been configured.
 
+use hickory_proto::op::ResponseCode;
 use seawall_net::telemetry::{Counter, Family, Gauge, Scope};
-
-use super::query::Rcode;
 
 const RCODES: [&str; 7] = ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMP", "REFUSED", "BADVERS"];
 
@@ -53,7 +52,7 @@ impl Metrics {
         self.unhealthy_locations.set(0);
     }
 
-    pub(super) fn count_response(&self, rcode: Rcode) {
-        self.responses[(rcode as usize).min(RCODES.len() - 1)].inc();
+    pub(super) fn count_response(&self, rcode: ResponseCode) {
+        self.responses[usize::from(u16::from(rcode)).min(RCODES.len() - 1)].inc();
     }
 }

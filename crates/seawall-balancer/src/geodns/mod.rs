@@ -2,13 +2,12 @@
 //!
 //! ```text
 //! configuration ─▶ zones, locations ─┐
-//! pools' health checks ─▶ regions ───┼─▶ steering ─ Snapshot ─▶ responder ◀─ udp, tcp ◀─ sockets
+//! pools' health checks ─▶ regions ───┼─▶ steering ─ Snapshot ─▶ responder ◀─ port ◀─ sockets
 //! operators' drains ─────────────────┘   (plan)
 //! ```
 //!
 //! Everything that depends on health is decided ahead of time and published as one immutable snapshot. A query
-//! costs a hash lookup, a binary search and a copy of encoded records, and allocates nothing. That is why the wire
-//! format is handled here and not by hickory, which builds owned names and records for every message.
+//! costs a hash lookup, a binary search and a copy of encoded records.
 
 pub mod api;
 mod challenges;
@@ -28,10 +27,8 @@ mod responder;
 mod response;
 mod sockets;
 mod steering;
-mod tcp;
 #[cfg(test)]
 mod tests;
-mod udp;
 mod zones;
 
 use std::sync::Arc;

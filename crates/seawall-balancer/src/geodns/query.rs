@@ -1,36 +1,27 @@
-//! Parses a query in place (RFC 1035), with EDNS (RFC 6891) and its client subnet option (RFC 7871).
+//! Decodes a query (RFC 1035), with EDNS (RFC 6891) and its client subnet option (RFC 7871).
+//!
+//! hickory decodes it part by part. Its `Message` would decode the data of every record, accept broken options and
+//! subnets, and on an error lose the question that the response repeats.
 
 use std::net::IpAddr;
 
-pub(super) const HEADER_LEN: usize = 12;
-pub(super) const NAME_LEN_MAX: usize = 255;
-pub(super) const LABEL_LEN_MAX: usize = 63;
-pub(super) const TYPE_OPT: u16 = 41;
-pub(super) const OPTION_SUBNET: u16 = 8;
-pub(super) const FLAG_RESPONSE: u16 = 0x8000;
-pub(super) const OPCODE_MASK: u16 = 0x7800;
-pub(super) const EDNS_DNSSEC_OK: u16 = 0x8000;
+use hickory_proto::op::{self, EdnsFlags, Header, HeaderCounts, MessageType, Metadata, OpCode, ResponseCode};
+use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode};
+use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rcode {
-    NoError = 0,
-    FormErr = 1,
-    ServFail = 2,
-    NxDomain = 3,
-    NotImp = 4,
-    Refused = 5,
-    BadVers = 16,
-}
+pub(super) const NAME_LEN_MAX: usize = Name::MAX_LENGTH;
+/// Questions and records of one query, each of which may start a long chain of compression pointers. A query needs
+/// at most its question, an IXFR's SOA, OPT and TSIG.
+const ENTRIES_MAX: usize = 8;
 
 /// As much of a query as could be read.
-#[derive(Default)]
 pub(super) struct Query<'a> {
-    pub id: u16,
-    pub flags: u16,
+    pub metadata: Metadata,
     pub question: Option<Question<'a>>,
     pub edns: Option<Edns<'a>>,
     /// Why it gets no answer, whatever it asks.
-    pub error: Option<Rcode>,
+    pub error: Option<ResponseCode>,
 }
 
 #[derive(Clone, Copy)]
@@ -45,7 +36,7 @@ pub(super) struct Question<'a> {
 pub(super) struct Edns<'a> {
     pub udp_size: u16,
     version: u8,
-    pub flags: u16,
+    pub dnssec_ok: bool,
     pub subnet: Option<Subnet<'a>>,
 }
 
@@ -57,83 +48,86 @@ pub(super) struct Subnet<'a> {
     pub address: Option<IpAddr>,
 }
 
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn bytes(&mut self, len: usize) -> Option<&'a [u8]> {
-        self.0.split_off(..len)
-    }
-
-    fn u8(&mut self) -> Option<u8> {
-        self.0.split_off_first().copied()
-    }
-
-    fn u16(&mut self) -> Option<u16> {
-        Some(u16::from_be_bytes([self.u8()?, self.u8()?]))
-    }
-
-    fn with_length(&mut self) -> Option<&'a [u8]> {
-        let len = self.u16()?;
-        self.bytes(len.into())
-    }
-
-    /// A compression pointer ends the name and is never followed. A question has nothing to point to.
-    fn name(&mut self, may_point: bool) -> Option<&'a [u8]> {
-        let mut len = 0;
-        loop {
-            match usize::from(*self.0.get(len)?) {
-                _ if len >= NAME_LEN_MAX => return None,
-                0 => return self.bytes(len + 1),
-                label @ ..=LABEL_LEN_MAX => len += 1 + label,
-                0xc0.. if may_point => return self.bytes(len + 2),
-                _ => return None,
-            }
-        }
-    }
-}
-
 impl<'a> Query<'a> {
     /// `None` if nothing may be sent back: there is no whole header, or the packet is a response, and two servers
     /// would answer each other for ever.
     pub(super) fn parse(packet: &'a [u8]) -> Option<Query<'a>> {
-        let mut reader = Reader(packet);
-        let mut query = Query { id: reader.u16()?, flags: reader.u16()?, ..Query::default() };
-        let counts = [reader.u16()?, reader.u16()?, reader.u16()?, reader.u16()?];
-        if query.flags & FLAG_RESPONSE != 0 {
+        let mut decoder = BinDecoder::new(packet);
+        let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
+        if metadata.message_type == MessageType::Response {
             return None;
         }
-        let is_well_formed = query.read_sections(&mut reader, counts).is_some() && reader.0.is_empty();
-        query.error = match () {
-            () if query.edns.is_some_and(|edns| edns.version > 0) => Some(Rcode::BadVers),
-            () if query.flags & OPCODE_MASK != 0 && is_well_formed => Some(Rcode::NotImp),
-            () if !is_well_formed || query.question.is_none() => Some(Rcode::FormErr),
-            () => None,
-        };
+
+        let mut query = Query { metadata, question: None, edns: None, error: None };
+        let entries = [counts.queries, counts.answers, counts.authorities, counts.additionals];
+        let is_small = entries.into_iter().map(usize::from).sum::<usize>() <= ENTRIES_MAX;
+        let is_malformed = is_small && query.read_sections(&mut decoder, counts).is_none();
+
+        if query.edns.is_some_and(|edns| edns.version > 0) {
+            query.error = Some(ResponseCode::BADVERS);
+        } else if metadata.op_code != OpCode::Query && !is_malformed {
+            query.error = Some(ResponseCode::NotImp);
+        } else if is_malformed || query.question.is_none() {
+            query.error = Some(ResponseCode::FormErr);
+        }
         Some(query)
     }
 
-    fn read_sections(&mut self, reader: &mut Reader<'a>, counts: [u16; 4]) -> Option<()> {
-        let [questions, answers, authorities, additionals] = counts.map(usize::from);
-        for _ in 0..questions {
-            let question = Question { name: reader.name(false)?, kind: reader.u16()?, class: reader.u16()? };
-            self.question = (questions == 1).then_some(question);
+    fn read_sections(&mut self, decoder: &mut BinDecoder<'a>, counts: HeaderCounts) -> Option<()> {
+        for _ in 0..counts.queries {
+            let question = Question::read(decoder)?;
+            self.question = (counts.queries == 1).then_some(question);
         }
-        for index in 0..answers + authorities + additionals {
-            let (owner, kind, class) = (reader.name(true)?, reader.u16()?, reader.u16()?);
-            let (_extended_rcode, version, flags) = (reader.u8()?, reader.u8()?, reader.u16()?);
-            let mut options = Reader(reader.with_length()?);
-            if kind != TYPE_OPT {
+
+        let first_additional = counts.answers + counts.authorities;
+        for index in 0..first_additional + counts.additionals {
+            let has_root_owner = decoder.peek()?.unverified() == 0;
+            // A record starts like a question.
+            let record = op::Query::read(decoder).ok()?;
+            let ttl = decoder.read_u32().ok()?.unverified();
+            let data = read_with_length(decoder)?;
+            if record.query_type != RecordType::OPT {
                 continue;
             }
-            if self.edns.is_some() || owner != [0] || index < answers + authorities {
+            if self.edns.is_some() || !has_root_owner || index < first_additional {
                 return None;
             }
-            let edns = self.edns.insert(Edns { udp_size: class, version, flags, subnet: None });
-            while version == 0 && !options.0.is_empty() {
-                let (code, value) = (options.u16()?, options.with_length()?);
-                if code == OPTION_SUBNET && edns.subnet.replace(Subnet::parse(value)?).is_some() {
-                    return None;
-                }
+
+            let edns = self.edns.insert(Edns {
+                udp_size: u16::from(record.query_class),
+                version: (ttl >> 16) as u8,
+                dnssec_ok: EdnsFlags::from(ttl as u16).dnssec_ok,
+                subnet: None,
+            });
+            edns.read_options(data)?;
+        }
+        decoder.is_empty().then_some(())
+    }
+}
+
+impl<'a> Question<'a> {
+    /// Rejects a compressed name: a question has nothing to point to.
+    fn read(decoder: &mut BinDecoder<'a>) -> Option<Question<'a>> {
+        let start = decoder.index();
+        let question = op::Query::read(decoder).ok()?;
+        let (name, _kind_and_class) = decoder.slice_from(start).ok()?.split_last_chunk::<4>()?;
+
+        let labels_len: usize = question.name.iter().map(|label| 1 + label.len()).sum();
+        if name.len() != labels_len + 1 {
+            return None;
+        }
+        Some(Question { name, kind: question.query_type.into(), class: question.query_class.into() })
+    }
+}
+
+impl<'a> Edns<'a> {
+    fn read_options(&mut self, data: &'a [u8]) -> Option<()> {
+        let mut decoder = BinDecoder::new(data);
+        while self.version == 0 && !decoder.is_empty() {
+            let code = EdnsCode::from(decoder.read_u16().ok()?.unverified());
+            let value = read_with_length(&mut decoder)?;
+            if code == EdnsCode::Subnet && self.subnet.replace(Subnet::parse(value)?).is_some() {
+                return None;
             }
         }
         Some(())
@@ -143,22 +137,22 @@ impl<'a> Query<'a> {
 impl<'a> Subnet<'a> {
     /// Rejects what RFC 7871 §6 rules out: a scope in a query, and an address with more or fewer bits than its prefix.
     fn parse(value: &'a [u8]) -> Option<Subnet<'a>> {
-        let mut reader = Reader(value);
-        let (family, source, scope) = (reader.u16()?, usize::from(reader.u8()?), reader.u8()?);
-        if scope != 0 || reader.0.len() != source.div_ceil(8) {
-            return None;
+        // An empty prefix may have family 0, which hickory does not know.
+        if matches!(value, [0, 0..=2, 0, 0]) {
+            return Some(Subnet { value, address: None });
         }
-        let mut octets = [0; 16];
-        octets.get_mut(..reader.0.len())?.copy_from_slice(reader.0);
-        if source < 128 && u128::from_be_bytes(octets) << source != 0 {
-            return None;
-        }
-        let address = match (family, source) {
-            (0..=2, 0) => None,
-            (1, ..=32) => Some(IpAddr::from(*octets.first_chunk::<4>()?)),
-            (2, _) => Some(IpAddr::from(octets)),
-            _ => return None,
-        };
-        Some(Subnet { value, address })
+
+        let subnet = ClientSubnet::from_bytes(value).ok()?;
+        let prefix_bits = u32::from(subnet.source_prefix());
+        let padding_bits = prefix_bits.next_multiple_of(8) - prefix_bits;
+        let is_valid = subnet.scope_prefix() == 0
+            && value.len() == usize::from(subnet.len())
+            && value.last()?.trailing_zeros() >= padding_bits;
+        is_valid.then_some(Subnet { value, address: Some(subnet.addr()) })
     }
+}
+
+fn read_with_length<'a>(decoder: &mut BinDecoder<'a>) -> Option<&'a [u8]> {
+    let len = decoder.read_u16().ok()?.unverified();
+    Some(decoder.read_slice(usize::from(len)).ok()?.unverified())
 }

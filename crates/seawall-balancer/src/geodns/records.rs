@@ -3,7 +3,9 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use super::query::{HEADER_LEN, LABEL_LEN_MAX, NAME_LEN_MAX};
+use seawall_dns::response::HEADER_BYTES;
+
+use super::query::NAME_LEN_MAX;
 
 pub(super) const A: u16 = 1;
 pub(super) const NS: u16 = 2;
@@ -22,19 +24,10 @@ pub(super) const CLASS_IN: u16 = 1;
 
 /// A compression pointer to the name in the question. An answer with this owner repeats the client's case, and
 /// serves a wildcard unchanged.
-pub(super) const QUESTION_NAME: [u8; 2] = [0xc0, HEADER_LEN as u8];
+pub(super) const QUESTION_NAME: [u8; 2] = [0xc0, HEADER_BYTES as u8];
+const LABEL_LEN_MAX: usize = 63;
 /// Resolvers cap longer ones (RFC 8767).
 const TTL_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-
-/// Appends one record. `data` must be shorter than 64 KiB.
-pub(super) fn write(out: &mut Vec<u8>, owner: &[u8], kind: u16, ttl: u32, data: &[u8]) {
-    out.extend_from_slice(owner);
-    out.extend_from_slice(&kind.to_be_bytes());
-    out.extend_from_slice(&CLASS_IN.to_be_bytes());
-    out.extend_from_slice(&ttl.to_be_bytes());
-    out.extend_from_slice(&(data.len() as u16).to_be_bytes());
-    out.extend_from_slice(data);
-}
 
 pub(super) fn seconds(ttl: Duration) -> Result<u32, String> {
     let is_valid = ttl <= TTL_MAX && ttl.subsec_nanos() == 0;

@@ -1,8 +1,9 @@
-//! Turns one packet into its response, without I/O or allocation.
+//! Turns one packet into its response, without I/O.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use hickory_proto::op::ResponseCode;
 use seawall_net::telemetry::Counter;
 use seawall_policy::{Mono, Rng};
 
@@ -12,7 +13,7 @@ use super::limiter::{Limiter, Verdict};
 use super::locations::members;
 use super::metrics::Metrics;
 use super::plan::Choice;
-use super::query::{NAME_LEN_MAX, Query, Question, Rcode};
+use super::query::{NAME_LEN_MAX, Query, Question};
 use super::records::{A, AAAA, ANY, AXFR, CLASS_IN, CNAME, IXFR};
 use super::response::{Body, Response};
 
@@ -69,7 +70,7 @@ impl Snapshot {
                 let subnet = query.edns.and_then(|edns| edns.subnet?.address);
                 self.answer(question, (client, subnet), rng)
             }
-            (error, _) => (Response::error(error.unwrap_or(Rcode::FormErr)), 0),
+            (error, _) => (Response::error(error.unwrap_or(ResponseCode::FormErr)), 0),
         };
         let len_max = match transport {
             Transport::Tcp => u16::MAX,
@@ -103,13 +104,13 @@ impl Snapshot {
         // Length bytes are below 64, and so are not letters.
         lower.make_ascii_lowercase();
         let (zone, node) = match self.loaded.zones.find(lower).filter(|_| class == CLASS_IN) {
-            None => return (Response::error(Rcode::Refused), 0),
-            Some(_) if matches!(kind, AXFR | IXFR) => return (Response::error(Rcode::NotImp), 0),
+            None => return (Response::error(ResponseCode::Refused), 0),
+            Some(_) if matches!(kind, AXFR | IXFR) => return (Response::error(ResponseCode::NotImp), 0),
             Some(found) => found,
         };
         let Some(node) = self.challenges.overlay(lower, kind, node) else {
             return (
-                Response { rcode: Rcode::NxDomain, body: Body::Negative(zone), scope: 0 },
+                Response { rcode: ResponseCode::NXDomain, body: Body::Negative(zone), scope: 0 },
                 zone.id.into(),
             );
         };
@@ -124,7 +125,7 @@ impl Snapshot {
             let (location, prefix_len) = self.loaded.locations.find(subnet.unwrap_or(client));
             let family = usize::from(kind == AAAA);
             let Some(region) = self.draw(self.choices[location][family], rng) else {
-                return (Response::error(Rcode::ServFail), 0);
+                return (Response::error(ResponseCode::ServFail), 0);
             };
             // Resolvers cache a negative answer for all their clients, so its scope stays 0 (RFC 7871 §7.4).
             if let addresses @ [_, ..] = &region.addresses[family][..] {
@@ -136,7 +137,7 @@ impl Snapshot {
         }
         let kind = if matches!(body, Body::Negative(_)) { 0 } else { kind };
         (
-            Response { rcode: Rcode::NoError, body, scope },
+            Response { rcode: ResponseCode::NoError, body, scope },
             1 << 63 | u64::from(kind) << 32 | u64::from(node.id),
         )
     }

@@ -2,24 +2,23 @@
 
 use std::net::IpAddr;
 
-use super::query::{
-    EDNS_DNSSEC_OK, Edns, FLAG_RESPONSE, HEADER_LEN, OPCODE_MASK, OPTION_SUBNET, Query, Rcode, TYPE_OPT,
-};
-use super::records::{self, A, AAAA, HINFO, QUESTION_NAME, SOA};
+use hickory_proto::op::{self, Header, HeaderCounts, Metadata, ResponseCode};
+use hickory_proto::rr::rdata::opt::{EdnsCode, EdnsOption};
+use seawall_dns::response::{HEADER_BYTES, OPT_BYTES, finish, write_record};
+
+use super::query::{Edns, Query};
+use super::records::{A, AAAA, HINFO, QUESTION_NAME, SOA};
 use super::responder::UDP_LEN_MAX;
 use super::zones::{RecordSet, Zone};
 
-const FLAG_AUTHORITATIVE: u16 = 0x0400;
-const FLAG_TRUNCATED: u16 = 0x0200;
-/// The opcode, "recursion desired" and "checking disabled".
-const FLAGS_COPIED: u16 = OPCODE_MASK | 0x0100 | 0x0010;
 /// This many IPv6 addresses fit 512 bytes beside the longest name.
 const ADDRESSES_MAX: usize = 8;
 const MINIMAL_ANY_TTL: u32 = 3600;
-const OPT_LEN_MIN: usize = 11;
+/// The family and the source prefix length precede the scope of a client subnet.
+const SCOPE_OFFSET: usize = 3;
 
 pub(super) struct Response<'a> {
-    pub rcode: Rcode,
+    pub rcode: ResponseCode,
     pub body: Body<'a>,
     /// The scope prefix length, if the query has a client subnet.
     pub scope: u8,
@@ -41,51 +40,49 @@ pub(super) enum Body<'a> {
 }
 
 impl Response<'_> {
-    pub(super) fn error(rcode: Rcode) -> Self {
+    pub(super) fn error(rcode: ResponseCode) -> Self {
         Response { rcode, body: Body::Empty, scope: 0 }
     }
 
     /// Writes into an empty `out`. Above `len_max`, it has no records and is marked as truncated.
     pub(super) fn write(&self, query: &Query<'_>, len_max: usize, out: &mut Vec<u8>) {
-        out.resize(HEADER_LEN, 0);
+        out.resize(HEADER_BYTES, 0);
         if let Some(question) = query.question {
             out.extend_from_slice(question.name);
             out.extend_from_slice(&question.kind.to_be_bytes());
             out.extend_from_slice(&question.class.to_be_bytes());
         }
-        let mut flags = FLAG_RESPONSE | query.flags & FLAGS_COPIED | self.rcode as u16 & 0xf;
-        if !matches!(self.body, Body::Empty) {
-            flags |= FLAG_AUTHORITATIVE;
-        }
-        let room = len_max.saturating_sub(query.edns.map_or(0, |edns| OPT_LEN_MIN + options_len(edns)));
+
+        let mut metadata = Metadata::response_from_request(&query.metadata);
+        metadata.response_code = self.rcode;
+        metadata.authoritative = !matches!(self.body, Body::Empty);
+
+        let room = len_max.saturating_sub(query.edns.map_or(0, |edns| OPT_BYTES + options_len(edns)));
         let question_end = out.len();
-        let [mut answers, mut authorities, mut additionals] = self.body.write(room, out);
+        let mut records = self.body.write(room, out);
         if out.len() > room {
             out.truncate(question_end);
-            (flags, answers, authorities) = (flags | FLAG_TRUNCATED, 0, 0);
+            metadata.truncation = true;
+            records = [0; 3];
         }
-        if let Some(edns) = query.edns {
-            self.write_opt(edns, out);
-            additionals += 1;
-        }
-        let header = [query.id, flags, query.question.is_some().into(), answers, authorities, additionals];
-        out[..HEADER_LEN].copy_from_slice(header.map(u16::to_be_bytes).as_flattened());
+
+        let [answers, authorities, additionals] = records;
+        let counts =
+            HeaderCounts { queries: query.question.is_some().into(), answers, authorities, additionals };
+        finish(out, Header { metadata, counts }, query.edns.map(|asked| self.edns(asked)));
     }
 
-    fn write_opt(&self, edns: Edns<'_>, out: &mut Vec<u8>) {
-        let extended_rcode_and_version = (self.rcode as u16 >> 4) << 8;
-        let (flags, len) = (edns.flags & EDNS_DNSSEC_OK, options_len(edns) as u16);
-        out.push(0);
-        let fields = [TYPE_OPT, UDP_LEN_MAX, extended_rcode_and_version, flags, len];
-        out.extend_from_slice(fields.map(u16::to_be_bytes).as_flattened());
-        if let Some(subnet) = edns.subnet {
-            out.extend_from_slice(
-                [OPTION_SUBNET, subnet.value.len() as u16].map(u16::to_be_bytes).as_flattened(),
-            );
-            let scope_at = out.len() + 3;
-            out.extend_from_slice(subnet.value);
-            out[scope_at] = self.scope;
+    fn edns(&self, asked: Edns<'_>) -> op::Edns {
+        let mut edns = op::Edns::new();
+        edns.set_max_payload(UDP_LEN_MAX).set_dnssec_ok(asked.dnssec_ok);
+
+        if let Some(subnet) = asked.subnet {
+            // As bytes, because hickory's `ClientSubnet` cannot repeat family 0.
+            let mut value = subnet.value.to_vec();
+            value[SCOPE_OFFSET] = self.scope;
+            edns.options_mut().insert(EdnsOption::Unknown(EdnsCode::Subnet.into(), value));
         }
+        edns
     }
 }
 
@@ -110,20 +107,20 @@ impl Body<'_> {
             Body::Addresses { addresses, first, ttl } => {
                 for address in addresses[first..].iter().chain(&addresses[..first]).take(ADDRESSES_MAX) {
                     match address {
-                        IpAddr::V4(v4) => records::write(out, &QUESTION_NAME, A, ttl, &v4.octets()),
-                        IpAddr::V6(v6) => records::write(out, &QUESTION_NAME, AAAA, ttl, &v6.octets()),
+                        IpAddr::V4(v4) => write_record(out, &QUESTION_NAME, A, ttl, &v4.octets()),
+                        IpAddr::V6(v6) => write_record(out, &QUESTION_NAME, AAAA, ttl, &v6.octets()),
                     }
                 }
                 [addresses.len().min(ADDRESSES_MAX) as u16, 0, 0]
             }
             Body::MinimalAny => {
-                records::write(out, &QUESTION_NAME, HINFO, MINIMAL_ANY_TTL, b"\x07RFC8482\x00");
+                write_record(out, &QUESTION_NAME, HINFO, MINIMAL_ANY_TTL, b"\x07RFC8482\x00");
                 [1, 0, 0]
             }
             Body::Negative(zone) => {
                 // The question's name ends in the zone's, and is followed by the type and the class.
                 let pointer = 0xc000 | (out.len() - 4 - zone.name.len()) as u16;
-                records::write(out, &pointer.to_be_bytes(), SOA, zone.negative_ttl, &zone.soa);
+                write_record(out, &pointer.to_be_bytes(), SOA, zone.negative_ttl, &zone.soa);
                 [0, 1, 0]
             }
         }

@@ -3,21 +3,23 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use seawall_dns::{Port, UdpSockets, close};
 use seawall_net::host::{End, Endpoint, Fault, Host, chain};
 use seawall_net::listeners::{Purpose, check_exposure};
 use seawall_policy::Rng;
 
 use super::Steering;
-use super::port::{Port, close};
+use super::port::serve;
 use crate::config::{Config, overlap};
 
 /// UDP threads per address.
 const THREADS_MAX: usize = 8;
+const WILDCARD_ADDRESSES_MAX: usize = 32;
 
 pub(crate) struct Sockets {
     host: Host,
     steering: Arc<Steering>,
-    threads: usize,
+    udp: UdpSockets,
     rng: Rng,
     open: Vec<Port>,
 }
@@ -28,8 +30,8 @@ pub(crate) struct Bound(Vec<Port>);
 
 impl Sockets {
     pub(crate) fn new(host: &Host, steering: Arc<Steering>, workers: usize) -> Sockets {
-        let threads = workers.min(THREADS_MAX);
-        Sockets { host: host.clone(), steering, threads, rng: Rng::new(!host.seed), open: Vec::new() }
+        let udp = UdpSockets { per_address: workers.min(THREADS_MAX), addresses_max: WILDCARD_ADDRESSES_MAX };
+        Sockets { host: host.clone(), steering, udp, rng: Rng::new(!host.seed), open: Vec::new() }
     }
 
     pub(crate) fn endpoints(&self, config: &Config) -> Vec<Endpoint> {
@@ -52,18 +54,14 @@ impl Sockets {
             ));
         }
         let mut bound = Bound(Vec::new());
-        let result =
+        let result: Result<(), String> =
             config.geodns.iter().flat_map(|geodns| geodns.addresses()).try_for_each(|(key, addr)| {
                 check_exposure(self.host.listeners.exposure().insecure, true, &key, addr, Purpose::Proxy)?;
                 if self.open.iter().any(|port| port.configured == addr) {
                     return Ok(());
                 }
-                let group =
-                    self.host.listeners.tcp_group(&key, addr, Purpose::Proxy, 1).map_err(|e| chain(&e))?;
-                let mut port = Port::new(addr, group.addr, group.sockets);
-                let result = port.bind_udp(&key, &self.host, self.threads);
-                bound.0.push(port);
-                result
+                bound.0.push(Port::bind(&key, addr, self.udp, &self.host).map_err(|error| chain(&error))?);
+                Ok(())
             });
         match result {
             Ok(()) => Ok(bound),
@@ -75,7 +73,7 @@ impl Sockets {
     }
 
     pub(crate) fn release(&self, bound: Bound) {
-        bound.0.iter().for_each(|port| port.release(&self.host));
+        bound.0.iter().for_each(Port::release);
     }
 
     /// Serves the new sockets, and closes those that `config` no longer has.
@@ -84,26 +82,26 @@ impl Sockets {
         let removed = self.open.extract_if(.., |port| !wanted.contains(&port.configured)).collect();
         self.open.extend(bound.0);
         self.serve_new();
-        close(removed, &self.host).await;
+        close(removed).await;
     }
 
     /// Serves the addresses that the machine has gained, if a wildcard is configured.
     pub(crate) fn scan(&mut self) {
         for port in self.open.iter_mut().filter(|port| port.bound.ip().is_unspecified()) {
-            if let Err(error) = port.bind_udp("balancer.geodns.listen", &self.host, self.threads) {
-                tracing::warn!(error, "not serving DNS on a new address");
+            if let Err(error) = port.bind_new_addresses("balancer.geodns.listen") {
+                tracing::warn!(error = chain(&error), "not serving DNS on a new address");
             }
         }
         self.serve_new();
     }
 
     pub(crate) async fn close_all(&mut self) {
-        close(std::mem::take(&mut self.open), &self.host).await;
+        close(std::mem::take(&mut self.open)).await;
     }
 
     fn serve_new(&mut self) {
         for port in &mut self.open {
-            if let Err(error) = port.serve(&self.host, &self.steering, &mut self.rng) {
+            if let Err(error) = serve(port, &self.host, &self.steering, &mut self.rng) {
                 self.host.tasks.finish(End::Failed(Fault::because("cannot serve DNS", error)));
             }
         }

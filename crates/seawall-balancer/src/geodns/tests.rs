@@ -67,6 +67,8 @@ fn malformed_packets_get_formerr_or_nothing() {
     let with = |at: usize, byte: u8| [&valid[..at], &[byte], &valid[at + 1..]].concat();
     let subnet = |value: &[u8]| query("www.z.test", 1, &[&[&[0, 8, 0, value.len() as u8], value].concat()]);
     assert_eq!((rcode(&valid), rcode(&with(2, 0x80))), (Some(0), None));
+    assert_eq!(rcode(&subnet(&[0; 4])), Some(0), "family 0");
+    assert_eq!(rcode(&[with(11, 7), vec![0; 6 * 11]].concat()), Some(0), "seven records");
     for len in 0..valid.len() {
         assert_eq!(rcode(&valid[..len]), (len >= 12).then_some(1), "the first {len} bytes");
     }
@@ -75,6 +77,9 @@ fn malformed_packets_get_formerr_or_nothing() {
         ("no question", vec![0; 12]),
         ("two questions", with(5, 2)),
         ("a pointer to itself", [&valid[..12], b"\xc0\x0c\0\x01\0\x01", &valid[28..]].concat()),
+        ("a pointer into the header", [&valid[..12], b"\xc0\0\0\x01\0\x01", &valid[28..]].concat()),
+        ("eight records", [with(11, 8), vec![0; 7 * 11]].concat()),
+        ("half an option", query("www.z.test", 1, &[&SUBNET[..6]])),
         ("a name of 257 bytes", [&valid[..12], &b"\x01a".repeat(128), &valid[23..]].concat()),
         ("two OPT records", query("www.z.test", 1, &[b"", b""])),
         ("two subnets", query("www.z.test", 1, &[&SUBNET.repeat(2)])),

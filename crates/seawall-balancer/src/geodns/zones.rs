@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use seawall_dns::response::write_record;
+
 use super::config::{self, GeoDns};
 use super::records::{self, A, AAAA, CNAME, NS, QUESTION_NAME, SOA};
 
@@ -65,7 +67,7 @@ pub(super) struct Section {
 
 impl Section {
     fn push(&mut self, owner: &[u8], kind: u16, ttl: u32, data: &[u8]) {
-        records::write(&mut self.bytes, owner, kind, ttl, data);
+        write_record(&mut self.bytes, owner, kind, ttl, data);
         self.count += 1;
     }
 }

@@ -3,10 +3,13 @@
 //! hickory decodes, since a query can hold anything. Responses are written here: their records are already encoded
 //! and shared among queries, and a record must be dropped together with its additional records when it does not fit.
 
-use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
+use hickory_proto::op::{
+    Edns, Header, HeaderCounts, Message, MessageType, Metadata, OpCode, Query, ResponseCode,
+};
 use hickory_proto::rr::RecordType;
 use hickory_proto::serialize::binary::BinDecodable;
-use seawall_net::dns::QUERY_BYTES_MAX;
+use seawall_dns::QUERY_BYTES_MAX;
+use seawall_dns::response::{HEADER_BYTES, OPT_BYTES, finish};
 
 use super::records::Record;
 
@@ -14,11 +17,8 @@ use super::records::Record;
 const UDP_BYTES_MIN: u16 = 512;
 /// What HAProxy's manual recommends for service discovery.
 pub(super) const UDP_BYTES_MAX: u16 = 8192;
-const HEADER_BYTES: usize = 12;
-const OPT_BYTES: usize = 11;
 /// A compression pointer is these two bits and an offset of 14 bits.
 const POINTER: u16 = 0xc000;
-const CLASS_IN: u16 = 1;
 /// Priority, weight and port precede the target of an SRV record.
 const SRV_TARGET_OFFSET: usize = 6;
 
@@ -73,12 +73,15 @@ impl Request {
         let mut message = Message::query();
         message.metadata = self.header;
         message.queries.extend(self.question.clone());
-        if let Some(dnssec_ok) = self.edns {
-            let mut edns = Edns::new();
-            edns.set_max_payload(self.response_bytes_max).set_dnssec_ok(dnssec_ok);
-            message.edns = Some(edns);
-        }
+        message.edns = self.edns_with_size(self.response_bytes_max);
         message
+    }
+
+    /// An OPT record with the client's DO bit, if the client sent one.
+    fn edns_with_size(&self, udp_bytes_max: u16) -> Option<Edns> {
+        let mut edns = Edns::new();
+        edns.set_max_payload(udp_bytes_max).set_dnssec_ok(self.edns?);
+        Some(edns)
     }
 
     /// A recursor's response with the client's id. `None` if it is too large for the client.
@@ -185,26 +188,17 @@ impl<'a> Response<'a> {
         let Response { request, mut bytes, additional, counts: [answers, authorities, additionals], .. } =
             self;
         bytes.extend(additional);
-        if let Some(dnssec_ok) = request.edns {
-            bytes.push(0);
-            bytes.extend(u16::from(RecordType::OPT).to_be_bytes());
-            bytes.extend((QUERY_BYTES_MAX as u16).to_be_bytes());
-            bytes.extend([code.high(), 0, u8::from(dnssec_ok) << 7, 0, 0, 0]);
-        }
-        let is_authoritative = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
+
+        let mut metadata = Metadata::response_from_request(&request.header);
+        metadata.response_code = code;
+        metadata.authoritative = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
+        metadata.recursion_available = offers_recursion;
         // TC tells the client to use TCP. Over TCP, resolvers take it for a broken server.
-        let is_truncated = self.is_truncated && request.transport == Transport::Udp;
-        let flags = 1 << 15
-            | u16::from(u8::from(request.header.op_code)) << 11
-            | u16::from(is_authoritative) << 10
-            | u16::from(is_truncated) << 9
-            | u16::from(request.header.recursion_desired) << 8
-            | u16::from(offers_recursion) << 7
-            | u16::from(request.header.checking_disabled) << 4
-            | u16::from(code.low());
-        let (questions, opt) = (u16::from(request.question.is_some()), u16::from(request.edns.is_some()));
-        let header = [request.header.id, flags, questions, answers, authorities, additionals + opt];
-        bytes[..HEADER_BYTES].copy_from_slice(header.map(u16::to_be_bytes).as_flattened());
+        metadata.truncation = self.is_truncated && request.transport == Transport::Udp;
+
+        let counts =
+            HeaderCounts { queries: request.question.is_some().into(), answers, authorities, additionals };
+        finish(&mut bytes, Header { metadata, counts }, request.edns_with_size(QUERY_BYTES_MAX as u16));
         bytes
     }
 }
@@ -217,10 +211,5 @@ impl Record {
 }
 
 fn write_record(out: &mut Vec<u8>, owner: &[u8], record: &Record, ttl: u32) {
-    out.extend_from_slice(owner);
-    out.extend(u16::from(record.kind).to_be_bytes());
-    out.extend(CLASS_IN.to_be_bytes());
-    out.extend(ttl.to_be_bytes());
-    out.extend((record.data.len() as u16).to_be_bytes());
-    out.extend_from_slice(&record.data);
+    seawall_dns::response::write_record(out, owner, record.kind.into(), ttl, &record.data);
 }

@@ -2,7 +2,7 @@
 //!
 //! ## Path of a query
 //!
-//! `udp` or `tcp` receives it; `message` decodes it; `zone` parses the `name`, reads the catalog through a
+//! `port` receives it; `message` decodes it; `zone` parses the `name`, reads the catalog through a
 //! [`Lookup`] and has `records` turn the result into records; `responder` puts as many as fit into the response.
 //!
 //! A name outside the domain is refused, unless there are `recursors` to ask.
@@ -11,22 +11,22 @@ mod config;
 mod message;
 mod metrics;
 mod name;
+mod port;
 mod records;
 mod recursors;
 mod responder;
-mod tcp;
-mod udp;
 mod zone;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+pub use seawall_dns::ListenError;
 use seawall_net::host::{Endpoint, Host, chain};
-use seawall_net::listeners::{GroupError, Purpose};
 
 use crate::lookup::Lookup;
 use crate::{Config, StartError};
 pub use config::{DnsConfig, Listen};
+use port::listen;
 use recursors::Recursors;
 use responder::Responder;
 use zone::Zone;
@@ -35,14 +35,6 @@ use zone::Zone;
 pub const REGISTRY_KEY: &str = "registry.dns.listen";
 /// With port 0 the kernel picks a port that is free for TCP, which it may not be for UDP.
 const ANY_PORT_ATTEMPTS_MAX: u32 = 5;
-
-#[derive(Debug, thiserror::Error)]
-pub enum ListenError {
-    #[error(transparent)]
-    Bind(#[from] GroupError),
-    #[error("cannot serve DNS")]
-    Io(#[from] std::io::Error),
-}
 
 /// Serves DNS from `lookup` until `host` stops. `key` names the port in errors. Returns `None` if DNS is off.
 pub fn start(
@@ -75,20 +67,4 @@ pub fn start(
     };
     let try_it = format!("dig @{ip} -p {} consul.service.{}", addr.port(), config.dns.domain());
     Ok(Some(Endpoint { what: "DNS", addr, try_it }))
-}
-
-/// Serves both protocols or neither, and returns the bound address.
-fn listen(
-    key: &'static str,
-    addr: SocketAddr,
-    responder: &Arc<Responder>,
-    host: &Host,
-) -> Result<SocketAddr, ListenError> {
-    // DNS has no tokens and `[tls]` does not cover it, so other machines may reach it only with `exposure.insecure`.
-    let group = host.listeners.tcp_group(key, addr, Purpose::Proxy, 1)?;
-    udp::start(key, group.addr, responder, host).inspect_err(|_| host.listeners.release_tcp(group.addr))?;
-    for listener in group.sockets {
-        tcp::start(listener, responder.clone(), host.tasks.clone())?;
-    }
-    Ok(group.addr)
 }

@@ -4,16 +4,13 @@
 //! calls of an event loop. It then takes whatever else has arrived, and sends all the responses with one call.
 
 use std::io::IoSlice;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use rustix::net::addr::SocketAddrArg;
 use rustix::net::{MMsgHdr, RecvFlags, SendAncillaryBuffer, SendFlags, SocketAddrAny, recvfrom, sendmmsg};
-use seawall_net::dns::QUERY_BYTES_MAX;
-use seawall_policy::{Clock, Rng};
 
-use super::responder::{Snapshot, Transport};
+use crate::QUERY_BYTES_MAX;
 
 /// Queries per batch. The first of them waits for the others' few microseconds.
 const BATCH_MAX: usize = 16;
@@ -23,32 +20,35 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_millis(100);
 const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 
 /// Returns once `is_open` is false.
-pub(super) fn serve(
+pub(crate) fn serve(
     socket: UdpSocket,
-    snapshot: &ArcSwapOption<Snapshot>,
-    clock: &dyn Clock,
-    mut rng: Rng,
-    is_open: &dyn Fn() -> bool,
+    mut respond: impl FnMut(&[u8], IpAddr, &mut Vec<u8>),
+    is_open: impl Fn() -> bool,
 ) {
-    let (socket, mut packet) = (&socket, [0; QUERY_BYTES_MAX]);
+    let socket = &socket;
+    let mut packet = [0; QUERY_BYTES_MAX];
     let unset = SocketAddr::from(([0; 4], 0)).as_any();
     let mut batch: [(SocketAddrAny, Vec<u8>); BATCH_MAX] =
         std::array::from_fn(|_| (unset.clone(), Vec::new()));
+
     // A smaller buffer only drops more queries in a burst.
     _ = rustix::net::sockopt::set_socket_recv_buffer_size(socket, RECEIVE_BUFFER_BYTES);
     make_blocking(socket);
+
     while is_open() {
         let mut receive = |flags, (client, response): &mut (SocketAddrAny, Vec<u8>)| {
             let (len, _, from) = recvfrom(socket, &mut packet, flags).ok()?;
             *client = from?;
-            let origin = (SocketAddr::try_from(client.clone()).ok()?.ip(), Transport::Udp(clock.coarse()));
-            snapshot.load().as_ref()?.respond(&packet[..len], origin, &mut rng, response);
+            let ip = SocketAddr::try_from(client.clone()).ok()?.ip();
+            response.clear();
+            respond(&packet[..len], ip, response);
             Some(!response.is_empty())
         };
         let Some(is_answered) = receive(RecvFlags::empty(), &mut batch[0]) else {
             make_blocking(socket);
             continue;
         };
+
         let mut len = usize::from(is_answered);
         for _ in 1..BATCH_MAX {
             let Some(is_answered) = receive(RecvFlags::DONTWAIT, &mut batch[len]) else { break };
@@ -56,6 +56,7 @@ pub(super) fn serve(
         }
         send(socket, &batch, len);
     }
+
     // A successor may use the socket in an event loop.
     drop(socket.set_nonblocking(true));
 }
@@ -76,6 +77,7 @@ fn send(socket: &UdpSocket, batch: &[(SocketAddrAny, Vec<u8>); BATCH_MAX], len: 
         let i = next.next().unwrap_or(0);
         MMsgHdr::new_with_addr(&batch[i].0, &payloads[i], control)
     });
+
     let mut sent = 0;
     while sent < len {
         // An error concerns only the first message.

@@ -9,14 +9,14 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use seawall_net::tasks::Tasks;
+use seawall_net::telemetry::Counter;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::QUERY_BYTES_MAX;
-use crate::tasks::Tasks;
-use crate::telemetry::Counter;
+use crate::QUERY_BYTES_MAX;
 
 /// Queries in flight on one connection. Further ones stay unread.
 const PIPELINE_MAX: usize = 16;
@@ -26,6 +26,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a connection beyond the limit causes.
+#[derive(Clone)]
 pub enum WhenFull {
     /// It is closed and counted.
     Reject(Counter),
@@ -33,23 +34,16 @@ pub enum WhenFull {
     CloseOldest,
 }
 
-/// A DNS server on one TCP listener.
-pub struct TcpServer {
-    /// The socket to accept from.
+pub(crate) struct TcpServer {
     pub listener: TcpListener,
-    /// Runs the connections.
     pub tasks: Tasks,
-    /// Limit of open connections.
     pub connections_max: usize,
-    /// What happens at that limit.
     pub when_full: WhenFull,
 }
 
 impl TcpServer {
     /// Never returns. Dropping the future closes each connection after the queries that have arrived.
-    ///
-    /// `respond` gets a message and its client. It returns a response below 64 KiB, or `None` to end the connection.
-    pub async fn run<R, F>(self, respond: R)
+    pub(crate) async fn run<R, F>(self, respond: R)
     where
         R: Fn(BytesMut, IpAddr) -> Option<F> + Clone + Send + 'static,
         F: Future<Output = Vec<u8>> + Send + 'static,
