@@ -10,10 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{HOST, USER_AGENT};
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use seawall_net::http_connection::HttpConnection;
 use seawall_policy::Mono;
 use seawall_proxy::{Endpoint, Protocol, Stream};
 
@@ -31,8 +29,7 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct ProbeConnection(Mutex<Option<Box<Open>>>);
 
 struct Open {
-    sender: http1::SendRequest<Empty<Bytes>>,
-    driver: http1::Connection<TokioIo<Stream>, Empty<Bytes>>,
+    connection: HttpConnection<Stream>,
     /// A new certificate replaces the endpoint.
     endpoint: Arc<Endpoint>,
     /// The backend's failed requests when it was opened. A further one may be a failure to connect.
@@ -73,8 +70,8 @@ impl Open {
         let endpoint = member.endpoint.clone();
         // The caller's timeout decides.
         let stream = endpoint.connect(probe.timeout * 4).await.ok()?;
-        let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.ok()?;
-        Some(Box::new(Open { sender, driver, endpoint, failures, expires_at: now + LIFETIME }))
+        let connection = HttpConnection::new(stream).await.ok()?;
+        Some(Box::new(Open { connection, endpoint, failures, expires_at: now + LIFETIME }))
     }
 
     fn is_current(&self, member: &Member, now: Mono) -> bool {
@@ -86,19 +83,10 @@ impl Open {
     async fn status(&mut self, probe: &Probe) -> Option<StatusCode> {
         let host: &str = if probe.host.is_empty() { &self.endpoint.authority } else { &probe.host };
         let request = Request::get(&probe.path).header(HOST, host).header(USER_AGENT, "seawall-health-check");
-        let request = request.body(Empty::<Bytes>::new()).ok()?;
+        let request = request.body(Bytes::new()).ok()?;
 
-        let sender = &mut self.sender;
-        let exchange = async {
-            sender.ready().await.ok()?;
-            let (head, body) = sender.send_request(request).await.ok()?.into_parts();
-            Limited::new(body, BODY_BYTES_MAX).collect().await.ok()?;
-            Some(head.status)
-        };
-        tokio::select! {
-            status = exchange => status,
-            _ = &mut self.driver => None,
-        }
+        let response = self.connection.call(request, BODY_BYTES_MAX).await.ok()?;
+        self.connection.is_open().then_some(response.status())
     }
 }
 

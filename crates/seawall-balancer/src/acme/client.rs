@@ -9,13 +9,13 @@ use bytes::Bytes;
 use http::header::{HOST, RETRY_AFTER, USER_AGENT};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Request, Uri};
-use http_body_util::{BodyExt, Limited};
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt;
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use seawall_net::host::chain;
+use seawall_net::http_connection::HttpConnection;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -85,21 +85,11 @@ impl Client {
         })?;
         self.has_connected.store(true, Ordering::Relaxed);
 
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let exchange = async {
-            let (parts, body) = sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
-            Ok::<_, BoxError>((parts, body))
-        };
-        let drive = async {
-            // The exchange reports the connection's errors.
-            drop(connection.await);
-            std::future::pending::<std::convert::Infallible>().await
-        };
-        let (parts, body) = tokio::select! {
-            response = exchange => response?,
-            never = drive => match never {},
-        };
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, body.collect().await?.to_bytes());
+        let mut connection = HttpConnection::new(stream).await?;
+        let (parts, body) = connection.call(request, RESPONSE_BYTES_MAX).await?.into_parts();
+
         let seconds = parts.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
         self.retry_after.store(seconds.unwrap_or(0), Ordering::Relaxed);
         if parts.status.as_u16() >= 400 && !body.trim_ascii_start().starts_with(b"{") {
