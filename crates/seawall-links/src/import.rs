@@ -33,6 +33,7 @@ use crate::storage::StorageError;
 
 pub use columns::ColumnChoice;
 pub use file::{Entries, Entry, LinkFile, ReadOptions, Survey, split_short_link};
+pub(crate) use spreadsheet::quote_cell;
 pub use spreadsheet::{CSV_HEADER, csv_row};
 
 /// Derived codes tried for one URL. With a billion links stored, one in 3,500 is taken.

@@ -1,6 +1,7 @@
 //! Statistics as one CSV table (RFC 4180).
 
 use super::{Interval, Stats};
+use crate::import::quote_cell;
 
 impl Stats {
     /// A row per hour or day, and then one per referrer, country, device, system, browser and bot.
@@ -38,10 +39,7 @@ impl Stats {
 /// An apostrophe keeps a spreadsheet from reading the text as a formula.
 fn cell(text: &str) -> String {
     let apostrophe = if text.starts_with(['=', '+', '-', '@', '\t', '\r', '\n']) { "'" } else { "" };
-    match text.contains([',', ';', '"', '\t', '\r', '\n']) {
-        true => format!("\"{apostrophe}{}\"", text.replace('"', "\"\"")),
-        false => format!("{apostrophe}{text}"),
-    }
+    quote_cell(format!("{apostrophe}{text}"))
 }
 
 #[cfg(test)]

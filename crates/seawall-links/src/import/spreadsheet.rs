@@ -43,11 +43,17 @@ pub fn csv_row(link: &Link) -> String {
         json(&link.review),
         json(&link.clicks),
     ];
-    let quoted = |cell: String| match cell.contains([',', ';', '"', '\t', '\n', '\r']) {
-        true => format!("\"{}\"", cell.replace('"', "\"\"")),
-        false => cell,
-    };
-    cells.map(quoted).join(",")
+    cells.map(quote_cell).join(",")
+}
+
+/// Unlike the `csv` crate, this also quotes semicolons and tabs. A spreadsheet may split at them, and would then read
+/// the rest of the cell as a formula.
+pub(crate) fn quote_cell(cell: String) -> String {
+    if cell.contains([',', ';', '"', '\t', '\n', '\r']) {
+        format!("\"{}\"", cell.replace('"', "\"\""))
+    } else {
+        cell
+    }
 }
 
 /// Marks a cell as text with an apostrophe if it would otherwise be a formula, a number, a date, a boolean or empty.
