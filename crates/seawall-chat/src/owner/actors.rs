@@ -5,13 +5,12 @@
 //! store.
 
 use std::collections::HashMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use seawall_cluster::ownership::Range;
 use seawall_net::tasks::panic_text;
@@ -188,9 +187,10 @@ async fn supervise(term: &Arc<OwnershipTerm>, actor_key: ActorKey, mut mailbox: 
         if term.is_lost() {
             return;
         }
-        let run = CatchUnwind(Box::pin(run(term, actor_key, &mut mailbox, is_first)));
+        let run = AssertUnwindSafe(Box::pin(run(term, actor_key, &mut mailbox, is_first))).catch_unwind();
         is_first = false;
-        match run.await {
+        let exit = run.await.map_err(|panic| panic_text(&*panic));
+        match exit {
             Ok(Exit::Stop) => {
                 if term.actors.remove_if_idle(actor_key, &mailbox) {
                     return;
@@ -233,18 +233,5 @@ pub(super) async fn recv(
         envelope = mailbox.recv() => envelope,
         () = term.lost() => None,
         () = tokio::time::sleep(actor_key.idle_timeout()) => None,
-    }
-}
-
-/// Turns a panic of the inner future into an error.
-struct CatchUnwind<F>(Pin<Box<F>>);
-
-impl<F: Future> Future for CatchUnwind<F> {
-    type Output = Result<F::Output, String>;
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        match catch_unwind(AssertUnwindSafe(|| self.0.as_mut().poll(cx))) {
-            Ok(poll) => poll.map(Ok),
-            Err(panic) => Poll::Ready(Err(panic_text(&*panic))),
-        }
     }
 }

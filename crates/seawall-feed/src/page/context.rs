@@ -20,6 +20,7 @@ use http::header::{
 };
 use http::{HeaderValue, Method, StatusCode, Uri};
 use seawall_net::page::origin::is_cross_origin;
+use seawall_net::page::sentence;
 use seawall_net::problem::Problem;
 use seawall_policy::deadline::Deadline;
 use url::form_urlencoded;
@@ -105,21 +106,13 @@ fn error_page(problem: Problem, retry: Option<RetryForm<'_>>) -> Response {
         500.. => "Not right now",
         _ => "That did not work",
     };
-    let message = to_sentence(&problem.message);
+    let message = sentence(&problem.message);
     let is_suspended = problem.code == "suspended";
     let mut response = html(problem.status, &ErrorPage { title, message, retry, is_suspended });
     if let Some(seconds) = problem.retry_after {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
     response
-}
-
-/// Capitalises and punctuates an error message.
-pub(super) fn to_sentence(message: &str) -> String {
-    let mut rest = message.chars();
-    let first = rest.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
-    let end = if message.ends_with(['.', '!', '?']) { "" } else { "." };
-    format!("{first}{}{end}", rest.as_str())
 }
 
 /// Renders a page that must not be cached.
@@ -380,8 +373,8 @@ mod tests {
 
     #[test]
     fn error_messages_become_sentences() {
-        assert_eq!(to_sentence("there is no such user"), "There is no such user.");
-        assert_eq!(to_sentence("Éa va?"), "Éa va?");
-        assert_eq!(to_sentence(""), ".");
+        assert_eq!(sentence("there is no such user"), "There is no such user.");
+        assert_eq!(sentence("Éa va?"), "Éa va?");
+        assert_eq!(sentence(""), ".");
     }
 }

@@ -8,8 +8,9 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use http::StatusCode;
 use seawall_accounts::{clear_storage, set_login_cookie};
+use seawall_net::page::sentence;
 
-use super::context::{Form, PageContext, PageError, html, to_sentence};
+use super::context::{Form, PageContext, PageError, html};
 use super::upload::PICTURE;
 use super::view::{Card, cards};
 use crate::accounts::SYSTEM;
@@ -103,7 +104,7 @@ async fn delete_account(form: Form) -> Result<Response, PageError> {
     let input = form.field("confirmation");
     let confirmed = call.api.accounts.confirm(user.to_sql(), &page.handle, &input, call.head()).await;
     if let Err(problem) = confirmed {
-        page.error = Some(to_sentence(&problem.message));
+        page.error = Some(sentence(&problem.message));
         return Ok(html(problem.status, &page));
     }
 

@@ -63,11 +63,6 @@ impl Reading {
         self.balancers.values().all(|report| report.pools == 0 || report.backend(addr).eligible)
     }
 
-    /// Whether a balancer that was read has the service.
-    pub fn has_pool(&self) -> bool {
-        self.balancers.values().any(|report| report.pools > 0)
-    }
-
     /// The sum over the balancers that were read.
     pub fn backend(&self, addr: SocketAddr) -> Backend {
         Backend::sum(addr, self.balancers.values().flat_map(|report| &report.backends))
