@@ -37,6 +37,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("seawall-media", Layer::Product(2)),
     ("seawall-cluster", Layer::Product(2)),
     ("seawall-consensus", Layer::Product(2)),
+    ("seawall-dns", Layer::Product(2)),
     ("seawall-drill", Layer::Product(2)),
     ("seawall-rig", Layer::Product(2)),
     ("seawall-proxy", Layer::Product(2)),
