@@ -72,7 +72,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long a request is retried. A graph that has lost an acknowledged write never accepts the keys of later
 /// ones.
-pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// A post that has not appeared within this time counts as missing.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -128,11 +128,6 @@ impl User {
             }
         };
         tokio::time::timeout(RETRY_TIMEOUT, retrying).await.unwrap_or_default()
-    }
-
-    /// What the servers did with the last request.
-    pub(super) fn describe_attempts(&self) -> String {
-        self.client.describe_attempts()
     }
 
     async fn get_with_retry(&mut self, path: &str) -> Json {

@@ -191,7 +191,7 @@ pub enum Mechanism {
     /// The operator probes instances only every 20 s, the balancers and GeoDNS probe nothing, or an open breaker
     /// probes the store only after 15 s.
     Probe,
-    /// The operator's faults also hit the other systems on its host.
+    /// The operator shares a process with the other systems, so its faults hit them too.
     Isolation,
     /// The operator only observes, and adds no process.
     Autoscaling,
@@ -430,24 +430,11 @@ pub fn list() -> &'static [Scenario] {
             balancer::changes::BAD_CONFIG,
             balancer::changes::UPGRADE,
             balancer::store::SCENARIO,
-            hosts::power_loss::SCENARIO,
-            hosts::partition::SCENARIO,
             hosts::datacenter_loss::SCENARIO,
             hosts::geodns_failover::SCENARIO,
             hosts::zone_loss::SCENARIO,
-            hosts::regions::loss::SYNCHRONOUS,
-            hosts::regions::loss::ASYNCHRONOUS,
-            hosts::regions::partition::WITH_WITNESS,
-            hosts::regions::partition::WITHOUT_WITNESS,
-            hosts::regions::second_failure::SCENARIO,
-            hosts::regions::disaster::SCENARIO,
-            hosts::database_restart::SCENARIO,
-            hosts::database_failover::SCENARIO,
-            hosts::rolling_restart::SCENARIO,
-            hosts::lifecycle::SCENARIO,
             hosts::agents::SCENARIO,
             hosts::anycast::SCENARIO,
-            hosts::operator_loss::SCENARIO,
             hosts::app_loss::SCENARIO,
             hosts::history::SCENARIO,
             hosts::scale::scale_out::SCENARIO,
@@ -455,7 +442,20 @@ pub fn list() -> &'static [Scenario] {
             hosts::scale::storm::SCENARIO,
             hosts::scale::graph_loss::SCENARIO,
             hosts::scale::feed_loss::SCENARIO,
-            // Last, because from then on a signal no longer ends the process.
+            // The rest come last, because from then on a signal no longer ends the process.
+            chaos::named::hosts::POWER_LOSS,
+            chaos::named::partition::SCENARIO,
+            chaos::named::regions::loss::SYNCHRONOUS,
+            chaos::named::regions::loss::ASYNCHRONOUS,
+            chaos::named::regions::partition::WITH_WITNESS,
+            chaos::named::regions::partition::WITHOUT_WITNESS,
+            chaos::named::regions::second_failure::SCENARIO,
+            chaos::named::regions::disaster::SCENARIO,
+            chaos::named::hosts::DATABASE_RESTART,
+            chaos::named::database_failover::SCENARIO,
+            chaos::named::hosts::ROLLING_RESTART,
+            chaos::named::lifecycle::SCENARIO,
+            chaos::named::operator_loss::SCENARIO,
             chaos::SCENARIO,
         ]
     }
@@ -501,7 +501,7 @@ impl Scenario {
     }
 
     fn upgrades_a_cluster(&self) -> bool {
-        self.name == hosts::lifecycle::SCENARIO.name
+        self.name == chaos::named::lifecycle::SCENARIO.name
     }
 
     /// Rejects controls and options that this scenario does not support.
@@ -512,7 +512,7 @@ impl Scenario {
             return Err(DrillError::Usage(format!("--for applies only to {soak}, and is at most {longest}")));
         }
         if options.upgrade_from.is_some() && !self.upgrades_a_cluster() && self.name != chaos::SCENARIO.name {
-            let name = hosts::lifecycle::SCENARIO.name;
+            let name = chaos::named::lifecycle::SCENARIO.name;
             return Err(DrillError::Usage(format!("--upgrade-from applies only to {name} and chaos")));
         }
         let is_supported = |control: Control| self.controls.iter().any(|c| c.control == control);

@@ -8,10 +8,9 @@ use http::Uri;
 use seawall_policy::Mono;
 use seawall_rig::Endpoint;
 use seawall_rig::fault::process::Process;
-use seawall_rig::hosts::{Host, Network, Postgres};
+use seawall_rig::hosts::{Host, Network, Postgres, RigError};
 use tokio::task::JoinSet;
 
-use super::cluster::succeed;
 use super::members::get;
 use super::setup::{DOMAIN, OPERATOR_PORT, Setup};
 use super::{NAMES, NODES, api};
@@ -32,6 +31,9 @@ const TAKEOVER: &str = "until the share runs elsewhere";
 const LOSS_FAILED: &str = "failed requests, host loss";
 const RETURN: &str = "until each host has one instance again";
 const RETURN_FAILED: &str = "failed requests, return";
+
+/// Not a target: it only keeps a broken build from hanging the drill.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 const APP: &str = "shop";
 const RATE: f64 = 20.0;
@@ -244,4 +246,16 @@ fn shares(status: &Status, nodes: &[Host]) -> Vec<usize> {
         shares.push(status.healthy().filter(|instance| instance.address.ip() == node.ip()).count());
     }
     shares
+}
+
+/// Waits for a command that was started on `host` under `name`. An error quotes its last lines.
+async fn succeed(mut process: Process, host: &Host, name: &str) -> Result<(), DrillError> {
+    let status = process.wait_exit(COMMAND_TIMEOUT).await?;
+    if status.success() {
+        return Ok(());
+    }
+    let output = std::fs::read_to_string(host.dir().join(format!("{name}.stderr"))).unwrap_or_default();
+    let lines: Vec<&str> = output.lines().collect();
+    let stderr = lines[lines.len().saturating_sub(5)..].join("\n");
+    Err(RigError::Failed { command: format!("{name} on {}", host.name()), status, stderr }.into())
 }

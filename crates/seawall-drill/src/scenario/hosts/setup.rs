@@ -5,11 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use http::{HeaderValue, Response};
-use seawall_rig::hosts::{Host, Patroni, Redis, RigError};
+use seawall_rig::hosts::{Host, Patroni, RigError};
 use seawall_rig::{Endpoint, Trust};
 
 use crate::scenario::fleet::CHAT_SET;
@@ -24,19 +20,14 @@ pub(in crate::scenario) const CHAT_PORT: u16 = 7020;
 pub(in crate::scenario) const GRAPH_PORT: u16 = 7030;
 pub(in crate::scenario) const FEED_PORT: u16 = 7040;
 pub(in crate::scenario) const RESP_PORT: u16 = 6380;
-/// Without the operator, whose scrapes would add to the times that the drills measure.
+/// All but the operator.
 pub(in crate::scenario) const SYSTEMS: [&str; 6] = ["registry", "balancer", "links", "chat", "graph", "feed"];
 /// The port with `/-/ready` of each of them.
 pub(in crate::scenario) const READY_PORTS: [u16; 6] =
     [REGISTRY_PORT, 8081, LINKS_PORT, CHAT_PORT, GRAPH_PORT, FEED_PORT];
 
 /// The whole load comes from one address and one author.
-const SET: &[&str] = &[
-    "feed.write_rate.rate=60000/m",
-    "feed.write_rate.burst=60000",
-    // Only with a TTL does `Cache-Control` distinguish a fresh redirect from a stale one.
-    "links.cdn_ttl=1m",
-];
+const SET: &[&str] = &["feed.write_rate.rate=60000/m", "feed.write_rate.burst=60000"];
 
 /// The files that `cluster init` wrote.
 pub(in crate::scenario) struct Setup {
@@ -47,31 +38,14 @@ pub(in crate::scenario) struct Setup {
 }
 
 impl Setup {
-    pub(in crate::scenario) fn create(
-        ctx: &RunContext,
-        nodes: &[Host],
-        database_flags: &[&str],
-        redis: &Redis,
-    ) -> Result<Setup, DrillError> {
-        let (url, ca_file) = (redis.url(), redis.ca_file().to_string_lossy());
-        Setup::init(ctx, nodes, &[database_flags, &["--redis", &url, "--redis-ca-file", &ca_file]].concat())
-    }
-
     pub(in crate::scenario) fn init(
         ctx: &RunContext,
         nodes: &[Host],
         flags: &[&str],
     ) -> Result<Setup, DrillError> {
-        Setup::init_on(ctx, &nodes[0], &[flags, &nodes.iter().map(Host::name).collect::<Vec<_>>()].concat())
-    }
-
-    /// Runs the command on `host`, with `flags` that name the hosts.
-    pub(in crate::scenario) fn init_on(
-        ctx: &RunContext,
-        host: &Host,
-        flags: &[&str],
-    ) -> Result<Setup, DrillError> {
-        Setup::init_with(ctx, host.command(&ctx.options.binary), flags, host.dir().with_file_name("cluster"))
+        let host = &nodes[0];
+        let args = [flags, &nodes.iter().map(Host::name).collect::<Vec<_>>()].concat();
+        Setup::init_with(ctx, host.command(&ctx.options.binary), &args, host.dir().with_file_name("cluster"))
     }
 
     /// `init` runs a `seawall` binary, and has no arguments yet.
@@ -116,19 +90,8 @@ impl Setup {
         Endpoint::tls((node.ip(), HTTPS_PORT).into(), &format!("{name}.{DOMAIN}"), &self.trust)
     }
 
-    /// The files for `/etc/patroni` on a database host.
-    pub(in crate::scenario) fn patroni_dir(&self, host: &Host) -> PathBuf {
-        self.dir.join("patroni").join(host.name())
-    }
-
     pub(in crate::scenario) fn patroni_api(&self, host: &Host) -> Endpoint {
         Endpoint::tls((host.ip(), Patroni::API_PORT).into(), host.name(), &self.trust)
-    }
-
-    pub(in crate::scenario) fn patroni_authorization(&self) -> Result<HeaderValue, DrillError> {
-        let credentials = fs::read_to_string(self.dir.join("patroni.credentials"));
-        let credentials = credentials.map_err(DrillError::setup("read patroni.credentials"))?;
-        Ok(format!("Basic {}", STANDARD.encode(credentials.trim())).parse().expect("base 64 fits a header"))
     }
 
     /// A system's own port, with the admin token.
@@ -142,9 +105,4 @@ fn run(command: &mut Command, name: &str) -> Result<(), DrillError> {
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     let failed = || RigError::Failed { command: name.to_owned(), status: output.status, stderr }.into();
     output.status.success().then_some(()).ok_or_else(failed)
-}
-
-/// Reads a response of `/-/ready`.
-pub(in crate::scenario) fn is_ready(response: &Response<Bytes>) -> bool {
-    response.status().is_success()
 }

@@ -9,7 +9,7 @@ mod faults;
 mod feed;
 pub(in crate::scenario) mod feed_loss;
 pub(in crate::scenario) mod graph_loss;
-pub(super) mod pacer;
+pub(in crate::scenario) mod pacer;
 pub(in crate::scenario) mod scale_out;
 mod site;
 pub(in crate::scenario) mod storm;

@@ -46,18 +46,21 @@ pub(super) struct Counts {
     pub(super) examples: Mutex<Vec<String>>,
 }
 
-pub(in super::super) struct Caller {
+pub(in crate::scenario) struct Caller {
     client: Client,
     counts: Arc<Counts>,
 }
 
 impl Caller {
-    pub(in super::super) fn new(endpoint: Endpoint) -> Caller {
+    pub(in crate::scenario) fn new(endpoint: Endpoint) -> Caller {
         Caller { client: Traffic::connect(endpoint), counts: Arc::default() }
     }
 
     /// Repeats an idempotent request until it succeeds or is refused for good.
-    pub(in super::super) async fn send(&mut self, request: Request<Full<Bytes>>) -> Option<Response<Bytes>> {
+    pub(in crate::scenario) async fn send(
+        &mut self,
+        request: Request<Full<Bytes>>,
+    ) -> Option<Response<Bytes>> {
         for _ in 0..ATTEMPTS_MAX {
             let response = self.client.send(request.clone(), REQUEST_TIMEOUT).await.ok();
             let status = response.as_ref().map(Response::status);
@@ -78,12 +81,12 @@ impl Caller {
         None
     }
 
-    pub(in super::super) async fn json(&mut self, request: Request<Full<Bytes>>) -> Option<Json> {
+    pub(in crate::scenario) async fn json(&mut self, request: Request<Full<Bytes>>) -> Option<Json> {
         api::parse(&self.send(request).await?).ok()
     }
 
     /// Like [`Caller::json`], for a request without which the drill cannot go on.
-    pub(in super::super) async fn require(
+    pub(in crate::scenario) async fn require(
         &mut self,
         request: Request<Full<Bytes>>,
     ) -> Result<Json, DrillError> {
@@ -111,7 +114,7 @@ pub(super) async fn for_each<T>(
     stream::iter(0..count).map(run).buffered(SETUP_CONCURRENCY).try_collect().await
 }
 
-pub(in super::super) fn with_header(
+pub(in crate::scenario) fn with_header(
     mut request: Request<Full<Bytes>>,
     name: &'static str,
     value: &str,

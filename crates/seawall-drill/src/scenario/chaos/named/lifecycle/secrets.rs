@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{ACCEPTED_SECRETS, Lifecycle, REFUSED_SECRETS};
+use super::{ACCEPTED_SECRETS, REFUSED_SECRETS};
+use crate::scenario::chaos::round::Player;
 use crate::scenario::{DrillError, Repeat, Value};
 
 pub(super) const HOST_TOKEN: &str = "host-token";
@@ -53,52 +54,53 @@ pub(super) struct OldSecrets {
 
 impl OldSecrets {
     pub(super) async fn copy(
-        run: &mut Lifecycle<'_>,
+        player: &Player<'_>,
+        tally: &mut Tally,
         owner: &str,
         secrets: &[&'static str],
     ) -> Result<OldSecrets, DrillError> {
-        run.old_secrets.unknown += 1;
-        let copy = run.site.dir.with_file_name(format!("old-{owner}"));
-        let args = ["-aT", &run.site.dir.to_string_lossy(), &copy.to_string_lossy()];
-        run.site.run("copy", Path::new("cp"), &args).await?;
+        tally.unknown += 1;
+        let copy = player.site.dir.with_file_name(format!("old-{owner}"));
+        let args = ["-aT", &player.site.dir.to_string_lossy(), &copy.to_string_lossy()];
+        player.site.run("copy", Path::new("cp"), &args).await?;
 
         let mut old = OldSecrets { copy, owner: owner.to_owned(), secrets: Vec::new() };
         for secret in secrets {
-            let outcome = old.attempt(run, secret, &run.site.members()[0]).await?;
+            let outcome = old.attempt(player, secret, &player.site.members()[0]).await?;
             if outcome == ACCEPTED {
                 old.secrets.push(secret);
             } else {
-                run.old_secrets.unknown += 1;
-                run.note(format!("  the current {secret} of {owner} does not work: {outcome}"));
+                tally.unknown += 1;
+                player.note(&format!("the current {secret} of {owner} does not work: {outcome}"));
             }
         }
         Ok(old)
     }
 
     /// Presents each secret to every member.
-    pub(super) async fn present(self, run: &mut Lifecycle<'_>) -> Result<(), DrillError> {
+    pub(super) async fn present(self, player: &Player<'_>, tally: &mut Tally) -> Result<(), DrillError> {
         for secret in &self.secrets {
-            for target in &run.site.members() {
-                let outcome = self.attempt(run, secret, target).await?;
+            for target in &player.site.members() {
+                let outcome = self.attempt(player, secret, target).await?;
                 match outcome.as_str() {
-                    REFUSED => run.old_secrets.refused += 1,
-                    ACCEPTED => run.old_secrets.accepted += 1,
-                    _ => run.old_secrets.unknown += 1,
+                    REFUSED => tally.refused += 1,
+                    ACCEPTED => tally.accepted += 1,
+                    _ => tally.unknown += 1,
                 }
                 if outcome != REFUSED {
-                    run.note(format!("  the old {secret} of {} at {target}: {outcome}", self.owner));
+                    player.note(&format!("the old {secret} of {} at {target}: {outcome}", self.owner));
                 }
             }
         }
-        run.old_secrets.unknown -= 1;
+        tally.unknown -= 1;
         Ok(())
     }
 
-    async fn attempt(&self, run: &Lifecycle<'_>, secret: &str, target: &str) -> Result<String, DrillError> {
-        let ca_file = run.site.dir.join("ca.pem");
+    async fn attempt(&self, player: &Player<'_>, secret: &str, target: &str) -> Result<String, DrillError> {
+        let ca_file = player.site.dir.join("ca.pem");
         let [copy, ca_file, binary] =
-            [&self.copy, &ca_file, &run.ctx.options.binary].map(|path| path.to_string_lossy());
+            [&self.copy, &ca_file, &player.ctx.options.binary].map(|path| path.to_string_lossy());
         let args = [secret, &copy, &self.owner, target, &ca_file, &binary];
-        Ok(run.site.script("secrets", include_str!("try_secret.sh"), &args).await?.trim().to_owned())
+        Ok(player.site.script("secrets", include_str!("try_secret.sh"), &args).await?.trim().to_owned())
     }
 }

@@ -13,9 +13,9 @@ use http_body_util::Full;
 use seawall_rig::{Client, Endpoint};
 use serde_json::{Value as Json, json};
 
-use super::api::{self, number};
-use super::scale::pacer::{Caller, with_header};
 use crate::scenario::DrillError;
+use crate::scenario::hosts::api::{self, number};
+use crate::scenario::hosts::scale::pacer::{Caller, with_header};
 use crate::scenario::traffic::Traffic;
 
 /// One of three nodes owns none of so many guilds once in 650 runs.
