@@ -31,7 +31,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
             FOLLOWER_GAP,
             0.2,
             "s",
-            "no downtime; 0.25 s allows for the client's failover to another node",
+            "no downtime; 0.2 s allows for the client's failover to another node",
         ),
         Target::at_most(LOST, 0.0, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
         Target::at_most(
