@@ -16,13 +16,16 @@ const TRIAL: Step = Step::Pause(Duration::from_secs(4));
 const DRAIN: Step = Step::Pause(Duration::from_secs(2));
 /// The archive of a data directory is at most a second behind. The rest allows for a busy machine.
 const ARCHIVE: Step = Step::Pause(Duration::from_secs(3));
+/// What a restore of three regions may lose: an `archive_timeout` of 15 s, which the schedule sets, and one upload.
+pub(super) const ARCHIVE_RPO: Duration = Duration::from_secs(20);
 
 pub(super) fn supports(topology: Topology, action: Action) -> bool {
     match action {
         Action::Add | Action::Remove | Action::Replace | Action::Reinstall | Action::Switchover => {
             topology == Topology::ThreeHosts
         }
-        Action::Failover | Action::Failback => topology.has_regions(),
+        Action::Failover | Action::Failback => matches!(topology, Topology::TwoRegions | Topology::TwoSites),
+        Action::Destroy => topology == Topology::ThreeRegions,
         Action::Move => topology == Topology::OneMachine,
         Action::Rotate(Secret::Database) => topology != Topology::OneMachine,
         _ => true,
@@ -50,6 +53,7 @@ async fn plan(site: &Site<'_>, action: Action, hosts: &[String]) -> Result<Vec<S
         }
         (Action::Failback, _) => vec![Step::Failback],
         (Action::Backup, _) => back_up(site).into_iter().chain(verify(site)).collect(),
+        (Action::Destroy, _) => hosts.iter().cloned().map(Step::PowerOff).collect(),
         (Action::Restore, _) => restore(site),
         (Action::Rotate(secret), _) => rotate(site, secret),
         (Action::Remove | Action::Replace | Action::Revoke | Action::Erase, _) => {
@@ -164,8 +168,12 @@ fn restore(site: &Site<'_>) -> Vec<Step> {
     let members = site.members();
     let config = database_config(site.topology);
     let mut steps = vec![Step::BeginBackup];
-    // No fault reaches the backups of one machine, so its continuous archive must suffice.
-    steps.extend(if site.topology == Topology::OneMachine { vec![ARCHIVE] } else { back_up(site) });
+    steps.extend(match site.topology {
+        // No fault reaches the backups of one machine, so its continuous archive must suffice.
+        Topology::OneMachine => vec![ARCHIVE],
+        Topology::ThreeRegions => vec![Step::Pause(ARCHIVE_RPO)],
+        _ => back_up(site),
+    });
     steps.extend([Step::Destroy, Step::Apply(&["--no-start"])]);
 
     if site.topology == Topology::OneMachine {
@@ -180,7 +188,9 @@ fn restore(site: &Site<'_>) -> Vec<Step> {
     for host in members.iter().filter(|_| site.topology.has_regions()) {
         let server = format!("--addr https://{host}:8081 --ca-file ca.pem --token-file admin.token");
         steps.extend(
-            REGIONS.map(|region| Step::Seawall(format!("balancer {server} geodns drain {region} --undo"))),
+            REGIONS[..members.len()]
+                .iter()
+                .map(|region| Step::Seawall(format!("balancer {server} geodns drain {region} --undo"))),
         );
     }
     steps.push(Step::WaitForStatus);

@@ -208,7 +208,7 @@ impl Draw {
             Topology::ThreeHosts => {
                 &[Host(1), Host(2), Host(3), Added, All, Primary, Primary, Standby, RegistryLeader, Redis, S3]
             }
-            Topology::TwoRegions | Topology::TwoSites => {
+            Topology::TwoRegions | Topology::TwoSites | Topology::ThreeRegions => {
                 &[HomeRegion, HomeRegion, HomeRegion, OtherRegion, OtherRegion, Witness, Witness, All, S3]
             }
         })

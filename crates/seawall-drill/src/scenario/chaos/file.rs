@@ -53,7 +53,12 @@ impl FromStr for Topology {
     type Err = serde::de::value::Error;
 
     fn from_str(name: &str) -> Result<Topology, Self::Err> {
-        Topology::deserialize(name.into_deserializer())
+        match Topology::deserialize(name.into_deserializer()) {
+            Ok(Topology::ThreeRegions) => {
+                Err(serde::de::Error::custom("three-regions needs a schedule file"))
+            }
+            parsed => parsed,
+        }
     }
 }
 

@@ -116,6 +116,8 @@ pub(super) fn supports(topology: Topology, kind: Kind) -> bool {
 
 pub(super) fn may_overlap(a: Kind, b: Kind) -> bool {
     match (a, b) {
+        (Kind::Action(Action::Destroy), Kind::Action(Action::Destroy | Action::Restore)) => true,
+        (Kind::Action(Action::Destroy), _) | (_, Kind::Action(Action::Destroy)) => false,
         // A restore replaces the machines, and would take their faults with them.
         (Kind::Action(Action::Restore), other) | (other, Kind::Action(Action::Restore)) => is_network(other),
         (Kind::Action(a), Kind::Action(b)) => a != b && !(is_procedure(a) && is_procedure(b)),

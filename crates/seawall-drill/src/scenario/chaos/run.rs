@@ -97,7 +97,7 @@ async fn play(
 ) -> Result<Run, DrillError> {
     let site = interrupt.guard(Box::pin(Site::install(ctx, network, schedule, &*drill))).await?;
     let workload = interrupt.guard(Box::pin(Workload::start(ctx, &site, schedule))).await?;
-    let observer = Observer::start(ctx, &site);
+    let observer = Observer::start(ctx, &site, schedule.clients);
     let player = Player {
         ctx,
         site: &site,

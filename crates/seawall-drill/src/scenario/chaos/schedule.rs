@@ -19,14 +19,17 @@ pub enum Topology {
     TwoRegions,
     /// Two regions without a witness, so that a failover needs approval.
     TwoSites,
+    /// Two synchronous regions and an asynchronous one. Only for written schedules.
+    ThreeRegions,
 }
 
 impl Topology {
+    /// Those for which schedules are drawn.
     pub const ALL: [Topology; 4] =
         [Topology::OneMachine, Topology::ThreeHosts, Topology::TwoRegions, Topology::TwoSites];
 
     pub(super) fn has_regions(self) -> bool {
-        matches!(self, Topology::TwoRegions | Topology::TwoSites)
+        matches!(self, Topology::TwoRegions | Topology::TwoSites | Topology::ThreeRegions)
     }
 }
 
@@ -39,6 +42,8 @@ pub(super) enum Regions {
     Approval,
     /// It is asynchronous, and the operator promotes it.
     Automatic,
+    /// The same, and the home holds writes while it lags by more than 5 s.
+    Hold,
     Synchronous,
 }
 
@@ -190,6 +195,8 @@ pub(super) enum Action {
     Failover,
     Failback,
     Backup,
+    /// Loses the hosts until a later restore in the same round.
+    Destroy,
     /// Restores the installation from its last backup.
     Restore,
     Rotate(Secret),
@@ -201,7 +208,10 @@ pub(super) enum Action {
 
 impl Action {
     pub(super) fn takes_host(self) -> bool {
-        matches!(self, Action::Restart | Action::Remove | Action::Replace | Action::Reinstall)
+        matches!(
+            self,
+            Action::Restart | Action::Remove | Action::Replace | Action::Reinstall | Action::Destroy
+        )
     }
 }
 

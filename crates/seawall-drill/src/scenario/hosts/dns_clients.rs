@@ -30,15 +30,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// The clients have moved once none has reached anything else for this long.
 const STEADY: Duration = Duration::from_secs(1);
 
-pub(super) struct Answer {
+pub(in crate::scenario) struct Answer {
     /// The last of its addresses.
-    pub(super) address: Ipv4Addr,
+    pub(in crate::scenario) address: Ipv4Addr,
     pub(super) addresses: u8,
-    pub(super) ttl: Duration,
+    pub(in crate::scenario) ttl: Duration,
 }
 
 /// Asks `server` for the A records of `name`, and waits half a second.
-pub(super) async fn resolve(server: SocketAddr, name: &str) -> Option<Answer> {
+pub(in crate::scenario) async fn resolve(server: SocketAddr, name: &str) -> Option<Answer> {
     timeout(REQUEST_TIMEOUT, resolve_without_timeout(server, name)).await.ok()?
 }
 

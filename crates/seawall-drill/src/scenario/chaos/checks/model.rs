@@ -71,7 +71,7 @@ impl<'a> Situation<'a> {
         let system = self.request.system;
         let uses_database = system != System::Registry && self.record.topology != Topology::OneMachine;
         let rules = [
-            (self.has_begun(&[Action::Restore]), "the installation is being restored"),
+            (self.has_begun(&[Action::Destroy, Action::Restore]), "the installation is being restored"),
             (
                 system != System::Registry && self.has_begun(&[Action::Move]),
                 "the systems restart on the other store",
@@ -179,7 +179,8 @@ impl<'a> Situation<'a> {
 
     fn is_database_failing_over(&self) -> bool {
         let Record { topology, regions, .. } = *self.record;
-        let is_synchronous = !topology.has_regions() || regions == Regions::Synchronous;
+        let is_synchronous = matches!(topology, Topology::ThreeHosts | Topology::ThreeRegions)
+            || regions == Regions::Synchronous;
         self.damage.iter().filter(|damage| damage.hits_database()).any(|damage| {
             let start = damage.cause.span.start;
             let was_primary = self.primaries().rfind(|primary| primary.first.start <= start);
@@ -187,7 +188,8 @@ impl<'a> Situation<'a> {
                 let holds_commits =
                     damage.mode != Mode::Down || damage.is_unsettled(self.span, STANDBY_FAILOVER);
                 return self.has_begun(&[Action::Switchover])
-                    || (is_synchronous && holds_commits && !self.is_read());
+                    || (is_synchronous && holds_commits && !self.is_read())
+                    || (regions == Regions::Hold && !self.is_read());
             }
             let mut gaps = self.events.iter().copied().filter_map(without_successor);
             if is_synchronous && gaps.any(|gap| (gap.start..=gap.end).contains(&start)) {
@@ -195,7 +197,7 @@ impl<'a> Situation<'a> {
             }
 
             let time = if topology.has_regions() { REGION_FAILOVER } else { PRIMARY_FAILOVER };
-            let needs_approval = topology.has_regions() && regions == Regions::Approval;
+            let needs_approval = !is_synchronous && regions == Regions::Approval;
             // A primary that returns before its lease ends has to recover instead.
             let has_returned = damage.cause.event.duration <= time;
             needs_approval || has_returned || damage.mode != Mode::Down || self.span.start <= start + time

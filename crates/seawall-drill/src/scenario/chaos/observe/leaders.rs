@@ -21,7 +21,6 @@ use crate::scenario::chaos::site;
 use crate::scenario::hosts::api::{get, number, parse};
 use crate::scenario::hosts::setup::REGISTRY_PORT;
 
-const INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const GLOBAL_REGISTRY_PORT: u16 = 8510;
 const DATABASE_PORT: u16 = 5432;
@@ -45,11 +44,14 @@ impl Group {
     pub(crate) fn all(topology: Topology) -> Vec<Group> {
         let mut groups = vec![Group::Registry(None)];
         if topology.has_regions() {
-            let members = &site::hosts(topology)[..site::REGIONS.len()];
+            let members = &site::hosts(topology)[..site::initial_members(topology)];
             groups = members.iter().map(|host| Group::Registry(Some((*host).to_owned()))).collect();
         }
         groups.extend((topology != Topology::OneMachine).then_some(Group::Database));
-        groups.extend((topology == Topology::TwoRegions).then_some(Group::GlobalRegistry));
+        groups.extend(
+            matches!(topology, Topology::TwoRegions | Topology::ThreeRegions)
+                .then_some(Group::GlobalRegistry),
+        );
         groups
     }
 
@@ -133,7 +135,7 @@ async fn record(
                 all.push(Leadership { group: group.clone(), host, term, first: span, last: span });
             }
         }
-        sleep(INTERVAL).await;
+        sleep(context.interval).await;
     }
 }
 

@@ -20,12 +20,13 @@ use tokio::time::sleep;
 pub(super) use self::leaders::{Group, Leadership};
 pub(super) use self::status::Status;
 use super::record::Span;
-use super::schedule::Topology;
-use super::site::{Access, CLIENT, REGIONS, Site};
+use super::schedule::{Clients, Topology};
+use super::site::{Access, CLIENT, Site, initial_members};
 use crate::scenario::RunContext;
 
-/// The pause before a probe that has ended starts again.
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(1);
+/// For the databases of regions under dense load, so that a brief second primary shows.
+const DENSE_INTERVAL: Duration = Duration::from_millis(200);
 const PRESSURE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -40,7 +41,7 @@ pub(super) struct Samples {
 impl Samples {
     /// The last status of each region, if all ran within `span`.
     pub(super) fn last_statuses(&self, topology: Topology, span: Span) -> Option<&[Status]> {
-        let count = if topology.has_regions() { REGIONS.len() } else { 1 };
+        let count = if topology.has_regions() { initial_members(topology) } else { 1 };
         let last = self.statuses.windows(count).rfind(|last| last[count - 1].span.end <= span.end)?;
         (last[0].span.start >= span.start).then_some(last)
     }
@@ -60,20 +61,32 @@ struct Context {
     clock: Arc<dyn Clock>,
     access: watch::Receiver<Arc<Access>>,
     samples: Arc<Mutex<Samples>>,
+    /// Between two requests of a probe for a leader, and before any probe that has ended starts again.
+    interval: Duration,
 }
 
 impl Observer {
-    pub(super) fn start(ctx: &RunContext, site: &Site<'_>) -> Observer {
-        let context = Context { clock: ctx.clock.clone(), access: site.access(), samples: Arc::default() };
+    pub(super) fn start(ctx: &RunContext, site: &Site<'_>, clients: Clients) -> Observer {
+        let context = Context {
+            clock: ctx.clock.clone(),
+            access: site.access(),
+            samples: Arc::default(),
+            interval: INTERVAL,
+        };
         let mut observer =
             Observer { topology: site.topology, context, stop: watch::Sender::new(()), threads: Vec::new() };
-        observer.spawn(site.host(CLIENT), status::probe);
-        observer.spawn(site.host(CLIENT), async |context, _| probe_pressure(context).await);
+        observer.spawn(site.host(CLIENT), INTERVAL, status::probe);
+        observer.spawn(site.host(CLIENT), INTERVAL, async |context, _| probe_pressure(context).await);
 
         for host in site.network.hosts() {
             for group in Group::all(site.topology).into_iter().filter(|group| group.may_include(host.name()))
             {
-                observer.spawn(host, async move |context, host| leaders::probe(context, host, &group).await);
+                let is_dense =
+                    clients == Clients::Dense && site.topology.has_regions() && group == Group::Database;
+                let interval = if is_dense { DENSE_INTERVAL } else { INTERVAL };
+                observer.spawn(host, interval, async move |context, host| {
+                    leaders::probe(context, host, &group).await
+                });
             }
         }
         observer
@@ -84,9 +97,10 @@ impl Observer {
     fn spawn(
         &mut self,
         host: &Host,
+        interval: Duration,
         probe: impl AsyncFn(&Context, &Host) -> Option<()> + Send + Sync + 'static,
     ) {
-        let context = self.context.clone();
+        let context = Context { interval, ..self.context.clone() };
         let host = host.clone();
         let mut stop = self.stop.subscribe();
         self.threads.push(thread::spawn(move || {
@@ -97,7 +111,7 @@ impl Observer {
                 runtime.block_on(async {
                     let attempt = async {
                         probe(&context, &host).await;
-                        sleep(RESTART_PAUSE).await;
+                        sleep(interval).await;
                     };
                     tokio::select! {
                         () = attempt => true,

@@ -8,8 +8,8 @@ use seawall_rig::hosts::Host;
 use tokio::sync::watch;
 
 use super::Site;
+use super::resolver::Resolver;
 use crate::scenario::DrillError;
-use crate::scenario::hosts::regions::resolver::Resolver;
 use crate::scenario::hosts::setup::Setup;
 
 pub(in crate::scenario) struct Access {

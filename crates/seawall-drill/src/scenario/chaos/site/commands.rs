@@ -48,7 +48,7 @@ impl Site<'_> {
 
     /// Waits until `seawall status` or `seawall doctor` succeeds, in every region.
     pub(in crate::scenario) async fn wait_for(&self, command: &str) -> Result<(), DrillError> {
-        let regions = if self.topology.has_regions() { super::REGIONS.len() } else { 1 };
+        let regions = if self.topology.has_regions() { self.members().len() } else { 1 };
         for name in &self.members()[..regions] {
             self.seawall(&[command, "--config", &self.config(name).to_string_lossy(), "--wait", "2m"])
                 .await?;

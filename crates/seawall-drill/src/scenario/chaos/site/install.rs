@@ -11,16 +11,15 @@ use seawall_rig::hosts::{Host, Machines, Network, Patroni, Postgres, Redis, Regi
 use tokio::sync::watch;
 
 use super::commands::append;
+use super::resolver::Resolver;
 use super::runbook::Runbook;
 use super::steps::Progress;
 use super::{
-    Access, CLIENT, DATABASE, DATABASE_HOSTS, OPERATOR_SERVICE, REDIS, REGIONS, STORAGE, Site, WITNESS,
-    blocking, find, initial_members,
+    Access, CLIENT, DATABASE, DATABASE_HOSTS, DELAY, HOLD_LAG_MAX, OPERATOR_SERVICE, REDIS, REGIONS, STORAGE,
+    Site, WITNESS, blocking, find, initial_members,
 };
 use crate::scenario::chaos::drill::Drill;
 use crate::scenario::chaos::schedule::{Database, Regions, Schedule, Topology};
-use crate::scenario::hosts::regions::DELAY;
-use crate::scenario::hosts::regions::resolver::Resolver;
 use crate::scenario::hosts::setup::{DOMAIN, SYSTEMS, Setup};
 use crate::scenario::{DrillError, RunContext};
 
@@ -247,13 +246,20 @@ fn configure_s3(dir: &Path, s3: &S3) -> io::Result<()> {
 
 fn regions_file(topology: Topology, regions: Regions, members: &[Host], client: &Host) -> String {
     let mut lines = Vec::new();
-    lines.extend((regions == Regions::Automatic).then(|| "failover = 'automatic'".to_owned()));
+    if matches!(regions, Regions::Automatic | Regions::Hold) {
+        lines.push("failover = 'automatic'".to_owned());
+    }
+    if regions == Regions::Hold {
+        lines.push(format!("on_lag = 'hold'\nlag_max = '{}s'", HOLD_LAG_MAX.as_secs()));
+    }
     lines.extend((topology == Topology::TwoRegions).then(|| format!("witness.host = '{WITNESS}'")));
     for (region, host) in REGIONS.into_iter().zip(members) {
         let name = host.name();
         lines.push(format!("[[region]]\nname = '{region}'\nhosts = ['{name}']\ndatabases = ['{name}']"));
         lines.push(format!("addresses = ['{}']", host.ip()));
-        lines.extend((regions == Regions::Synchronous).then(|| "replication = 'synchronous'".to_owned()));
+        let is_synchronous =
+            regions == Regions::Synchronous || (topology == Topology::ThreeRegions && region != REGIONS[2]);
+        lines.extend(is_synchronous.then(|| "replication = 'synchronous'".to_owned()));
         lines.extend((region == REGIONS[0]).then(|| format!("networks = ['{}/32']", client.ip())));
     }
     lines.join("\n")

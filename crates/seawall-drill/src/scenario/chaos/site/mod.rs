@@ -6,6 +6,7 @@
 mod access;
 mod commands;
 mod install;
+mod resolver;
 mod roles;
 mod runbook;
 mod steps;
@@ -14,6 +15,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use seawall_rig::hosts::{Host, Machine, Machines, Network, Postgres, Redis, RigError, S3};
@@ -33,7 +35,11 @@ pub(super) const CLIENT: &str = "client";
 /// Machines for additions and replacements.
 pub(super) const SPARES: usize = 4;
 /// Each has one member, in this order. The first is the home, and the nearest to the clients.
-pub(super) const REGIONS: [&str; 2] = ["east", "west"];
+pub(super) const REGIONS: [&str; 3] = ["east", "west", "south"];
+/// Between two sites, one way. The clients are close to all.
+pub(super) const DELAY: Duration = Duration::from_millis(40);
+/// The lag at which a schedule with `regions = "hold"` holds writes.
+pub(super) const HOLD_LAG_MAX: Duration = Duration::from_secs(5);
 pub(super) const WITNESS: &str = "witness";
 pub(super) const REDIS: &str = "redis";
 pub(super) const STORAGE: &str = "s3";
@@ -52,6 +58,7 @@ pub(super) fn hosts(topology: Topology) -> &'static [&'static str] {
             &["node1", "node2", "node3", "node4", "node5", "node6", "node7", REDIS, STORAGE, CLIENT]
         }
         Topology::TwoRegions => &["east1", "west1", WITNESS, STORAGE, CLIENT],
+        Topology::ThreeRegions => &["east1", "west1", "south1", STORAGE, CLIENT],
         Topology::TwoSites => &["east1", "west1", STORAGE, CLIENT],
     }
 }
@@ -70,8 +77,8 @@ pub(super) fn hosts_of(schedule: &Schedule) -> Vec<&'static str> {
 pub(super) fn initial_members(topology: Topology) -> usize {
     match topology {
         Topology::OneMachine => 1,
-        Topology::ThreeHosts => 3,
-        Topology::TwoRegions | Topology::TwoSites => REGIONS.len(),
+        Topology::ThreeHosts | Topology::ThreeRegions => 3,
+        Topology::TwoRegions | Topology::TwoSites => 2,
     }
 }
 

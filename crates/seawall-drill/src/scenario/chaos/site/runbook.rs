@@ -11,6 +11,7 @@ use super::{REGIONS, Site};
 use crate::scenario::DrillError;
 use crate::scenario::chaos::record::Span;
 use crate::scenario::chaos::schedule::Regions;
+use crate::scenario::hosts::members;
 use crate::scenario::hosts::setup::OPERATOR_PORT;
 
 /// The default of `lag_max`: what an automatic failover may lose.
@@ -51,6 +52,7 @@ impl Runbook {
                 Some("automatic") if self.regions == Regions::Automatic => {
                     Some(self.replicated.max(Mono(last_seen.0.saturating_sub(LAG_MAX.as_nanos() as u64))))
                 }
+                Some("automatic") if self.regions == Regions::Hold => Some(self.replicated),
                 _ => None,
             };
             self.loss_allowed.extend(start.map(|start| Span { start, end: asked.end }));
@@ -63,7 +65,7 @@ impl Runbook {
                 .extend(primary["xlog"]["location"].as_u64().map(|position| (asked.start, position)));
         }
         let followers = servers.iter().filter(|(_, server)| server["timeline"] == primary["timeline"]);
-        let replayed = followers.filter_map(|(_, server)| server["xlog"]["replayed_location"].as_u64()).max();
+        let replayed = followers.filter_map(|(_, server)| server["xlog"]["replayed_location"].as_u64()).min();
         while let Some((at, _)) = self.positions.front().filter(|(_, position)| Some(*position) <= replayed) {
             self.replicated = *at;
             self.positions.pop_front();
@@ -89,7 +91,7 @@ impl Site<'_> {
         self.runbook.borrow_mut().observe(asked, &servers, &operators);
 
         let mut steps = Vec::new();
-        for (index, region) in REGIONS.into_iter().enumerate() {
+        for (index, region) in REGIONS.into_iter().enumerate().take(2) {
             let (host, _) = &operators[index];
             let (other, status) = &operators[1 - index];
             // An approval asserts that the region's databases are stopped.
@@ -103,8 +105,18 @@ impl Site<'_> {
         steps
     }
 
+    /// What the operator on `host` knows of the regions; null without a response.
+    pub(in crate::scenario::chaos) async fn region_status(&self, host: &str) -> Json {
+        let operator = self.access.borrow().setup.direct(self.host(host), OPERATOR_PORT);
+        members::get(&operator, "/v1/regions").await
+    }
+
     /// Runs `seawall region ARGS` against the operator on `host`.
-    pub(super) async fn region(&self, host: &str, args: &[&str]) -> Result<(), DrillError> {
+    pub(in crate::scenario::chaos) async fn region(
+        &self,
+        host: &str,
+        args: &[&str],
+    ) -> Result<(), DrillError> {
         let addr = format!("--addr=https://{host}:{OPERATOR_PORT}");
         self.seawall(&[&["region"], args, &[&addr, "--ca-file=ca.pem", "--token-file=admin.token"]].concat())
             .await
@@ -117,7 +129,7 @@ impl Site<'_> {
         let answer = operators.iter().rfind(|(_, status)| status.is_object() && status["error"].is_null());
         let (host, status) =
             answer.ok_or_else(|| DrillError::Unexpected("no operator can act".to_owned()))?;
-        for (index, region) in REGIONS.into_iter().enumerate() {
+        for (index, region) in REGIONS.into_iter().enumerate().take(2) {
             let is_away = index == 0 && status["databases"][0]["region"] != region;
             if is_away || status["regions"][index]["failed_over"] == true {
                 self.region(host, &["failback", region]).await?;
@@ -149,6 +161,7 @@ mod tests {
         for (regions, mode, start) in [
             (Regions::Approval, "approved", Some(20)),
             (Regions::Automatic, "automatic", Some(60)),
+            (Regions::Hold, "automatic", Some(20)),
             (Regions::Automatic, "planned", None),
             (Regions::Synchronous, "automatic", None),
         ] {

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use seawall_policy::{Mono, Rng};
 
 use super::commands::append;
-use super::{REGIONS, Site};
+use super::{REGIONS, Site, blocking};
 use crate::scenario::chaos::record::Span;
 use crate::scenario::chaos::schedule::Selector;
 use crate::scenario::{DrillError, RunContext};
@@ -25,6 +25,8 @@ pub(in crate::scenario::chaos) enum Step {
     /// Gives the clients these members and the current CA.
     Publish(Vec<String>),
     Provision(String),
+    /// Until it is provisioned again.
+    PowerOff(String),
     NewRelease,
     /// Moves out of this host's region.
     Failover(String),
@@ -91,6 +93,10 @@ impl Site<'_> {
             }
             Step::Publish(members) => self.publish(members)?,
             Step::Provision(name) => self.provision(name).await?,
+            Step::PowerOff(name) => {
+                let host = self.host(name).clone();
+                blocking(move || host.power_off()).await?;
+            }
             Step::NewRelease => drop(self.new_release().await?),
             Step::Failover(host) => {
                 let members = self.members();

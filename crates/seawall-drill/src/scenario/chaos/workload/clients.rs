@@ -171,7 +171,8 @@ impl Client {
         let endpoint =
             if endpoint.count() > 1 { endpoint } else { Endpoint::any_of([endpoint.clone(), endpoint]) };
         let token = self.shared.items.users.listener.secret.clone();
-        let listener = Listener::start(endpoint, token, self.rng.next_u64(), self.shared.clock.clone());
+        let seed = self.rng.next_u64();
+        let listener = Listener::start(endpoint, token, seed, self.shared.clock.clone());
         while self.next_tick().await {
             self.deliver(&listener, if via.is_some() { TIMEOUT } else { DENSE_DELIVERY_TIMEOUT }).await;
         }
@@ -186,6 +187,7 @@ impl Client {
             });
             let session = Session {
                 via: via.map_or("any host", Host::name).to_owned(),
+                client: via.is_none().then_some(seed),
                 deliveries: deliveries.collect(),
             };
             self.shared.history.lock().sessions.push(session);

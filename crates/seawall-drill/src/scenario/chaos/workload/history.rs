@@ -175,6 +175,8 @@ pub(super) struct RegistryCall {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Session {
     pub(super) via: String,
+    /// Identifies an ordinary client over all its sessions.
+    pub(super) client: Option<u64>,
     pub(super) deliveries: Vec<Delivery>,
 }
 

@@ -14,6 +14,7 @@ mod history;
 mod items;
 mod pool;
 mod probes;
+mod regions;
 mod resp;
 mod roles;
 mod transactions;

@@ -1,0 +1,189 @@
+//! Drills: the database's home region stalls, and is cut off from the other sites while it runs.
+//!
+//! The clients still reach both regions, as those near each would, and try to write in both.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::{EAST, FAILED, REUSED, Readings, TWO_PRIMARIES, WEST, approval, first_write, wait_for_home};
+use crate::scenario::chaos::drill::Drill;
+use crate::scenario::chaos::named::{measures, play, schedule};
+use crate::scenario::chaos::observe::Group;
+use crate::scenario::chaos::record::{PlayedEvent, Run};
+use crate::scenario::chaos::round::Player;
+use crate::scenario::chaos::schedule::{Fault, Kind, Regions, Topology};
+use crate::scenario::{
+    Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,
+};
+
+const LATE_WRITES: Target = Target::at_most(
+    "writes in the old home",
+    0.0,
+    "writes",
+    "sent after the new home's first, during the partition",
+);
+const GAP: Target = Target::informational(
+    "time without a writable home",
+    "s",
+    "from the old home's last write to the new one's first",
+);
+const TAKEOVER: Target = Target::at_most("first write in the new home", 45.0, "s", "from the partition");
+const STALL_FAILOVERS: Target =
+    Target::at_most("failovers after a stall", 0.0, "events", "recorded operations and new timelines");
+const UNAPPROVED: Target =
+    Target::at_most("promotions without approval", 0.0, "events", "in a partition of 45 s");
+const APPROVED: Target = Target::informational("first write after the approval", "s", "from the command");
+const LOST: Target =
+    Target::informational(super::LOST, "writes", "acknowledged by the old home during the partition");
+
+/// After a stall, until a lease that was not renewed would have ended.
+const LEASE_REST: Duration = Duration::from_secs(20);
+/// Longer than a failover takes with a witness.
+const UNAPPROVED_FOR: Duration = Duration::from_secs(45);
+/// How long both regions are tried once the new home takes writes.
+const OVERLAP: Duration = Duration::from_secs(5);
+
+const fn targets(first: Target, second: Target) -> [Target; 12] {
+    use measures::{ACKNOWLEDGED, DUPLICATED, WRONG};
+    [
+        TWO_PRIMARIES,
+        LATE_WRITES,
+        first,
+        second,
+        GAP,
+        LOST,
+        REUSED,
+        measures::LOST,
+        DUPLICATED,
+        WRONG,
+        FAILED,
+        ACKNOWLEDGED,
+    ]
+}
+
+pub(in crate::scenario) const WITH_WITNESS: Scenario = Scenario {
+    name: "region-partition",
+    title: "the home stalls for 10 s, twice, and is then cut off from the other region and the witness",
+    promise: "a stall causes no failover; in the partition the other region takes over within 45 s, and there are \
+              never two writable homes, also when the link returns",
+    targets: &targets(STALL_FAILOVERS, TAKEOVER),
+    controls: &[
+        NegativeControl { control: Control::Without(Mechanism::Failover), breaks: &[TAKEOVER.name] },
+        NegativeControl {
+            control: Control::Without(Mechanism::Fence),
+            breaks: &[TWO_PRIMARIES.name, LATE_WRITES.name],
+        },
+    ],
+    repeats: 1,
+    run_repeat: |ctx| Box::pin(async move { with_witness(&ctx) }),
+};
+
+pub(in crate::scenario) const WITHOUT_WITNESS: Scenario = Scenario {
+    name: "region-partition-two-sites",
+    title: "two regions without a witness are cut off from each other; the home is stopped, failed over and restarted",
+    promise: "nothing is promoted until a person approves, and there are never two writable homes, also when the old \
+              home restarts",
+    targets: &targets(UNAPPROVED, APPROVED),
+    controls: &[NegativeControl {
+        control: Control::Failpoint("self-approval"),
+        breaks: &[UNAPPROVED.name, TWO_PRIMARIES.name],
+    }],
+    repeats: 1,
+    run_repeat: |ctx| Box::pin(async move { without_witness(&ctx) }),
+};
+
+fn with_witness(ctx: &RunContext) -> Result<Repeat, DrillError> {
+    let mut schedule = schedule(include_str!("../../../../../schedules/region-partition.toml"));
+    let mut drill = Partition { stalls: Cell::new(schedule.rounds.len() - 1), ..Partition::default() };
+    if ctx.options.without.contains(&Mechanism::Failover) {
+        schedule.regions = Regions::Approval;
+        drill.approve_after = Some(UNAPPROVED_FOR);
+    }
+    if ctx.options.without.contains(&Mechanism::Fence) {
+        schedule.topology = Topology::TwoSites;
+        schedule.regions = Regions::Approval;
+        drill.approve_after = Some(Duration::ZERO);
+    }
+    play(ctx, &WITH_WITNESS, schedule, drill)
+}
+
+fn without_witness(ctx: &RunContext) -> Result<Repeat, DrillError> {
+    let mut schedule = schedule(include_str!("../../../../../schedules/region-partition-two-sites.toml"));
+    let mut drill = Partition::default();
+    if ctx.options.without.contains(&Mechanism::Fence) {
+        schedule.rounds[0].events.pop();
+        drill.approve_after = Some(UNAPPROVED_FOR);
+    }
+    play(ctx, &WITHOUT_WITNESS, schedule, drill)
+}
+
+#[derive(Default)]
+struct Partition {
+    /// The rounds that are left before the one with the failover.
+    stalls: Cell<usize>,
+    /// Approves the failover while the home runs, which the runbook never does.
+    approve_after: Option<Duration>,
+    readings: Readings,
+}
+
+impl Drill for Partition {
+    async fn during(&self, player: &Player<'_>, fault: &PlayedEvent) -> Result<(), DrillError> {
+        if self.stalls.get() > 0 {
+            return Ok(());
+        }
+        let cut = player.now();
+        if let Some(wait) = self.approve_after {
+            sleep(wait).await;
+            player.site.region(WEST, &["failover", "east", "--approve", "--no-wait"]).await?;
+        }
+        let first = first_write(player, WEST, cut).await?;
+        sleep(OVERLAP).await;
+        if fault.event.kind != Kind::Fault(Fault::Partition) {
+            return Ok(());
+        }
+
+        let late = player.workload.writes_at(EAST, first).len();
+        let last = player.workload.writes_at(EAST, cut).pop();
+        let approved = approval(player).or(self.approve_after.map(|wait| cut + wait));
+        self.readings.add(LATE_WRITES, Value::Measured(late as f64));
+        self.readings.add(GAP, Value::seconds(last.map(|last| first.since(last.end))));
+        self.readings.add(TAKEOVER, Value::seconds(Some(first.since(fault.span.start))));
+        self.readings.add(APPROVED, Value::seconds(approved.map(|at| first.since(at))));
+        Ok(())
+    }
+
+    async fn after(&self, _: &Player<'_>, _: &PlayedEvent) -> Result<(), DrillError> {
+        if self.stalls.get() == 1 {
+            sleep(LEASE_REST).await;
+        }
+        Ok(())
+    }
+
+    async fn after_round(&self, player: &Player<'_>, _: usize) -> Result<(), DrillError> {
+        let Some(left) = self.stalls.get().checked_sub(1) else {
+            return wait_for_home(player, WEST).await.map(drop);
+        };
+        self.stalls.set(left);
+
+        let status = player.site.region_status(WEST).await;
+        let timeline = status["databases"][0]["members"][0]["timeline"].as_u64();
+        let promotions = timeline.map_or(1, |timeline| timeline - 1);
+        let operations = status["operations"].as_array().map_or(0, Vec::len);
+        self.readings.add(STALL_FAILOVERS, Value::Measured(promotions as f64 + operations as f64));
+        Ok(())
+    }
+
+    fn measure(&self, run: &Run, repeat: &mut Repeat) {
+        if let Some(cut) = run.record.rounds.last() {
+            let is_promoted = run.record.samples.leaderships.iter().any(|leader| {
+                leader.group == Group::Database
+                    && leader.host == WEST
+                    && leader.first.start < cut.span.start + UNAPPROVED_FOR
+            });
+            repeat.record(UNAPPROVED.name, Value::Measured(u8::from(is_promoted).into()));
+        }
+        self.readings.report(run, repeat);
+    }
+}
