@@ -13,7 +13,7 @@ use seawall_policy::{Clock, Outcome, Wall};
 use tokio::time::timeout;
 
 use crate::client::{Client, Payload, ResponseBody};
-use crate::host::{Fault, chain};
+use crate::fault::{Fault, chain};
 use crate::resolve::Resolver;
 use crate::tasks::Tasks;
 use crate::tls::{self, ClientOptions};

@@ -17,6 +17,7 @@ pub mod degradation;
 pub mod endpoint;
 pub mod exchange;
 pub mod facts;
+mod fault;
 pub mod file;
 pub mod host;
 pub mod http_connection;

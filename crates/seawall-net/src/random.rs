@@ -1,6 +1,6 @@
 //! Cryptographically secure random bytes from the operating system, for secrets and unique names.
 
-use crate::host::Fault;
+use crate::fault::Fault;
 
 /// Returns `N` random bytes. Blocks only during early boot, until the kernel's generator is seeded.
 ///

@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use crate::host::{End, Fault};
+use crate::fault::{End, Fault};
 
 /// Capacity of the channel of end reports. Only the first one matters.
 const ENDS_MAX: usize = 8;

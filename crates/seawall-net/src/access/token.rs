@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Level, Resource, Right, Rules, Scope, rules};
 use crate::clock::SystemClock;
-use crate::host::Fault;
+use crate::fault::Fault;
 
 /// Starts every generated token, so that secret scanners can recognise one.
 const PREFIX: &str = "sw_";

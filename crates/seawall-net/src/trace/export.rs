@@ -20,7 +20,7 @@ use super::otlp;
 use super::span::SpanData;
 use super::tracer::{BATCH_MAX, Tracer, new_span_id};
 use crate::endpoint::{self, Endpoint};
-use crate::host::{Fault, chain};
+use crate::fault::{Fault, chain};
 use crate::tasks::Tasks;
 
 /// The longest that a span waits for its batch to fill.
