@@ -6,6 +6,7 @@
 
 mod advice;
 pub(crate) mod app;
+mod arguments;
 pub(crate) mod compare;
 mod environment;
 pub(crate) mod examples;
@@ -33,6 +34,7 @@ use serde::{Deserialize, Serialize};
 use toml::Table;
 use tracing_subscriber::EnvFilter;
 
+pub(crate) use self::arguments::ConfigSource;
 use self::environment::Environment;
 use self::node::{ExposureSection, Tls};
 pub(crate) use self::sections::{Log, LogFormat, Store, Up};

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::http::{ApiClient, ServerArgs, block_on};
 use super::terminal::{escape, print, print_line, table, write_stdout};
-use crate::cli::ConfigSource;
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);

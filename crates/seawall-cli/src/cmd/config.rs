@@ -6,8 +6,7 @@ use seawall_net::auth::redact;
 use serde_json::json;
 use toml::{Table, Value};
 
-use crate::cli::ConfigSource;
-use crate::config::{self, Config};
+use crate::config::{self, Config, ConfigSource};
 use crate::exit::Failure;
 use crate::up::System;
 

@@ -9,7 +9,7 @@ use seawall_backup::uploads::Report;
 use seawall_net::host::chain;
 
 use super::terminal::{escape, print};
-use crate::cli::ConfigSource;
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 use crate::up::{check_data_directory, uploads};
 

@@ -11,8 +11,7 @@ use serde_json::json;
 
 use super::backup::progress::with_bar;
 use super::terminal::{escape, print};
-use crate::cli::ConfigSource;
-use crate::config::Config;
+use crate::config::{Config, ConfigSource};
 use crate::exit::Failure;
 use crate::up::{System, check_data_directory, uploads};
 

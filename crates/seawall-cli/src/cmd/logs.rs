@@ -12,7 +12,7 @@ use serde_json::json;
 use super::apps::refuse_workload;
 use super::http::{ApiClient, ServerArgs, block_on, encode_segment};
 use super::terminal::{self, escape, print_line};
-use crate::cli::ConfigSource;
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::http::{ApiClient, ServerArgs, block_on, encode_segment};
 use super::terminal::{self, escape};
-use crate::cli::ConfigSource;
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 use crate::input::{positive, read_text};
 

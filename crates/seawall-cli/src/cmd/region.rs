@@ -11,9 +11,9 @@ use seawall_operator::regions::{
 use seawall_policy::Wall;
 use serde_json::{Value, json};
 
-use crate::cli::ConfigSource;
 use crate::cmd::http::{ApiClient, ServerArgs, block_on, decode, encode_segment};
 use crate::cmd::terminal::{escape, print_line, table};
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 
 const TIMEOUT: Duration = Duration::from_secs(20);

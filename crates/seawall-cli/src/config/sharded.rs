@@ -30,7 +30,7 @@ macro_rules! bind_sections {
         }
 
         /// The function that starts each sharded system.
-        pub(crate) const STARTS: [fn(Start<'_>) -> Starting; SHARDED.len()] =
+        pub(crate) const STARTS: [fn(Start) -> Starting; SHARDED.len()] =
             [$(|start| start.sharded(|config| config.$field.clone())),*];
 
         impl Config {

@@ -7,8 +7,7 @@ use seawall_net::host::Fault;
 use seawall_operator::scaling::{Group, GroupReader, Launch};
 
 use super::{System, Up, upgrade};
-use crate::cli::ConfigSource;
-use crate::config::Config;
+use crate::config::{Config, ConfigSource};
 use crate::exit::Failure;
 
 pub(super) fn of(up: &Up, config: &Config, systems: &[System]) -> Launch {

@@ -32,6 +32,7 @@ mod run;
 #[cfg(feature = "operator")]
 mod run_directory;
 mod shortcut;
+mod start;
 mod supervise;
 mod system;
 mod table;
@@ -58,8 +59,7 @@ use seawall_policy::Clock;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-use crate::cli::ConfigSource;
-use crate::config::Config;
+use crate::config::{Config, ConfigSource};
 use crate::exit::Failure;
 pub(crate) use data::{check as check_data_directory, random_seed};
 pub(crate) use logging::init as init_logging;

@@ -10,9 +10,8 @@ use super::backup::layout::lock_stopped;
 use super::run_directory::RunDirectory;
 use super::shortcut::{Shortcut, listen_address};
 use super::{System, Up, data, own_registry, ports};
-use crate::cli::ConfigSource;
 use crate::config::app::{Instances, name_problem};
-use crate::config::{Config, Log};
+use crate::config::{Config, ConfigSource, Log};
 use crate::exit::Failure;
 
 const SYSTEMS: [System; 3] = [System::Operator, System::Registry, System::Balancer];

@@ -375,7 +375,7 @@ impl Supervisor {
             *set = Some(store.wait_until_open(&host, report).await?);
         }
         let started = tokio::select! {
-            started = self.system.start(host, &self.shared, self.live_config.clone()) => started,
+            started = super::start::start(self.system, host, &self.shared, self.live_config.clone()) => started,
             // A start that retries on its store would never end.
             reason = until_outdated(set.as_ref()) => return Err(Fault::new(reason.to_string())),
         };

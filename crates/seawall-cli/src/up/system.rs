@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use seawall_cluster::Deps;
 use seawall_cluster::descriptor::{ShardedSystem, SystemConfig};
-use seawall_net::host::{Fault, Host, Running, Starting, chain};
+use seawall_cluster::{Deps, Discovery};
+use seawall_net::host::{Host, Starting};
 use seawall_net::systems::{AGENT, BALANCER, Descriptor, OPERATOR, REGISTRY, SHARDED};
+use seawall_store::Files;
 use tokio::sync::watch;
 
-use super::supervise::Shared;
-use crate::config::{Config, IS_BUILT, STARTS};
+use crate::config::{Config, IS_BUILT};
 
 /// A system. The ready table lists them in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,87 +110,48 @@ impl System {
     pub(crate) fn ops_addr(self, config: &Config) -> std::net::SocketAddr {
         self.section(config).ops_addr()
     }
-
-    pub(super) async fn start(
-        self,
-        host: Host,
-        shared: &Shared,
-        live_config: watch::Receiver<Arc<Config>>,
-    ) -> Result<Running, Fault> {
-        let current = live_config.borrow().clone();
-        match self {
-            System::Operator => {
-                let deps = deps(self, host, shared, live_config, |c| c.operator.clone());
-                super::operator::start(shared, deps).await
-            }
-            System::Registry => {
-                let deps = deps(self, host, shared, live_config, |c| c.registry.clone());
-                let config = current.registry.clone().on_host(&current.up.advertise);
-                seawall_registry::start_with_reloads(config, deps, shared.reloads.clone())
-                    .await
-                    .map_err(|e| Fault::new(chain(&e)))
-            }
-            System::Agent => {
-                let deps = deps(self, host, shared, live_config, |c| c.agent.clone());
-                seawall_registry::agent::start(current.agent.clone(), current.registry.clone(), deps).await
-            }
-            System::Balancer => {
-                let deps = deps(self, host, shared, live_config, |c| c.balancer.clone());
-                let problems = shared.file_problems.subscribe();
-                seawall_balancer::start_with_file_problems(current.balancer.clone(), deps, problems).await
-            }
-            System::Sharded(index) => {
-                let starting = STARTS[index](Start { system: self, host, shared, live_config });
-                starting.await
-            }
-        }
-    }
 }
 
-/// What a sharded system starts with.
-pub(crate) struct Start<'a> {
-    system: System,
-    host: Host,
-    shared: &'a Shared,
-    live_config: watch::Receiver<Arc<Config>>,
+/// What a system starts with.
+pub(crate) struct Start {
+    pub(super) system: System,
+    pub(super) host: Host,
+    pub(super) files: Files,
+    pub(super) discovery: Discovery,
+    pub(super) live_config: watch::Receiver<Arc<Config>>,
 }
 
-impl Start<'_> {
+impl Start {
     pub(crate) fn sharded<C>(self, section: fn(&Config) -> C) -> Starting
     where
         C: ShardedSystem + PartialEq + Send + Sync + 'static,
     {
         let current = section(&self.live_config.borrow());
-        current.start(deps(self.system, self.host, self.shared, self.live_config, section))
+        current.start(self.deps(section))
     }
-}
 
-/// Builds a system's dependencies. The system sees only its own section of the live configuration.
-fn deps<C: PartialEq + Send + Sync + 'static>(
-    system: System,
-    host: Host,
-    shared: &Shared,
-    mut live_config: watch::Receiver<Arc<Config>>,
-    section: impl Fn(&Config) -> C + Send + 'static,
-) -> Deps<C> {
-    let initial = Arc::new(section(&live_config.borrow_and_update()));
-    let (config_tx, config) = watch::channel(initial);
-    host.tasks.critical("config", async move {
-        while live_config.changed().await.is_ok() {
-            let next = section(&live_config.borrow_and_update());
-            config_tx.send_if_modified(|current| {
-                // For the balancer, an unchanged file still ends a rollback and retries a rejected change.
-                // The agent reads its configuration directory again.
-                let changed = **current != next || matches!(system, System::Balancer | System::Agent);
-                if changed {
-                    *current = Arc::new(next);
-                }
-                changed
-            });
-        }
-    });
-    let files = shared.storage.for_system(system).clone();
-    let is_own = matches!(system, System::Registry | System::Operator);
-    let discovery = if is_own { &shared.own_registry } else { &shared.discovery };
-    Deps { host, files, discovery: discovery.clone(), config }
+    /// Builds a system's dependencies. The system sees only its own section of the live configuration.
+    pub(super) fn deps<C: PartialEq + Send + Sync + 'static>(
+        self,
+        section: impl Fn(&Config) -> C + Send + 'static,
+    ) -> Deps<C> {
+        let Start { system, host, files, discovery, mut live_config } = self;
+        let initial = Arc::new(section(&live_config.borrow_and_update()));
+        let (config_tx, config) = watch::channel(initial);
+        host.tasks.critical("config", async move {
+            while live_config.changed().await.is_ok() {
+                let next = section(&live_config.borrow_and_update());
+                config_tx.send_if_modified(|current| {
+                    // For the balancer, an unchanged file still ends a rollback and retries a rejected change.
+                    // The agent reads its configuration directory again.
+                    let changed = **current != next || matches!(system, System::Balancer | System::Agent);
+                    if changed {
+                        *current = Arc::new(next);
+                    }
+                    changed
+                });
+            }
+        });
+        Deps { host, files, discovery, config }
+    }
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::http::{ApiClient, ServerArgs, block_on, encode_segment};
 use super::terminal::{escape, print, table};
-use crate::cli::ConfigSource;
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 use crate::up::backup::layout::lock_stopped;
 

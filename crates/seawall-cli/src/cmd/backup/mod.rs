@@ -24,8 +24,7 @@ use serde_json::json;
 
 use self::parts::{Part, Parts};
 use super::terminal::print;
-use crate::cli::ConfigSource;
-use crate::config::Config;
+use crate::config::{Config, ConfigSource};
 use crate::exit::Failure;
 use crate::up::System;
 use crate::up::backup::layout;

@@ -10,9 +10,9 @@ use seawall_policy::Wall;
 use serde_json::json;
 
 use super::table;
-use crate::cli::ConfigSource;
 use crate::cmd::http::ApiClient;
 use crate::cmd::terminal::escape;
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 use crate::input::read_text;
 

@@ -17,7 +17,7 @@ use seawall_balancer::api::Routes;
 
 use super::http::{ApiClient, ServerArgs, block_on, decode};
 use super::terminal::table;
-use crate::cli::ConfigSource;
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 
 /// Above the admin port's own deadline, so that its error arrives first.

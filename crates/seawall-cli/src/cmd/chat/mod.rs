@@ -21,8 +21,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use seawall_policy::duration;
 
-use crate::cli::ConfigSource;
 use crate::cmd::http::{ApiClient, ServerArgs};
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 use client::ChatClient;
 

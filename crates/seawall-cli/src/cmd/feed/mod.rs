@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::ConfigSource;
 use crate::cmd::http::{ApiClient, ServerArgs, block_on};
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 use client::FeedClient;
 

@@ -17,8 +17,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use seawall_graph::id::Id;
 
-use crate::cli::ConfigSource;
 use crate::cmd::http::{ApiClient, ServerArgs, block_on};
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);

@@ -15,9 +15,8 @@ use seawall_net::tls::{ClientOptions, client_config};
 use seawall_net::transport::{Connector, Stream};
 
 use super::{Address, bearer_from_file};
-use crate::cli::ConfigSource;
 use crate::cmd::terminal::escape;
-use crate::config::Config;
+use crate::config::{Config, ConfigSource};
 use crate::exit::Failure;
 
 const CA_VARIABLE: &str = "SEAWALL_CA_FILE";

@@ -25,7 +25,7 @@ use clap::{Args, Subcommand};
 use self::edit::Selection;
 use super::confirm::Confirm;
 use super::http::{ApiClient, ServerArgs, block_on};
-use crate::cli::ConfigSource;
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

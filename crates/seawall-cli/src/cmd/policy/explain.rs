@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use toml::Table;
 
 use super::print;
-use crate::cli::ConfigSource;
+use crate::config::ConfigSource;
 use crate::config::policies::{policy_keys, read};
 use crate::exit::Failure;
 

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use crate::cli::ConfigSource;
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 
 #[derive(Subcommand)]

@@ -23,8 +23,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use crate::cli::ConfigSource;
 use crate::cmd::http::{self, ApiClient, ServerArgs};
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 use client::RegistryClient;
 

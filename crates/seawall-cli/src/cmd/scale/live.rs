@@ -10,9 +10,9 @@ use seawall_policy::Wall;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::cli::ConfigSource;
 use crate::cmd::http::{ApiClient, ServerArgs, block_on, encode_segment};
 use crate::cmd::terminal::{escape, table};
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 
 const TIMEOUT: Duration = Duration::from_secs(20);

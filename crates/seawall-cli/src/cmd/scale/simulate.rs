@@ -11,9 +11,8 @@ use seawall_policy::duration;
 use seawall_policy::file::Set;
 use serde_json::{Value, json};
 
-use crate::cli::ConfigSource;
 use crate::cmd::terminal;
-use crate::config::policies;
+use crate::config::{ConfigSource, policies};
 use crate::exit::Failure;
 use crate::input::{EncodingArg, InputFile, ValueArgs, positive};
 

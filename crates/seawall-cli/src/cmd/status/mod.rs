@@ -15,8 +15,7 @@ use self::observe::Observer;
 use self::report::Report;
 use super::peers::{self, PeerClient};
 use super::terminal::print;
-use crate::cli::ConfigSource;
-use crate::config::Config;
+use crate::config::{Config, ConfigSource};
 use crate::exit::Failure;
 use crate::up::System;
 

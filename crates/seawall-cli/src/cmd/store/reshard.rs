@@ -15,9 +15,9 @@ use seawall_store::moving::{MoveFailpoints, Plan, Progress, Reshard, ShardInfo, 
 use serde_json::{Value, json};
 
 use super::{StepArgs, failed, print_reports, progress_bar, update_progress};
-use crate::cli::ConfigSource;
 use crate::cmd::terminal::{json as json_line, print_line};
 use crate::config;
+use crate::config::ConfigSource;
 use crate::config::sharded::{SETS, set_names};
 use crate::exit::Failure;
 use crate::up::random_seed;

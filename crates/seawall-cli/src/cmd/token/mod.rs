@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::http::ServerArgs;
 use super::terminal::{self, escape};
 use super::time::{TimeArg, ZoneArg};
-use crate::cli::ConfigSource;
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 
 const NAME_LEN_MAX: usize = 64;

@@ -10,9 +10,9 @@ use seawall_net::access::Token;
 use serde::Deserialize;
 
 use super::Store;
-use crate::cli::ConfigSource;
 use crate::cmd::http::{ApiClient, ServerArgs, block_on, decode as decode_json, encode_segment};
 use crate::cmd::registry::client::{RegistryClient, decode};
+use crate::config::ConfigSource;
 use crate::exit::Failure;
 
 /// Longer than the 7 s that the registry itself waits for a leader.

@@ -4,9 +4,8 @@ use std::path::Path;
 
 use seawall_balancer::config::{Algorithm, ProbeKind};
 
-use crate::cli::ConfigSource;
-use crate::config::Config;
 use crate::config::compare::Settings;
+use crate::config::{Config, ConfigSource};
 use crate::exit::Failure;
 
 const SHOP: &str = "[app.shop]\ncommand = ['sh']\n";

@@ -20,8 +20,7 @@ use seawall_policy::Clock;
 use serde_json::json;
 
 use super::RunArgs;
-use crate::cli::ConfigSource;
-use crate::config::Config;
+use crate::config::{Config, ConfigSource};
 use crate::exit::Failure;
 
 const DEFAULT_DATA: &str = "./seawall-data";
