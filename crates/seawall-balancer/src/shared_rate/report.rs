@@ -15,7 +15,7 @@ use seawall_policy::placement::hash;
 use seawall_policy::{Clock, Mono};
 use serde::{Deserialize, Serialize};
 
-use super::{CLIENTS_MAX, SharedRate};
+use super::limiter::{CLIENTS_MAX, SharedRate};
 use crate::exchange::Balancer;
 use crate::table::{RouteEntry, Table};
 

@@ -16,8 +16,8 @@ use seawall_net::resolve::Resolver;
 use seawall_net::telemetry::Counter;
 use seawall_policy::Mono;
 
+use super::limiter::{PEERS_MAX, REPORT_INTERVAL};
 use super::report::Report;
-use super::{PEERS_MAX, REPORT_INTERVAL};
 use crate::exchange::Balancer;
 
 /// Bounds the reports in flight to a silent peer at ten.
