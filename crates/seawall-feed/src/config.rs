@@ -10,8 +10,6 @@ use seawall_policy::rate::{self, Per, Rate};
 use seawall_policy::{breaker, degradation, duration, size};
 use serde::{Deserialize, Serialize};
 
-use crate::roles::Role;
-
 /// Maximum shard count. Every process keeps one file open per shard.
 const SHARDS_MAX: u32 = 1024;
 /// Minimum cache size: a few hundred feeds.
@@ -84,6 +82,18 @@ pub struct Config {
 
 fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
     Config::default().listener.overlay(input)
+}
+
+/// The key `feed.role`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    #[default]
+    All,
+    /// Everything but the ranker.
+    Api,
+    /// Only the ranker. The process owns no ranges and needs no graph.
+    Ranker,
 }
 
 impl Default for Config {

@@ -87,8 +87,7 @@ use crate::rank::server::VersionedModel;
 use crate::service::Service;
 use crate::storage::{OWNERSHIP, Storage};
 
-pub use config::Config;
-pub use roles::Role;
+pub use config::{Config, Role};
 
 /// The name of this system in the registry and the configuration.
 pub const NAME: &str = "feed";

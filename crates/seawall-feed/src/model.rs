@@ -127,6 +127,9 @@ pub struct Item {
     pub your_reaction: Option<Reaction>,
 }
 
+/// The `kind` of a post with pictures.
+pub(crate) const PICTURES_KIND: &str = "photo";
+
 /// A picture of a post.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Picture {

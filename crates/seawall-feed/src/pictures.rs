@@ -30,8 +30,6 @@ use crate::storage::{Storage, hk_user};
 pub(crate) const PICTURES_MAX: usize = 4;
 /// Characters of a description.
 pub(crate) const ALT_MAX: usize = 1500;
-/// The `kind` of a post with pictures.
-pub(crate) const KIND: &str = "photo";
 /// The start of the path of every picture.
 pub(crate) const PREFIX: &str = "/media";
 pub(crate) const UPLOAD_PATH: &str = "/api/v1/pictures";

@@ -15,25 +15,12 @@ use seawall_net::listeners::Bound;
 use seawall_net::ops::Ops;
 use seawall_net::problem::Problem;
 use seawall_net::server::Server;
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::home::rank::SERVICE;
 use crate::stack::PortHandler;
 use crate::storage::Storage;
 use crate::{Config, NAME};
-
-/// The key `feed.role`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    #[default]
-    All,
-    /// Everything but the ranker.
-    Api,
-    /// Only the ranker. The process owns no ranges and needs no graph.
-    Ranker,
-}
 
 /// Serves the ranker, if this process has one.
 pub(crate) fn serve_ranker(

@@ -30,18 +30,16 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Query, Request};
-use axum::handler::Handler;
 use axum::response::{IntoResponse, Response};
-use axum::{Json, Router};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 use seawall_accounts::Accounts;
-use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
 use seawall_net::telemetry::Gauge;
@@ -63,6 +61,7 @@ use crate::service::{ListCursor, PAGE_SIZE, PAGE_SIZE_MAX, Service};
 pub use accounts::AccountLink;
 pub use operator::{ModelInfo, NewModel, UseModel};
 pub use posts::{NewComment, NewPost, ReactRequest};
+pub(crate) use routes::router;
 pub use users::{NewUser, ProfileUpdate, SignUpResponse, Token, TokenOptions};
 
 /// The start of the paths that the server admits only operators to.
@@ -106,11 +105,6 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
         _ if is_read => Priority::P0,
         _ => Priority::P1,
     }
-}
-
-/// Builds the API router, without fallbacks. `sign_ups` limits sign-ups per address.
-pub(crate) fn router(sign_ups: RateLimitLayer) -> Router<Arc<Api>> {
-    routes::routes(users::sign_up.layer(sign_ups)).router()
 }
 
 /// Fallback for unknown paths.

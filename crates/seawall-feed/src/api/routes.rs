@@ -3,8 +3,10 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use axum::Router;
 use axum::handler::Handler;
 use seawall_net::degradation::LadderReport;
+use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::openapi::{Document, JSON, Operation};
 use seawall_net::routes::Routes;
 use utoipa::openapi::{Array, ObjectBuilder, Ref, RefOr, Schema, Type};
@@ -26,6 +28,11 @@ use crate::model::{
 const PUBLIC: &[&str] = &["", "token"];
 /// Security of an operator endpoint.
 pub(super) const OPERATOR: &[&str] = &["", "exposure"];
+
+/// Builds the API router, without fallbacks. `sign_ups` limits sign-ups per address.
+pub(crate) fn router(sign_ups: RateLimitLayer) -> Router<Arc<Api>> {
+    routes(users::sign_up.layer(sign_ups)).router()
+}
 
 /// All routes, including `/openapi.json`. `sign_up` is passed in so that the caller can rate-limit it.
 pub(super) fn routes<T: 'static>(sign_up: impl Handler<T, Arc<Api>>) -> Routes<Arc<Api>> {

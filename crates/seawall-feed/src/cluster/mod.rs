@@ -30,7 +30,7 @@ use seawall_policy::deadline::Deadline;
 use crate::api::{self, Api};
 use crate::id::Id;
 use crate::service::Service;
-use crate::storage::hk_user;
+pub use crate::storage::range_of;
 
 /// The prefix of the routes that only other feed processes may call.
 pub(crate) const PEER_PATHS: &str = "/-/owner/";
@@ -40,12 +40,6 @@ pub(crate) const PAGES_PATH: &str = "/-/owner/pages";
 pub(crate) const REPORT_PATH: &str = "/-/ownership";
 /// How long a process that gains ranges waits for its graph follower, before it tries again.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The range whose owner serves a user.
-#[must_use]
-pub fn range_of(user: Id) -> Range {
-    Range::of(hk_user(user))
-}
 
 /// Whether this process serves a user at this instant.
 #[must_use]

@@ -5,6 +5,7 @@ use seawall_net::resp::{Replies, Value};
 use super::{next_reply, unexpected_reply};
 use crate::error::FeedError;
 use crate::id::Id;
+use crate::model::PICTURES_KIND;
 use crate::rank::DecayedCounts;
 use crate::time::Timestamp;
 
@@ -87,7 +88,7 @@ pub fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
             b"about" => about = value.text(),
             b"picture" => avatar = value.text().and_then(crate::avatars::parse_path),
             b"private" => is_locked = value.text() != Some("false"),
-            b"kind" => has_pictures = value.text() == Some(crate::pictures::KIND),
+            b"kind" => has_pictures = value.text() == Some(PICTURES_KIND),
             b"url" => url = value.text(),
             b"author" => author = value.number().and_then(|id| Id::try_from(id).ok()),
             b"edited" => edited = value.number().and_then(|at| u32::try_from(at).ok()),

@@ -11,7 +11,7 @@ use crate::error::FeedError;
 use crate::graph::{End, Object, Post, RETRY_AFTER, RequestKey, Write, edge_time, edges, query};
 use crate::home::hydrate::Celebrities;
 use crate::id::Id;
-use crate::model::{CachedItem, NewPicture, Reaction, Timeline};
+use crate::model::{CachedItem, NewPicture, PICTURES_KIND, Reaction, Timeline};
 use crate::pictures::{self, ALT_MAX, PICTURES_MAX};
 use crate::storage::{Job, NotificationKind, Priority};
 use crate::text::normalize_newlines;
@@ -106,7 +106,7 @@ impl Service {
     ) -> Result<Id, FeedError> {
         let graph = &self.deps.graph;
         let id = author.to_string();
-        let kind = content.has_pictures(false).then_some(pictures::KIND);
+        let kind = content.has_pictures(false).then_some(PICTURES_KIND);
         let fields =
             [("text", Some(content.text)), ("url", content.url), ("author", Some(&*id)), ("kind", kind)];
         if kind.is_none() {
@@ -210,7 +210,7 @@ impl Service {
             self.check_pictures(user, pictures).await?;
             self.set_pictures(user, post, pictures).await?;
         }
-        let kind = content.has_pictures(had_pictures).then_some(pictures::KIND);
+        let kind = content.has_pictures(had_pictures).then_some(PICTURES_KIND);
         let now = self.now().to_string();
         let fields =
             [("text", Some(content.text)), ("url", content.url), ("edited", Some(&*now)), ("kind", kind)];

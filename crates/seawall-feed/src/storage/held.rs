@@ -4,8 +4,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::{Batch, Op, Sql};
 
 use super::notifications::{add_op, trim_op};
-use super::{Scan, Storage, StorageError, StoredNotification, hk_user};
-use crate::cluster::range_of;
+use super::{Scan, Storage, StorageError, StoredNotification, hk_user, range_of};
 use crate::id::Id;
 
 const HOLD: Sql = Sql {

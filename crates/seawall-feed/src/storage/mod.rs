@@ -24,6 +24,7 @@ pub(crate) mod user_tables;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_cluster::ownership::Range;
 use seawall_net::host::{Fault, Host};
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
@@ -138,6 +139,12 @@ impl Storage {
 
 async fn read_shard(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Result<Rows, StorageError> {
     shard.query(sql, args, READ_TIMEOUT).await
+}
+
+/// The range whose owner serves a user.
+#[must_use]
+pub fn range_of(user: Id) -> Range {
+    Range::of(hk_user(user))
 }
 
 /// The shard-key hash of a user's rows.

@@ -12,8 +12,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::{Batch, IdempotencyKey, Op, Sql};
 use serde::{Deserialize, Serialize};
 
-use super::{Storage, StorageError, read_shard};
-use crate::cluster::range_of;
+use super::{Storage, StorageError, range_of, read_shard};
 use crate::graph::RequestKey;
 use crate::id::Id;
 
