@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::call::Time;
-use crate::follower::EdgeSlice;
+use crate::edges::EdgeSlice;
 use crate::id::Id;
 
 /// The sort key of the last association of a page, written `MICROS-ID2`. It needs neither that association nor its

@@ -239,6 +239,21 @@ impl std::fmt::Debug for Edges {
     }
 }
 
+/// A range of an [`Edges`] buffer, which may be shared with the cache.
+#[derive(Debug, Clone, PartialEq)]
+pub struct EdgeSlice {
+    pub edges: Edges,
+    pub first: usize,
+    pub len: usize,
+}
+
+impl EdgeSlice {
+    /// Iterates newest first.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = EdgeRef<'_>> {
+        self.edges.slice(self.first..self.first + self.len)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

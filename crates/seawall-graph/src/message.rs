@@ -67,6 +67,13 @@ pub struct FillRequest {
     pub critical: bool,
 }
 
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FillResponse {
+    pub state: KeyState,
+    /// Whether the state may be stale: the shard is unavailable, so it came from the cache.
+    pub is_stale: bool,
+}
+
 /// Reads a range beyond the cached head of a list from the store. The result is not cached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeQuery {

@@ -12,9 +12,8 @@ use tokio::sync::oneshot;
 use super::entry::HashedKey;
 use super::{Cache, Requirement, seconds};
 use crate::call::{GraphError, Key, Version};
-use crate::leader::FillResponse;
 use crate::limits::FILL_ATTEMPTS_MAX;
-use crate::message::{KeyState, ListHead};
+use crate::message::{FillResponse, KeyState, ListHead};
 use seawall_policy::Mono;
 
 /// Maximum times a caller joins a fill whose result does not meet its requirement.

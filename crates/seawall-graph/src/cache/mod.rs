@@ -27,8 +27,7 @@ use seawall_policy::Mono;
 
 use crate::call::{AssocType, Key, ObjectType, Version};
 use crate::id::Id;
-use crate::leader::FillResponse;
-use crate::message::{Change, KeyState, ListHead, ObjectState};
+use crate::message::{Change, FillResponse, KeyState, ListHead, ObjectState};
 use entry::{Entry, HashedKey};
 use segment::Segment;
 

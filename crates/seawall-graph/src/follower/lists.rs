@@ -1,10 +1,10 @@
 //! Association list queries: served from the cached head (the newest edges) if it covers them, and otherwise
 //! from the store.
 
-use super::{EdgeSlice, Follower, ReadOptions, ReadResult, fill_missing, fresh};
+use super::{Follower, ReadOptions, ReadResult, fill_missing, fresh};
 use crate::call::{AssocType, GraphError, Key, Time};
 use crate::cursor::EdgeCursor;
-use crate::edges::{EdgeRef, Edges};
+use crate::edges::{EdgeRef, EdgeSlice, Edges};
 use crate::id::Id;
 use crate::limits::{HEAD_INITIAL, HEAD_MAX, OFFSET_MAX};
 use crate::message::{ListHead, PointQuery, RangeQuery};
@@ -283,11 +283,6 @@ impl EdgeSlice {
         }
         let edges = select(&head.edges, targets, high, low);
         Some(EdgeSlice { first: 0, len: edges.len(), edges })
-    }
-
-    /// Iterates newest first.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = EdgeRef<'_>> {
-        self.edges.slice(self.first..self.first + self.len)
     }
 }
 

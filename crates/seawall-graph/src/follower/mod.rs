@@ -33,11 +33,12 @@ use tokio::time::timeout;
 use crate::cache::{Cache, CacheUsage, Lookup, PREFETCH_MAX, Requirement};
 use crate::call::{AssocType, GraphError, Key, ObjectType, Version, WriteRequest};
 use crate::config::Config;
-use crate::edges::Edges;
 use crate::id::Id;
-use crate::leader::{FillResponse, Upstream};
+use crate::leader::Upstream;
 use crate::limits::MULTI_GET_BYTES_MAX;
-use crate::message::{Change, ChangeRecord, Changeset, FillRequest, KeyState, ListHead, ObjectState};
+use crate::message::{
+    Change, ChangeRecord, Changeset, FillRequest, FillResponse, KeyState, ListHead, ObjectState,
+};
 use crate::metrics::Metrics;
 use crate::schema::Schema;
 use crate::ticket::Ticket;
@@ -66,14 +67,6 @@ pub struct ReadResult<T> {
     pub value: T,
     /// Whether the value may be stale because the shard is unavailable.
     pub is_stale: bool,
-}
-
-/// A range of an [`Edges`] buffer, which may be shared with the cache.
-#[derive(Debug, Clone, PartialEq)]
-pub struct EdgeSlice {
-    pub edges: Edges,
-    pub first: usize,
-    pub len: usize,
 }
 
 /// A cache in front of a leader.

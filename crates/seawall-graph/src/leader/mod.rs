@@ -58,7 +58,7 @@ use crate::config::Config;
 use crate::degradation::{Degradation, STEP_INTERVAL, ShardStatus};
 use crate::edges::Edges;
 use crate::id::Id;
-use crate::message::{Changeset, FillRequest, KeyState, PointQuery, RangeQuery};
+use crate::message::{Changeset, FillRequest, FillResponse, PointQuery, RangeQuery};
 use crate::metrics::Metrics;
 use crate::peer::{Peers, Request, Response};
 use crate::schema::{Schema, TypesInUse};
@@ -66,13 +66,6 @@ use crate::storage::{ChangeBatch, Storage, StorageError};
 use crate::unique::IndexId;
 
 const READ_RETRY_MS: u64 = 1000;
-
-#[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct FillResponse {
-    pub state: KeyState,
-    /// Whether the state may be stale: the shard is unavailable, so it came from the cache.
-    pub is_stale: bool,
-}
 
 /// A follower's handle to the leaders, of which one is in its own process. Cheap to clone.
 #[derive(Clone)]

@@ -11,12 +11,12 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::Freshness;
 use tokio::time::timeout;
 
-use super::{FillResponse, Leader};
+use super::Leader;
 use crate::cache::Requirement;
 use crate::call::{GraphError, Key, Version};
 use crate::degradation::CallKind;
 use crate::edges::Edges;
-use crate::message::{FillRequest, KeyState, PointQuery, RangeQuery};
+use crate::message::{FillRequest, FillResponse, KeyState, PointQuery, RangeQuery};
 use crate::metrics::FillOutcome;
 use crate::storage::StorageError;
 

@@ -10,11 +10,11 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::Position;
 use tokio::time::{sleep, timeout};
 
+use super::Leader;
 use super::writes::write_error;
-use super::{FillResponse, Leader};
 use crate::call::{GraphError, Idempotency, Key, Placement, Version, Write, WriteRequest};
 use crate::id::Id;
-use crate::message::{Changeset, FillRequest, KeyState};
+use crate::message::{Changeset, FillRequest, FillResponse, KeyState};
 use crate::metrics::WriteOutcome;
 use crate::peer::{Request, Response};
 use crate::schema::Schema;

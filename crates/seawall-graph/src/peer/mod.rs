@@ -23,8 +23,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::client::Peers;
 pub(crate) use self::server::accept;
 use crate::call::{GraphError, Key, Version, WriteRequest};
-use crate::leader::FillResponse;
-use crate::message::{Changeset, FillRequest};
+use crate::message::{Changeset, FillRequest, FillResponse};
 use crate::storage::EdgeKey;
 use crate::transaction::{Transaction, TransactionResult};
 

@@ -7,8 +7,8 @@ use seawall_graph::Config;
 use seawall_graph::call::{
     AssocType, Data, GraphError, Key, Placement, Time, Version, Write, WriteRequest, WriteResult,
 };
-use seawall_graph::edges::{EdgeRef, Edges};
-use seawall_graph::follower::{EdgeSlice, Follower, ReadOptions, ReadResult};
+use seawall_graph::edges::{EdgeRef, EdgeSlice, Edges};
+use seawall_graph::follower::{Follower, ReadOptions, ReadResult};
 use seawall_graph::id::Id;
 use seawall_graph::leader::Upstream;
 use seawall_graph::limits::{HEAD_INITIAL, HEAD_MAX, MULTI_GET_BYTES_MAX, TICKET_KEYS_MAX};

@@ -13,8 +13,8 @@ use seawall_graph::call::{
     WriteResult,
 };
 use seawall_graph::id::{Id, LogicalShard};
-use seawall_graph::leader::{FillResponse, Upstream};
-use seawall_graph::message::{Changeset, FillRequest, KeyState, ListHead, ObjectState};
+use seawall_graph::leader::Upstream;
+use seawall_graph::message::{Changeset, FillRequest, FillResponse, KeyState, ListHead, ObjectState};
 use seawall_graph::schema::{Schema, encode_text};
 use seawall_graph::storage;
 use seawall_net::host::{End, Fault, Host, Running};

@@ -23,7 +23,8 @@ use super::{
 use crate::api::ids::IdFormat;
 use crate::call::{Time, Write, WriteResult};
 use crate::cursor::EdgeCursor;
-use crate::follower::{EdgeSlice, ReadResult};
+use crate::edges::EdgeSlice;
+use crate::follower::ReadResult;
 use crate::limits::{PAGE_DEFAULT, POINT_QUERY_MAX};
 use crate::schema::AssocKind;
 

@@ -5,7 +5,8 @@ use seawall_net::resp::{Protocol, Reply};
 use super::parse::TimeUnit;
 use crate::api::ids::IdFormat;
 use crate::call::{AssocType, Key, Object, ObjectType, Time, Version};
-use crate::follower::{EdgeSlice, RecentChanges};
+use crate::edges::EdgeSlice;
+use crate::follower::RecentChanges;
 use crate::message::ObjectState;
 use crate::schema::{Field, FieldType, FieldValue, Schema, decode_value, raw_fields};
 
