@@ -5,8 +5,8 @@ use std::time::Duration;
 use seawall_net::listener_config::ListenerConfig;
 use seawall_net::systems::LINKS;
 use seawall_policy::{breaker, duration, rate};
-use seawall_store::Spread;
 use seawall_store::cache::Redis;
+use seawall_store::{Spread, limits};
 use serde::{Deserialize, Serialize};
 use url::Url;
 
@@ -24,6 +24,9 @@ const URL_LEN_MAX: usize = 8192;
 const CDN_TTL_MAX: Duration = Duration::from_secs(3600);
 /// Maximum `body_max`.
 const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// An idle primary commits only every [`limits::REGISTRATION_EVERY`], and that commit needs time to arrive.
+const LAG_MAX_MIN: Duration = limits::REGISTRATION_EVERY.saturating_add(Duration::from_secs(5));
 
 /// The `[links]` section.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -129,7 +132,7 @@ impl Config {
         let mut errors = self.listener.check("links");
         errors.extend(notifications::check(self));
         errors.extend(self.abuse.check());
-        errors.extend(crate::edge::check(self));
+        errors.extend(check_redirect_only(self));
         let mut require = |ok: bool, key: &str, message: &str| {
             if !ok {
                 errors.push(format!("links.{key}: {message}"));
@@ -220,6 +223,23 @@ impl Config {
             && url.fragment().is_none();
         is_origin.then(|| url.host_str().map(str::to_owned)).flatten()
     }
+}
+
+/// The errors in the keys of redirect-only mode.
+fn check_redirect_only(config: &Config) -> Vec<String> {
+    let mut errors = Vec::new();
+    if config.standby_lag_max < LAG_MAX_MIN {
+        let min = LAG_MAX_MIN.as_secs();
+        let every = limits::REGISTRATION_EVERY.as_secs();
+        errors.push(format!(
+            "links.standby_lag_max: use \"{min}s\" or more; an idle primary shows only every {every} s that it is there"
+        ));
+    }
+    if config.redirect_only && !config.redis.url.is_empty() {
+        let reason = "what a standby lacks must not reach a cache that other processes trust";
+        errors.push(format!("links.redis.url: leave it empty with links.redirect_only; {reason}"));
+    }
+    errors
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use seawall_net::host::Host;
 use seawall_net::problem::Problem;
-use seawall_store::{Files, ShardSet, limits};
+use seawall_store::{Files, ShardSet};
 
 use crate::analytics;
 use crate::config::Config;
@@ -27,8 +27,6 @@ pub const SERVICE: &str = "links-edge";
 
 /// A generated code has no change event, so only this ends a "not found" from before the standby had the link.
 const NOT_FOUND_TTL_EDGE: Duration = Duration::from_secs(1);
-/// An idle primary commits only every [`limits::REGISTRATION_EVERY`], and that commit needs time to arrive.
-const LAG_MAX_MIN: Duration = limits::REGISTRATION_EVERY.saturating_add(Duration::from_secs(5));
 const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Config {
@@ -46,22 +44,6 @@ impl Config {
     pub(crate) fn not_found_ttl(&self) -> Duration {
         if self.redirect_only { NOT_FOUND_TTL_EDGE } else { NOT_FOUND_TTL }
     }
-}
-
-/// The errors in this mode's keys.
-pub(crate) fn check(config: &Config) -> Vec<String> {
-    let mut errors = Vec::new();
-    if config.standby_lag_max < LAG_MAX_MIN {
-        let (min, every) = (LAG_MAX_MIN.as_secs(), limits::REGISTRATION_EVERY.as_secs());
-        errors.push(format!(
-            "links.standby_lag_max: use \"{min}s\" or more; an idle primary shows only every {every} s that it is there"
-        ));
-    }
-    if config.redirect_only && !config.redis.url.is_empty() {
-        let reason = "what a standby lacks must not reach a cache that other processes trust";
-        errors.push(format!("links.redis.url: leave it empty with links.redirect_only; {reason}"));
-    }
-    errors
 }
 
 /// The analytics settings for a process whose links are in `links`. Clicks cannot be kept with links on a database
@@ -137,6 +119,8 @@ pub(crate) fn watch_lag(shards: &ShardSet, degradation: &Degradation, config: &C
 
 #[cfg(test)]
 mod tests {
+    use seawall_store::limits;
+
     use super::*;
 
     #[test]

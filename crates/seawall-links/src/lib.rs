@@ -22,6 +22,7 @@ pub mod abuse;
 pub mod allocator;
 pub mod analytics;
 pub mod api;
+mod authenticator;
 pub mod caller;
 pub mod codes;
 mod compat;

@@ -7,7 +7,7 @@ use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::abuse::FollowUp;
+use crate::abuse::Signals;
 use crate::name::Name;
 use crate::visitor::Device;
 
@@ -235,5 +235,25 @@ impl Verdict {
     #[must_use]
     pub fn parse(text: &str) -> Option<Verdict> {
         [Verdict::Held, Verdict::Blocked, Verdict::Approved].into_iter().find(|v| v.as_str() == text)
+    }
+}
+
+/// What is left to check of a link. It is stored in the link's row, so it is committed with the link and moves with it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FollowUp {
+    /// When the sweep looks at the link next.
+    pub due_at: Wall,
+    /// The reputation service has yet to judge its targets.
+    pub needs_lookup: bool,
+    /// The service has judged them, and is asked again. A hold of such a link is the service's, and ends with its match.
+    pub needs_recheck: bool,
+    /// Its signals, if a surge of clicks would bring it to the threshold.
+    pub watched: Option<Signals>,
+}
+
+impl FollowUp {
+    /// `None` if nothing is left.
+    pub(crate) fn if_needed(self) -> Option<FollowUp> {
+        (self.needs_lookup || self.needs_recheck || self.watched.is_some()).then_some(self)
     }
 }

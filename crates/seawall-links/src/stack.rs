@@ -20,7 +20,7 @@ use seawall_net::layer::rate::RateLimitLayer;
 use seawall_policy::priority::Priority;
 
 use crate::api::{self, Api, problems};
-use crate::caller::{self, Authenticator};
+use crate::authenticator::{self, Authenticator};
 use crate::config::Config;
 use crate::redirect::{self, Redirects};
 use crate::service::Service;
@@ -71,7 +71,7 @@ pub fn router(redirects: Arc<Redirects>, service: &Arc<Service>, config: &Config
     }
     api::routes(&creates)
         .router()
-        .route_layer(from_fn_with_state(authenticator.clone(), caller::identify))
+        .route_layer(from_fn_with_state(authenticator.clone(), authenticator::identify))
         .with_state(api.clone())
         .merge(compat::router(api.clone(), &creates))
         .merge(pages::router(api, authenticator, &creates, host))

@@ -26,17 +26,17 @@ use std::sync::Arc;
 use seawall_net::host::{Fault, Host};
 use seawall_net::layer::rate::client_key;
 use seawall_net::telemetry::Counter;
+use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::placement::hash;
 use seawall_policy::rate::{Keyed, Per, Policy, Rate};
-use seawall_policy::{Clock, Wall};
 
 use self::blocklist::Blocklist;
 use self::recheck::Allowance;
 use self::reputation::{Finding, Reputation};
 use self::score::Signal;
 use crate::caller::Caller;
-use crate::link::{Review, StoredLink, Verdict};
+use crate::link::{FollowUp, Review, StoredLink, Verdict};
 use crate::service::LinkError;
 
 pub use config::{Config, Creators, Protocol, ReputationConfig};
@@ -49,26 +49,6 @@ pub use types::{REASON_LEN_MAX, ReviewRequest};
 const BURST_LINKS: u32 = 30;
 const BURST_REFILL_PER_MINUTE: u32 = 3;
 const BURST_KEYS_MAX: u32 = 16_384;
-
-/// What is left to check of a link. It is stored in the link's row, so it is committed with the link and moves with it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FollowUp {
-    /// When the sweep looks at the link next.
-    pub due_at: Wall,
-    /// The reputation service has yet to judge its targets.
-    pub needs_lookup: bool,
-    /// The service has judged them, and is asked again. A hold of such a link is the service's, and ends with its match.
-    pub needs_recheck: bool,
-    /// Its signals, if a surge of clicks would bring it to the threshold.
-    pub watched: Option<Signals>,
-}
-
-impl FollowUp {
-    /// `None` if nothing is left.
-    fn if_needed(self) -> Option<FollowUp> {
-        (self.needs_lookup || self.needs_recheck || self.watched.is_some()).then_some(self)
-    }
-}
 
 pub struct Abuse {
     pub scanning: ScanLimit,

@@ -13,9 +13,9 @@ use seawall_policy::deadline::Deadline;
 
 use super::reputation::Finding;
 use super::score::Signal;
-use super::{Abuse, Creators, FollowUp, hold, is_held, recheck};
+use super::{Abuse, Creators, hold, is_held, recheck};
 use crate::caller::Caller;
-use crate::link::StoredLink;
+use crate::link::{FollowUp, StoredLink};
 use crate::service::{LinkError, Service};
 
 const INTERVAL: Duration = Duration::from_secs(5);

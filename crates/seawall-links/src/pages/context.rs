@@ -15,7 +15,8 @@ use seawall_policy::deadline::Deadline;
 
 use super::{HOME, NAVIGATION, SITE};
 use crate::api::{Api, problem};
-use crate::caller::{self, Authenticator, Caller};
+use crate::authenticator::Authenticator;
+use crate::caller::{self, Caller};
 use crate::keys;
 use crate::service::{LinkError, Service};
 

@@ -20,7 +20,7 @@ use seawall_oidc::Sso;
 use super::HOME;
 use super::context::{Browser, User};
 use crate::api::Api;
-use crate::caller::Authenticator;
+use crate::authenticator::Authenticator;
 
 pub(crate) const SSO_PATH: &str = "/admin/login/sso";
 /// Holds a secret and the URL of the next page.

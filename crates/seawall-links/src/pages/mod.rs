@@ -34,7 +34,7 @@ use seawall_net::page::{self, Site};
 use seawall_net::problem::Problem;
 
 use crate::api::Api;
-use crate::caller::Authenticator;
+use crate::authenticator::Authenticator;
 
 pub(crate) use context::{Page, PageError, Submitted, Unverified};
 pub(crate) use login::{SSO_PATH, offer_home};

@@ -2,6 +2,7 @@
 
 mod create;
 mod cursors;
+mod error;
 mod list;
 mod manage;
 mod resolve;
@@ -21,72 +22,21 @@ use crate::domains::Domains;
 use crate::ids::IdSource;
 use crate::link::StoredLink;
 use crate::metrics::Metrics;
-use crate::name::{self, AliasError, Name};
+use crate::name::{self, Name};
 use crate::notifications::Notifications;
 use crate::password::Passwords;
 use crate::resolution::Resolution;
-use crate::safety::{UrlError, UrlRules};
+use crate::safety::UrlRules;
 use crate::storage::{Storage, StorageError};
 use crate::summary::Summaries;
 use crate::visitor::Geo;
 
 pub use create::{ShortenRequest, Shortened};
 pub use cursors::Cursors;
+pub use error::LinkError;
 pub use list::{Filter, Page};
 pub use manage::Change;
 pub use resolve::Resolved;
-
-#[derive(Debug, PartialEq, Eq)]
-pub enum LinkError {
-    /// The URL is invalid or not allowed.
-    Url(UrlError),
-    /// This host of a target is on the domain blocklist.
-    Blocklisted(String),
-    /// The alias is invalid or reserved.
-    Alias(AliasError),
-    /// Another field has an invalid value.
-    Invalid {
-        field: &'static str,
-        reason: String,
-    },
-    /// The domain is none of these.
-    UnknownDomain(String),
-    /// The caller's key is limited to this domain.
-    DomainNotAllowed(String),
-    AliasTaken,
-    /// The alias belonged to a link that was deleted.
-    AliasDeleted,
-    /// An imported link exists already, and this restriction of it is not the one to import.
-    RestrictionDiffers {
-        code: Name,
-        field: &'static str,
-    },
-    /// The idempotency key was used for another request.
-    KeyReused,
-    /// No link ever had this id, or the caller may not see it.
-    NotFound,
-    Deleted,
-    /// The link has changed since the caller read it, and now has this version.
-    VersionConflict(u32),
-    /// The client has sent too many wrong passwords, and may try again after this long.
-    TooManyAttempts(Duration),
-    /// All codes are used up.
-    Exhausted,
-    Store(StorageError),
-}
-
-impl LinkError {
-    /// Why a new link cannot have the code of this one.
-    pub(crate) fn taken_by(link: &StoredLink) -> LinkError {
-        if link.deleted_at.is_some() { LinkError::AliasDeleted } else { LinkError::AliasTaken }
-    }
-}
-
-impl From<StorageError> for LinkError {
-    fn from(error: StorageError) -> LinkError {
-        LinkError::Store(error)
-    }
-}
 
 /// Link operations on one shard set.
 pub struct Service {

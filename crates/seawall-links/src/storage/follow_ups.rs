@@ -6,8 +6,8 @@ use seawall_store::{Batch, Expect, Freshness, Op, Sql, Value};
 
 use super::row::{self, columns};
 use super::{READ_TIMEOUT, Storage, StorageError};
-use crate::abuse::{FollowUp, Signals};
-use crate::link::StoredLink;
+use crate::abuse::Signals;
+use crate::link::{FollowUp, StoredLink};
 
 const DUE: Sql = Sql {
     name: "links with a due follow-up",
