@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::measures::{self, FAILED_REQUESTS, failed, ordinary, probes};
 use super::{POLL_INTERVAL, play, poll, schedule};
 use crate::scenario::chaos::drill::Drill;
-use crate::scenario::chaos::record::{PlayedEvent, RECOVERY_MAX, Record, Run, Span};
+use crate::scenario::chaos::record::{Check, PlayedEvent, RECOVERY_MAX, Record, Run, Span};
 use crate::scenario::chaos::round::Player;
 use crate::scenario::chaos::schedule::{Action, Kind};
 use crate::scenario::chaos::workload::{Probe, Request, System};
@@ -45,6 +45,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         measures::LOST,
         measures::DUPLICATED,
         measures::WRONG,
+        Target::at_most(Check::SinglePrimary.name(), 0.0, "violations", Check::SinglePrimary.promise()),
         Target::informational(FAILED_REQUESTS, "requests", "the clients do not retry"),
         measures::ACKNOWLEDGED,
     ],
@@ -132,6 +133,8 @@ impl Drill for Failover {
         }
         repeat.record(AFTER_FAULT, Value::longest(after_fault.into_iter()));
         repeat.record(AFTER_PROMOTION, Value::longest(after_promotion.into_iter()));
+
+        repeat.record(Check::SinglePrimary.name(), run.findings.value(Check::SinglePrimary));
 
         let cached = probes(record, Probe::CachedRead);
         repeat.record(CACHED_FAILED, failed(cached.clone()));

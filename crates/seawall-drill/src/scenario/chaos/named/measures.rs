@@ -44,7 +44,7 @@ pub(super) const fn outage_target(name: &'static str, at_most: Option<f64>) -> T
 
 /// The checks that count towards a measure.
 pub(super) fn checks() -> impl Iterator<Item = Check> {
-    [Check::Lost, Check::Doubled].into_iter().chain(CONTRADICTIONS)
+    [Check::Lost, Check::Doubled, Check::SinglePrimary].into_iter().chain(CONTRADICTIONS)
 }
 
 pub(super) fn record_common(run: &Run, repeat: &mut Repeat) {

@@ -27,7 +27,7 @@ const FAILOVER: &str = "failover";
 
 /// Until all faults of a round are injected.
 const INJECTION: Duration = Duration::from_millis(500);
-/// How long a fault lasts after the deletes. Links may take 5 s to notice that its change stream is silent.
+/// How long a fault lasts after the changes. Links may take 5 s to notice that its change stream is silent.
 const OBSERVATION: Duration = Duration::from_secs(6);
 /// Longer than any fault, so that a paused process sees no closed connection.
 const FAULT_MAX: Duration = RECOVERY_MAX.saturating_mul(2);
@@ -78,7 +78,7 @@ struct Partition {
     /// Set while one fault of the round runs the probes, for which the others wait.
     is_probing: Cell<bool>,
     /// They are read until the round ends.
-    deleted: RefCell<Option<CachedItems>>,
+    changed: RefCell<Option<CachedItems>>,
     /// Returns how many were acknowledged.
     late_posts: RefCell<JoinSet<(usize, Probe)>>,
     failovers: RefCell<Vec<Option<Duration>>>,
@@ -119,17 +119,20 @@ impl Drill for Partition {
             self.late_posts.borrow_mut().spawn(async move { (probe.post_late(FAULT_MAX).await, probe) });
             Some(player.now().since(fault.span.start))
         };
-        let (failover, deleted) = tokio::join!(failing_over, items.delete_at(&healthy));
+        let (failover, changed) = tokio::join!(failing_over, items.change_at(&healthy));
         self.failovers.borrow_mut().push(failover);
-        self.deleted.replace(Some(items));
+        self.changed.replace(Some(items));
 
         sleep(OBSERVATION).await;
         self.is_probing.set(false);
-        deleted
+        changed
     }
 
     async fn after_round(&self, player: &Player<'_>, _index: usize) -> Result<(), DrillError> {
-        self.deleted.take();
+        if let Some(items) = self.changed.take() {
+            items.finish().await?;
+        }
+
         let (_, chat) = member(player, self.victim.get() + 1);
         let mut writes =
             Value::NotMeasured("chat accepted no change during a fault, or no read after it".to_owned());

@@ -1,13 +1,16 @@
-//! Items that are in every host's cache when a fault begins, and are deleted at another host while it lasts.
+//! Items that are in every host's cache when a fault begins, and are changed at another host while it lasts.
 //!
 //! They are read at each host's own ports, because a balancer would avoid the faulty one. The reads join the history,
-//! where the checker of stale reads finds them.
+//! where the checker of stale reads finds them. The graph's object is updated, which the history has as the deletion of
+//! its first version. The others are deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use http::Method;
 use seawall_rig::hosts::Host;
+use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -74,7 +77,9 @@ impl CachedItems {
 
         let mut readers = JoinSet::new();
         for item in &items {
-            shared.pool(item.system).add_readable(item.clone());
+            if item.system != System::Graph {
+                shared.pool(item.system).add_readable(item.clone());
+            }
             for host in &access.members {
                 let caller = || direct(&shared, item.system, host);
                 if let Some(caller) = caller() {
@@ -89,23 +94,49 @@ impl CachedItems {
         Ok(CachedItems { shared, items, _readers: readers })
     }
 
-    pub(in crate::scenario::chaos) async fn delete_at(&self, host: &Host) -> Result<(), DrillError> {
+    pub(in crate::scenario::chaos) async fn change_at(&self, host: &Host) -> Result<(), DrillError> {
         let shared = &self.shared;
-        let deletes = self.items.iter().map(async |item| {
+        let changes = self.items.iter().map(async |item| {
             let Some(mut caller) = direct(shared, item.system, host) else { return Ok(()) };
-            retry(async || shared.record_other(shared.items.delete(&mut caller, item).await)).await.map(drop)
+            retry(async || shared.record_other(change(shared, &mut caller, item).await)).await.map(drop)
         });
-        try_join_all(deletes).await.map(drop)
+        try_join_all(changes).await.map(drop)
     }
+
+    /// Deletes the updated object, which the final audit expects to be gone.
+    pub(in crate::scenario::chaos) async fn finish(self) -> Result<(), DrillError> {
+        let mut caller = self.shared.admin(System::Graph);
+        for item in self.items.iter().filter(|item| item.system == System::Graph) {
+            retry(async || succeeded(self.shared.items.delete(&mut caller, item).await)).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn change(shared: &Shared, caller: &mut Caller, item: &Stored) -> Request {
+    if item.system != System::Graph {
+        return shared.items.delete(caller, item).await;
+    }
+    let request = items::begin(caller, Operation::Delete, item);
+    let update = api::request(
+        Method::PATCH,
+        &format!("/v1/objects/{}", item.id),
+        &json!({"set": {"name": "updated"}}),
+    );
+    let result = caller.send(update).await.and_then(|response| api::parse(&response));
+    caller.finish(request, result.map(|_| Some(State::Absent)))
 }
 
 async fn poll(shared: Arc<Shared>, mut caller: Caller, item: Stored, is_consistent: bool) {
     loop {
-        let read = if is_consistent || item.system != System::Registry {
+        let mut read = if is_consistent || item.system != System::Registry {
             shared.items.read(&mut caller, &item).await
         } else {
             read_stale_key(&mut caller, &item).await
         };
+        if item.system == System::Graph && read.state == Some(State::Different) {
+            read.state = Some(State::Absent);
+        }
         shared.history.lock().other_requests.push(read);
         sleep(READ_INTERVAL).await;
     }
@@ -122,7 +153,7 @@ async fn poll_resp(shared: Arc<Shared>, mut caller: Caller, mut client: GraphCli
     loop {
         let request = items::begin(&mut caller, Operation::Read, &item);
         let reply = client.send_once(&["OBJ.GET", &item.id]).await;
-        if reply.is_some_and(|reply| reply.field("version").is_some()) {
+        if reply.and_then(|reply| reply.field("version")?.number()) == Some(1) {
             shared.history.lock().other_requests.push(caller.finish(request, Ok(Some(State::Present))));
         }
         sleep(READ_INTERVAL).await;
