@@ -8,6 +8,7 @@ use std::time::Duration;
 use seawall_policy::Wall;
 
 use crate::Table;
+use crate::options::DELAY_MAX;
 use crate::state::{Queue, Shared};
 
 const LOG_TARGET: &str = "seawall_store::outbox::cleanup";
@@ -54,6 +55,10 @@ async fn clean<T: Table>(shared: &Shared<T>, queue: &Queue<T>, totals: &mut Tota
     let table = &queue.table;
     let now = shared.clock.wall();
     let ago = |time: Duration| Wall(now.0.saturating_sub(time.as_millis().try_into().unwrap_or(i64::MAX)));
+    // Only a clock that was ahead schedules a message for later than this.
+    let wait_max = options.timeout.saturating_add(2 * DELAY_MAX);
+    let horizon = Wall(now.0.saturating_add(wait_max.as_millis().try_into().unwrap_or(i64::MAX)));
+
     for (destination, counts) in table.counts().await? {
         queue.may_have_rows.store(true, Ordering::Relaxed);
         totals.pending += counts.pending;
@@ -66,6 +71,10 @@ async fn clean<T: Table>(shared: &Shared<T>, queue: &Queue<T>, totals: &mut Tota
         }
         if counts.pending_since.is_some_and(|since| since < ago(options.age_max)) {
             metrics.failed.inc_by(table.expire(&destination, ago(options.age_max)).await?);
+        }
+        if counts.last_due.is_some_and(|due| due > horizon) {
+            table.bring_forward(&destination, horizon).await?;
+            queue.rescheduled.notify_one();
         }
         if counts.failed_since.is_some_and(|since| since < ago(options.failed_kept)) {
             table.delete_failed(&destination, ago(options.failed_kept)).await?;

@@ -67,6 +67,13 @@ pub trait Table: Send + Sync + 'static {
         cutoff: Wall,
     ) -> impl Future<Output = Result<u64, Self::Error>> + Send;
 
+    /// Makes the pending messages that are due after `horizon` due now.
+    fn bring_forward(
+        &self,
+        destination: &str,
+        horizon: Wall,
+    ) -> impl Future<Output = Result<u64, Self::Error>> + Send;
+
     /// Deletes the messages that failed before `cutoff`.
     fn delete_failed(
         &self,
@@ -103,4 +110,6 @@ pub struct Counts {
     pub pending_since: Option<Wall>,
     /// When the oldest failed message failed.
     pub failed_since: Option<Wall>,
+    /// When the last pending message is due.
+    pub last_due: Option<Wall>,
 }

@@ -72,7 +72,8 @@ const COUNTS: Sql = Sql {
     name: "count messages",
     text:
         "SELECT destination, COUNT(CASE WHEN due_at < $1 THEN 1 END), COUNT(CASE WHEN due_at = $1 THEN 1 END),
-                  MIN(CASE WHEN due_at < $1 THEN since END), MIN(CASE WHEN due_at = $1 THEN since END)
+                  MIN(CASE WHEN due_at < $1 THEN since END), MIN(CASE WHEN due_at = $1 THEN since END),
+                  MAX(CASE WHEN due_at < $1 THEN due_at END)
            FROM outbox GROUP BY destination",
 };
 const FAILED: Sql = Sql {
@@ -90,6 +91,12 @@ const EXPIRE: Sql = Sql {
     name: "fail old messages",
     text: "UPDATE outbox SET due_at = $2, since = $4, error = COALESCE(error, 'expired before an attempt')
            WHERE (hk, id) IN (SELECT hk, id FROM outbox WHERE destination = $1 AND due_at < $2 AND since < $3 LIMIT $5)
+           RETURNING hk",
+};
+const BRING_FORWARD: Sql = Sql {
+    name: "bring messages forward",
+    text: "UPDATE outbox SET due_at = $4 WHERE (hk, id) IN
+               (SELECT hk, id FROM outbox WHERE destination = $1 AND due_at < $2 AND due_at > $3 LIMIT $5)
            RETURNING hk",
 };
 const DELETE_FAILED: Sql = Sql {
@@ -246,6 +253,7 @@ impl Table for ShardTable {
                 failed: row.int(2)?.cast_unsigned(),
                 pending_since: row.opt_int(3)?.map(Wall),
                 failed_since: row.opt_int(4)?.map(Wall),
+                last_due: row.opt_int(5)?.map(Wall),
             };
             Ok((row.text(0)?.to_owned(), counts))
         };
@@ -275,6 +283,12 @@ impl Table for ShardTable {
     async fn expire(&self, destination: &str, cutoff: Wall) -> Result<u64, OutboxError> {
         let now = self.clock.wall();
         self.in_chunks(&EXPIRE, vec![destination.into(), NEVER.into(), cutoff.0.into(), now.0.into()]).await
+    }
+
+    async fn bring_forward(&self, destination: &str, horizon: Wall) -> Result<u64, OutboxError> {
+        let due_at = self.clock.wall().min(horizon);
+        let args = vec![destination.into(), NEVER.into(), horizon.0.into(), due_at.0.into()];
+        self.in_chunks(&BRING_FORWARD, args).await
     }
 
     async fn delete_failed(&self, destination: &str, cutoff: Wall) -> Result<u64, OutboxError> {

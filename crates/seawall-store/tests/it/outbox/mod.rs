@@ -31,6 +31,7 @@ const CASES: &[(&str, Case<Site>)] = cases![
     failed_messages_are_listed_and_retried,
     messages_without_a_destination_fail_and_are_deleted,
     backlog_limit_drops_the_oldest,
+    corrected_clock_holds_no_message_back,
 ];
 
 #[test]
@@ -129,6 +130,17 @@ async fn retry_after_and_delay_hold_a_message_back(site: &Site) {
     process.wait_for("busy", 0, 0).await;
     process.wait_for("other", 0, 0).await;
     assert!(numbers(&busy).len() == 9 && numbers(&other).contains(&99));
+}
+
+async fn corrected_clock_holds_no_message_back(site: &Site) {
+    let receiver = Receiver::start();
+    site.clock.advance_wall(24 * HOUR);
+    let process = site.process(options(), &[("a", receiver.url(""))]);
+    drop(process.write(HK, process.outbox.enqueue(HK, &["a"], b"1", HOUR / 2)).await);
+
+    site.clock.rewind_wall(24 * HOUR);
+    process.wait_for("a", 0, 0).await;
+    assert_eq!(numbers(&receiver), [1].into());
 }
 
 async fn failed_messages_are_listed_and_retried(site: &Site) {
