@@ -12,15 +12,16 @@ use seawall_store::{Batch, Epoch, Event, Op, Position, RejectReason, Sql, Value,
 use seawall_testkit::fault::proxy::Proxy;
 use seawall_testkit::fault::{Stream, Toxic};
 use seawall_testkit::needs;
+use seawall_testkit::round_trips::RoundTrips;
 use seawall_testkit::servers::pgbouncer::PgBouncer;
 use seawall_testkit::servers::postgres::{Cluster, USER};
 use seawall_testkit::wait::eventually;
 
 use crate::postgres::start_engine;
 use crate::support::{
-    BUSY, Client, Engine, HK, INSERT, READ_ONLY, TestClock, batch, committed_at, conflict, count,
-    increment_with_event, insert, join_all, one, op, rows, sleep_ms, with_events, with_key, with_owner,
-    write_and_wait,
+    BUSY, Client, Engine, HK, INSERT, READ_ONLY, TestClock, batch, committed_at, conflict, count, increment,
+    increment_with_event, insert, is_replay, join_all, one, op, rows, sleep_ms, with_events, with_key,
+    with_owner, write_and_wait, write_as_group,
 };
 
 /// Returns 1 in a transaction that takes one round trip, and 0 in a stepwise one.
@@ -164,6 +165,53 @@ async fn server_makes_every_check_and_encodes_every_value() {
             assert_eq!(e.write(write).await, expected);
         }
         assert_eq!(e.counter().await, 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn conflicts_replays_and_fenced_writes_take_two_round_trips() {
+    needs!(POSTGRES);
+    let server = Cluster::start_new(&[]).await.unwrap();
+    let relay = RoundTrips::start(server.address()).await.unwrap();
+    let e = engine_at(relay.address());
+    e.commit(insert(1)).await;
+    let at = e.commit(increment(1)).await;
+
+    let fenced = WriteOutcome::Rejected(RejectReason::Fenced { current: Epoch(0) });
+    for (name, write, expected) in [
+        ("a conflict", insert(1), conflict(0)),
+        ("a replay", increment(1), WriteOutcome::Committed { at, rows: vec![one(1)], again: true }),
+        ("a fenced write", with_owner(increment(2), Epoch(1)), fenced),
+    ] {
+        relay.assert_at_most(2, name, async || assert_eq!(e.write(write.clone()).await, expected)).await;
+    }
+    assert_eq!(e.counter().await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_commit_in_order_around_those_that_fail() {
+    needs!(POSTGRES);
+    const MANY: Sql = Sql { name: "many rows", text: "SELECT generate_series(1, $1)" };
+    const NESTED: Sql = Sql {
+        name: "not wrappable",
+        text: "WITH gone AS (DELETE FROM item WHERE false) SELECT generate_series(1, $1)",
+    };
+    let (_server, e) = start_engine().await;
+    e.commit(increment(1)).await;
+
+    // Only the first case can commit without a stepwise transaction.
+    for (sql, len) in [(&MANY, 1), (&MANY, limits::ROWS_MAX / 2 + 1), (&NESTED, 1)] {
+        let before = e.counter().await;
+        let conflicting = batch(vec![count(), Op::one(&MANY, vec![Value::Int(0)])]);
+        let returning = batch(vec![count(), op(sql, vec![Value::Int(len as i64)])]);
+        let group = vec![batch(vec![count()]), conflicting, returning, increment(1), batch(vec![count()])];
+        let outcomes = write_as_group(&e, group).await;
+
+        assert_eq!(outcomes[1], conflict(1));
+        assert_eq!(rows(outcomes[2].clone())[1].len(), len);
+        assert!(is_replay(&outcomes[3]));
+        let counts = [0, 2, 4].map(|index| rows(outcomes[index].clone()).remove(0));
+        assert_eq!(counts, [before + 1, before + 2, before + 3].map(one));
     }
 }
 

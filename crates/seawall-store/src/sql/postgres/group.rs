@@ -16,18 +16,14 @@ use seawall_policy::{Mono, Wall};
 
 use super::failure::Failure;
 use super::session::{Call, PipelineOutput, Session, StatementResult, call, call_no_args};
-use super::transaction::{Abort, BEGIN, ROLLBACK, Uncommitted, first_int};
+use super::transaction::{Abort, BEGIN, ROLLBACK, ROLLBACK_TO_SAVEPOINT, SAVEPOINT, Uncommitted, first_int};
 use super::{history, values};
 use crate::job::Job;
 use crate::shard_core::Core;
 use crate::sql::group::{event_body, replay};
 use crate::sql::{ResultBudget, codec, statements};
-use crate::types::{Batch, Epoch, Expect, Position, RejectReason, Sql, WriteOutcome};
+use crate::types::{Batch, Epoch, Expect, Position, RejectReason, WriteOutcome};
 use crate::value::{Rows, Value};
-
-const SAVEPOINT: Sql = Sql { name: "savepoint", text: "SAVEPOINT part" };
-const ROLLBACK_TO_SAVEPOINT: Sql =
-    Sql { name: "roll back to the savepoint", text: "ROLLBACK TO SAVEPOINT part" };
 
 /// A batch and its state within the transaction.
 struct PendingBatch<'a> {

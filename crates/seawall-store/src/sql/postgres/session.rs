@@ -342,12 +342,12 @@ impl Session {
         }
     }
 
-    /// The text to send for a statement that begins or ends a transaction, or notifies.
+    /// The text to send for a statement that begins or ends a transaction, ends a savepoint, or notifies.
     fn control_sql(&self, sql: &Sql) -> Option<Cow<'static, str>> {
         if sql.text.starts_with("BEGIN") {
             return Some(self.begin_sql(sql.text).into());
         }
-        ["COMMIT", "ROLLBACK", "NOTIFY"]
+        ["COMMIT", "ROLLBACK", "RELEASE", "NOTIFY"]
             .iter()
             .any(|word| sql.text.starts_with(word))
             .then_some(sql.text.into())

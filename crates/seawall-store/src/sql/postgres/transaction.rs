@@ -18,6 +18,9 @@ pub(super) const BEGIN_READ: Sql =
 pub(super) const END_READ: Sql = Sql { name: "end a read", text: "COMMIT" };
 pub(super) const COMMIT: Sql = Sql { name: "commit", text: "COMMIT" };
 pub(super) const ROLLBACK: Sql = Sql { name: "roll back", text: "ROLLBACK" };
+pub(super) const SAVEPOINT: Sql = Sql { name: "savepoint", text: "SAVEPOINT part" };
+pub(super) const ROLLBACK_TO_SAVEPOINT: Sql =
+    Sql { name: "roll back to the savepoint", text: "ROLLBACK TO SAVEPOINT part" };
 
 /// Why a transaction was aborted. It had no effect.
 pub(super) enum Abort {

@@ -6,11 +6,20 @@
 //! stamp, COMMIT
 //! ```
 //! All of it is sent at once, so the shard's lock never waits for this process. The server makes every check, and a failed one
-//! rolls the whole group back. The group then runs *stepwise* (see `group`), which finds out what to tell each caller.
+//! rolls the whole group back. If a batch was at fault, the group is sent again with its batches *isolated*: each has a savepoint,
+//! and the server rolls back only those that fail. That costs a subtransaction per batch, so it is not the default. After any other
+//! failure the group runs *stepwise* (see `group`).
 //!
-//! `plan` and `statements` write the SQL, `sent` reads the results, `sequence` keeps the order through failures, and `pacing`
-//! decides when to send.
+//! `plan` and `statements` write the SQL, `sent` and `outcome` read the results, `sequence` keeps the order through failures, and
+//! `pacing` decides when to send.
+//!
+//! ## Why the lock is held while a standby confirms
+//!
+//! The lock that allocates positions is also the fence, and makes a batch's conditions hold until it commits. PostgreSQL releases
+//! it when the commit becomes visible, so an earlier release would show readers what a failover can lose. And a commit without a
+//! position would be missed by the checks that a standby, or a new primary, has everything that a client has seen.
 
+mod outcome;
 mod pacing;
 mod plan;
 mod sent;
@@ -38,7 +47,7 @@ use crate::shard_core::Core;
 use crate::types::Sql;
 use crate::writer::gather::{Gather, Group};
 use pacing::Pacing;
-use plan::Plan;
+use plan::{Plan, can_isolate};
 use sent::SentGroup;
 use sequence::Sequence;
 use statements::Shapes;
@@ -61,6 +70,8 @@ pub(super) struct Pipeline {
     session: Option<Lease>,
     pub(super) sequence: Sequence,
     shapes: Shapes,
+    /// Whether the next group is expected to have a batch that fails.
+    expects_failure: bool,
     pacing: Pacing,
     gather: Gather,
     /// Until then, events are left to the monitor, which announces many at once.
@@ -77,6 +88,7 @@ impl Pipeline {
             session: None,
             sequence: Sequence::new(),
             shapes: Shapes::default(),
+            expects_failure: false,
             pacing: Pacing::default(),
             gather: Gather::remote(),
             notify_at: Mono(0),
@@ -115,11 +127,13 @@ impl Pipeline {
     /// Sends jobs that have begun, behind those in flight.
     pub(super) fn send(&mut self, jobs: Vec<Job>) -> Vec<Job> {
         let Some(session) = self.session.as_mut().filter(|_| !jobs.is_empty()) else { return jobs };
-        let Some(plan) = Plan::new(&self.core, &jobs, &mut self.shapes, &mut self.sequence) else {
+        let isolates = self.expects_failure && can_isolate(&jobs);
+        let predecessor = self.sequence.predecessor;
+        let Some(plan) = Plan::new(&self.core, &jobs, isolates, &mut self.shapes, &mut self.sequence) else {
             jobs.iter().for_each(|job| job.state.requeue());
             return jobs;
         };
-        let Plan { number, calls, row_sources } = plan;
+        let Plan { number, calls, batches, isolated } = plan;
         let pending = session.send(calls);
         let sent_at = self.core.clock.now();
 
@@ -129,7 +143,16 @@ impl Pipeline {
             self.notify_at = sent_at + NOTIFY_INTERVAL_MIN;
             needs_announcement = false;
         }
-        self.groups.push_back(SentGroup { jobs, number, row_sources, pending, sent_at, needs_announcement });
+        self.groups.push_back(SentGroup {
+            jobs,
+            number,
+            predecessor,
+            batches,
+            isolated,
+            pending,
+            sent_at,
+            needs_announcement,
+        });
         Vec::new()
     }
 
@@ -152,9 +175,15 @@ impl Pipeline {
 
             if oldest.is_rolled_back(session) && (waited.is_err() || oldest.pending.awaited() == 0) {
                 let is_reusable = oldest.has_ended() && !oldest.has_engine_failure();
-                return self.requeue_all(is_reusable);
-            }
-            if oldest.pending.awaited() == 0 {
+                if !is_reusable || !oldest.needs_isolation() {
+                    return self.requeue_all(is_reusable);
+                }
+                self.sequence.predecessor = oldest.predecessor;
+                let unsent = self.resend_isolated();
+                if !unsent.is_empty() {
+                    return self.drain().into_iter().chain(unsent).collect();
+                }
+            } else if oldest.pending.awaited() == 0 {
                 // A warning says that the server has stopped waiting for its standby.
                 let is_unconfirmed = oldest.has_ended() && session.driver.link.has_warning;
                 if is_unconfirmed || !oldest.has_ended() || !oldest.record_commit(core) {
@@ -191,6 +220,9 @@ impl Pipeline {
         let first_result_at = group.pending.first_result_at.unwrap_or(now);
         self.pacing.record(first_result_at.since(group.sent_at), now.since(first_result_at));
 
+        // While large groups keep having conflicts, sending each twice would only double the work.
+        self.expects_failure = group.jobs.len() >= limits::GATHER_MIN && group.has_failed_batch();
+
         let writes = &self.core.writes;
         let last = Group { batches: group.jobs.len(), took: now.since(group.sent_at), backlog: writes.len() };
         if group.needs_announcement {
@@ -211,6 +243,22 @@ impl Pipeline {
         if let Some(session) = self.session.take_if(|_| self.groups.is_empty()) {
             session.release();
         }
+    }
+
+    /// Sends all groups again after a rollback of the oldest. Returns the jobs from the first that cannot be sent.
+    fn resend_isolated(&mut self) -> Vec<Job> {
+        self.expects_failure = true;
+        let mut unsent = Vec::new();
+        for group in std::mem::take(&mut self.groups) {
+            let mut jobs = self.core.drop_expired(group.requeue(), &self.core.timeout_reason());
+            if unsent.is_empty() {
+                jobs.retain(Job::begin);
+                jobs = self.send(jobs);
+            }
+            unsent.extend(jobs);
+        }
+        self.release_if_empty();
+        unsent
     }
 
     /// After a rollback of the oldest group, which makes all later ones fail.
@@ -265,6 +313,7 @@ impl Pipeline {
     pub(super) fn disconnect(&mut self) {
         self.groups.clear();
         self.session = None;
+        self.expects_failure = false;
         self.sequence.interrupt();
     }
 }

@@ -1,16 +1,20 @@
-//! Turns a group into the statements of a transaction that commits only if every batch succeeds.
+//! Turns a group into the statements of a transaction that commits only if every batch succeeds, or that isolates its batches.
+
+use std::ops::Range;
 
 use seawall_policy::Wall;
 
+use super::outcome::{BatchCalls, OpCall};
 use super::sequence::Sequence;
-use super::statements::{Keeps, Shapes};
+use super::statements::{Keeps, Shapes, is_wrappable};
 use crate::job::Job;
 use crate::limits;
 use crate::shard_core::Core;
 use crate::sql::codec;
 use crate::sql::postgres::history::{GUARD, WRITE_STAMP, guard_args};
 use crate::sql::postgres::session::{Call, call, call_no_args};
-use crate::sql::postgres::transaction::{BEGIN, COMMIT};
+use crate::sql::postgres::transaction::{BEGIN, COMMIT, ROLLBACK_TO_SAVEPOINT, SAVEPOINT};
+use crate::sql::statements::{FIND_KEY, OWNER_EPOCH};
 use crate::types::{Batch, Expect, Op, Sql};
 use crate::value::Value;
 
@@ -41,13 +45,28 @@ const INSERT_KEY: Sql = Sql {
            SELECT 1 / count(*), set_config('seawall.answer', '', true) FROM inserted",
 };
 
+/// Moves the savepoint past a batch, so that the rollback which follows undoes nothing. If the batch has failed, the server
+/// refuses this, and the rollback undoes the batch.
+const KEEP_BATCH: Sql = Sql { name: "keep a batch", text: "RELEASE SAVEPOINT part; SAVEPOINT part" };
+
+/// See [`Keeps::excess`].
+const CHECK_EXCESS: Sql = Sql {
+    name: "check the size of all results",
+    text: "SELECT 1 / count(*) WHERE current_setting('seawall.excess', true) IS DISTINCT FROM '0'",
+};
+
 pub(super) struct Plan {
     /// The transaction's number in the writer's [`Sequence`].
     pub(super) number: i64,
     /// The last two are the stamp and the COMMIT.
     pub(super) calls: Vec<Call<'static>>,
-    /// For each statement of each batch, the index of the call that returns its rows, if it returns any.
-    pub(super) row_sources: Vec<Option<usize>>,
+    pub(super) batches: Vec<BatchCalls>,
+    /// The calls that can fail without rolling the transaction back. Empty unless the batches are isolated.
+    pub(super) isolated: Range<usize>,
+}
+
+pub(super) fn can_isolate(group: &[Job]) -> bool {
+    group.iter().flat_map(|job| &job.batch().ops).all(is_wrappable)
 }
 
 impl Plan {
@@ -55,6 +74,7 @@ impl Plan {
     pub(super) fn new(
         core: &Core,
         group: &[Job],
+        isolates: bool,
         shapes: &mut Shapes,
         sequence: &mut Sequence,
     ) -> Option<Plan> {
@@ -67,25 +87,63 @@ impl Plan {
         }
 
         let (number, follow) = sequence.follow(epoch, positions)?;
-        let mut plan =
-            Plan { number, calls: vec![call_no_args(&BEGIN), follow, guard], row_sources: Vec::new() };
+        let calls = vec![call_no_args(&BEGIN), follow, guard];
+        let mut plan = Plan { number, calls, batches: Vec::new(), isolated: Range::default() };
+        let first = plan.calls.len();
+        if isolates {
+            plan.calls.push(call_no_args(&SAVEPOINT));
+        }
+
         let wall = core.clock.wall();
         let mut later = positions;
         for job in group {
             later -= job.work.positions();
-            plan.add_batch(job.batch(), later as i64, wall, shapes)?;
+            let start = plan.calls.len();
+            let reads = if isolates { plan.add_reads(job.batch()) } else { BatchCalls::default() };
+            let ops = plan.add_batch(job.batch(), isolates, later as i64, wall, shapes)?;
+            plan.batches.push(BatchCalls { all: start..plan.calls.len(), ops, ..reads });
+            if isolates {
+                plan.calls.extend([&KEEP_BATCH, &ROLLBACK_TO_SAVEPOINT].map(call_no_args));
+            }
+        }
+
+        if isolates {
+            plan.isolated = first..plan.calls.len();
+            plan.calls.push(call_no_args(&CHECK_EXCESS));
         }
         plan.calls.extend([&WRITE_STAMP, &COMMIT].map(call_no_args));
         Some(plan)
     }
 
+    /// Reads what the caller must be told if the key is stored or the owner is fenced.
+    fn add_reads(&mut self, batch: &Batch) -> BatchCalls {
+        let mut reads = BatchCalls::default();
+        if let Some(key) = &batch.key {
+            reads.stored_key = Some(self.calls.len());
+            self.calls.push(call(&FIND_KEY, vec![key.hk.into(), key.key.into()]));
+        }
+        if let Some(owner) = &batch.owned {
+            reads.owner_epoch = Some(self.calls.len());
+            self.calls.push(call(&OWNER_EPOCH, vec![owner.scope.as_str().into()]));
+        }
+        reads
+    }
+
     /// `later` is the number of positions that the group takes after this batch.
-    fn add_batch(&mut self, batch: &Batch, later: i64, wall: Wall, shapes: &mut Shapes) -> Option<()> {
+    fn add_batch(
+        &mut self,
+        batch: &Batch,
+        is_isolated: bool,
+        later: i64,
+        wall: Wall,
+        shapes: &mut Shapes,
+    ) -> Option<Vec<OpCall>> {
         if let Some(owner) = &batch.owned {
             self.calls
                 .push(call(&CHECK_OWNER, vec![owner.scope.as_str().into(), owner.epoch.to_sql().into()]));
         }
 
+        let mut ops = Vec::with_capacity(batch.ops.len());
         // The part of the stored result that is known here and not yet sent.
         let mut answer = codec::header(batch.ops.len());
         for (index, op) in batch.ops.iter().enumerate() {
@@ -94,6 +152,7 @@ impl Plan {
             let keeps = Keeps {
                 answer: returns_rows && batch.key.is_some(),
                 numbers: returns_rows && batch.tell.iter().any(|event| event.numbers == Some(index)),
+                excess: returns_rows && is_isolated,
             };
             let bounds = bounds(op, returns_rows, batch.ops.len());
             let sql = if bounds.is_empty() { op.sql } else { shape.wrapper(keeps) };
@@ -104,7 +163,7 @@ impl Plan {
                 answer.extend(codec::NO_ROWS);
             }
 
-            self.row_sources.push(returns_rows.then_some(self.calls.len()));
+            ops.push(OpCall { index: self.calls.len(), returns_rows });
             self.calls.push(call(sql, args));
             self.add_events(batch, Some(index), keeps.numbers, later, wall);
         }
@@ -116,7 +175,7 @@ impl Plan {
                 vec![key.hk.into(), key.key.into(), fingerprint, later.into(), answer.into(), wall.0.into()];
             self.calls.push(call(&INSERT_KEY, args));
         }
-        Some(())
+        Some(ops)
     }
 
     /// Inserts the events that take their numbers from statement `op`.
@@ -147,6 +206,6 @@ fn bounds(op: &Op, returns_rows: bool, ops: usize) -> Vec<i64> {
         return expected.map_or(Vec::new(), |rows| vec![rows, rows]);
     }
 
-    let rows_max = expected.unwrap_or(i64::MAX).min((limits::ROWS_MAX / ops) as i64);
-    vec![expected.unwrap_or(0), rows_max, (RESULT_BYTES_MAX / ops) as i64]
+    let rows_max = (limits::ROWS_MAX / ops) as i64;
+    vec![expected.unwrap_or(0), expected.unwrap_or(i64::MAX), rows_max, (RESULT_BYTES_MAX / ops) as i64]
 }

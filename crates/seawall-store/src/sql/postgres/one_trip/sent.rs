@@ -1,7 +1,12 @@
 //! A group in flight, and what its results mean.
 
+use std::ops::Range;
+
 use seawall_policy::Mono;
 
+use super::outcome::{BatchCalls, is_skipped};
+use super::plan::can_isolate;
+use super::statements::LARGE_RESULT;
 use crate::job::Job;
 use crate::limits;
 use crate::shard_core::Core;
@@ -9,13 +14,16 @@ use crate::sql::postgres::failure::{Failure, has_aborted, is_lock_timeout};
 use crate::sql::postgres::history::Stamp;
 use crate::sql::postgres::session::{Pending, Session};
 use crate::types::{Position, WriteOutcome};
-use crate::value::{Row, Rows};
+use crate::value::Row;
 
 pub(super) struct SentGroup {
     pub(super) jobs: Vec<Job>,
     pub(super) number: i64,
+    /// The number of the transaction that it follows.
+    pub(super) predecessor: i64,
     /// See [`super::plan::Plan`].
-    pub(super) row_sources: Vec<Option<usize>>,
+    pub(super) batches: Vec<BatchCalls>,
+    pub(super) isolated: Range<usize>,
     pub(super) pending: Pending,
     pub(super) sent_at: Mono,
     /// It has events, and no notification follows its COMMIT.
@@ -45,8 +53,29 @@ impl SentGroup {
         self.pending.results.get(self.statements() - 1)?.as_ref().ok()?.rows.first()
     }
 
+    /// The failures that concern the whole transaction.
     fn failures(&self) -> impl Iterator<Item = &Failure> {
-        self.pending.results.iter().take(self.statements()).filter_map(|result| result.as_ref().err())
+        let results = self.pending.results.iter().take(self.statements()).enumerate();
+        results
+            .filter(|(index, _)| !self.isolated.contains(index))
+            .filter_map(|(_, result)| result.as_ref().err())
+    }
+
+    /// Whether a batch has failed by its own fault, and nothing else has gone wrong.
+    pub(super) fn has_failed_batch(&self) -> bool {
+        let results = &self.pending.results;
+        let Some(first) = results.iter().position(Result::is_err) else { return false };
+        let is_rejection = results.iter().all(|result| match result {
+            Ok(_) | Err(Failure::Conflict) => true,
+            Err(Failure::Invalid(message)) => !message.contains(LARGE_RESULT),
+            Err(failure) => is_skipped(failure),
+        });
+        is_rejection && self.batches.iter().any(|batch| batch.all.contains(&first))
+    }
+
+    /// Whether a group that was rolled back is likely to commit with its batches isolated.
+    pub(super) fn needs_isolation(&self) -> bool {
+        self.isolated.is_empty() && self.has_failed_batch() && can_isolate(&self.jobs)
     }
 
     /// Whether the server has responded to the COMMIT without an error. It does that after a rollback too.
@@ -78,7 +107,10 @@ impl SentGroup {
         let Some(last) = last.filter(|_| self.failures().next().is_none()) else {
             return self.reply_unknown(core);
         };
-        core.metrics.commits.inc();
+        let results = &mut self.pending.results;
+        if self.batches.iter().any(|batch| batch.is_applied(results)) {
+            core.metrics.commits.inc();
+        }
         core.metrics.group_batches.observe(self.jobs.len() as f64);
         core.metrics.commit_seconds.observe(core.clock.now().since(self.sent_at).as_secs_f64());
         core.record_write_success();
@@ -89,16 +121,10 @@ impl SentGroup {
         // Notify followers first, so that a caller with a reply can rely on them being notified.
         core.advance_to(last);
 
-        let results = &mut self.pending.results;
-        let mut all_rows =
-            self.row_sources.iter().map(|source| match source.map(|index| &mut results[index]) {
-                Some(Ok(result)) => std::mem::take(&mut result.rows),
-                _ => Rows::new(),
-            });
-        for job in self.jobs {
+        for (job, calls) in self.jobs.into_iter().zip(&self.batches) {
             at.0 += job.work.positions();
-            let rows = all_rows.by_ref().take(job.batch().ops.len()).collect();
-            core.send_reply((job.reply, WriteOutcome::Committed { at, rows, again: false }));
+            let outcome = calls.outcome(&core.name, job.batch(), at, results);
+            core.send_reply((job.reply, outcome));
         }
     }
 

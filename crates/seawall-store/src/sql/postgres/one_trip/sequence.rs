@@ -24,7 +24,8 @@ const FOLLOW: Sql = Sql {
            numbered AS (
                UPDATE sw_meta SET value = $5 || ' ' || date_part('epoch', now())::int8 FROM locked
                WHERE name = $3 AND split_part(value, ' ', 1) = $4 RETURNING seq)
-           SELECT 1 / count(*), set_config('seawall.last', max(seq)::text, true), set_config('seawall.answer', '', true)
+           SELECT 1 / count(*), set_config('seawall.last', max(seq)::text, true), set_config('seawall.answer', '', true),
+                  set_config('seawall.numbers', '', true)
            FROM numbered",
 };
 
@@ -51,6 +52,8 @@ pub(in crate::sql::postgres) struct Sequence {
     name: Option<String>,
     /// The newest transaction's number. None is used twice.
     newest: i64,
+    /// The number of the transaction that the next one follows.
+    pub(super) predecessor: i64,
     /// Whether that transaction has committed or is expected to.
     is_intact: bool,
 }
@@ -58,7 +61,7 @@ pub(in crate::sql::postgres) struct Sequence {
 impl Sequence {
     pub(super) fn new() -> Sequence {
         let name = seawall_net::random::hex_id().ok().map(|id| format!("server_writer_{id}"));
-        Sequence { name, newest: 0, is_intact: false }
+        Sequence { name, newest: 0, predecessor: 0, is_intact: false }
     }
 
     pub(super) fn is_intact(&self) -> bool {
@@ -76,10 +79,11 @@ impl Sequence {
             (positions as i64).into(),
             epoch.to_sql().into(),
             self.name.as_deref()?.into(),
-            self.newest.to_string().into(),
+            self.predecessor.to_string().into(),
             (self.newest + 1).to_string().into(),
         ];
         self.newest += 1;
+        self.predecessor = self.newest;
         Some((self.newest, call(&FOLLOW, args)))
     }
 
@@ -87,6 +91,7 @@ impl Sequence {
     pub(in crate::sql::postgres) fn restart(&mut self) -> Option<Call<'static>> {
         self.interrupt();
         self.newest += 1;
+        self.predecessor = self.newest;
         Some(call(&RESTART, vec![self.name.as_deref()?.into(), self.newest.to_string().into()]))
     }
 

@@ -19,6 +19,10 @@ use crate::sql::postgres::transaction::{Abort, BEGIN};
 use crate::sql::postgres::values;
 use crate::types::{Op, Sql};
 
+/// Parts of the server's message when a wrapper fails.
+pub(super) const CONDITION_NOT_MET: &str = "seawall: condition not met";
+pub(super) const LARGE_RESULT: &str = "seawall: large result";
+
 /// The shapes of the statements that a shard's writer has met, by text.
 #[derive(Default)]
 pub(super) struct Shapes(HashMap<&'static str, Vec<Shape>>);
@@ -37,6 +41,8 @@ pub(super) struct Shape {
 pub(super) struct Keeps {
     pub(super) answer: bool,
     pub(super) numbers: bool,
+    /// A result beyond its limits sets `seawall.excess` and is dropped. A failure would roll back only an isolated batch.
+    pub(super) excess: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,13 +132,20 @@ impl Shape {
         self.columns.as_ref().map(|columns| !columns.is_empty())
     }
 
-    /// The wrapped statement. Its further arguments are the fewest and the most rows; then, if it returns rows, the most
-    /// bytes; then, if it keeps the answer, the bytes that precede its rows there.
+    /// The wrapped statement. Its further arguments are the fewest and the most rows expected; then, if it returns rows, the limits of
+    /// rows and bytes; then, if it keeps the answer, the bytes that precede its rows there.
     pub(super) fn wrapper(&mut self, keeps: Keeps) -> &'static Sql {
         let columns = self.columns.as_deref().unwrap_or_default();
         let build = || intern(self.sql.name, wrap(self.sql.text, self.params.len(), columns, keeps));
         self.wrappers.entry(keeps).or_insert_with(build)
     }
+}
+
+/// Whether a wrapper is valid SQL whenever its statement is, so that its errors are the statement's own.
+pub(super) fn is_wrappable(op: &Op) -> bool {
+    let text = op.sql.text.trim_start();
+    ["SELECT", "VALUES", "INSERT", "UPDATE", "DELETE"].iter().any(|word| text.starts_with(word))
+        && !text.contains(';')
 }
 
 /// Keeps a wrapper for the life of the process. Statements are constants, so their wrappers are few.
@@ -149,17 +162,25 @@ fn intern(name: &'static str, text: String) -> &'static Sql {
 }
 
 fn wrap(text: &str, params: usize, columns: &[Column], keeps: Keeps) -> String {
-    let [rows_min, rows_max, bytes_max, prefix] = [1, 2, 3, 4].map(|nth| params + nth);
-    let mut condition = format!("count(*) BETWEEN ${rows_min} AND ${rows_max}");
+    let [expected_min, expected_max, rows_max, bytes_max, prefix] = [1, 2, 3, 4, 5].map(|nth| params + nth);
+    let unexpected = format!(
+        "WHEN count(*) NOT BETWEEN ${expected_min} AND ${expected_max} THEN {}",
+        fail(CONDITION_NOT_MET)
+    );
     if columns.is_empty() {
-        return format!("WITH sw_rows AS ({text}\nRETURNING 1) {}", count_or_fail(&condition));
+        return format!(
+            "WITH sw_rows AS ({text}\nRETURNING 1) SELECT CASE {unexpected} ELSE count(*) END FROM sw_rows"
+        );
     }
 
     let names = Vec::from_iter((0..columns.len()).map(|index| format!("c{index}")));
     let each = |sql: fn(Column, &str) -> String, separator: &str| {
         Vec::from_iter(columns.iter().zip(&names).map(|(column, name)| sql(*column, name))).join(separator)
     };
-    condition += &format!(" AND coalesce(sum({}), 0) <= ${bytes_max}", each(Column::size, " + "));
+    let mut condition = format!(
+        "count(*) <= ${rows_max} AND coalesce(sum({}), 0) <= ${bytes_max}",
+        each(Column::size, " + ")
+    );
     if keeps.answer {
         let count = little_endian("count(*)", 4);
         let width = (columns.len() as u32).swap_bytes();
@@ -176,20 +197,23 @@ fn wrap(text: &str, params: usize, columns: &[Column], keeps: Keeps) -> String {
         );
     }
 
+    let excess = if keeps.excess {
+        "set_config('seawall.excess', '0', true)::int8".to_owned()
+    } else {
+        fail(LARGE_RESULT)
+    };
+
     // A LIMIT is evaluated once, before the first row, and also if there is none.
     let names = names.join(", ");
     format!(
-        "WITH sw_rows ({names}) AS ({text}\n) SELECT {names} FROM sw_rows LIMIT ({})",
-        count_or_fail(&condition)
+        "WITH sw_rows ({names}) AS ({text}\n) SELECT {names} FROM sw_rows \
+         LIMIT (SELECT CASE {unexpected} WHEN {condition} THEN count(*) ELSE {excess} END FROM sw_rows)"
     )
 }
 
 /// Plain SQL cannot raise an error, so a cast fails. Its text explains the entry in the server's log.
-fn count_or_fail(condition: &str) -> String {
-    format!(
-        "SELECT CASE WHEN {condition} THEN count(*) \
-         ELSE ('seawall: condition not met, rows: ' || count(*))::int8 END FROM sw_rows"
-    )
+fn fail(message: &str) -> String {
+    format!("('{message}, rows: ' || count(*))::int8")
 }
 
 /// SQL for an integer's `bytes` bytes, little-endian, in hexadecimal: swaps the digits of each byte, then reverses all.
