@@ -40,7 +40,7 @@ pub enum Error {
     NoCopy { key: String },
     /// The data directory may not write to the repository.
     #[error("{message}")]
-    Blocked { reason: crate::Blocked, message: String },
+    Blocked { reason: Blocked, message: String },
     /// The request cannot be met. The text says what to do instead.
     #[error("{0}")]
     Refused(String),
@@ -89,5 +89,21 @@ impl From<CaptureError> for Error {
             CaptureError::Sink(error) => Error::from_io(error, |e| Error::Capture(CaptureError::Sink(e))),
             error => Error::Capture(error),
         }
+    }
+}
+
+/// Why a data directory may not write to a repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Blocked {
+    /// Another copy may still be writing, or start again.
+    Held,
+    Superseded,
+    Stale,
+    Foreign,
+}
+
+impl Blocked {
+    pub(crate) fn error(self, message: String) -> Error {
+        Error::Blocked { reason: self, message }
     }
 }

@@ -19,6 +19,7 @@ mod archiver;
 pub mod capture;
 pub mod catalog;
 pub mod config;
+mod disk;
 mod error;
 pub mod finish;
 mod format;
@@ -39,9 +40,9 @@ pub mod verify;
 
 pub use archiver::{Archiver, Hooks};
 pub use config::Config;
-pub use error::Error;
+pub use error::{Blocked, Error};
 pub use metrics::Metrics;
-pub use ownership::{Blocked, check_user};
+pub use ownership::check_user;
 pub use prune::PruneReport;
 pub use repository::Repository;
 

@@ -22,7 +22,7 @@ mod upload;
 
 use std::fs::{self, File};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{self, Receiver};
@@ -35,6 +35,7 @@ use seawall_net::tasks::panic_text;
 use seawall_policy::Clock;
 
 use crate::capture::CanWait;
+use crate::disk::LOCK_FILE;
 use crate::metrics::SourceMetrics;
 use crate::ownership::{Term, Writer};
 use crate::restore::FinishFn;
@@ -47,7 +48,6 @@ const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// How often a process tries the lock, or a repository that it could not open.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const LOCK_FILE: &str = "lock";
 
 /// What only the systems know, which this crate cannot import.
 pub struct Hooks {
@@ -125,11 +125,6 @@ impl Archiver {
             tracing::warn!("the last changes were not archived; the next start takes a snapshot");
         }
     }
-}
-
-/// Whether a process of any release has an archiver for `data`.
-pub(crate) fn is_running(data: &Path) -> bool {
-    File::open(data.join(STATE_DIR).join(LOCK_FILE)).is_ok_and(|lock| lock.try_lock_shared().is_err())
 }
 
 /// Runs one series after another until a stop is requested.
@@ -212,11 +207,6 @@ fn join<T>(thread: JoinHandle<Result<T, Error>>) -> Result<T, Error> {
 fn catch_panic<T>(work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     let panicked = |panic: Box<_>| Error::Refused(format!("internal error: {}", panic_text(&*panic)));
     catch_unwind(AssertUnwindSafe(work)).map_err(panicked)?
-}
-
-/// The space on the disk of `path` that this user can fill.
-pub(crate) fn free_bytes(path: &Path) -> u64 {
-    rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 #[derive(Default)]

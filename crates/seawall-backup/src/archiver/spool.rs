@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use seawall_net::telemetry::Gauge;
 
-use super::free_bytes;
 use crate::Error;
 use crate::capture::CaptureError;
+use crate::disk::free_bytes;
 use crate::format::RecordWriter;
 use crate::sink::Sink;
 

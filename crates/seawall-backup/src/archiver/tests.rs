@@ -1,6 +1,8 @@
 //! Seeded sequences of writes, clock steps, crashes, restores, clones, holds and pruning on a real repository, against a
 //! model that knows the true time. The test takes the place of the archiver's threads. `SEAWALL_SEED` picks one seed.
 
+use std::path::Path;
+
 use seawall_policy::{Mono, Rng, Wall};
 use seawall_store::installation::Installation;
 use seawall_testkit::clock::TestClock;

@@ -23,27 +23,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::{Head, Series};
 use crate::snapshot::Placement;
-use crate::{Error, Repository};
+use crate::{Blocked, Error, Repository};
 use elapsed::Elapsed;
 use position::{Position, PositionFile};
 
 pub(crate) use term::Term;
-
-/// Why a data directory may not write to a repository.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Blocked {
-    /// Another copy may still be writing, or start again.
-    Held,
-    Superseded,
-    Stale,
-    Foreign,
-}
-
-impl Blocked {
-    fn error(self, message: String) -> Error {
-        Error::Blocked { reason: self, message }
-    }
-}
 
 impl From<ClaimError> for Error {
     fn from(error: ClaimError) -> Error {
@@ -220,7 +204,7 @@ impl Writer {
     /// Beside an archiver it takes no sequence number of its own, which would hide the archiver's later checkpoints.
     pub(crate) fn reserve(&mut self, repository: &Repository) -> Result<Option<Slot>, Error> {
         let permit = self.check(repository)?;
-        if permit.is_legacy && crate::archiver::is_running(&self.data) {
+        if permit.is_legacy && crate::disk::has_archiver(&self.data) {
             return Ok(Some(Slot { sequence: 0, placement: Placement::default(), term: None }));
         }
         if let Some(term) = self.begin(repository, &permit)? {

@@ -6,7 +6,7 @@ use seawall_store::uploads::Shards;
 use super::server::Server;
 use super::verify::{DATA, Scratch};
 use super::{Error, PgBackRest, Sets, Stage, Target, shards};
-use crate::archiver::free_bytes;
+use crate::disk::free_bytes;
 use crate::revocations::{repeat, unavailable};
 
 const SOURCE: &str = "the newest backup";

@@ -115,7 +115,7 @@ impl Repository {
         let directory = Directory::create(scratch)?;
         // The disk may be the one that the systems write to.
         let (needed, free) =
-            (plan.snapshot.bytes + plan.snapshot.bytes / 4, crate::archiver::free_bytes(scratch));
+            (plan.snapshot.bytes + plan.snapshot.bytes / 4, crate::disk::free_bytes(scratch));
         if free < needed {
             let scratch = scratch.display();
             return Err(Error::Refused(format!(
