@@ -5,7 +5,7 @@ use std::sync::Arc;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use seawall_cluster::descriptor::{ShardedSystem, SystemConfig};
-use seawall_cluster::{Deps, Discovery};
+use seawall_cluster::{Deps, Settings};
 use seawall_net::host::{Host, Starting};
 use seawall_net::systems::{AGENT, BALANCER, Descriptor, OPERATOR, REGISTRY, SHARDED};
 use seawall_store::Files;
@@ -117,7 +117,7 @@ pub(crate) struct Start {
     pub(super) system: System,
     pub(super) host: Host,
     pub(super) files: Files,
-    pub(super) discovery: Discovery,
+    pub(super) discovery: Settings,
     pub(super) live_config: watch::Receiver<Arc<Config>>,
 }
 
