@@ -30,7 +30,7 @@ use seawall_policy::Mono;
 use seawall_policy::priority::Priority;
 use tower::ServiceExt;
 
-use crate::api::{self, Api};
+use crate::api::{self, Api, InFlight};
 use crate::cluster::{self, broadcast};
 use crate::config::Config;
 use crate::page;
@@ -121,7 +121,7 @@ pub(crate) fn router(api: &Arc<Api>, config: &Config, host: &Host) -> Router {
     let routes = seawall_net::trace::record_routes(cluster::route::wrap(routes, &deps.ownership, host), host);
     let stack = Arc::new(Stack { api: api.clone(), routes });
     let entry = Router::new().route(api::home::PATH, any(home)).fallback(enter).with_state(stack);
-    cluster::router(api, host).merge(entry)
+    cluster::peer_api::router(api, host).merge(entry)
 }
 
 struct Stack {
@@ -143,22 +143,6 @@ async fn home(stack: State<Arc<Stack>>, request: Request) -> Response {
     match api::home::try_shortcut(&stack.api, &head).await {
         Some(response) => response,
         None => Box::pin(enter(stack, Request::from_parts(head, body))).await,
-    }
-}
-
-/// Counts a request as in flight until it is dropped.
-pub(crate) struct InFlight<'a>(&'a Gauge);
-
-impl InFlight<'_> {
-    pub(crate) fn new(depth: &Gauge) -> InFlight<'_> {
-        depth.inc();
-        InFlight(depth)
-    }
-}
-
-impl Drop for InFlight<'_> {
-    fn drop(&mut self) {
-        self.0.dec();
     }
 }
 

@@ -23,13 +23,12 @@ use tokio::time::timeout;
 use utoipa::{IntoParams, ToSchema};
 
 use super::problems::bad_request;
-use super::{Api, ApiCall, limit, tagged};
+use super::{Api, ApiCall, InFlight, limit, tagged};
 use crate::cluster::lanes::{self, BODY_MAX, MESSAGE_MAX};
 use crate::cluster::{range_of, route};
 use crate::home::FeedQuery;
 use crate::home::cursor::Cursor;
 use crate::home::encoded::EncodedPage;
-use crate::stack::InFlight;
 use crate::storage::token_user;
 
 pub(crate) const PATH: &str = "/api/v1/home";

@@ -50,11 +50,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use utoipa::IntoParams;
-use xxhash_rust::xxh3::xxh3_64;
 
 use self::problems::{bad_request, problem};
 use crate::cluster::lanes::Lanes;
 use crate::error::FeedError;
+use crate::home::encoded::etag;
 use crate::id::Id;
 use crate::service::{ListCursor, PAGE_SIZE, PAGE_SIZE_MAX, Service};
 
@@ -90,6 +90,22 @@ pub(crate) struct Api {
     pub(crate) depth: Gauge,
     /// Fetches pages from their owners.
     pub(crate) page_lanes: Arc<Lanes>,
+}
+
+/// Counts a request as in flight until it is dropped.
+pub(crate) struct InFlight<'a>(&'a Gauge);
+
+impl InFlight<'_> {
+    pub(crate) fn new(depth: &Gauge) -> InFlight<'_> {
+        depth.inc();
+        InFlight(depth)
+    }
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
 }
 
 /// Load-shedding priority: reads and operator requests first, then writes (which can be retried), then
@@ -246,11 +262,6 @@ fn limit(requested: Option<usize>) -> Result<usize, Problem> {
 pub(crate) fn with_etag(headers: &HeaderMap, content_type: &'static str, body: Vec<u8>) -> Response {
     let tag = etag(&body);
     tagged(headers, content_type, body.into(), tag)
-}
-
-pub(crate) fn etag(body: &[u8]) -> HeaderValue {
-    // Hex digits are always a valid header value.
-    HeaderValue::try_from(format!("\"{:016x}\"", xxh3_64(body))).unwrap_or(HeaderValue::from_static("\"\""))
 }
 
 /// Like [`with_etag`], for a body whose tag is known.

@@ -12,22 +12,18 @@
 
 pub(crate) mod broadcast;
 pub(crate) mod lanes;
+pub(crate) mod peer_api;
 pub mod readers;
 pub(crate) mod route;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use seawall_cluster::ownership::{Hooks, Ownership, RANGES, Range, Term, View};
-use seawall_cluster::peers;
-use seawall_net::host::Host;
 use seawall_policy::deadline::Deadline;
 
-use crate::api::{self, Api};
 use crate::id::Id;
 use crate::service::Service;
 pub use crate::storage::range_of;
@@ -51,19 +47,6 @@ pub fn is_local(ownership: &Ownership, user: Id) -> bool {
 pub(crate) async fn until_first(ownership: &Ownership, is_first: bool) {
     let is_reached = |view: &View| view.term(Range::FIRST).is_some_and(|term| term.is_held()) == is_first;
     drop(ownership.subscribe().wait_for(is_reached).await);
-}
-
-/// The routes for other feed processes, and `GET /-/ownership`.
-pub(crate) fn router(api: &Arc<Api>, host: &Host) -> Router {
-    let ownership = api.service.deps().ownership.clone();
-    let calls = Router::new()
-        .route(UPDATE_PATH, post(readers::receive))
-        .route(BROADCAST_PATH, post(broadcast::receive))
-        .with_state(api.service.clone())
-        .route(PAGES_PATH, post(api::home::receive).with_state(api.clone()));
-    peers::restrict(ownership.protect(calls), PEER_PATHS, host)
-        .route(REPORT_PATH, get(async move || Json(ownership.view().report())))
-        .method_not_allowed_fallback(api::method_not_allowed)
 }
 
 /// Discards what is cached for the users of a range when it changes hands.

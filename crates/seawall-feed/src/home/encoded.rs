@@ -8,9 +8,9 @@ use http::HeaderValue;
 use quick_cache::Weighter;
 use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{FeedQuery, HomeFeeds};
-use crate::api::etag;
 use crate::cache::message::{CachePage, PageQuery};
 use crate::degradation::Effects;
 use crate::graph::changes::ReadVersion;
@@ -105,4 +105,9 @@ impl HomeFeeds {
         }
         page
     }
+}
+
+pub(crate) fn etag(body: &[u8]) -> HeaderValue {
+    // Hex digits are always a valid header value.
+    HeaderValue::try_from(format!("\"{:016x}\"", xxh3_64(body))).unwrap_or(HeaderValue::from_static("\"\""))
 }
