@@ -1,20 +1,17 @@
 //! Finds a request's [`Caller`].
 //!
-//! The server checks tokens, and decides who gets in without one. It leaves [API keys](crate::keys) to `identify`.
+//! The server checks tokens, and decides who gets in without one. It leaves [API keys](crate::keys) to this module.
 
 use std::sync::Arc;
 
-use axum::extract::{FromRequestParts, Request, State};
-use axum::middleware::Next;
-use axum::response::Response;
-use http::header::CACHE_CONTROL;
+use axum::extract::FromRequestParts;
 use http::request::Parts;
-use http::{HeaderValue, Method, StatusCode, Version};
-use seawall_net::access::{Level, Requirement, Tokens};
+use http::{Method, StatusCode, Version};
+use seawall_net::access::{Level, Tokens};
 use seawall_net::host::Host;
 use seawall_net::listeners::Listeners;
 use seawall_net::local_user;
-use seawall_net::page::{Credential, Login, origin};
+use seawall_net::page::{Credential, Login, Site, origin};
 use seawall_net::problem::Problem;
 use seawall_oidc::Sso;
 
@@ -23,7 +20,6 @@ use crate::caller::{Caller, level_of, require};
 use crate::config::Config;
 use crate::keys::{self, Issued, Key};
 use crate::service::Service;
-use crate::{pages, stack};
 
 /// What follows from the API keys.
 impl Caller {
@@ -71,18 +67,24 @@ pub(crate) struct Authenticator {
 }
 
 impl Authenticator {
-    pub(crate) fn new(service: &Arc<Service>, config: &Config, host: &Host) -> Arc<Authenticator> {
-        let login = Login::new(pages::SITE, &service.secret, config.listener.listen, host);
+    pub(crate) fn new(
+        service: &Arc<Service>,
+        site: Site,
+        sso_path: &'static str,
+        config: &Config,
+        host: &Host,
+    ) -> Arc<Authenticator> {
+        let login = Login::new(site, &service.secret, config.listener.listen, host);
         Arc::new(Authenticator {
             service: service.clone(),
             login,
-            sso: Sso::new(crate::NAME, pages::SSO_PATH, host),
+            sso: Sso::new(crate::NAME, sso_path, host),
             tokens: host.node().tokens.clone(),
             listeners: host.listeners.clone(),
         })
     }
 
-    async fn caller(&self, request: &Parts, required: Level) -> Result<Caller, Problem> {
+    pub(crate) async fn caller(&self, request: &Parts, required: Level) -> Result<Caller, Problem> {
         if let Some(secret) = keys::presented(&request.headers) {
             let key = keys::authenticate(&self.service, &Credential::of(&secret)).await?;
             require(key.level.into(), required)?;
@@ -134,25 +136,6 @@ impl Authenticator {
         self.listeners.anonymous_reads()
             && (required <= Level::Read || is_create(request) && self.tokens.is_empty())
     }
-}
-
-/// The middleware of the API: verifies a key, and adds the [`Caller`] to the request.
-pub(crate) async fn identify(
-    State(authenticator): State<Arc<Authenticator>>,
-    request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
-    let (mut head, body) = request.into_parts();
-    if let Requirement::Level(level) | Requirement::Operator(level) =
-        stack::requirement(&head.method, head.uri.path())
-    {
-        let caller = authenticator.caller(&head, level).await?;
-        head.extensions.insert(caller);
-    }
-    let mut response = next.run(Request::from_parts(head, body)).await;
-    // The CDN that caches the redirects sees these too, and would show one caller's response to the next.
-    response.headers_mut().entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
-    Ok(response)
 }
 
 fn is_create(request: &Parts) -> bool {

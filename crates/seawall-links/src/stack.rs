@@ -10,17 +10,21 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::extract::{Request, State};
 use axum::handler::Handler;
-use axum::middleware::from_fn_with_state;
-use http::Method;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use http::header::CACHE_CONTROL;
+use http::{HeaderValue, Method};
 use seawall_net::access::{Level, Requirement};
 use seawall_net::host::Host;
 use seawall_net::layer::deadline::DeadlineLayer;
 use seawall_net::layer::rate::RateLimitLayer;
+use seawall_net::problem::Problem;
 use seawall_policy::priority::Priority;
 
 use crate::api::{self, Api, problems};
-use crate::authenticator::{self, Authenticator};
+use crate::authenticator::Authenticator;
 use crate::config::Config;
 use crate::redirect::{self, Redirects};
 use crate::service::Service;
@@ -58,7 +62,7 @@ pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
 /// Every route of the API and the pages. Any other path is a visit.
 pub fn router(redirects: Arc<Redirects>, service: &Arc<Service>, config: &Config, host: &Host) -> Router {
     let creates = RateLimitLayer::new("creates", &config.create_rate, host);
-    let authenticator = Authenticator::new(service, config, host);
+    let authenticator = Authenticator::new(service, pages::SITE, pages::SSO_PATH, config, host);
     let api = Arc::new(Api {
         service: service.clone(),
         body_max: config.body_max,
@@ -71,7 +75,7 @@ pub fn router(redirects: Arc<Redirects>, service: &Arc<Service>, config: &Config
     }
     api::routes(&creates)
         .router()
-        .route_layer(from_fn_with_state(authenticator.clone(), authenticator::identify))
+        .route_layer(from_fn_with_state(authenticator.clone(), identify))
         .with_state(api.clone())
         .merge(compat::router(api.clone(), &creates))
         .merge(pages::router(api, authenticator, &creates, host))
@@ -80,6 +84,25 @@ pub fn router(redirects: Arc<Redirects>, service: &Arc<Service>, config: &Config
         .method_not_allowed_fallback(async || problems::method_not_allowed())
         // Honour the client's deadline, so no work continues after it has given up.
         .layer(DeadlineLayer::new(host.clock.clone()))
+}
+
+/// The middleware of the API: verifies a key, and adds the [`Caller`](crate::caller::Caller) to the request.
+async fn identify(
+    State(authenticator): State<Arc<Authenticator>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let (mut head, body) = request.into_parts();
+    if let Requirement::Level(level) | Requirement::Operator(level) =
+        requirement(&head.method, head.uri.path())
+    {
+        let caller = authenticator.caller(&head, level).await?;
+        head.extensions.insert(caller);
+    }
+    let mut response = next.run(Request::from_parts(head, body)).await;
+    // The CDN that caches the redirects sees these too, and would show one caller's response to the next.
+    response.headers_mut().entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    Ok(response)
 }
 
 #[cfg(test)]
