@@ -18,7 +18,7 @@ use crate::moving::file::SqliteSource;
 use crate::moving::source::Source;
 use crate::objects::{Location, S3Settings};
 use crate::sql::location::ShardLocation;
-use crate::sql::postgres::BulkConnection;
+use crate::sql::postgres::{BulkConnection, SharedLogin};
 use crate::{OpenError, Row, Rows, Server, Value, limits};
 
 /// The file store of a system without `files.url` is `DIRECTORY/SYSTEM` in the data directory.
@@ -260,6 +260,7 @@ impl Shards {
             Shards::Directory(data) | Shards::Restored(data) => Storage::Directory(data),
             Shards::Databases(all) => Storage::Databases(all),
         };
+        let _login = SharedLogin::begin();
         let survey = Survey::take(&storage, set, clock)?;
         let is_restored = matches!(self, Shards::Restored(_));
         if is_restored && survey.found.iter().any(Found::has_moved) {

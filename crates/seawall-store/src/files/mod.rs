@@ -29,7 +29,7 @@ use crate::options::{Failpoints, Options};
 use crate::outdated::Outdated;
 use crate::shard_map::ShardMapStore;
 use crate::shard_map::servers::Servers;
-use crate::sql::postgres::{Databases, LagBound, Server};
+use crate::sql::postgres::{Databases, LagBound, Server, SharedLogin};
 use crate::sql::schema::Migration;
 use crate::uploads::UploadBackup;
 pub use history::adopt;
@@ -215,6 +215,7 @@ impl Files {
         // Use a separate thread: the caller may be inside a runtime, where connecting to a server must not
         // block.
         let open = || {
+            let _login = SharedLogin::begin();
             let mut results = (0..limits::SURVEYS_MAX)
                 .map(|_| self.inner.open(set, spread, shards, schema, self.installation()));
             // A cutover may retire a shard while it is being opened.

@@ -9,7 +9,7 @@ use seawall_policy::Clock;
 use super::location::SchemaLocation;
 use super::schema::{SchemaSession, connect, lock_timeout_sql, transaction_until};
 use super::session::{Session, call};
-use super::{RemotePools, Server};
+use super::{RemotePools, Server, spare};
 use crate::error::OpenError;
 use crate::layout::ShardId;
 use crate::layout::control::Control;
@@ -52,7 +52,10 @@ pub(crate) fn schemas(
     }
 
     let public = SchemaLocation { server: server.clone(), schema: "public".to_owned() };
-    read_schemas(&mut connect(&public, clock)?, server, clock, set, limits::OPEN_TIME_MAX)
+    let mut session = connect(&public, clock)?;
+    let found = read_schemas(&mut session, server, clock, set, limits::OPEN_TIME_MAX)?;
+    spare::keep(server, session);
+    Ok(found)
 }
 
 fn read_schemas(

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use seawall_policy::{Clock, Mono, placement::hash::hk};
 
-use super::RemotePools;
 use super::failure::{Failure, is_inactive};
 use super::location::SchemaLocation;
 use super::server::{Server, ServerError, ServerErrorKind};
 use super::session::{Call, Session, TimedOut, call, call_no_args};
 use super::transaction::{BEGIN_READ, END_READ, first_int};
+use super::{RemotePools, spare};
 use crate::error::OpenError;
 use crate::layout::address;
 use crate::limits;
@@ -76,6 +76,8 @@ pub(crate) fn shards(server: &Server, clock: &Arc<dyn Clock>, set: &str) -> Resu
     let mut session = connect(&location, clock)?;
     let found = SchemaSession::new(&mut session, &location, clock.now() + limits::OPEN_TIME_MAX)
         .query(call(&SHARDS, vec![prefix.as_str().into()]))?;
+    spare::keep(server, session);
+
     let index = |row: &Row| row.text(0).ok()?.strip_prefix(&prefix)?.parse().ok();
     Ok(found.iter().filter_map(index).collect())
 }
@@ -120,6 +122,12 @@ pub(crate) fn open_shard(
         }
         Ok(())
     })?;
+
+    // Only without migrations, which may leave settings or temporary tables in the session.
+    if migrations.last().is_none_or(|last| applied >= i64::from(last.version)) {
+        spare::keep(&location.server, session);
+        return Ok(());
+    }
     for migration in migrations.iter().filter(|migration| applied < i64::from(migration.version)) {
         transaction(&mut session, location, |shard| {
             let meta = shard.meta()?;
@@ -171,6 +179,10 @@ impl<'a> Epochs<'a> {
 
 /// Connects, waiting for a server that is starting.
 pub(super) fn connect(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<Session, ServerError> {
+    if let Some(session) = spare::take(location, &**clock) {
+        return Ok(session);
+    }
+
     let deadline = clock.now() + limits::OPEN_TIME_MAX;
     loop {
         match Session::open(&location.server, &location.schema, clock) {

@@ -154,6 +154,13 @@ impl Server {
         self.read_only_host.is_some()
     }
 
+    /// Whether both come from one URL, and connect to its primary.
+    pub(super) fn is_same_primary(&self, other: &Server) -> bool {
+        Arc::ptr_eq(&self.settings, &other.settings)
+            && self.target == TargetSessionAttrs::ReadWrite
+            && other.target == TargetSessionAttrs::ReadWrite
+    }
+
     /// Whether this connects only to standbys.
     pub(super) fn is_standby(&self) -> bool {
         self.target == TargetSessionAttrs::ReadOnly

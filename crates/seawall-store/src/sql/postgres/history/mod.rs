@@ -25,12 +25,12 @@ use std::thread;
 
 use seawall_policy::{Clock, Mono};
 
-use super::Databases;
 use super::location::SchemaLocation;
 use super::schema::{SchemaSession, connect};
 use super::server::{Server, ServerError, ServerErrorKind};
 use super::session::{Session, call, call_no_args};
 use super::transaction::{Abort, ROLLBACK};
+use super::{Databases, spare};
 use crate::error::OpenError;
 use crate::limits;
 use crate::shard_core::Core;
@@ -103,7 +103,7 @@ pub(crate) fn restart_all(
     found.iter().filter_map(|row| row.text(0).ok()).map(restart).collect()
 }
 
-/// An admission on a connection of its own.
+/// An admission outside the pool.
 fn admit_once(
     location: &SchemaLocation,
     clock: &Arc<dyn Clock>,
@@ -117,6 +117,10 @@ fn admit_once(
         let contact = admission::identify(&mut session, contacts, name, deadline)?;
         admission::attempt(&mut session, &contact, &location.schema, applicant, deadline)
     });
+    if result.is_ok() {
+        spare::keep(&location.server, session);
+    }
+
     result.map_err(|abort| {
         if matches!(abort, Abort::Inactive(_)) {
             return OpenError::Retired { place: location.to_string() };
