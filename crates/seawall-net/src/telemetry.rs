@@ -136,14 +136,20 @@ impl Scope {
         let page = self.encode();
         let counters: HashSet<&str> =
             page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")).collect();
-        let convert = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
-            ["#", "EOF"] => String::new(),
-            ["#", keyword, name, rest] if counters.contains(name) => {
-                format!("# {keyword} {name}_total {rest}\n")
+
+        let mut text = String::with_capacity(page.len());
+        for line in page.lines().filter(|line| *line != "# EOF") {
+            if let Some(comment) = line.strip_prefix("# ")
+                && let Some((keyword, declaration)) = comment.split_once(' ')
+                && let Some((name, rest)) = declaration.split_once(' ')
+                && counters.contains(name)
+            {
+                text.extend(["# ", keyword, " ", name, "_total ", rest, "\n"]);
+            } else {
+                text.extend([line, "\n"]);
             }
-            _ => format!("{line}\n"),
-        };
-        page.lines().map(convert).collect()
+        }
+        text
     }
 }
 
