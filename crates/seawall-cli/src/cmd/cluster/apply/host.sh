@@ -26,8 +26,9 @@ fail() {
     exit 1
 }
 
+# OpenSSL uses the processor's SHA instructions. Debian 12's sha256sum does not, and takes five times as long.
 digest() {
-    sha256sum <"$1" | cut -d' ' -f1
+    { openssl dgst -sha256 -r <"$1" 2>/dev/null || sha256sum <"$1"; } | cut -d' ' -f1
 }
 
 value_of() {
