@@ -9,6 +9,9 @@ use super::Registry;
 use crate::leases::{REAP_INTERVAL, TICK, TTL_EXPIRED};
 use crate::machine::{Command, Reply};
 
+/// How often the voters' health is counted, which reads every server's record. A change of leadership counts at once.
+const QUORUM_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
 impl Registry {
     /// Expires TTLs, reaps critical services, and ends blocking queries after `leader_timeout` without leader
     /// contact. Runs until shutdown.
@@ -23,6 +26,8 @@ impl Registry {
 
     async fn run_ticks(&self, leader_timeout: Duration) {
         let mut snapshots = 0;
+        let mut reported = None;
+        let mut report_at = self.clock.now();
         // Gossip nodes must agree on the ids of leases, and on the order of evictions.
         let seed = if self.is_server { self.rng.lock().next_u64() } else { 0 };
         while self.tasks.tick(TICK).await {
@@ -34,7 +39,12 @@ impl Registry {
             let is_lost =
                 !is_leader && self.log.node.last_contact().is_none_or(|elapsed| elapsed > leader_timeout);
             self.leader_lost.send_if_modified(|was_lost| std::mem::replace(was_lost, is_lost) != is_lost);
-            self.report_quorum(is_leader);
+
+            let leadership = (is_leader, self.has_lost_leader());
+            if reported.replace(leadership) != Some(leadership) || self.clock.now() >= report_at {
+                report_at = self.clock.now() + QUORUM_REPORT_INTERVAL;
+                self.report_quorum(is_leader);
+            }
             self.report_preservation(is_leader);
             self.metrics.watchers.set(self.catalog.hub.watcher_count() as i64);
             self.metrics.learners.set(self.log.node.learner_count() as i64);
