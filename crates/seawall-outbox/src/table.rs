@@ -8,6 +8,8 @@ use tokio::sync::watch;
 
 use crate::Message;
 
+type NextDue = Vec<(String, Option<Duration>)>;
+
 /// One shard's messages. Several processes use it at once.
 pub trait Table: Send + Sync + 'static {
     /// The shard could not be read or written.
@@ -25,7 +27,7 @@ pub trait Table: Send + Sync + 'static {
     fn outdated(&self) -> impl Future<Output = ()> + Send;
 
     /// For each destination that has rows, the time until the first is due; `None` if all have failed.
-    fn next_due(&self) -> impl Future<Output = Result<Vec<(String, Option<Duration>)>, Self::Error>> + Send;
+    fn next_due(&self) -> impl Future<Output = Result<NextDue, Self::Error>> + Send;
 
     /// Leases up to `max` due messages. Two processes never get the same.
     fn lease(
