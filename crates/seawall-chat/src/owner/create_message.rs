@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Position, Rows, WriteOutcome};
+use seawall_store::{Position, RejectReason, Rows, WriteOutcome};
 use serde_json::value::RawValue;
 
 use super::actors::{AttemptError, Envelope, Exit};
@@ -38,8 +38,10 @@ pub(super) struct MessageDraft {
 /// A message whose write is in flight.
 pub(super) struct PendingMessage {
     draft: MessageDraft,
-    id: Id,
+    message: Box<Message>,
     body: Box<RawValue>,
+    /// The index of the statement that checks whether the author may write to a DM.
+    access_op: Option<usize>,
     /// The previous `last_posted` entry, for rollback.
     previous_post: Option<Mono>,
 }
@@ -48,7 +50,8 @@ impl GuildActor {
     /// Validates a message and starts its write.
     pub(super) async fn create_message(&mut self, draft: MessageDraft) -> Option<Exit> {
         self.check_panic_failpoint(&draft);
-        let plan = match self.plan_message(&draft).await {
+        let access_check = self.direct_access_op(draft.author);
+        let plan = match self.plan_message(&draft, access_check.is_none()).await {
             Ok(plan) => plan,
             Err(error) => {
                 // An earlier attempt of this message may itself have triggered slow mode.
@@ -63,30 +66,38 @@ impl GuildActor {
                 return None;
             }
         };
-        let Some(RowChange::Message(message)) = plan.rows.first() else {
+
+        let key = storage::idempotency_key(self.target.hk, draft.key, b"message");
+        let mut batch = writes::batch(&self.target, &plan, key, self.term.clock.wall(), false);
+        let access_op = access_check.is_some().then_some(batch.ops.len());
+        batch.ops.extend(access_check);
+        let Some(RowChange::Message(message)) = plan.rows.into_iter().next() else {
             draft.envelope.respond(Err(AttemptError::Rejected(ApiError::Internal)));
             return None;
         };
-        let id = message.id;
-        self.term.nonce_ages.record(id, self.term.clock.now());
+
+        self.term.nonce_ages.record(message.id, self.term.clock.now());
         self.reopen_direct().await;
-        let key = storage::idempotency_key(self.target.hk, draft.key, b"message");
-        let batch = writes::batch(&self.target, &plan, key, self.term.clock.wall(), false);
         let deadline = draft.envelope.deadline.min(self.term.clock.now() + WRITE_TIMEOUT);
         let previous_post = self.record_post_time(&draft);
         let store = self.term.storage.clone();
-        let pending = PendingMessage { draft, id, body: plan.reply, previous_post };
+        let pending = PendingMessage { draft, message, body: plan.reply, access_op, previous_post };
         let write = async move { store.write(batch, Deadline { at: deadline }).await };
         self.pipeline.push(pending, write).await;
         None
     }
 
-    async fn plan_message(&self, draft: &MessageDraft) -> Result<Plan, ApiError> {
-        self.check_direct_access(&draft.envelope.request).await?;
+    async fn plan_message(&self, draft: &MessageDraft, checks_access: bool) -> Result<Plan, ApiError> {
+        if checks_access {
+            self.check_direct_access(&draft.envelope.request).await?;
+        }
         let reply_target = match draft.fields.reply_to {
             None => ReplyTarget::NotAReply,
             Some(id) => {
-                let found = self.message(draft.channel, id, Some(draft.author)).await?;
+                let found = match self.recent.find(draft.channel, id, self.term.clock.now()) {
+                    None => self.message(draft.channel, id, Some(draft.author)).await?,
+                    recent => self.with_current_profiles(draft.channel, recent)?,
+                };
                 found.map_or(ReplyTarget::Missing, |message| ReplyTarget::Found(Box::new(message)))
             }
         };
@@ -149,7 +160,7 @@ impl GuildActor {
         written: WriteOutcome,
     ) -> Option<Exit> {
         self.term.check_fenced(&written);
-        let PendingMessage { draft, id, body, previous_post } = pending;
+        let PendingMessage { draft, message, body, access_op, previous_post } = pending;
         let is_new = matches!(written, WriteOutcome::Committed { again: false, .. });
         if !is_new && self.slow_mode(draft.channel).is_some() {
             let key = (draft.channel, draft.author);
@@ -160,7 +171,10 @@ impl GuildActor {
         }
         let result = match written {
             WriteOutcome::Committed { at, again: false, .. } => {
-                self.update_last_message_id(draft.channel, id);
+                self.update_last_message_id(draft.channel, message.id);
+                if !self.term.storage.shards.of(self.target.hk).is_local() {
+                    self.recent.record(message, self.term.clock.now());
+                }
                 Ok(CommandResponse { body, at: Some((self.shard, at)), replayed: false })
             }
             WriteOutcome::Committed { at, rows, again: true } => {
@@ -173,6 +187,11 @@ impl GuildActor {
                     Ok(EarlierMessage::Expired(_)) => Err(AttemptError::Rejected(ApiError::Overloaded)),
                     Err(error) => Err(error),
                 }
+            }
+            WriteOutcome::Rejected(RejectReason::Conflict { op }) if access_op == Some(op) => {
+                // The users may share another guild. This attempt reads first, so it cannot get here again.
+                *self.common_guild.get_mut() = None;
+                return Box::pin(self.create_message(draft)).await;
             }
             WriteOutcome::Unknown => Err(AttemptError::OutcomeUnknown),
             WriteOutcome::Rejected(reason) => Err(attempt_error(reason)),

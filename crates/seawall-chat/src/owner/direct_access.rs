@@ -4,6 +4,8 @@
 //! The store is asked each time, because a DM's actor learns nothing of guilds. Reading the history and deleting one's own
 //! messages need neither.
 
+use seawall_store::Op;
+
 use super::guild_actor::{ActorState, GuildActor};
 use crate::bots::BotRequest;
 use crate::command::{Command, CommandRequest};
@@ -45,6 +47,19 @@ fn reaches_recipient(command: &Command, sender: Id) -> bool {
 }
 
 impl GuildActor {
+    /// A statement by which a message's own write makes the check, which saves a round trip. Only for a DM of two that
+    /// is open, because a closed one is reopened before the write.
+    pub(super) fn direct_access_op(&self, sender: Id) -> Option<Op> {
+        let ActorState::Direct(channel) = &self.state else { return None };
+        if !self.is_direct_open || channel.is_group() || channel.recipient(sender).is_none() {
+            return None;
+        }
+
+        let recipient = channel.recipients.iter().find(|user| user.id != sender)?;
+        let guild = (*self.common_guild.lock())?;
+        self.term.storage.require_reachable(self.shard, guild, sender, recipient.id)
+    }
+
     /// Accepts every request in a guild.
     pub(super) async fn check_direct_access(&self, request: &CommandRequest) -> Result<(), ApiError> {
         let ActorState::Direct(channel) = &self.state else { return Ok(()) };

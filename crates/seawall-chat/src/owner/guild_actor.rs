@@ -21,6 +21,7 @@ use super::decide::{self, Context, Plan, RowChange};
 use super::limits::{IN_FLIGHT_MAX, WRITE_TIMEOUT};
 use super::moved::prepare_write;
 use super::pipeline::Pipeline;
+use super::recent_messages::RecentMessages;
 use super::term::OwnershipTerm;
 use super::writes::{self, WriteTarget};
 use crate::command::{Command, CommandResponse};
@@ -44,6 +45,7 @@ pub(super) struct GuildActor {
     pub(super) state: ActorState,
     pub(super) shard: u32,
     pub(super) pipeline: Pipeline<PendingMessage>,
+    pub(super) recent: RecentMessages,
     /// When each member last posted in each slow-mode channel. Reset on reload.
     pub(super) last_posted: HashMap<(Id, Id), Mono>,
     /// For a DM: whether it is open for both users.
@@ -133,6 +135,7 @@ impl GuildActor {
             target,
             state,
             pipeline: Pipeline::new(),
+            recent: RecentMessages::default(),
             last_posted: HashMap::new(),
             is_direct_open: false,
             common_guild: Mutex::new(None),
@@ -262,6 +265,7 @@ impl GuildActor {
         key: seawall_store::IdempotencyKey,
         deadline: Mono,
     ) -> (AttemptResult, Option<Exit>) {
+        self.recent.invalidate(&plan.rows);
         let guards = match prepare_write(&self.term.storage, self.target.location, &plan.rows).await {
             Ok(guards) => guards,
             Err(error) => return (Err(error.into()), None),

@@ -41,6 +41,7 @@ mod plan_bots;
 mod plan_threads;
 mod planning;
 pub mod presences;
+mod recent_messages;
 pub mod remote;
 mod routing;
 mod submit;

@@ -351,9 +351,16 @@ impl GuildActor {
         reader: Option<Id>,
     ) -> Result<Option<Message>, ApiError> {
         let location = self.target.location;
-        let mut found = self.term.storage.message(location, channel, id, reader.unwrap_or_default()).await?;
+        let found = self.term.storage.message(location, channel, id, reader.unwrap_or_default()).await?;
+        self.with_current_profiles(channel, found)
+    }
 
-        // An event with an old profile would put it back into clients' caches.
+    /// An event with an old profile would put it back into clients' caches.
+    pub(super) fn with_current_profiles(
+        &self,
+        channel: Id,
+        mut found: Option<Message>,
+    ) -> Result<Option<Message>, ApiError> {
         let channel_ref = self.channel_ref(channel)?;
         for profile in found.iter_mut().flat_map(Message::profiles_mut) {
             if let Some(present) = channel_ref.find_user(profile.id) {

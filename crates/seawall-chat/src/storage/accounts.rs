@@ -10,7 +10,7 @@ use seawall_store::{Batch, Op, Row, Sql};
 
 use super::rows::opt_id;
 use super::users::parse_user;
-use super::{Storage, StorageError, credentials, hk_user};
+use super::{Storage, StorageError, credentials, hk_guild, hk_user};
 use crate::id::Id;
 use crate::model::User;
 
@@ -46,6 +46,13 @@ const LIST: Sql = Sql {
         "u.id > $1 AND lower(u.username || ' ' || COALESCE(u.global_name, '')) LIKE lower(CAST($2 AS TEXT)) ESCAPE '!'
          ORDER BY u.id LIMIT $3"
     ),
+};
+const REACHABLE: Sql = Sql {
+    name: "whether a user is active and in a guild with another",
+    text: "SELECT id FROM chat_users WHERE hk = $1 AND id = $2
+           AND NOT EXISTS (SELECT 1 FROM chat_deactivations WHERE hk = $1 AND user_id = $2)
+           AND EXISTS (SELECT 1 FROM chat_members WHERE hk = $3 AND guild_id = $4 AND user_id = $2)
+           AND EXISTS (SELECT 1 FROM chat_members WHERE hk = $3 AND guild_id = $4 AND user_id = $5)",
 };
 const DEACTIVATE: Sql = Sql {
     name: "deactivate an account",
@@ -110,6 +117,18 @@ impl Storage {
     pub(crate) async fn active_user(&self, id: Id) -> Result<Option<User>, StorageError> {
         let account = self.account(id).await?;
         Ok(account.filter(|account| account.deactivated_at.is_none()).map(|account| account.user))
+    }
+
+    /// A statement that conflicts unless `recipient` is active and both users are in `guild`. `None` if `shard` does not
+    /// have those rows.
+    pub(crate) fn require_reachable(&self, shard: u32, guild: Id, sender: Id, recipient: Id) -> Option<Op> {
+        let hk = hk_user(recipient);
+        if self.shard_of(hk) != shard || self.shard_of_guild(guild) != shard {
+            return None;
+        }
+
+        let args = vec![hk.into(), recipient.into(), hk_guild(guild).into(), guild.into(), sender.into()];
+        Some(Op::one(&REACHABLE, args))
     }
 
     /// At most `max` accounts whose username or display name contains `part`, by id.

@@ -204,7 +204,7 @@ async fn messages_that_are_read_together_with_a_join_are_delivered() {
     }
 }
 
-/// The commit with its notification, the poll with the payload, and the gateway's journal. A reply or a DM reads once before.
+/// The commit with its notification, the poll with the payload, and the gateway's journal. A reply to an older message reads once before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_reaches_a_session_on_another_process_within_four_round_trips() {
     needs!(POSTGRES);
@@ -223,17 +223,80 @@ async fn message_reaches_a_session_on_another_process_within_four_round_trips() 
     let mut session = gateway.session(&ann, ALL_INTENTS).await;
 
     let plain = json!({"content": "hello"});
-    let reply = json!({"content": "hello", "message_reference": {"message_id": first["id"]}});
+    let reply = reply_to(&first);
+    let mut newest = Value::Null;
     for (name, channel, body, budget) in [
         ("a message", &first["channel_id"], &plain, 3),
         ("a reply", &first["channel_id"], &reply, 4),
-        ("a DM", &direct["id"], &plain, 4),
+        ("a reply to the newest message", &first["channel_id"], &Value::Null, 3),
+        ("a DM", &direct["id"], &plain, 3),
     ] {
         let path = format!("v10/channels/{}/messages", channel.as_str().unwrap());
         let deliver = async || {
-            let send = owner.call_ok("POST", &path, &ann.token, body.clone());
-            assert_eq!(tokio::join!(send, session.next_content()).1, "hello");
+            let body = if body.is_null() { reply_to(&newest) } else { body.clone() };
+            let send = owner.call_ok("POST", &path, &ann.token, body);
+            let (sent, received) = tokio::join!(send, session.next_content());
+            assert_eq!(received, "hello");
+            newest = sent;
         };
         relay.assert_at_most(budget, name, deliver).await;
     }
+}
+
+fn reply_to(message: &Value) -> Value {
+    json!({"content": "hello", "message_reference": {"message_id": message["id"], "fail_if_not_exists": false}})
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reply_quotes_a_recent_message_as_it_is_stored() {
+    needs!(POSTGRES);
+    let postgres = postgres().await;
+    let data = tempfile::tempdir().unwrap();
+    let owner = Process::start_on(data.path(), config(), Some(&postgres.url())).await;
+    let (ann, ben, guild) = owner.seed().await;
+    let messages = format!("v10/channels/{}/messages", guild.channel);
+
+    for (method, suffix, body) in [
+        ("GET", "", Value::Null),
+        ("PATCH", "", json!({"content": "edited"})),
+        ("PUT", "/reactions/%F0%9F%94%A5/@me", Value::Null),
+        ("DELETE", "", Value::Null),
+    ] {
+        let fields = json!({"content": format!("<@{}>", ben.id), "nonce": method});
+        let message = owner.call_ok("POST", &messages, &ann.token, fields).await;
+        let path = format!("{messages}/{}", message["id"].as_str().unwrap());
+        owner.call_ok(method, &format!("{path}{suffix}"), &ann.token, body).await;
+
+        let reply = owner.call_ok("POST", &messages, &ann.token, reply_to(&message)).await;
+        let stored = match method {
+            "DELETE" => Value::Null,
+            _ => owner.call_ok("GET", &path, &ann.token, Value::Null).await,
+        };
+        assert_eq!(reply["referenced_message"], stored, "after {method}");
+    }
+}
+
+/// On one shard, the message's own write checks the membership.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn direct_message_is_refused_as_soon_as_either_user_has_left_the_common_guild() {
+    needs!(POSTGRES);
+    let postgres = postgres().await;
+    let data = tempfile::tempdir().unwrap();
+    let owner = Process::start_on(data.path(), config(), Some(&postgres.url())).await;
+    let (ann, ben, guild) = owner.seed().await;
+    let direct =
+        owner.call_ok("POST", "v10/users/@me/channels", &ann.token, json!({"recipient_id": ben.id})).await;
+    let path = format!("v10/channels/{}/messages", direct["id"].as_str().unwrap());
+    let member = format!("v10/guilds/{}/members/{}", guild.id, ben.id);
+
+    for sender in [&ann, &ben] {
+        owner.call_ok("POST", &path, &sender.token, json!({"content": "allowed"})).await;
+        owner.call_ok("DELETE", &member, &ann.token, Value::Null).await;
+        eventually("the message is refused", async || {
+            owner.call("POST", &path, &sender.token, json!({"content": "refused"})).await.1["code"] == 50007
+        })
+        .await;
+        owner.join(&guild, &ben).await;
+    }
+    assert!(!owner.call_ok("GET", &path, &ann.token, Value::Null).await.to_string().contains("refused"));
 }

@@ -173,6 +173,7 @@ async fn banned_user_reads_a_direct_message_and_reaches_no_one_there() {
         .await
         .ok();
     for refused in [
+        g.chat.post(&format!("/channels/{direct}/messages"), token, json!({ "content": "again" })).await,
         g.interact(&g.person, json!({ "type": 2, "channel_id": direct, "data": { "id": command } })).await,
         g.chat.patch(&message, token, json!({ "content": "edited" })).await,
         g.chat.put(&format!("{message}/reactions/%F0%9F%94%A5/@me"), token, Value::Null).await,
