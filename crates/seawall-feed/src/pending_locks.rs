@@ -1,6 +1,6 @@
-//! After a restore, locks the accounts that were locked after the restored moment.
+//! After a restore, repeats the locks of accounts and the removals of followers that came after the restored moment.
 //!
-//! Until that is done, the process reads nothing from the graph, where their posts are public, and is not ready.
+//! Until that is done, the process reads nothing from the graph, which would show private posts, and is not ready.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,11 @@ use seawall_policy::deadline::Deadline;
 
 use crate::error::FeedError;
 use crate::graph::Graph;
+use crate::graph::changes::FOLLOWS;
 use crate::id::Id;
-use crate::storage::Storage;
+use crate::storage::{Removal, Storage};
 
-/// Accounts locked concurrently.
+/// Concurrent writes.
 const BATCH_SIZE: usize = 16;
 const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -23,6 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// True also if the store cannot be read.
 pub(crate) async fn may_exist(storage: &Storage) -> bool {
     !storage.pending_locks(1).await.is_ok_and(|users| users.is_empty())
+        || !storage.pending_removals(1).await.is_ok_and(|removals| removals.is_empty())
 }
 
 /// Call it before anything reads from `graph`. It retries until the process stops.
@@ -35,8 +37,8 @@ pub(crate) fn start(storage: Storage, graph: Graph, host: &Host) {
         let mut is_found = graph.has_been_usable();
         drop(is_found.wait_for(|is_found| *is_found).await);
 
-        while let Err(error) = lock_all(&storage, &graph, &clock).await {
-            tracing::warn!(%error, "cannot repeat the locks of accounts after a restore; will retry");
+        while let Err(error) = repeat_all(&storage, &graph, &clock).await {
+            tracing::warn!(%error, "cannot repeat locks and removals of followers after a restore; will retry");
             if !tasks.sleep(RETRY_DELAY).await {
                 return;
             }
@@ -45,19 +47,31 @@ pub(crate) fn start(storage: Storage, graph: Graph, host: &Host) {
     });
 }
 
-async fn lock_all(storage: &Storage, graph: &Graph, clock: &Arc<dyn Clock>) -> Result<(), FeedError> {
+async fn repeat_all(storage: &Storage, graph: &Graph, clock: &Arc<dyn Clock>) -> Result<(), FeedError> {
     loop {
         let users = storage.pending_locks(BATCH_SIZE).await?;
+        let removals = storage.pending_removals(BATCH_SIZE).await?;
         let deadline = Deadline::after(clock.now(), BATCH_TIMEOUT);
-        if users.is_empty() {
+        if users.is_empty() && removals.is_empty() {
             // Another process may have written them through another graph follower.
             return graph.sync(deadline).await;
         }
         try_join_all(users.into_iter().map(|user| lock(storage, graph, user, deadline))).await?;
+        try_join_all(removals.into_iter().map(|removal| remove(storage, graph, removal, deadline))).await?;
     }
 }
 
 async fn lock(storage: &Storage, graph: &Graph, user: Id, deadline: Deadline) -> Result<(), FeedError> {
     graph.update(user, &[("private", Some("true"))], deadline).await?;
     Ok(storage.record_lock(user, true, deadline).await?)
+}
+
+async fn remove(
+    storage: &Storage,
+    graph: &Graph,
+    removal: Removal,
+    deadline: Deadline,
+) -> Result<(), FeedError> {
+    graph.unlink(removal.follower, FOLLOWS, removal.user, deadline).await?;
+    Ok(storage.delete_pending_removal(removal, deadline).await?)
 }

@@ -32,6 +32,17 @@ pub struct Credential {
     pub owner: Option<Owner>,
     /// A table that gets the first two key columns of each deleted row.
     pub tombstones: Option<&'static str>,
+    /// Set if the rows record revocations instead. Only `table` and `key` then apply.
+    pub replay: Option<Replay>,
+}
+
+/// Revocations of access that is stored elsewhere. A restore adds their later records, and the system applies them.
+#[derive(Debug, Clone, Copy)]
+pub struct Replay {
+    /// A table with the same key that also gets each added record.
+    pub pending: &'static str,
+    /// A record goes to the shard where one of these tables has its first two key columns, if any does.
+    pub placed_with: &'static [&'static str],
 }
 
 /// The user, channel or other row that a credential belongs to.
@@ -51,7 +62,7 @@ impl Credential {
     /// A table in which a revocation deletes the row.
     #[must_use]
     pub const fn new(table: &'static str, key: &'static [&'static str], owner: Option<Owner>) -> Credential {
-        Credential { table, key, replaced: &[], cleared: &[], owner, tombstones: None }
+        Credential { table, key, replaced: &[], cleared: &[], owner, tombstones: None, replay: None }
     }
 }
 
@@ -83,7 +94,12 @@ impl Comparison<'_> {
     /// Can be repeated. Blocks, and holds one table's credentials and their owners in memory.
     pub fn repeat_revocations(&self, credentials: &[Credential]) -> Result<Outcome, MoveError> {
         let mut outcome = Outcome::default();
-        credentials.iter().try_for_each(|credential| self.repeat(credential, &mut outcome))?;
+        for credential in credentials {
+            match credential.replay {
+                Some(replay) => self.add_records(credential, replay, &mut outcome)?,
+                None => self.repeat(credential, &mut outcome)?,
+            }
+        }
         Ok(outcome)
     }
 
@@ -111,12 +127,45 @@ impl Comparison<'_> {
                 }
             }
 
-            for batch in statements.chunks(PAGE_ROWS) {
-                shard.location.control(self.clock, |shard| shard.run(&batch.concat()))?;
-            }
-            outcome.revoked += statements.len();
-            Ok(())
+            self.revoke(shard, &statements, outcome)
         })
+    }
+
+    fn add_records(
+        &self,
+        credential: &Credential,
+        replay: Replay,
+        outcome: &mut Outcome,
+    ) -> Result<(), MoveError> {
+        let Credential { table, key, .. } = *credential;
+        let later = self.read_later(table, key, &[])?.unwrap_or_default();
+
+        self.restored.each_shard(self.set, table, self.clock, &mut |shard| {
+            let known = index(self.read(shard, table, key, &[])?, 0..key.len());
+            let mut owners = Index::new();
+            for table in replay.placed_with {
+                owners.extend(index(self.read(shard, table, &key[..2], &[])?, 0..2));
+            }
+
+            let mut statements = Vec::new();
+            for id in later.iter().map(Row::values) {
+                if owners.contains_key(&literals(&id[..2], None)) && !known.contains_key(&literals(id, None))
+                {
+                    statements.push(
+                        [table, replay.pending].map(|table| insert_sql(table, key, id, shard)).concat(),
+                    );
+                }
+            }
+            self.revoke(shard, &statements, outcome)
+        })
+    }
+
+    fn revoke(&self, shard: &Found, statements: &[String], outcome: &mut Outcome) -> Result<(), MoveError> {
+        for batch in statements.chunks(PAGE_ROWS) {
+            shard.location.control(self.clock, |shard| shard.run(&batch.concat()))?;
+        }
+        outcome.revoked += statements.len();
+        Ok(())
     }
 
     fn later_owners(&self, owner: Owner) -> Result<Index, MoveError> {
@@ -172,11 +221,15 @@ fn delete_sql(credential: &Credential, shard: &Found, id: &[Value]) -> String {
 
     // The backup may be older than that table.
     if let Some(table) = tombstones.filter(|table| shard.tables.iter().any(|name| name == table)) {
-        let columns = key[..2].join(", ");
-        let values = literals(&id[..2], Some(shard));
-        sql.push_str(&format!("INSERT INTO {table} ({columns}) VALUES ({values}) ON CONFLICT DO NOTHING;"));
+        sql.push_str(&insert_sql(table, &key[..2], &id[..2], shard));
     }
     sql
+}
+
+fn insert_sql(table: &str, columns: &[&str], values: &[Value], shard: &Found) -> String {
+    let columns = columns.join(", ");
+    let values = literals(values, Some(shard));
+    format!("INSERT INTO {table} ({columns}) VALUES ({values}) ON CONFLICT DO NOTHING;")
 }
 
 /// `None` if the row stays as it is.

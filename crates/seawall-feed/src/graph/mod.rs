@@ -123,10 +123,10 @@ impl Graph {
     #[must_use]
     pub fn problem(&self) -> Option<Arc<str>> {
         let lacks_locks = self.0.lacks_locks.load(Ordering::Acquire);
-        self.0
-            .locator
-            .problem()
-            .or_else(|| lacks_locks.then(|| Arc::from("accounts are yet to be locked again after a restore")))
+        self.0.locator.problem().or_else(|| {
+            lacks_locks
+                .then(|| Arc::from("locks and removals of followers are yet to be repeated after a restore"))
+        })
     }
 
     /// While this is set, reads fail as if the graph were down.

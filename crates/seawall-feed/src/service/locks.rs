@@ -11,7 +11,7 @@ use crate::error::FeedError;
 use crate::graph::RequestKey;
 use crate::graph::changes::FOLLOWS;
 use crate::id::Id;
-use crate::storage::NotificationKind;
+use crate::storage::{NotificationKind, Removal};
 
 /// The locked accounts that a user has asked to follow.
 pub(crate) const REQUESTED: &str = "friend_requested";
@@ -90,13 +90,35 @@ impl Service {
             // The first also drops their fallback page.
             self.update_feed(other, Update::RemoveAuthor(user), deadline).await?;
             self.update_feed(other, Update::Invalidate, deadline).await?;
+        } else if !after_write(self.is_user(other, deadline).await)? {
+            // Otherwise any number could become a record.
+            return self.confirm_removal(user, deadline).await;
         }
-        self.confirm_removal(user, deadline).await
+        self.finish_removal(user, other, deadline).await
+    }
+
+    async fn is_user(&self, id: Id, deadline: Deadline) -> Result<bool, FeedError> {
+        match self.author(id, deadline).await {
+            Err(FeedError::UserNotFound) => Ok(self.is_suspended(id)),
+            found => found.map(|_| true),
+        }
+    }
+
+    /// Call it once the graph has the change. A step that fails does not prevent the other.
+    pub(super) async fn finish_removal(
+        &self,
+        user: Id,
+        follower: Id,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
+        let confirmed = self.confirm_removal(user, deadline).await;
+        let recorded = self.deps.storage.record_removal(Removal { user, follower }, deadline).await;
+        confirmed.and(after_write(recorded.map_err(FeedError::from)))
     }
 
     /// Waits until every process knows that a locked account has removed a follower. Its next post could otherwise
     /// overtake the removal, which is on another shard.
-    pub(super) async fn confirm_removal(&self, user: Id, deadline: Deadline) -> Result<(), FeedError> {
+    async fn confirm_removal(&self, user: Id, deadline: Deadline) -> Result<(), FeedError> {
         if after_write(self.standing(None, user, deadline).await)?.is_locked {
             self.withdraw_posts(user).await?;
         }

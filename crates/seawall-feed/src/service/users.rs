@@ -335,7 +335,7 @@ impl Service {
 
         self.deps.home_feeds.remove_author(user, other);
         self.update_feed(other, Update::RemoveAuthor(user), deadline).await?;
-        self.confirm_removal(user, deadline).await
+        self.finish_removal(user, other, deadline).await
     }
 
     /// Changes another user's cached feed. If its owner is not reached, a job discards that feed later.

@@ -1,7 +1,7 @@
 //! The tables whose later revocations a restore repeats.
 
 use seawall_accounts::revocable;
-use seawall_store::credentials::{Credential, Owner};
+use seawall_store::credentials::{Credential, Owner, Replay};
 
 const USER: Owner = Owner {
     column: "user_id",
@@ -25,6 +25,13 @@ pub const CREDENTIALS: &[Credential] = &[
     Credential {
         tombstones: Some("feed_pending_locks"),
         ..Credential::new("feed_unlocked", &["hk", "user_id"], Some(USER))
+    },
+    Credential {
+        replay: Some(Replay {
+            pending: "feed_pending_removals",
+            placed_with: &["feed_unsuspended", "feed_suspensions"],
+        }),
+        ..Credential::new("feed_removals", &["hk", "user_id", "follower_id", "removed_at"], None)
     },
     revocable::passwords(USER),
     revocable::tokens(USER),

@@ -156,6 +156,7 @@ pub const SCHEMA: &[Migration] = &[Migration {
     Migration { version: 15, sql: super::reserved_handles::SCHEMA },
     Migration { version: 16, sql: super::people::REINDEX },
     Migration { version: 17, sql: super::locks::SCHEMA },
+    Migration { version: 18, sql: super::removals::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

@@ -17,6 +17,8 @@ pub(crate) const USER_TABLES: UserTables = UserTables {
         user_rows!("feed_unsuspended", "user_id"),
         user_rows!("feed_unlocked", "user_id"),
         user_rows!("feed_pending_locks", "user_id"),
+        user_rows!("feed_removals", "user_id"),
+        user_rows!("feed_pending_removals", "user_id"),
     ],
     elsewhere: &[
         // Deleted in the batch that records the deletion.

@@ -16,6 +16,8 @@ pub(crate) struct Credentials {
     feed_token: String,
     /// The path of a post whose author is to lock their account.
     post: String,
+    /// The tokens of its followers: one to be removed, one to be blocked, and one that stays.
+    followers: [String; 3],
     /// Of a feed account that is to be suspended.
     spammer_token: String,
     /// One is to be revoked, and one to be rotated.
@@ -35,6 +37,7 @@ impl Credentials {
             ok(call(site.feed, "POST", "/api/v1/users", "", &json!({"handle": name, "name": name})));
         let feed_token = format!("Bearer {}", field(&account, "token"));
         let post = ok(call(site.feed, "POST", "/api/v1/posts", &feed_token, &json!({"text": name})));
+        let followers = ["gone", "blocked", "stays"].map(|role| add_follower(site, name, &feed_token, role));
         let spammer = json!({"handle": format!("{name}_spam"), "name": name});
         let spammer = ok(call(site.feed, "POST", "/api/v1/users", "", &spammer));
         Credentials {
@@ -44,6 +47,7 @@ impl Credentials {
             webhook: format!("/api/v10/webhooks/{}/{}", field(&webhook, "id"), field(&webhook, "token")),
             feed_token,
             post: format!("/api/v1/posts/{}", field(&post, "id")),
+            followers,
             spammer_token: format!("Bearer {}", field(&spammer, "token")),
             links_keys: [0, 1]
                 .map(|index| format!("Bearer {}", keys(site, &["create", &format!("{name}{index}")]))),
@@ -55,6 +59,20 @@ impl Credentials {
         ok(call(site.chat, "DELETE", &self.webhook, "", &Value::Null));
         ok(call(site.chat, "POST", &format!("/api/admin/users/{chat_user}/token"), "", &json!({})));
         ok(call(site.feed, "PATCH", "/api/v1/users/me", &self.feed_token, &json!({"locked": true})));
+        ok(call(
+            site.feed,
+            "DELETE",
+            &format!("/api/v1/followers/{name}_gone"),
+            &self.feed_token,
+            &Value::Null,
+        ));
+        ok(call(
+            site.feed,
+            "PUT",
+            &format!("/api/v1/users/{name}_blocked/block"),
+            &self.feed_token,
+            &Value::Null,
+        ));
         deactivate(site, name);
         ok(call(site.feed, "PUT", &format!("/api/v1/operator/suspensions/{name}_spam"), "", &Value::Null));
         keys(site, &["revoke", &format!("{name}0"), "--yes"]);
@@ -79,7 +97,22 @@ impl Credentials {
             "{}",
             self.name
         );
+
+        let read_post = |token: &String| call(site.feed, "GET", &self.post, token, &Value::Null).status;
+        let expected = if is_valid { [200; 3] } else { [404, 404, 200] };
+        assert_eq!(self.followers.each_ref().map(read_post), expected, "{}", self.name);
     }
+}
+
+/// Returns its token. It has an earlier removal, which a restore must not repeat.
+fn add_follower(site: &Site, author: &str, author_token: &str, role: &str) -> String {
+    let handle = format!("{author}_{role}");
+    let account = ok(call(site.feed, "POST", "/api/v1/users", "", &json!({"handle": handle, "name": role})));
+    let token = format!("Bearer {}", field(&account, "token"));
+
+    ok(call(site.feed, "DELETE", &format!("/api/v1/followers/{handle}"), author_token, &Value::Null));
+    ok(call(site.feed, "PUT", &format!("/api/v1/users/{author}/follow"), &token, &Value::Null));
+    token
 }
 
 fn keys(site: &Site, args: &[&str]) -> String {

@@ -31,6 +31,7 @@ const TRANSIENT: &[&str] = &[
     "feed_held_notifications",
     "feed_jobs",
     "feed_pending_locks",
+    "feed_pending_removals",
     "graph_intents",
     "graph_locks",
     "graph_transactions",
@@ -166,6 +167,7 @@ impl Fixture {
             json!({"locked": true}),
         );
         feed("PUT", "/api/v1/users/guarded/follow", FEED_USER, Value::Null);
+        feed("DELETE", "/api/v1/followers/guarded", FEED_USER, Value::Null);
         feed("POST", "/api/v1/users/guarded/report", FEED_USER, json!({}));
         feed("PUT", "/api/v1/operator/moderators/guarded", "", Value::Null);
         feed("PUT", "/api/v1/operator/suspensions/locked", "", Value::Null);

@@ -1,0 +1,82 @@
+//! What a restore needs to keep the later removals of followers. The follows themselves are in the graph.
+
+use seawall_policy::Wall;
+use seawall_policy::deadline::Deadline;
+use seawall_store::{Batch, Sql};
+
+use super::people::user_at;
+use super::{Storage, StorageError, hk_user, user_op};
+use crate::id::Id;
+
+pub(super) const SCHEMA: &str = "
+    -- The last time that a user removed or blocked another. It only tells two removals apart.
+    CREATE TABLE feed_removals (
+        hk BIGINT NOT NULL,
+        user_id BIGINT NOT NULL,
+        follower_id BIGINT NOT NULL,
+        removed_at BIGINT NOT NULL,
+        PRIMARY KEY (hk, user_id, follower_id, removed_at)
+    );
+    -- Filled by a restore, with the removals that the restored graph lacks.
+    CREATE TABLE feed_pending_removals (
+        hk BIGINT NOT NULL,
+        user_id BIGINT NOT NULL,
+        follower_id BIGINT NOT NULL,
+        removed_at BIGINT NOT NULL,
+        PRIMARY KEY (hk, user_id, follower_id, removed_at)
+    );";
+
+const DELETE_EARLIER: Sql = Sql {
+    name: "delete a follower's earlier removals",
+    text: "DELETE FROM feed_removals WHERE hk = $1 AND user_id = $2 AND follower_id = $3",
+};
+const ADD: Sql = Sql {
+    name: "record a follower's removal",
+    text: "INSERT INTO feed_removals (hk, user_id, follower_id, removed_at) VALUES ($1, $2, $3, $4)
+           ON CONFLICT (hk, user_id, follower_id, removed_at) DO NOTHING",
+};
+const DELETE_PENDING: Sql = Sql {
+    name: "delete a pending removal",
+    text: "DELETE FROM feed_pending_removals WHERE hk = $1 AND user_id = $2 AND follower_id = $3",
+};
+const LIST_PENDING: Sql = Sql {
+    name: "a page of pending removals",
+    text: "SELECT user_id, follower_id FROM feed_pending_removals ORDER BY hk, user_id, follower_id LIMIT $1",
+};
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Removal {
+    pub(crate) user: Id,
+    pub(crate) follower: Id,
+}
+
+impl Storage {
+    /// Call it once the graph has the change.
+    pub(crate) async fn record_removal(
+        &self,
+        removal: Removal,
+        deadline: Deadline,
+    ) -> Result<(), StorageError> {
+        let Removal { user, follower } = removal;
+        let Wall(now) = self.clock.wall();
+        let ops = vec![
+            user_op(&DELETE_EARLIER, user, [follower.to_sql().into()]),
+            user_op(&ADD, user, [follower.to_sql().into(), now.into()]),
+        ];
+        self.write(Batch::new(hk_user(user), ops), deadline).await.map(drop)
+    }
+
+    pub(crate) async fn pending_removals(&self, max: usize) -> Result<Vec<Removal>, StorageError> {
+        let rows = self.merged(&LIST_PENDING, Vec::new(), max).await?;
+        rows.iter().map(|row| Ok(Removal { user: user_at(row, 0)?, follower: user_at(row, 1)? })).collect()
+    }
+
+    pub(crate) async fn delete_pending_removal(
+        &self,
+        removal: Removal,
+        deadline: Deadline,
+    ) -> Result<(), StorageError> {
+        let delete = user_op(&DELETE_PENDING, removal.user, [removal.follower.to_sql().into()]);
+        self.write(Batch::new(hk_user(removal.user), vec![delete]), deadline).await.map(drop)
+    }
+}
