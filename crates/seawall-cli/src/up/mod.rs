@@ -153,6 +153,7 @@ impl Up {
         }
         data::prepare(&self.data).map_err(Failure::Failed)?;
         let _lock = backup::layout::lock_to_run(&self.data, &systems).map_err(Failure::Failed)?;
+        operator::check_workers(&self.data, &systems, &config)?;
         reserve::keep(&self.data);
         backup::note_own_registry(&self.data, &systems, &config);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
@@ -423,7 +424,13 @@ impl Up {
     /// Reloads the configuration. An invalid one is rejected entirely, and the last valid one stays in
     /// effect.
     fn reload(&self, systems: &[System], live_config: &watch::Sender<Arc<Config>>, shared: &Shared) {
-        match self.load(systems).and_then(|config| check_operator_files(config, shared)) {
+        let check_workers =
+            |config: Config| operator::check_workers(&self.data, systems, &config).map(|()| config);
+        match self
+            .load(systems)
+            .and_then(check_workers)
+            .and_then(|config| check_operator_files(config, shared))
+        {
             Ok(config) => {
                 log_warnings(&config);
                 tracing::info!(

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use seawall_cluster::Deps;
 use seawall_net::host::{Endpoint, Starting};
 use seawall_operator::collect::Layout;
+use seawall_store::claim::Probation;
 
 pub(super) use super::operator_reload::OperatorReload;
 use super::supervise::Shared;
@@ -38,6 +39,21 @@ fn layout(config: &Config, shared: &Shared) -> Layout {
     layout
 }
 
+/// Refuses workers on a restored copy that has not replaced its original. They need no request to act on its data.
+pub(super) fn check_workers(data: &Path, systems: &[System], config: &Config) -> Result<(), Failure> {
+    if !systems.contains(&System::Operator) || Probation::of(data).is_none() {
+        return Ok(());
+    }
+
+    let mut groups = config.operator.scaling.group.iter();
+    let Some((name, _)) = groups.find(|(_, group)| group.worker) else { return Ok(()) };
+    let data = data.display();
+    Err(Failure::Failed(format!(
+        "{data} is a restored copy, and its original may also run the worker {name}; if the original is gone for \
+         good, run `seawall installation take-over --data {data}`, or else remove the worker from the configuration"
+    )))
+}
+
 /// Shows the output of the application of `seawall run`, if there is one.
 pub(super) fn follow_foreground(
     up: &Up,
@@ -64,4 +80,30 @@ pub(super) fn stop_applications_if_interrupted(
             .map_err(|error| Failure::Failed(format!("cannot stop the applications: {error}")))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_store::claim::{DataDir, request_take_over};
+
+    use super::*;
+
+    #[test]
+    fn restored_copy_runs_workers_only_after_a_take_over() {
+        let original = tempfile::tempdir().unwrap();
+        let copy = tempfile::tempdir().unwrap();
+        Probation::begin(copy.path(), &[DataDir::of(original.path()).unwrap()]).unwrap();
+        let is_allowed = |system: System, is_worker: bool| {
+            let file = copy.path().join("seawall.toml");
+            std::fs::write(&file, format!("[app.jobs]\ncommand = ['sh']\nworker = {is_worker}")).unwrap();
+            check_workers(copy.path(), &[system], &Config::load_without_environment(&file).unwrap()).is_ok()
+        };
+
+        assert!(!is_allowed(System::Operator, true));
+        assert!(is_allowed(System::Operator, false));
+        assert!(is_allowed(System::Registry, true));
+
+        request_take_over(copy.path()).unwrap();
+        assert!(is_allowed(System::Operator, true));
+    }
 }

@@ -18,6 +18,10 @@ pub(super) fn start<C>(_: &Shared, _: Deps<C>) -> Starting {
     Box::pin(async { Err(Fault::new("this build leaves out the operator")) })
 }
 
+pub(super) fn check_workers(_: &Path, _: &[System], _: &Config) -> Result<(), Failure> {
+    Ok(())
+}
+
 pub(super) fn follow_foreground(
     _: &Up,
     _: &BTreeMap<System, Vec<Endpoint>>,

@@ -146,7 +146,8 @@ fn next_steps(
         #[cfg(feature = "operator")]
         if config.operator.scaling.group.iter().any(|(name, group)| group.is_application(name)) {
             lines.push(
-                "The applications do not wait: they start with it, workers too, on their usual databases."
+                "The applications start with it, on their usual databases. With a worker, `seawall up` refuses \
+                 until this copy has replaced the original."
                     .into(),
             );
         }
