@@ -56,6 +56,8 @@ pub enum ThreadRow {
     Message(Id, Id),
     /// Its messages are swept afterwards.
     Deleted(Id),
+    /// Removes this user from all threads of the guild.
+    MemberRemoved(Id),
 }
 
 impl ThreadRow {
@@ -68,6 +70,7 @@ impl ThreadRow {
             }
             ThreadRow::Message(thread, message) => (&COUNT_MESSAGE, *thread, vec![(*message).into()]),
             ThreadRow::Deleted(thread) => (&DELETE, *thread, Vec::new()),
+            ThreadRow::MemberRemoved(user) => return ThreadRow::remove_member(guild, *user),
         };
         Op::one(sql, [vec![hk_guild(guild).into(), guild.into(), id.into()], rest].concat())
     }

@@ -1,11 +1,13 @@
 //! Threads.
 
+use seawall_chat::storage::{SCHEMA, SET, hk_guild, ops};
+use seawall_store::{Batch, Files, Options};
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 
 use crate::bots_support::{Guild, assert_invalid, next};
-use crate::gateway_support::Process;
-use crate::rest_support::{Account, text};
+use crate::gateway_support::{HANG, Process, config};
+use crate::rest_support::{Account, host, text};
 
 async fn start(g: &Guild, channel: &str, creator: &Account) -> String {
     let body = json!({ "name": "topic", "type": 11, "auto_archive_duration": 60 });
@@ -185,6 +187,37 @@ async fn rejoining_a_guild_restores_no_thread_membership_after_a_restart() {
     for user in [&ben, &cleo] {
         process.join(&guild, user).await;
     }
+    process.kill();
+
+    let process = Process::start(data.path()).await;
+    let listed = process.call_ok("GET", &members, &ann.token, Value::Null).await;
+    let users = listed.as_array().unwrap().iter().map(|member| text(&member["user_id"]));
+    assert_eq!(Vec::from_iter(users), [ann.id]);
+}
+
+#[tokio::test]
+async fn rejoining_restores_no_thread_membership_that_an_earlier_release_kept() {
+    let data = tempfile::tempdir().unwrap();
+    let process = Process::start(data.path()).await;
+    let (ann, ben, guild) = process.seed().await;
+    let start = format!("v10/channels/{}/threads", guild.channel);
+    let thread = process.call_ok("POST", &start, &ann.token, json!({ "name": "topic", "type": 11 })).await;
+    let members = format!("v10/channels/{}/thread-members", text(&thread["id"]));
+    process.call_ok("PUT", &format!("{members}/@me"), &ben.token, Value::Null).await;
+    process.kill();
+
+    // As 0.2.0 removes a member.
+    let clock = host().clock;
+    let options =
+        Options { data: data.path().into(), clock: clock.clone(), seed: 7, plants: Default::default() };
+    let open = move || Files::new(options).open(SET, config().shards, SCHEMA).unwrap();
+    let shards = tokio::task::spawn_blocking(open).await.unwrap();
+    let guild_id = guild.id.parse().unwrap();
+    let leave = Batch::new(hk_guild(guild_id), vec![ops::member_delete(guild_id, ben.id.parse().unwrap())]);
+    shards.of(leave.hk).commit(leave, clock.now() + HANG).await.unwrap();
+
+    let process = Process::start(data.path()).await;
+    process.join(&guild, &ben).await;
     process.kill();
 
     let process = Process::start(data.path()).await;

@@ -15,6 +15,7 @@ use crate::model::{Ban, Member, User, iso};
 use crate::patch::{Patch, patch};
 use crate::permissions::Permissions;
 use crate::state::GuildState;
+use crate::storage::ThreadRow;
 
 #[must_use]
 pub fn member_json(guild: Id, member: &Member) -> Value {
@@ -63,6 +64,10 @@ pub fn join(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> PlanRes
     let dispatch =
         event(EventKind::MemberAdd, Audience::Guild(guild), Some(id), &member_json(guild, &member));
     let mut plan = Plan::new(vec![RowChange::Member(guild, member.clone())], vec![dispatch], &member);
+    if !state.threads.is_empty() {
+        // 0.2.0 keeps the entries of a user who leaves, and the next load would count them again.
+        plan.rows.push(RowChange::Thread(ThreadRow::MemberRemoved(id)));
+    }
     plan.lookups = vec![LookupRow::Guild(id, guild)];
     Ok(plan)
 }
