@@ -23,6 +23,8 @@ pub struct Heartbeat {
     pub history: u64,
     /// When the directory of the SQLite shards was created, in microseconds. Copying the files changes it.
     pub directory: Option<u64>,
+    /// Identifies the PostgreSQL database. A logical copy changes it, and a failover does not.
+    pub database: Option<i64>,
 }
 
 /// What the keyspace's heartbeat is to the database's.
@@ -41,7 +43,9 @@ impl Heartbeat {
     #[must_use]
     pub fn compare(self, published: Option<Heartbeat>, history: u64) -> Published {
         let Some(published) = published else { return Published::Behind };
-        if self.directory.zip(published.directory).is_some_and(|(own, other)| own != other) {
+        if self.directory.zip(published.directory).is_some_and(|(own, other)| own != other)
+            || self.database.zip(published.database).is_some_and(|(own, other)| own != other)
+        {
             return Published::ByClone;
         }
         match published.number.saturating_sub(self.number) {
@@ -101,7 +105,7 @@ mod tests {
 
     #[test]
     fn only_a_crash_or_a_failover_explains_another_heartbeat() {
-        let own = Heartbeat { number: 10, random: 1, history: 0, directory: Some(1) };
+        let own = Heartbeat { number: 10, random: 1, history: 0, directory: Some(1), database: Some(1) };
         let other = |number| Some(Heartbeat { number, random: 2, ..own });
         for (published, history, expected) in [
             (None, 0, Behind),
@@ -109,6 +113,9 @@ mod tests {
             (Some(own), 0, Current),
             (Some(Heartbeat { directory: None, ..own }), 0, Current),
             (Some(Heartbeat { directory: Some(2), ..own }), 0, ByClone),
+            (Some(Heartbeat { database: None, ..own }), 0, Current),
+            (Some(Heartbeat { database: Some(2), ..own }), 7, ByClone),
+            (Some(Heartbeat { database: Some(2), number: 11, ..own }), 7, ByClone),
             (other(8), 0, ByClone),
             (other(10), 0, ByClone),
             (other(11), 0, ByClone),

@@ -373,6 +373,7 @@ async fn copy_in_another_database_has_a_new_history_and_a_restart_has_not() {
         .unwrap();
     let e = process(&[&server]);
     e.commit(increment(1)).await;
+    let id = e.shard().database_id(HANG).await.unwrap().unwrap();
     server.crash().await.unwrap();
     server.start().await.unwrap();
     assert!(try_commit(&e, 2).await);
@@ -382,5 +383,7 @@ async fn copy_in_another_database_has_a_new_history_and_a_restart_has_not() {
     assert_eq!(process(&[&server]).shard().history(), 0);
     let copy = Engine::on(Some(format!("postgres://app@{}/copy", server.address())), 1);
     assert_ne!(copy.shard().history(), 0);
+    assert_ne!(copy.shard().database_id(HANG).await.unwrap().unwrap(), id);
+    assert_eq!(process(&[&server]).shard().database_id(HANG).await.unwrap(), Some(id));
     assert_eq!(copy.counter().await, 2);
 }

@@ -7,7 +7,7 @@ use seawall_store::{Batch, Op, Sql};
 
 use super::{MARKER_HK, Tier, TierError};
 use crate::storage::rows::{json, to_json};
-use crate::storage::{Storage, StorageError};
+use crate::storage::{READ_TIMEOUT, Storage, StorageError};
 
 pub(crate) const CLONED: &str = "the chat database was copied, moved or rolled back, so no segment is deleted; once \
     only one copy is left, run `seawall history restore --take-over` on it";
@@ -41,7 +41,8 @@ impl Storage {
         }
 
         let stored = self.stored_heartbeat().await?;
-        let own = Heartbeat { directory: self.directory_created_at(), ..stored };
+        let database = self.shards.of(MARKER_HK).database_id(READ_TIMEOUT).await?;
+        let own = Heartbeat { directory: self.directory_created_at(), database, ..stored };
         let history = self.shards.of(MARKER_HK).history();
         let published = client.heartbeat(&claim).await?;
         let state = own.compare(published, history);

@@ -14,6 +14,7 @@
 //! `saved` outlasts the process, `verdict` decides, and `admission` is the transaction around it.
 
 mod admission;
+mod database_id;
 mod identity;
 mod record;
 pub(super) mod saved;
