@@ -78,6 +78,8 @@ impl Storage {
     }
 
     pub(crate) async fn finish_deletion(&self, user: Id, items: u64) -> Result<(), StorageError> {
+        self.erase_removals_of(user).await?;
+
         let finish = DELETIONS.finish(hk_user(user), user.to_sql(), items, self.clock.wall());
         self.write_background(hk_user(user), vec![finish]).await
     }

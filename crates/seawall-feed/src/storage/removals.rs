@@ -17,6 +17,7 @@ pub(super) const SCHEMA: &str = "
         removed_at BIGINT NOT NULL,
         PRIMARY KEY (hk, user_id, follower_id, removed_at)
     );
+    CREATE INDEX feed_removals_follower ON feed_removals (follower_id, user_id);
     -- Filled by a restore, with the removals that the restored graph lacks.
     CREATE TABLE feed_pending_removals (
         hk BIGINT NOT NULL,
@@ -26,6 +27,12 @@ pub(super) const SCHEMA: &str = "
         PRIMARY KEY (hk, user_id, follower_id, removed_at)
     );";
 
+const ROWS_PER_READ: usize = 100;
+
+const LIST_REMOVERS: Sql = Sql {
+    name: "a page of the users that removed a follower",
+    text: "SELECT user_id FROM feed_removals WHERE follower_id = $1 AND user_id > $2 ORDER BY user_id LIMIT $3",
+};
 const DELETE_EARLIER: Sql = Sql {
     name: "delete a follower's earlier removals",
     text: "DELETE FROM feed_removals WHERE hk = $1 AND user_id = $2 AND follower_id = $3",
@@ -64,6 +71,26 @@ impl Storage {
             user_op(&ADD, user, [follower.to_sql().into(), now.into()]),
         ];
         self.write(Batch::new(hk_user(user), ops), deadline).await.map(drop)
+    }
+
+    /// Deletes other users' records of a deleted user.
+    pub(super) async fn erase_removals_of(&self, follower: Id) -> Result<(), StorageError> {
+        let follower = follower.to_sql();
+        let mut after = 0_i64;
+        loop {
+            let rows =
+                self.merged(&LIST_REMOVERS, vec![follower.into(), after.into()], ROWS_PER_READ).await?;
+            if rows.is_empty() {
+                return Ok(());
+            }
+
+            for row in rows {
+                let user = user_at(&row, 0)?;
+                let delete = user_op(&DELETE_EARLIER, user, [follower.into()]);
+                self.write_background(hk_user(user), vec![delete]).await?;
+                after = user.to_sql();
+            }
+        }
     }
 
     pub(crate) async fn pending_removals(&self, max: usize) -> Result<Vec<Removal>, StorageError> {
