@@ -1,7 +1,6 @@
 //! Drill: Patroni moves the primary in a switchover, then replaces it after each of several faults.
 
 use std::cell::RefCell;
-use std::time::Duration;
 
 use futures_util::future::select_all;
 use seawall_policy::Mono;
