@@ -196,7 +196,7 @@ impl Table for ShardTable {
     type Position = crate::Position;
 
     fn set(&self) -> &str {
-        &self.shard.running.core.set
+        self.shard.running.core.set
     }
 
     fn commits(&self) -> watch::Receiver<Self::Position> {
