@@ -55,7 +55,7 @@ async fn clean<T: Table>(shared: &Shared<T>, queue: &Queue<T>, totals: &mut Tota
     let table = &queue.table;
     let now = shared.clock.wall();
     let ago = |time: Duration| Wall(now.0.saturating_sub(time.as_millis().try_into().unwrap_or(i64::MAX)));
-    // Only a clock that was ahead schedules a message for later than this.
+    // Only a clock that was ahead adds a message, or schedules a retry, later than this.
     let wait_max = options.timeout.saturating_add(2 * DELAY_MAX);
     let horizon = Wall(now.0.saturating_add(wait_max.as_millis().try_into().unwrap_or(i64::MAX)));
 

@@ -69,7 +69,8 @@ pub trait Table: Send + Sync + 'static {
         cutoff: Wall,
     ) -> impl Future<Output = Result<u64, Self::Error>> + Send;
 
-    /// Makes the pending messages that are due after `horizon` due now.
+    /// Makes the pending messages that are due after `horizon` due now, except those that only wait for the delay
+    /// that their sender chose.
     fn bring_forward(
         &self,
         destination: &str,

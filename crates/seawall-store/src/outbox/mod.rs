@@ -80,8 +80,7 @@ impl Outbox {
         set.iter().map(|shard| ShardTable::new(shard.clone(), self.0.clock.clone())).collect()
     }
 
-    /// Statements that add a message for each destination, due after `delay` (at most an hour). Together they
-    /// hold `body` once.
+    /// Statements that add a message for each destination, due after `delay`. Together they hold `body` once.
     ///
     /// Commit them in this order with [`Shard::write`](crate::Shard::write), which wakes the workers, on the shard of
     /// `hk`. A shard can hold messages for up to [`ROWS_MAX`](crate::limits::ROWS_MAX) destinations.

@@ -96,7 +96,8 @@ const EXPIRE: Sql = Sql {
 const BRING_FORWARD: Sql = Sql {
     name: "bring messages forward",
     text: "UPDATE outbox SET due_at = $4 WHERE (hk, id) IN
-               (SELECT hk, id FROM outbox WHERE destination = $1 AND due_at < $2 AND due_at > $3 LIMIT $5)
+               (SELECT hk, id FROM outbox WHERE destination = $1 AND due_at < $2 AND due_at > $3
+                AND (since > $3 OR attempts > 0) LIMIT $5)
            RETURNING hk",
 };
 const DELETE_FAILED: Sql = Sql {

@@ -136,10 +136,12 @@ async fn corrected_clock_holds_no_message_back(site: &Site) {
     let receiver = Receiver::start();
     site.clock.advance_wall(24 * HOUR);
     let process = site.process(options(), &[("a", receiver.url(""))]);
-    drop(process.write(HK, process.outbox.enqueue(HK, &["a"], b"1", HOUR / 2)).await);
-
+    let mut ops = process.outbox.enqueue(HK, &["a"], b"1", HOUR / 2);
     site.clock.rewind_wall(24 * HOUR);
-    process.wait_for("a", 0, 0).await;
+    ops.extend(process.outbox.enqueue(HK, &["a"], b"2", 24 * HOUR));
+    drop(process.write(HK, ops).await);
+
+    process.wait_for("a", 1, 0).await;
     assert_eq!(numbers(&receiver), [1].into());
 }
 
