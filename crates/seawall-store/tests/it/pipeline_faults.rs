@@ -149,6 +149,34 @@ async fn outcomes_are_true_through_a_conflict_lost_connections_and_silence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn outcomes_are_true_when_faults_meet_conflicts() {
+    needs!(POSTGRES);
+    let server = Cluster::start_new(&[]).await.unwrap();
+    let admin = Client::new(&server.url());
+    let proxy = proxy_to(server.address()).await;
+    let load = Load::new(&[proxy.address()]).await;
+    delay(&proxy);
+
+    // The faults come at different times after a conflict, to meet both attempts of its group.
+    let faults = async {
+        for round in 0..8 {
+            load.next_conflicts.set(true);
+            sleep_ms(20 + 5 * round).await;
+            if round % 2 == 0 {
+                admin.run(TERMINATE).unwrap();
+            } else {
+                proxy.set(Stream::Down, Toxic::ResetPeer { after: Duration::ZERO });
+                sleep_ms(5).await;
+                delay(&proxy);
+            }
+            load.until_writes_commit().await;
+        }
+    };
+    load.during(faults).await;
+    load.verify().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn outcomes_are_true_through_a_pooler() {
     needs!(PGBOUNCER);
     let server = Cluster::start_new(&[]).await.unwrap();

@@ -215,11 +215,34 @@ async fn batches_commit_in_order_around_those_that_fail() {
     }
 }
 
+#[tokio::test]
+async fn statement_commits_although_its_wrapper_is_invalid() {
+    needs!(POSTGRES);
+    const ALL: Sql = Sql { name: "all columns", text: "SELECT * FROM changing" };
+    let (server, e) = start_engine().await;
+    server.psql(b"CREATE TABLE test_0.changing AS SELECT 1::int8 AS kept, 2::int8 AS dropped").unwrap();
+    let select = async || rows(e.write(batch(vec![op(&ALL, Vec::new())])).await).remove(0);
+    e.commit(insert(1)).await;
+    assert_ne!(select().await, one(1));
+
+    server.psql(b"ALTER TABLE test_0.changing DROP COLUMN dropped").unwrap();
+    assert_eq!(select().await, one(1));
+}
+
 /// A request that the relay has kept from the server.
 struct Withheld {
     request: Vec<u8>,
     server: TcpStream,
     responses: JoinHandle<()>,
+}
+
+impl Withheld {
+    fn deliver(mut self) {
+        self.server.write_all(&self.request).unwrap();
+        // Terminate, so that the responses end.
+        self.server.write_all(b"X\0\0\0\x04").unwrap();
+        self.responses.join().unwrap();
+    }
 }
 
 /// Relays connections to `server`, but withholds the first request that contains `marker` and disconnects its client.
@@ -267,14 +290,27 @@ async fn write_on_a_broken_connection_is_repeated_and_cannot_commit_late() {
     assert_eq!(e.items().await, [1, 7]);
     server.psql(b"DELETE FROM test_0.item WHERE id = 7").unwrap();
 
-    let mut late = withheld.try_recv().unwrap();
+    let late = withheld.try_recv().unwrap();
     let text = String::from_utf8_lossy(&late.request);
     assert!(text.contains("BEGIN") && text.contains("COMMIT\0"), "{text}");
-    late.server.write_all(&late.request).unwrap();
-    // Terminate, so that the responses end.
-    late.server.write_all(b"X\0\0\0\x04").unwrap();
-    late.responses.join().unwrap();
+    late.deliver();
     assert_eq!(e.items().await, [1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_that_is_lost_on_its_second_attempt_commits_once() {
+    needs!(POSTGRES);
+    let server = Cluster::start_new(&[]).await.unwrap();
+    let (relay, withheld) = withhold(server.address(), "RELEASE SAVEPOINT");
+    let e = engine_at(relay);
+    e.commit(insert(1)).await;
+
+    let outcomes = write_as_group(&e, vec![insert(1), batch(vec![count()])]).await;
+    assert_eq!(outcomes[0], conflict(0));
+    assert_eq!(rows(outcomes[1].clone()), [one(1)]);
+
+    withheld.try_recv().unwrap().deliver();
+    assert_eq!(e.counter().await, 1);
 }
 
 #[tokio::test]

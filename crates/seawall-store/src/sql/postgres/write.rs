@@ -17,7 +17,7 @@ use super::budget::Access;
 use super::database::Database;
 use super::location::SchemaLocation;
 use super::maintenance::Schedule;
-use super::one_trip::Pipeline;
+use super::one_trip::{Pipeline, can_isolate};
 use super::pool::{CheckoutError, Lease};
 use super::session::{Call, CommitOutcome, Session};
 use super::transaction::{Abort, Uncommitted};
@@ -306,8 +306,9 @@ impl WriteConnection {
             return self.retry(group, error);
         }
         let is_durable = is_committed.is_some();
-        // While large groups keep having conflicts, trying them in one round trip would only double the work.
-        if is_durable && (outcomes.len() < limits::GATHER_MIN || outcomes.iter().all(is_applied)) {
+        // While large groups keep having conflicts that the server cannot decide, one round trip would only double the work.
+        let is_contended = outcomes.len() >= limits::GATHER_MIN && !outcomes.iter().all(is_applied);
+        if is_durable && (!is_contended || can_isolate(&group)) {
             self.pipeline.sequence.confirm();
         }
         if is_durable {

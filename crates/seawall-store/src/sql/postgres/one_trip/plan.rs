@@ -65,7 +65,7 @@ pub(super) struct Plan {
     pub(super) isolated: Range<usize>,
 }
 
-pub(super) fn can_isolate(group: &[Job]) -> bool {
+pub(in crate::sql::postgres) fn can_isolate(group: &[Job]) -> bool {
     group.iter().flat_map(|job| &job.batch().ops).all(is_wrappable)
 }
 

@@ -6,7 +6,7 @@ use seawall_policy::Mono;
 
 use super::outcome::{BatchCalls, is_skipped};
 use super::plan::can_isolate;
-use super::statements::LARGE_RESULT;
+use super::statements::CONDITION_NOT_MET;
 use crate::job::Job;
 use crate::limits;
 use crate::shard_core::Core;
@@ -61,13 +61,14 @@ impl SentGroup {
             .filter_map(|(_, result)| result.as_ref().err())
     }
 
-    /// Whether a batch has failed by its own fault, and nothing else has gone wrong.
+    /// Whether a batch has failed a check, and nothing else has gone wrong. Any other error of a statement may be its wrapper's.
     pub(super) fn has_failed_batch(&self) -> bool {
         let results = &self.pending.results;
         let Some(first) = results.iter().position(Result::is_err) else { return false };
-        let is_rejection = results.iter().all(|result| match result {
+        let is_op = |index| self.batches.iter().flat_map(|batch| &batch.ops).any(|op| op.index == index);
+        let is_rejection = results.iter().enumerate().all(|(index, result)| match result {
             Ok(_) | Err(Failure::Conflict) => true,
-            Err(Failure::Invalid(message)) => !message.contains(LARGE_RESULT),
+            Err(Failure::Invalid(message)) => message.contains(CONDITION_NOT_MET) || !is_op(index),
             Err(failure) => is_skipped(failure),
         });
         is_rejection && self.batches.iter().any(|batch| batch.all.contains(&first))

@@ -21,7 +21,7 @@ use crate::types::{Op, Sql};
 
 /// Parts of the server's message when a wrapper fails.
 pub(super) const CONDITION_NOT_MET: &str = "seawall: condition not met";
-pub(super) const LARGE_RESULT: &str = "seawall: large result";
+const LARGE_RESULT: &str = "seawall: large result";
 
 /// The shapes of the statements that a shard's writer has met, by text.
 #[derive(Default)]
