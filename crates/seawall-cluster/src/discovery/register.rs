@@ -134,8 +134,9 @@ impl Discovery {
                     if !is_registered {
                         tracing::info!(service = registration.service, id = registration.id, "registered");
                     }
-                    (is_registered, was_registered) = (true, true);
-                    interval
+                    is_registered = true;
+                    // A registration keeps the status of an earlier process's check, which may have expired.
+                    if std::mem::replace(&mut was_registered, true) { interval } else { Duration::ZERO }
                 }
                 // The registry does not know this instance: register again immediately.
                 Ok(_) if is_registered => {

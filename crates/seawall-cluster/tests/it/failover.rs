@@ -115,6 +115,15 @@ async fn deregisters_from_the_registry_it_registered_with() {
 }
 
 #[tokio::test]
+async fn first_heartbeat_does_not_wait_for_its_interval() {
+    let dir = tempfile::tempdir().unwrap();
+    let registry = FakeRegistry::start();
+    let (discovery, _tasks) = client(vec![registry.addr], dir.path());
+    discovery.register(Registration { ttl: 100 * HANG, ..registration("web-1") });
+    registry.wait_for_request("/v1/agent/check/pass/").await;
+}
+
+#[tokio::test]
 async fn backoff_after_error_status_is_capped_at_heartbeat_interval() {
     let dir = tempfile::tempdir().unwrap();
     let registry = FakeRegistry::start();
