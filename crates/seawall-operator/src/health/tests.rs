@@ -275,6 +275,21 @@ fn each_fault_gives_its_findings_verdict_and_exit_code() {
 }
 
 #[test]
+fn empty_pool_is_an_outage_on_a_single_machine_too() {
+    let seen = Fixture::with(|f| {
+        f.cluster().members.clear();
+        f.cluster().instances.truncate(3);
+        f.cluster().instances[1].state = "pool feed has no backends".into();
+    });
+    assert!(!seen.is_cluster());
+
+    let findings = assess(&seen, &[]).findings;
+    assert!(
+        findings.iter().any(|finding| finding.check.code == "instance-not-routed" && finding.fails_status())
+    );
+}
+
+#[test]
 fn system_was_never_started_only_if_nothing_knows_of_it() {
     let cases: [(&str, Fault, bool); 5] = [
         ("chat", |f| f.pool("chat", "unused", 0, 0), true),

@@ -30,6 +30,9 @@ pub(super) fn check(seen: &Observation, found: &mut Findings) {
             check_routing(seen, system, found);
         }
     }
+    for system in SYSTEMS {
+        check_pools(seen, system, found);
+    }
 }
 
 /// A host that is down counts once.
@@ -116,8 +119,15 @@ fn check_routing(seen: &Observation, system: &str, found: &mut Findings) {
             found.add(checks::INSTANCE_NOT_ROUTED, level, host, message);
         }
     }
+}
 
-    // A balancer with an empty pool is still ready, which would end a wait before it can serve.
+/// A balancer with an empty pool is still ready, which would end a wait before it can serve.
+fn check_pools(seen: &Observation, system: &str, found: &mut Findings) {
+    let cluster = &seen.cluster;
+    if !cluster.instances_of(system).any(Instance::is_active) {
+        return;
+    }
+
     let empty = format!("pool {system} has no backends");
     for Instance { host, .. } in
         cluster.instances_of("balancer").filter(|balancer| balancer.state.contains(&empty))
