@@ -26,6 +26,16 @@ pub(super) fn next(roles: &Roles, args: &RestoreArgs) -> Vec<String> {
     if !roles.databases.is_empty() && roles.patroni.is_empty() {
         add("Start PostgreSQL:", &["systemctl enable --now postgresql".to_owned()]);
     }
+    #[cfg(feature = "operator")]
+    if let Some(role) = roles.seawall.as_ref().filter(|_| !args.take_over)
+        && role.config.operator.scaling.group.iter().any(|(_, group)| group.worker)
+    {
+        add(
+            "A host with a worker does not start while the old hosts may exist. Remove the worker from the \
+             configuration or, if they are lost for good, run on every host as Seawall's user:",
+            &[format!("seawall installation take-over --data {}", args.data.display())],
+        );
+    }
     add("Start all hosts, from the cluster's directory:", &["seawall cluster apply".to_owned()]);
 
     for role in &roles.databases {
