@@ -26,7 +26,6 @@ pub(super) fn next(roles: &Roles, args: &RestoreArgs) -> Vec<String> {
     if !roles.databases.is_empty() && roles.patroni.is_empty() {
         add("Start PostgreSQL:", &["systemctl enable --now postgresql".to_owned()]);
     }
-    #[cfg(feature = "operator")]
     if let Some(role) = roles.seawall.as_ref().filter(|_| !args.take_over)
         && role.config.operator.scaling.group.iter().any(|(_, group)| group.worker)
     {
