@@ -17,8 +17,7 @@ use tokio::sync::watch;
 use super::Uploads;
 use super::pool::Pool;
 use super::session::{Directory, Session, for_each, optional};
-use crate::ownership::Blocked;
-use crate::{Error, Repository};
+use crate::{Blocked, Error, Repository};
 
 /// Eight minutes of 20 uploads a second.
 const QUEUE_MAX: usize = 10_000;
