@@ -12,6 +12,7 @@ use seawall_cluster::{Freshness, Instance};
 use seawall_net::access::SYSTEMS;
 use seawall_net::systems;
 use seawall_policy::retry::{Class, hedge};
+use seawall_proxy::Request;
 
 use crate::config::{Config, ProbeKind, Route};
 use crate::pool::{Pool, PoolId, Settings};
@@ -35,14 +36,26 @@ fn is_own(service: &str, instance: &Instance) -> bool {
 
 /// Whether the pool's service has the name of one of Seawall's own.
 pub(crate) fn is_system(pool: &Pool) -> bool {
+    service_name(pool).is_some_and(|name| SYSTEMS.contains(&name) || systems::of_service(name).is_some())
+}
+
+fn service_name(pool: &Pool) -> Option<&str> {
     let Settings { own, probe, .. } = &pool.settings;
     let name = match (&own.service, &pool.id) {
         (Some(service), _) => service,
         // A cluster that 0.2.0 generated lists the addresses of its registries and operators.
         (None, PoolId::Named(name)) if own.probe.is_configured() && probe.asks_readiness() => name,
-        _ => return false,
+        _ => return None,
     };
-    SYSTEMS.contains(&name.as_str()) || systems::of_service(name).is_some()
+    Some(name.as_str())
+}
+
+/// Whether a request changes the registry's keys. It is a PUT or a DELETE, but not idempotent: a second attempt could
+/// undo another client's later write, or fail a condition that the first has met. The route may strip a prefix later.
+pub(crate) fn is_key_write(pool: &Pool, request: &Request) -> bool {
+    !request.method.is_safe()
+        && service_name(pool) == Some("registry")
+        && (request.path().contains("/v1/kv/") || request.path().ends_with("/v1/txn"))
 }
 
 /// Whether only a default route leads to `pool`, and its system has not been seen. The user may not want that system.

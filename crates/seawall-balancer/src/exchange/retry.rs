@@ -89,6 +89,8 @@ pub(crate) struct Attempts {
     timed_out: Vec<usize>,
     /// The number of attempts up to the one that waits for a listen queue.
     backlog_attempt: Option<usize>,
+    /// The number of attempts up to the last one that its backend refused.
+    refused_attempt: Option<usize>,
 }
 
 impl Attempts {
@@ -116,6 +118,7 @@ impl Attempts {
             last_resort_used,
             timed_out: Vec::new(),
             backlog_attempt: None,
+            refused_attempt: None,
         }
     }
 
@@ -156,6 +159,11 @@ impl Attempts {
             }
         }
         (outcome, RetryReason::Connect)
+    }
+
+    /// Notes that the latest attempt had no effect, so that any request may be retried.
+    pub(crate) fn note_refusal(&mut self) {
+        self.refused_attempt = Some(self.tried.len());
     }
 
     /// `first` grown for each timeout so far.
@@ -299,8 +307,7 @@ impl Attempts {
         let is_unsent = reason == RetryReason::Connect;
         let (elapsed, remaining) =
             (now.since(self.started), self.deadline.map_or(Duration::MAX, |at| at.since(now)));
-        let next =
-            policy.next(*failures, outcome, self.idempotent || is_unsent, elapsed, remaining, &mut self.rng);
+        let next = policy.next(*failures, outcome, is_safe, elapsed, remaining, &mut self.rng);
         let (min_backoff, cost) = go_ahead(next).filter(|_| policy.retries_below(self.client_attempt))?;
         let mut choice = self.pick(pool, AttemptKind::Retry, now);
         if choice.is_none() && is_unsent && !std::mem::replace(&mut self.last_resort_used, true) {

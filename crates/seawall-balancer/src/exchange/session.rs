@@ -54,6 +54,8 @@ pub(super) struct Start {
     pub(super) pool_index: usize,
     pub(super) affinity: Affinity,
     pub(super) idempotent: bool,
+    /// It goes to the registry, whose 503 means that the write had no effect.
+    pub(super) is_key_write: bool,
     pub(super) deadline: Option<Mono>,
     /// The client's own attempt number.
     pub(super) attempt: retry::Attempt,
@@ -476,6 +478,9 @@ impl Session for RequestSession {
         self.hedge_at = None;
         if !matches!(response.status.as_u16(), 502..=504) {
             return None;
+        }
+        if self.start.is_key_write && response.status == StatusCode::SERVICE_UNAVAILABLE {
+            self.attempts.note_refusal();
         }
         let may_retry = replayable && !self.no_retry;
         let retry = may_retry.then(|| self.retry(attempt.outcome, RetryReason::Status, now)).flatten();
