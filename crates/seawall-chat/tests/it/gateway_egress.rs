@@ -278,7 +278,7 @@ async fn reply_quotes_a_recent_message_as_it_is_stored() {
 
 /// On one shard, the message's own write checks the membership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn direct_message_is_refused_as_soon_as_either_user_has_left_the_common_guild() {
+async fn direct_message_is_refused_as_soon_as_the_recipient_is_out_of_reach() {
     needs!(POSTGRES);
     let postgres = postgres().await;
     let data = tempfile::tempdir().unwrap();
@@ -288,15 +288,27 @@ async fn direct_message_is_refused_as_soon_as_either_user_has_left_the_common_gu
         owner.call_ok("POST", "v10/users/@me/channels", &ann.token, json!({"recipient_id": ben.id})).await;
     let path = format!("v10/channels/{}/messages", direct["id"].as_str().unwrap());
     let member = format!("v10/guilds/{}/members/{}", guild.id, ben.id);
-
-    for sender in [&ann, &ben] {
-        owner.call_ok("POST", &path, &sender.token, json!({"content": "allowed"})).await;
-        owner.call_ok("DELETE", &member, &ann.token, Value::Null).await;
+    let assert_refused = async |sender: &TestUser| {
         eventually("the message is refused", async || {
             owner.call("POST", &path, &sender.token, json!({"content": "refused"})).await.1["code"] == 50007
         })
         .await;
+    };
+
+    for sender in [&ann, &ben] {
+        owner.call_ok("POST", &path, &sender.token, json!({"content": "allowed"})).await;
+        owner.call_ok("DELETE", &member, &ann.token, Value::Null).await;
+        assert_refused(sender).await;
         owner.join(&guild, &ben).await;
     }
+
+    // Another common guild takes the place of the one that the write checks.
+    owner.call_ok("POST", &path, &ann.token, json!({"content": "allowed"})).await;
+    owner.join(&owner.create_guild(&ann).await, &ben).await;
+    owner.call_ok("DELETE", &member, &ann.token, Value::Null).await;
+    owner.call_ok("POST", &path, &ann.token, json!({"content": "allowed"})).await;
+
+    owner.call_ok("POST", &format!("admin/users/{}/deactivate", ben.id), "", Value::Null).await;
+    assert_refused(&ann).await;
     assert!(!owner.call_ok("GET", &path, &ann.token, Value::Null).await.to_string().contains("refused"));
 }
