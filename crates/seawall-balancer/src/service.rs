@@ -131,13 +131,18 @@ impl Service {
             } else {
                 String::new()
             };
+            let retries = if crate::own_services::is_key_write(pool, &request) {
+                "a write of keys is retried only after a connection failure or a 503".to_owned()
+            } else {
+                describe_retries(&pool.settings, is_idempotent(&request))
+            };
             destinations.push(format!(
                 "to pool {}{share} ({}; {}): {}; {}",
                 pool.id,
                 freshness(pool.freshness),
                 describe_mode(&health),
                 describe_selection(&pool.settings, &candidates[first..]),
-                describe_retries(&pool.settings, is_idempotent(&request)),
+                retries,
             ));
         }
         let mut steps = describe_rules(&entry.config);

@@ -305,6 +305,7 @@ impl Attempts {
         };
         *failures += 1;
         let is_unsent = reason == RetryReason::Connect;
+        let is_safe = self.idempotent || is_unsent || self.refused_attempt == Some(self.tried.len());
         let (elapsed, remaining) =
             (now.since(self.started), self.deadline.map_or(Duration::MAX, |at| at.since(now)));
         let next = policy.next(*failures, outcome, is_safe, elapsed, remaining, &mut self.rng);

@@ -191,6 +191,26 @@ fn in_flight(b: &Router) -> usize {
 }
 
 #[test]
+fn write_of_registry_keys_is_repeated_only_if_it_had_no_effect() {
+    use Scripted::{Broken, Refused, Status};
+    const CONFIG: &str = "route = [{ pool = 'registry' }]\n[pool.registry]\nprobe = { path = '/-/ready' }\n\
+                          backends = ['127.0.0.1:1', '127.0.0.1:2', '127.0.0.1:3']";
+
+    for (method, host, script, attempts) in [
+        (Method::PUT, "one.test/v1/kv", [Broken, Status(200)], 1),
+        (Method::DELETE, "one.test/v1/kv", [Status(504), Status(200)], 1),
+        (Method::PUT, "one.test/v1/kv", [Refused, Status(200)], 2),
+        (Method::PUT, "one.test/v1/kv", [Status(503), Broken], 2),
+        (Method::GET, "one.test/v1/kv", [Broken, Status(200)], 2),
+        (Method::PUT, "one.test/v1/session/renew", [Broken, Status(200)], 2),
+    ] {
+        let router = Router::new(fixture::balancer(CONFIG).0, 7);
+        let (_, tried) = TestRequest { host, ..TestRequest::new(method) }.run(&router, &script);
+        assert_eq!(tried.len(), attempts, "{host} {script:?}");
+    }
+}
+
+#[test]
 fn response_and_attempt_count_by_failure_sequence() {
     use Received::{Problem, Status};
     use Scripted::{Broken, ConnectTimeout, Refused, TimedOut, WithHeader};
