@@ -50,12 +50,12 @@ fn service_name(pool: &Pool) -> Option<&str> {
     Some(name.as_str())
 }
 
-/// Whether a request changes the registry's keys. It is a PUT or a DELETE, but not idempotent: a second attempt could
-/// undo another client's later write, or fail a condition that the first has met. The route may strip a prefix later.
-pub(crate) fn is_key_write(pool: &Pool, request: &Request) -> bool {
+/// Whether a request changes the registry. Consul's API uses PUT for writes that are not idempotent: a second attempt
+/// could create another session, undo a later write, or fail a condition that the first has met.
+pub(crate) fn is_registry_write(pool: &Pool, request: &Request) -> bool {
     !request.method.is_safe()
         && service_name(pool) == Some("registry")
-        && (request.path().contains("/v1/kv/") || request.path().ends_with("/v1/txn"))
+        && (pool.settings.has_own_instances || pool.settings.probe.asks_readiness())
 }
 
 /// Whether only a default route leads to `pool`, and its system has not been seen. The user may not want that system.
@@ -80,6 +80,7 @@ pub(crate) fn adjust(settings: &mut Settings, instances: &[Instance], config: &C
     if instances.is_empty() || !instances.iter().all(|instance| is_own(service, instance)) {
         return;
     }
+    settings.has_own_instances = true;
     // They accept at once and shed load by responding, so a connection that times out means a lost host.
     settings.waits_for_backlog = false;
     // A path in `[balancer.probe]` is meant for the user's applications, and must not take these services down.

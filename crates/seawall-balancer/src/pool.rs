@@ -75,6 +75,8 @@ pub struct Settings {
     pub upgrade_rate: Option<u32>,
     /// Whether responses name the backend that owns the client's data.
     pub has_owners: bool,
+    /// Whether discovery shows the backends to be one of Seawall's own services.
+    pub has_own_instances: bool,
     pub breaker: Arc<breaker::Policy>,
     pub retry: retry::Policy,
     pub retry_connect: retry::Policy,
@@ -108,6 +110,7 @@ impl Settings {
             is_gateway: false,
             upgrade_rate: Some(0),
             has_owners: false,
+            has_own_instances: false,
             breaker: Arc::new(own.breaker.as_ref().unwrap_or(&config.breaker).clone()),
             retry: own.retry.as_ref().unwrap_or(&config.retry).clone(),
             retry_connect: own.retry_connect.as_ref().unwrap_or(&config.retry_connect).clone(),

@@ -131,8 +131,8 @@ impl Service {
             } else {
                 String::new()
             };
-            let retries = if crate::own_services::is_key_write(pool, &request) {
-                "a write of keys is retried only after a connection failure or a 503".to_owned()
+            let retries = if crate::own_services::is_registry_write(pool, &request) {
+                "a write to the registry is retried only after a connection failure or a 503".to_owned()
             } else {
                 describe_retries(&pool.settings, is_idempotent(&request))
             };

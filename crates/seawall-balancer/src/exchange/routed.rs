@@ -130,13 +130,13 @@ impl Routed<'_> {
         let admitted = Admitted::new(global, route_permits, pool)?;
 
         let attempt = self.context.attempt;
-        let is_key_write = crate::own_services::is_key_write(pool, request);
+        let is_registry_write = crate::own_services::is_registry_write(pool, request);
         let mut start = Start {
             route_index,
             pool_index,
             affinity: context::affinity(pool, request, self.origin.ip),
-            idempotent: context::is_idempotent(request) && !is_key_write,
-            is_key_write,
+            idempotent: context::is_idempotent(request) && !is_registry_write,
+            is_registry_write,
             deadline,
             attempt,
             is_https: self.origin.is_https,

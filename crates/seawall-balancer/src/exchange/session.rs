@@ -55,7 +55,7 @@ pub(super) struct Start {
     pub(super) affinity: Affinity,
     pub(super) idempotent: bool,
     /// It goes to the registry, whose 503 means that the write had no effect.
-    pub(super) is_key_write: bool,
+    pub(super) is_registry_write: bool,
     pub(super) deadline: Option<Mono>,
     /// The client's own attempt number.
     pub(super) attempt: retry::Attempt,
@@ -479,7 +479,7 @@ impl Session for RequestSession {
         if !matches!(response.status.as_u16(), 502..=504) {
             return None;
         }
-        if self.start.is_key_write && response.status == StatusCode::SERVICE_UNAVAILABLE {
+        if self.start.is_registry_write && response.status == StatusCode::SERVICE_UNAVAILABLE {
             self.attempts.note_refusal();
         }
         let may_retry = replayable && !self.no_retry;

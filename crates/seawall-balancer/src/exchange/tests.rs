@@ -191,7 +191,7 @@ fn in_flight(b: &Router) -> usize {
 }
 
 #[test]
-fn write_of_registry_keys_is_repeated_only_if_it_had_no_effect() {
+fn write_to_the_registry_is_repeated_only_if_it_had_no_effect() {
     use Scripted::{Broken, Refused, Status};
     const CONFIG: &str = "route = [{ pool = 'registry' }]\n[pool.registry]\nprobe = { path = '/-/ready' }\n\
                           backends = ['127.0.0.1:1', '127.0.0.1:2', '127.0.0.1:3']";
@@ -202,7 +202,7 @@ fn write_of_registry_keys_is_repeated_only_if_it_had_no_effect() {
         (Method::PUT, "one.test/v1/kv", [Refused, Status(200)], 2),
         (Method::PUT, "one.test/v1/kv", [Status(503), Broken], 2),
         (Method::GET, "one.test/v1/kv", [Broken, Status(200)], 2),
-        (Method::PUT, "one.test/v1/session/renew", [Broken, Status(200)], 2),
+        (Method::PUT, "one.test/v1/session/create", [Broken, Status(200)], 1),
     ] {
         let router = Router::new(fixture::balancer(CONFIG).0, 7);
         let (_, tried) = TestRequest { host, ..TestRequest::new(method) }.run(&router, &script);
