@@ -1,5 +1,7 @@
 //! What the administrator does after a host is restored.
 
+use seawall_store::claim::Probation;
+
 use super::RestoreArgs;
 use super::roles::Roles;
 use crate::up::uploads;
@@ -26,7 +28,7 @@ pub(super) fn next(roles: &Roles, args: &RestoreArgs) -> Vec<String> {
     if !roles.databases.is_empty() && roles.patroni.is_empty() {
         add("Start PostgreSQL:", &["systemctl enable --now postgresql".to_owned()]);
     }
-    if let Some(role) = roles.seawall.as_ref().filter(|_| !args.take_over)
+    if let Some(role) = roles.seawall.as_ref().filter(|_| Probation::of(&args.data).is_some())
         && role.config.operator.scaling.group.iter().any(|(_, group)| group.worker)
     {
         add(
