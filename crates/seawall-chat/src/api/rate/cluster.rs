@@ -100,6 +100,12 @@ impl ClusterLimits {
     ) -> Result<RateLimitStatus, RateLimited> {
         let count_here = || self.local.admit(bucket, token, major, self.clock.now());
         let Some(coordinator) = self.coordinator(user) else { return count_here() };
+        // A read is served within the region, and must not wait for another.
+        let is_distant = !self.ownership.round_trip_allowance(&coordinator).is_zero();
+        if bucket == Bucket::Reads && is_distant {
+            return count_here();
+        }
+
         // Admitted requests are also counted here, so that a silent coordinator does not bring a new burst.
         let lease_key = key(token, major).wrapping_add(bucket as u64);
         if let Some(status) = self.take_leased(lease_key) {
