@@ -123,7 +123,7 @@ impl Drill for Disasters {
 
     fn measure(&self, run: &Run, repeat: &mut Repeat) {
         let record = &run.record;
-        let Some(round) = record.rounds.get(1) else { return };
+        let Some(round) = record.rounds.first() else { return };
         let Some(restore) =
             round.events.iter().rfind(|played| played.event.kind == Kind::Action(Action::Restore))
         else {
