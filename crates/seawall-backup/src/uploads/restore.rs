@@ -91,8 +91,9 @@ impl Uploads {
         self.restore(system, false)
     }
 
-    /// Puts back the files whose rows a restore has brought back. Leaves any other store without its marker alone.
-    pub(super) fn complete(&self, system: &str) -> Result<Report, Error> {
+    /// Puts back the files whose rows a restore or a failover has brought back. Leaves any other store without its
+    /// marker alone.
+    pub fn complete(&self, system: &str) -> Result<Report, Error> {
         if self.needs_refill(system) {
             return self.refill(system);
         }
@@ -104,7 +105,11 @@ impl Uploads {
         }
 
         found.check_claim()?;
-        Ok(found.put_back(true)?.0)
+        let (report, _) = found.put_back(true)?;
+        if report.copied > 0 {
+            tracing::info!(system, files = report.copied, "uploaded files restored");
+        }
+        Ok(report)
     }
 
     /// Checks that every file in use has a copy. With `reads_all`, reads the copies, also those of deleted files.

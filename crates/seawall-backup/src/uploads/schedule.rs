@@ -155,9 +155,6 @@ impl Uploads {
 
         if !state.is_complete {
             let report = self.complete(store.system)?;
-            if report.copied > 0 {
-                tracing::info!(system = store.system, files = report.copied, "uploaded files restored");
-            }
             state.is_complete = report.problems.is_empty();
             problems.extend(report.problems);
         }

@@ -160,6 +160,8 @@ struct Incarnation {
     number: u64,
     /// Its shards, once they are open.
     set: Option<ShardSet>,
+    /// The database has lost commits, which may have deleted files.
+    may_lack_files: bool,
 }
 
 struct Supervisor {
@@ -186,14 +188,17 @@ impl Supervisor {
         let mut restart = restart::Core::new(restart::Policy::default());
         let (mut has_started, mut starts) = (false, 0);
         let mut start_retries = 0;
+        let mut may_lack_files = false;
         loop {
             let runtime = match self.runtime() {
                 Ok(runtime) => runtime,
                 Err(e) => return Event::StartFailed(self.system, format!("cannot start a runtime: {e}")),
             };
-            let mut incarnation = Incarnation { number: starts, set: None };
+            let mut incarnation = Incarnation { number: starts, set: None, may_lack_files };
             starts += 1;
             let exit = self.run_once(&runtime, &mut incarnation, &mut restart, &mut has_started);
+            may_lack_files = incarnation.may_lack_files
+                || matches!(exit, Exit::Outdated { reason: Outdated::Diverged, .. });
             let limit = exit.shutdown_limit();
             let relaying = match exit {
                 Exit::Outdated { is_relaying: true, .. } => Some(runtime),
@@ -331,7 +336,7 @@ impl Supervisor {
         let start = async {
             tokio::select! {
                 biased;
-                started = self.start(host, &mut incarnation.set, has_started) => Some(started),
+                started = self.start(host, incarnation, has_started) => Some(started),
                 // A hung start (usually on disk I/O) must not block shutdown.
                 _ = stopped.wait_for(Option::is_some) => None,
             }
@@ -363,9 +368,10 @@ impl Supervisor {
     async fn start(
         &self,
         host: Host,
-        set: &mut Option<ShardSet>,
+        incarnation: &mut Incarnation,
         has_started: &mut bool,
     ) -> Result<Running, Fault> {
+        let Incarnation { set, may_lack_files, .. } = incarnation;
         let files = self.shared.storage.for_system(self.system);
         let store = SystemStore::of(self.system, &self.live_config.borrow(), files);
         if let Some(store) = &store {
@@ -373,6 +379,9 @@ impl Supervisor {
             let report =
                 async |endpoint| drop(self.events.send(Event::Started(self.system, vec![endpoint])).await);
             *set = Some(store.wait_until_open(&host, report).await?);
+            if std::mem::take(may_lack_files) {
+                store.restore_files().await;
+            }
         }
         let started = tokio::select! {
             started = super::start::start(self.system, host, &self.shared, self.live_config.clone()) => started,

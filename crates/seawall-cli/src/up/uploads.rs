@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_backup::restore::STAGING_DIR;
-use seawall_backup::uploads::{Copier, FileStore, Uploads};
+use seawall_backup::uploads::{Copier, FileStore, Report, Uploads};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
 use seawall_store::objects::Location;
@@ -19,6 +19,10 @@ use crate::config::{self, Config};
 
 /// How long a system's start waits for its files. It then serves everything else while they arrive.
 const REFILL_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The same after a failover, whose outage the wait prolongs.
+const COMPLETE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Seconds between the attempts after a failover. The file store may have gone with the region.
+const COMPLETE_PAUSES: [u64; 7] = [1, 4, 15, 60, 240, 900, 3600];
 
 /// The files of the shards in `data`, or in `store.url` if that is set.
 pub(crate) fn of(config: &Config, data: &Path) -> Result<Uploads, String> {
@@ -70,16 +74,41 @@ pub(super) fn start_copier(
 
 /// Puts back the files that a restore could not know. After a failure, the archiver tries again.
 pub(super) async fn refill(uploads: Uploads, system: &'static str) {
+    run_detached(system, REFILL_WAIT_MAX, move || uploads.refill(system)).await;
+}
+
+/// Puts back the files whose deletion the database has lost.
+pub(super) async fn complete(uploads: Uploads, system: &'static str) {
+    let work = move || {
+        let mut result = uploads.complete(system);
+        for seconds in COMPLETE_PAUSES {
+            if result.as_ref().is_ok_and(|report| report.problems.is_empty()) {
+                break;
+            }
+            std::thread::sleep(Duration::from_secs(seconds));
+            result = uploads.complete(system);
+        }
+        result
+    };
+    run_detached(system, COMPLETE_WAIT_MAX, work).await;
+}
+
+/// Waits up to `wait_max` for `restore`, which then goes on in the background.
+async fn run_detached(
+    system: &'static str,
+    wait_max: Duration,
+    restore: impl FnOnce() -> Result<Report, seawall_backup::Error> + Send + 'static,
+) {
     let (running, ended) = oneshot::channel::<()>();
     let work = move || {
         let _running = running;
-        for problem in upload_problems(uploads.refill(system)) {
+        for problem in upload_problems(restore()) {
             tracing::error!(system, problem, "cannot restore all uploaded files");
         }
     };
     // Not in the blocking pool, for which the runtime's shutdown would wait.
     if std::thread::Builder::new().name("files-refill".to_owned()).spawn(work).is_ok() {
-        drop(tokio::time::timeout(REFILL_WAIT_MAX, ended).await);
+        drop(tokio::time::timeout(wait_max, ended).await);
     }
 }
 

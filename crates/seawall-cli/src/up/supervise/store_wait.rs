@@ -119,6 +119,13 @@ impl SystemStore {
         tokio::join!(open_then_stop, server.serve(bound, &host)).0
     }
 
+    /// Call it once the shards are open, if they have lost commits.
+    pub(super) async fn restore_files(&self) {
+        if let Some(uploads) = &self.uploads {
+            uploads::complete(uploads.clone(), self.system.name()).await;
+        }
+    }
+
     /// Whether the database or the registry is absent now.
     pub(super) async fn is_absent(&self) -> bool {
         matches!(self.open().await, Ok(Err(error)) if error.is_transient())

@@ -217,4 +217,12 @@ fn two_hosts_on_postgresql_share_one_backup_that_refills_a_lost_store() {
 
     stdout_of(&hosts[1].run(&["files", "restore"]));
     assert!(messages.iter().all(|message| is_served(&first, message)));
+
+    // As after a failover that has lost the message's deletion.
+    let deleted = files.join(key_of(&messages[0]));
+    fs::remove_file(&deleted).unwrap();
+    let new_history = "INSERT INTO chat_0.sw_meta (name, value) VALUES ('history', '7')
+                       ON CONFLICT (name) DO UPDATE SET value = '7'";
+    database.psql(new_history.as_bytes()).unwrap();
+    eventually("the file comes back without a restart", || deleted.exists());
 }
