@@ -81,7 +81,7 @@ fn run(ctx: &RunContext) -> Result<Repeat, DrillError> {
     let mut schedule = schedule(include_str!("../../../../schedules/operator-loss.toml"));
     let is_without = |mechanism| ctx.options.without.contains(&mechanism);
     if is_without(Mechanism::Probe) {
-        schedule.settings = schedule.settings.replace("[operator]", "[operator]\nprobe_interval = '20s'");
+        schedule.settings.push_str("[operator]\nprobe_interval = '20s'\n");
     }
     if is_without(Mechanism::Isolation) {
         schedule.separate_operator = false;

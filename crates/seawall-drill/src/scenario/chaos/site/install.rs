@@ -152,6 +152,14 @@ impl<'a> Site<'a> {
                 .replace("=seawall up ", &format!("=seawall up --failpoint {failpoint} "));
             fs::write(unit, text)?;
         }
+        if self.database == Database::Provider {
+            // The provider takes the backups. Not in `settings.toml`, which the administrator's `status` does not read.
+            let section = "[operator]\nignore_findings = ['postgres-backup-unknown']";
+            fs::write(
+                self.config(name),
+                fs::read_to_string(self.config(name))?.replace("[operator]", section),
+            )?;
+        }
         if self.topology == Topology::OneMachine {
             // The data is then in SQLite. The database's password and CA stay, for a move.
             let mut config: toml::Table =
