@@ -114,7 +114,9 @@ pub(super) fn outage<'a>(requests: impl Iterator<Item = &'a Request>, span: Span
     let mut recovered = span.start;
     for requests in operations.values() {
         let failures = requests.iter().filter(|r| r.error.is_some() && span.contains(r.end));
-        let Some(last_failed) = failures.map(|request| request.start).max() else { continue };
+        // While one session waits for a message, the others' deliveries prove nothing.
+        let known_down = |r: &&Request| if r.operation == Operation::Deliver { r.end } else { r.start };
+        let Some(last_failed) = failures.map(known_down).max() else { continue };
         let successes = requests.iter().filter(|r| r.error.is_none() && r.start > last_failed);
         recovered = recovered.max(successes.map(|request| request.end).min()?);
     }
@@ -199,6 +201,7 @@ mod tests {
             ("only reads work", &[(Create, 11, 12, false), (Read, 13, 14, true)], None),
             ("recovery after the phase", &[(Read, 18, 19, false), (Read, 24, 25, true)], Some(15)),
             ("failure of the next phase", &[(Read, 19, 21, false)], Some(0)),
+            ("another session", &[(Deliver, 11, 14, false), (Deliver, 12, 13, true)], None),
             ("delivery", &[(Deliver, 11, 13, false), (Deliver, 14, 15, true)], Some(5)),
         ] {
             let requests = Vec::from_iter(requests.iter().map(request));
