@@ -217,7 +217,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// The ordinary reads by id that missed an item which nobody had begun to delete, however soon after its create.
+    /// The ordinary reads by id that missed an item before any delete of it began, however soon after its create.
     pub(crate) fn missed_items(&self) -> impl Iterator<Item = &Request> {
         let misses = self.requests.iter().filter(|read| {
             // Chat's readers get a cached page.

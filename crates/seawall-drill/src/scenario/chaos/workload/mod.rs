@@ -65,7 +65,7 @@ struct Shared {
     clients: Clients,
     /// Whether ordinary clients may try a second host.
     retries: bool,
-    /// An item of each system, which the probes read and nobody deletes.
+    /// An item of each system, which the probes read. It is never deleted.
     probed: Mutex<Vec<Stored>>,
     items: Items,
     pools: [Mutex<Pool>; System::ALL.len()],
