@@ -128,6 +128,8 @@ impl<'a> Site<'a> {
         try_join_all(self.machine_names().iter().map(|name| self.provision(name))).await?;
         for name in members.iter().filter(|_| schedule.separate_operator) {
             self.separate_operator(name).map_err(DrillError::setup("write the operator's unit"))?;
+            // It must survive a power cut.
+            self.machine(name).map_or(Ok(()), |machine| machine.sync())?;
         }
         drill.configure(&self)?;
 
