@@ -1,14 +1,53 @@
 //! Writes a response around records whose data was encoded ahead of time. hickory's `Message` would clone and
 //! compress every name for each query.
 
-use hickory_proto::op::{Edns, Header};
-use hickory_proto::rr::DNSClass;
+use hickory_proto::op::{EdnsFlags, Header, ResponseCode};
+use hickory_proto::rr::rdata::opt::EdnsCode;
+use hickory_proto::rr::{DNSClass, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 
 /// Length of a message's header.
 pub const HEADER_BYTES: usize = 12;
 /// Length of an OPT record without options.
 pub const OPT_BYTES: usize = 11;
+/// An option's code and length.
+const OPTION_HEADER_BYTES: usize = 4;
+
+/// The OPT record of a response (RFC 6891). hickory's `Edns` would allocate twice for a client subnet.
+#[derive(Debug, Clone, Copy)]
+pub struct Opt<'a> {
+    /// The longest datagram that the server accepts.
+    pub udp_bytes_max: u16,
+    /// The query's DO bit.
+    pub dnssec_ok: bool,
+    /// The value of a client subnet option (RFC 7871). The response ends with it.
+    pub subnet: Option<&'a [u8]>,
+}
+
+impl Opt<'_> {
+    /// Length of the whole record.
+    #[must_use]
+    pub fn encoded_len(self) -> usize {
+        OPT_BYTES + self.subnet.map_or(0, |subnet| OPTION_HEADER_BYTES + subnet.len())
+    }
+
+    fn write(self, code: ResponseCode, out: &mut Vec<u8>) {
+        let code_and_version = u16::from(code.high()) << 8;
+        let flags = u16::from(EdnsFlags { dnssec_ok: self.dnssec_ok, z: 0 });
+        let options_len = (self.encoded_len() - OPT_BYTES) as u16;
+        let fields = [u16::from(RecordType::OPT), self.udp_bytes_max, code_and_version, flags, options_len];
+
+        // The owner is the root.
+        out.push(0);
+        out.extend_from_slice(fields.map(u16::to_be_bytes).as_flattened());
+
+        if let Some(subnet) = self.subnet {
+            let fields = [u16::from(EdnsCode::Subnet), subnet.len() as u16];
+            out.extend_from_slice(fields.map(u16::to_be_bytes).as_flattened());
+            out.extend_from_slice(subnet);
+        }
+    }
+}
 
 /// Appends one record. `data` must be shorter than 64 KiB.
 pub fn write_record(out: &mut Vec<u8>, owner: &[u8], kind: u16, ttl: u32, data: &[u8]) {
@@ -21,17 +60,12 @@ pub fn write_record(out: &mut Vec<u8>, owner: &[u8], kind: u16, ttl: u32, data: 
 }
 
 /// Appends the OPT record, which `header` must not count yet, and writes the header over the first [`HEADER_BYTES`].
-/// The whole must be shorter than 64 KiB.
-pub fn finish(out: &mut Vec<u8>, mut header: Header, edns: Option<Edns>) {
-    let end = out.len() as u32;
-    let mut encoder = BinEncoder::with_offset(out, end);
-
-    if let Some(mut edns) = edns {
-        edns.set_rcode_high(header.metadata.response_code.high());
-        header.counts.additionals += u16::from(edns.emit(&mut encoder).is_ok());
+pub fn finish(out: &mut Vec<u8>, mut header: Header, opt: Option<Opt<'_>>) {
+    if let Some(opt) = opt {
+        opt.write(header.metadata.response_code, out);
+        header.counts.additionals += 1;
     }
 
-    encoder.set_offset(0);
     // Encoding fails only beyond 64 KiB.
-    drop(header.emit(&mut encoder));
+    drop(header.emit(&mut BinEncoder::new(out)));
 }

@@ -82,11 +82,18 @@ impl<'a> Query<'a> {
         let first_additional = counts.answers + counts.authorities;
         for index in 0..first_additional + counts.additionals {
             let has_root_owner = decoder.peek()?.unverified() == 0;
-            // A record starts like a question.
-            let record = op::Query::read(decoder).ok()?;
+            if has_root_owner {
+                // Most queries have an OPT record, which is not worth building a `Name` for.
+                decoder.pop().ok()?;
+            } else {
+                Name::read(decoder).ok()?;
+            }
+
+            let kind = decoder.read_u16().ok()?.unverified();
+            let class = decoder.read_u16().ok()?.unverified();
             let ttl = decoder.read_u32().ok()?.unverified();
             let data = read_with_length(decoder)?;
-            if record.query_type != RecordType::OPT {
+            if kind != u16::from(RecordType::OPT) {
                 continue;
             }
             if self.edns.is_some() || !has_root_owner || index < first_additional {
@@ -94,7 +101,7 @@ impl<'a> Query<'a> {
             }
 
             let edns = self.edns.insert(Edns {
-                udp_size: u16::from(record.query_class),
+                udp_size: class,
                 version: (ttl >> 16) as u8,
                 dnssec_ok: EdnsFlags::from(ttl as u16).dnssec_ok,
                 subnet: None,

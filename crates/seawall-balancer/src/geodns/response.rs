@@ -2,11 +2,10 @@
 
 use std::net::IpAddr;
 
-use hickory_proto::op::{self, Header, HeaderCounts, Metadata, ResponseCode};
-use hickory_proto::rr::rdata::opt::{EdnsCode, EdnsOption};
-use seawall_dns::response::{HEADER_BYTES, OPT_BYTES, finish, write_record};
+use hickory_proto::op::{Header, HeaderCounts, Metadata, ResponseCode};
+use seawall_dns::response::{HEADER_BYTES, Opt, finish, write_record};
 
-use super::query::{Edns, Query};
+use super::query::Query;
 use super::records::{A, AAAA, HINFO, QUESTION_NAME, SOA};
 use super::responder::UDP_LEN_MAX;
 use super::zones::{RecordSet, Zone};
@@ -57,7 +56,11 @@ impl Response<'_> {
         metadata.response_code = self.rcode;
         metadata.authoritative = !matches!(self.body, Body::Empty);
 
-        let room = len_max.saturating_sub(query.edns.map_or(0, |edns| OPT_BYTES + options_len(edns)));
+        let subnet = query.edns.and_then(|edns| edns.subnet).map(|subnet| subnet.value);
+        let opt =
+            query.edns.map(|edns| Opt { udp_bytes_max: UDP_LEN_MAX, dnssec_ok: edns.dnssec_ok, subnet });
+
+        let room = len_max.saturating_sub(opt.map_or(0, Opt::encoded_len));
         let question_end = out.len();
         let mut records = self.body.write(room, out);
         if out.len() > room {
@@ -69,25 +72,13 @@ impl Response<'_> {
         let [answers, authorities, additionals] = records;
         let counts =
             HeaderCounts { queries: query.question.is_some().into(), answers, authorities, additionals };
-        finish(out, Header { metadata, counts }, query.edns.map(|asked| self.edns(asked)));
-    }
+        finish(out, Header { metadata, counts }, opt);
 
-    fn edns(&self, asked: Edns<'_>) -> op::Edns {
-        let mut edns = op::Edns::new();
-        edns.set_max_payload(UDP_LEN_MAX).set_dnssec_ok(asked.dnssec_ok);
-
-        if let Some(subnet) = asked.subnet {
-            // As bytes, because hickory's `ClientSubnet` cannot repeat family 0.
-            let mut value = subnet.value.to_vec();
-            value[SCOPE_OFFSET] = self.scope;
-            edns.options_mut().insert(EdnsOption::Unknown(EdnsCode::Subnet.into(), value));
+        if let Some(subnet) = subnet {
+            let scope_at = out.len() - subnet.len() + SCOPE_OFFSET;
+            out[scope_at] = self.scope;
         }
-        edns
     }
-}
-
-fn options_len(edns: Edns<'_>) -> usize {
-    edns.subnet.map_or(0, |subnet| 4 + subnet.value.len())
 }
 
 impl Body<'_> {

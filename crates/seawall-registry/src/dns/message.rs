@@ -9,7 +9,7 @@ use hickory_proto::op::{
 use hickory_proto::rr::RecordType;
 use hickory_proto::serialize::binary::BinDecodable;
 use seawall_dns::QUERY_BYTES_MAX;
-use seawall_dns::response::{HEADER_BYTES, OPT_BYTES, finish};
+use seawall_dns::response::{HEADER_BYTES, OPT_BYTES, Opt, finish};
 
 use super::records::Record;
 
@@ -73,14 +73,14 @@ impl Request {
         let mut message = Message::query();
         message.metadata = self.header;
         message.queries.extend(self.question.clone());
-        message.edns = self.edns_with_size(self.response_bytes_max);
+        message.edns = self.forwarded_edns();
         message
     }
 
     /// An OPT record with the client's DO bit, if the client sent one.
-    fn edns_with_size(&self, udp_bytes_max: u16) -> Option<Edns> {
+    fn forwarded_edns(&self) -> Option<Edns> {
         let mut edns = Edns::new();
-        edns.set_max_payload(udp_bytes_max).set_dnssec_ok(self.edns?);
+        edns.set_max_payload(self.response_bytes_max).set_dnssec_ok(self.edns?);
         Some(edns)
     }
 
@@ -198,7 +198,12 @@ impl<'a> Response<'a> {
 
         let counts =
             HeaderCounts { queries: request.question.is_some().into(), answers, authorities, additionals };
-        finish(&mut bytes, Header { metadata, counts }, request.edns_with_size(QUERY_BYTES_MAX as u16));
+        let opt = request.edns.map(|dnssec_ok| Opt {
+            udp_bytes_max: QUERY_BYTES_MAX as u16,
+            dnssec_ok,
+            subnet: None,
+        });
+        finish(&mut bytes, Header { metadata, counts }, opt);
         bytes
     }
 }
