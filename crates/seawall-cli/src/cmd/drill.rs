@@ -30,7 +30,7 @@ pub(crate) enum Verb {
     },
     /// Run one drill: start a fleet in a temporary directory, inject faults, and measure as a client
     ///
-    /// Exits 3 if a target is missed. The drills on several hosts need root, iproute2, PostgreSQL and Redis.
+    /// Exits 3 if a target is missed. The drills on several hosts need root, and name any missing program.
     #[command(
         after_help = "  seawall drill run links-process-kill\n  seawall drill run links-process-kill --without retry\n  \
                       seawall drill run chaos --topology three-hosts --seeds 5 --report chaos.html"
