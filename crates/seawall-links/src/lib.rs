@@ -228,7 +228,7 @@ fn cache_settings(config: &Config, secret: &[u8; 16]) -> Settings {
 
 fn storage_fault(error: &StorageError) -> Fault {
     Fault::new(format!(
-        "cannot read or write the link store ({error:?}); check for a full disk, a locked file or an overloaded database"
+        "cannot read or write the link store ({error}); check for a full disk, a locked file or an overloaded database"
     ))
     .and_transient()
 }
