@@ -443,6 +443,7 @@ impl DisableArgs {
                 | Mechanism::Withdrawal
                 | Mechanism::Maglev
                 | Mechanism::Hold
+                | Mechanism::Adaptation
                 | Mechanism::Revocation
                 | Mechanism::Synchronous => {}
             }

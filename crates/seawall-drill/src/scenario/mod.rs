@@ -199,6 +199,8 @@ pub enum Mechanism {
     Revocation,
     /// The failover of a region waits for approval.
     Failover,
+    /// The balancer passes reconnects to chat at a fixed rate, whatever the load.
+    Adaptation,
 }
 
 impl fmt::Display for Mechanism {
@@ -230,6 +232,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Consistency => "consistency",
             Mechanism::Reconnect => "reconnect",
             Mechanism::Synchronous => "synchronous",
+            Mechanism::Adaptation => "adaptation",
             Mechanism::Hold => "hold",
             Mechanism::Fence => "fence",
             Mechanism::Failover => "failover",
@@ -273,6 +276,7 @@ impl FromStr for Mechanism {
             "consistency" => Ok(Mechanism::Consistency),
             "reconnect" => Ok(Mechanism::Reconnect),
             "synchronous" => Ok(Mechanism::Synchronous),
+            "adaptation" => Ok(Mechanism::Adaptation),
             "hold" => Ok(Mechanism::Hold),
             "fence" => Ok(Mechanism::Fence),
             "failover" => Ok(Mechanism::Failover),
@@ -284,7 +288,7 @@ impl FromStr for Mechanism {
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, fallback, shed, journal, repair, \
                      fsync, gossip, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
-                     probe, isolation, autoscaling, bfd, withdrawal, maglev, hold, fence, failover, revocation, \
+                     probe, isolation, autoscaling, bfd, withdrawal, maglev, hold, fence, failover, revocation, adaptation, \
                      timeout, reload, validation, handover, consistency, reconnect, synchronous, preservation"
             ))),
         }

@@ -25,6 +25,7 @@ const SETTINGS: &[&str] = &[
     "feed.sign_up_rate.burst=60000",
 ];
 const UNPACED: &[&str] = &["balancer.gateway_upgrades_per_second=0", "chat.handshakes.resumes_per_second=0"];
+const FIXED_RATE: &[&str] = &["balancer.gateway_upgrades_per_second=40"];
 /// Every system's requests go by the client's address, of which there is one.
 const UNBALANCED: &[&str] = &[
     "balancer.pool.one-graph={ service = 'graph', algorithm = 'hash', hash_bound = 0.0 }",
@@ -95,10 +96,13 @@ impl<'a> Site<'a> {
         let no_journal = options.without.contains(&Mechanism::Journal).then_some("no-journal");
         let failpoints =
             options.failpoint.as_deref().into_iter().chain(no_journal).flat_map(|f| ["--failpoint", f]);
-        let unpaced = if options.without.contains(&Mechanism::Shed) { UNPACED } else { &[] };
-        let unbalanced = if options.without.contains(&Mechanism::Balancing) { UNBALANCED } else { &[] };
-        let settings =
-            SETTINGS.iter().chain(unpaced).chain(unbalanced).flat_map(|setting| ["--set", setting]);
+        let disabled = options.without.iter().flat_map(|mechanism| match mechanism {
+            Mechanism::Shed => UNPACED,
+            Mechanism::Adaptation => FIXED_RATE,
+            Mechanism::Balancing => UNBALANCED,
+            _ => &[],
+        });
+        let settings = SETTINGS.iter().chain(disabled).flat_map(|setting| ["--set", setting]);
         let args = args.iter().map(String::as_str).chain(settings).chain(failpoints);
         Ok(host.start("seawall", &options.binary, &args.collect::<Vec<_>>())?)
     }

@@ -38,10 +38,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         Target::informational(CALM, "ms", "from when a send was due until its delivery"),
         chat::DELIVERIES,
     ],
-    controls: &[NegativeControl {
-        control: Control::Without(Mechanism::Journal),
-        breaks: &[chat::SESSIONS_LOST.name],
-    }],
+    controls: &[NegativeControl { control: Control::Without(Mechanism::Adaptation), breaks: &[DURATION] }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
 };
