@@ -1,6 +1,7 @@
 //! Drill: both synchronous regions are destroyed, and the asynchronous one takes over. Then it is destroyed too, and
 //! all three are rebuilt from S3. The drill runs the runbooks' commands, without a person's time to decide.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -86,10 +87,13 @@ fn run(ctx: &RunContext) -> Result<Repeat, DrillError> {
     if ctx.options.without.contains(&Mechanism::Backup) {
         schedule.settings = schedule.settings.replace("15s", "1h");
     }
-    play(ctx, &SCENARIO, schedule, Disasters)
+    play(ctx, &SCENARIO, schedule, Disasters::default())
 }
 
-struct Disasters;
+#[derive(Default)]
+struct Disasters {
+    has_south_served: Cell<bool>,
+}
 
 impl Drill for Disasters {
     async fn before(&self, player: &Player<'_>, played: &PlayedEvent) -> Result<(), DrillError> {
@@ -111,6 +115,7 @@ impl Drill for Disasters {
         if !player.wait_for_clients(player.now(), RTO).await {
             return Err(DrillError::not_serving("south did not serve", RTO));
         }
+        self.has_south_served.set(true);
 
         // Writes that only the promoted region has archived must come back too.
         sleep(LAG_MAX).await;
@@ -129,6 +134,11 @@ impl Drill for Disasters {
         else {
             return;
         };
+        if !self.has_south_served.get() {
+            repeat.record(STANDBY.rto.name, Value::Never);
+            return;
+        }
+
         let outage = |span| Value::seconds(measures::outage(measures::ordinary(record), span));
         repeat.record(STANDBY.rto.name, outage(Span { end: restore.span.start, ..round.span }));
         repeat

@@ -36,7 +36,7 @@ const FAILED: Target = Target::informational(FAILED_REQUESTS, "requests", "the c
 /// Time limit of each wait, well above the targets.
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// The values that a drill takes while it plays.
+/// The values that a drill takes while it plays. The last of a measure counts.
 #[derive(Default)]
 struct Readings(RefCell<Vec<(&'static str, Value)>>);
 

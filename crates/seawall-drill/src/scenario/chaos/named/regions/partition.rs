@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{EAST, FAILED, REUSED, Readings, TWO_PRIMARIES, WEST, approval, first_write, wait_for_home};
+use super::{
+    EAST, FAILED, REUSED, Readings, TWO_PRIMARIES, WEST, approval, first_write, wait_for_home,
+    wait_for_status,
+};
 use crate::scenario::chaos::drill::Drill;
 use crate::scenario::chaos::named::{measures, play, schedule};
 use crate::scenario::chaos::observe::Group;
@@ -129,6 +132,17 @@ struct Partition {
 }
 
 impl Drill for Partition {
+    async fn before(&self, player: &Player<'_>, played: &PlayedEvent) -> Result<(), DrillError> {
+        if played.event.kind != Kind::Fault(Fault::PowerCut) {
+            return Ok(());
+        }
+        // A failover without approval has its own measure.
+        let asked = wait_for_status(player, WEST, "west did not ask for approval", |status| {
+            status["regions"][0]["awaiting_approval"].is_string() || status["operations"][0].is_object()
+        });
+        asked.await.map(drop)
+    }
+
     async fn during(&self, player: &Player<'_>, fault: &PlayedEvent) -> Result<(), DrillError> {
         if self.stalls.get() > 0 {
             return Ok(());
@@ -138,6 +152,7 @@ impl Drill for Partition {
             sleep(wait).await;
             player.site.region(WEST, &["failover", "east", "--approve", "--no-wait"]).await?;
         }
+        self.readings.add(TAKEOVER, Value::Never);
         let first = first_write(player, WEST, cut).await?;
         sleep(OVERLAP).await;
         if fault.event.kind != Kind::Fault(Fault::Partition) {
