@@ -25,6 +25,7 @@ pub(super) const VARIANTS: &[(&str, Mechanism)] = &[
     ("database-restart", Mechanism::Reconnect),
     ("rolling-restart", Mechanism::Retry),
     ("app-host-loss", Mechanism::Spare),
+    ("chat-reconnect-storm", Mechanism::Shed),
     ("anycast-node-loss", Mechanism::Withdrawal),
     ("region-partition-two-sites", Mechanism::Fence),
     ("disaster-recovery", Mechanism::Recovery),

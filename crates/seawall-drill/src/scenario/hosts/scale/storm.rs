@@ -26,17 +26,19 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     promise: "all resume within 15 s and miss nothing; the message p99 of the other sessions stays under 1 s",
     targets: &[
         Target::at_most(DURATION, 15.0, "s", "from the loss of the connections"),
-        Target::at_most(STORM, 300.0, "ms", "live delivery has priority, until the last session has resumed"),
+        Target::at_most(
+            STORM,
+            1000.0,
+            "ms",
+            "live delivery has priority, until the last session has resumed",
+        ),
         chat::SESSIONS_LOST,
         chat::LOST,
         chat::WRONG,
         Target::informational(CALM, "ms", "from when a send was due until its delivery"),
         chat::DELIVERIES,
     ],
-    controls: &[
-        NegativeControl { control: Control::Without(Mechanism::Shed), breaks: &[STORM] },
-        NegativeControl { control: Control::Without(Mechanism::Adaptation), breaks: &[DURATION] },
-    ],
+    controls: &[NegativeControl { control: Control::Without(Mechanism::Adaptation), breaks: &[DURATION] }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
 };
