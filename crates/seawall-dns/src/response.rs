@@ -1,10 +1,9 @@
 //! Writes a response around records whose data was encoded ahead of time. hickory's `Message` would clone and
 //! compress every name for each query.
 
-use hickory_proto::op::{EdnsFlags, Header, ResponseCode};
+use hickory_proto::op::{EdnsFlags, Header, Metadata, ResponseCode};
 use hickory_proto::rr::rdata::opt::EdnsCode;
 use hickory_proto::rr::{DNSClass, RecordType};
-use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 
 /// Length of a message's header.
 pub const HEADER_BYTES: usize = 12;
@@ -12,6 +11,7 @@ pub const HEADER_BYTES: usize = 12;
 pub const OPT_BYTES: usize = 11;
 /// An option's code and length.
 const OPTION_HEADER_BYTES: usize = 4;
+const FLAG_RESPONSE: u16 = 0x8000;
 
 /// The OPT record of a response (RFC 6891). hickory's `Edns` would allocate twice for a client subnet.
 #[derive(Debug, Clone, Copy)]
@@ -66,6 +66,21 @@ pub fn finish(out: &mut Vec<u8>, mut header: Header, opt: Option<Opt<'_>>) {
         header.counts.additionals += 1;
     }
 
-    // Encoding fails only beyond 64 KiB.
-    drop(header.emit(&mut BinEncoder::new(out)));
+    let Header { metadata, counts } = header;
+    let flags = response_flags(metadata);
+    let fields = [metadata.id, flags, counts.queries, counts.answers, counts.authorities, counts.additionals];
+    out[..HEADER_BYTES].copy_from_slice(fields.map(u16::to_be_bytes).as_flattened());
+}
+
+/// The header's second field (RFC 1035 §4.1.1, RFC 4035 §3.2).
+fn response_flags(metadata: Metadata) -> u16 {
+    FLAG_RESPONSE
+        | (u16::from(u8::from(metadata.op_code)) << 11)
+        | (u16::from(metadata.authoritative) << 10)
+        | (u16::from(metadata.truncation) << 9)
+        | (u16::from(metadata.recursion_desired) << 8)
+        | (u16::from(metadata.recursion_available) << 7)
+        | (u16::from(metadata.authentic_data) << 5)
+        | (u16::from(metadata.checking_disabled) << 4)
+        | u16::from(metadata.response_code.low())
 }

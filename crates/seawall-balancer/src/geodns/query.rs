@@ -5,12 +5,13 @@
 
 use std::net::IpAddr;
 
-use hickory_proto::op::{self, EdnsFlags, Header, HeaderCounts, MessageType, Metadata, OpCode, ResponseCode};
+use hickory_proto::op::{EdnsFlags, Header, HeaderCounts, MessageType, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode};
 use hickory_proto::rr::{Name, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
 pub(super) const NAME_LEN_MAX: usize = Name::MAX_LENGTH;
+pub(super) const LABEL_LEN_MAX: usize = 63;
 /// Questions and records of one query, each of which may start a long chain of compression pointers. A query needs
 /// at most its question, an IXFR's SOA, OPT and TSIG.
 const ENTRIES_MAX: usize = 8;
@@ -113,17 +114,23 @@ impl<'a> Query<'a> {
 }
 
 impl<'a> Question<'a> {
-    /// Rejects a compressed name: a question has nothing to point to.
+    /// Rejects a compressed name: a question has nothing to point to. Unlike a `Name`, it copies no label.
     fn read(decoder: &mut BinDecoder<'a>) -> Option<Question<'a>> {
         let start = decoder.index();
-        let question = op::Query::read(decoder).ok()?;
-        let (name, _kind_and_class) = decoder.slice_from(start).ok()?.split_last_chunk::<4>()?;
-
-        let labels_len: usize = question.name.iter().map(|label| 1 + label.len()).sum();
-        if name.len() != labels_len + 1 {
-            return None;
+        loop {
+            let label = decoder.read_character_data().ok()?.unverified();
+            if label.len() > LABEL_LEN_MAX {
+                return None;
+            }
+            if label.is_empty() {
+                break;
+            }
         }
-        Some(Question { name, kind: question.query_type.into(), class: question.query_class.into() })
+
+        let name = decoder.slice_from(start).ok()?;
+        let kind = decoder.read_u16().ok()?.unverified();
+        let class = decoder.read_u16().ok()?.unverified();
+        (name.len() <= NAME_LEN_MAX).then_some(Question { name, kind, class })
     }
 }
 

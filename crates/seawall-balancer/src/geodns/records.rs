@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seawall_dns::response::HEADER_BYTES;
 
-use super::query::NAME_LEN_MAX;
+use super::query::{LABEL_LEN_MAX, NAME_LEN_MAX};
 
 pub(super) const A: u16 = 1;
 pub(super) const NS: u16 = 2;
@@ -25,7 +25,6 @@ pub(super) const CLASS_IN: u16 = 1;
 /// A compression pointer to the name in the question. An answer with this owner repeats the client's case, and
 /// serves a wildcard unchanged.
 pub(super) const QUESTION_NAME: [u8; 2] = [0xc0, HEADER_BYTES as u8];
-const LABEL_LEN_MAX: usize = 63;
 /// Resolvers cap longer ones (RFC 8767).
 const TTL_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
