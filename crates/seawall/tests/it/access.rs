@@ -157,6 +157,8 @@ fn config_keys_in_messages_and_docs_exist() {
     for block in ["defaults", "grpc", "https", "internal_rpc"] {
         config["tls"][block] = Value::Bool(true);
     }
+    // The registry's descriptor names its keys without their section.
+    config["backup"]["dir"] = Value::Bool(true);
     // A variable in Consul's query templates.
     config["agent"]["segment"] = Value::Bool(true);
     let mut files = tree(&root.join("docs"));
@@ -222,6 +224,7 @@ fn looks_like_a_key(word: &str, config: &Value) -> bool {
     let Some((section, _)) = word.split_once('.') else { return false };
     config[section].is_object()
         && !RESP_COMMANDS.contains(&word)
+        && !word.ends_with(".seawall.test")
         && !word.contains(['{', '/', '-'])
         && !word.split('.').skip(1).any(|part| {
             NOT_KEYS.split(' ').any(|suffix| suffix == part) || !part.starts_with(char::is_lowercase)

@@ -54,9 +54,12 @@ pub(crate) fn paths_in_source(port: &str) -> BTreeSet<String> {
         let code = fs::read_to_string(&file).unwrap();
         let code = code.split("#[cfg(test)]\nmod tests {").next().unwrap();
         let prefix = if file.ends_with("seawall-chat/src/api/admin.rs") { "/api/admin" } else { "" };
+        let parent = fs::read_to_string(file.with_file_name("mod.rs")).unwrap_or_default();
         for call in code.split(".route(").skip(1) {
             let argument = call.split(',').next().unwrap().trim();
-            let constant = code.split_once(&format!("const {argument}: &str = ")).map(|(_, value)| value);
+            let definition = format!("const {argument}: &str = ");
+            let constant =
+                code.split_once(&definition).or(parent.split_once(&definition)).map(|(_, value)| value);
             let literal =
                 constant.unwrap_or(argument).strip_prefix("\"/").and_then(|rest| rest.split('"').next());
             paths.extend(literal.map(|path| format!("{prefix}/{path}")));
