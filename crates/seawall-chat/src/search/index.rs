@@ -103,7 +103,7 @@ pub(super) struct Writer {
     reader: IndexReader,
     fields: Fields,
     histories: Vec<u64>,
-    _slot: Slot,
+    pub(super) slot: Slot,
 }
 
 /// Opens the index. Also returns its progress, or `None` if it is empty.
@@ -172,13 +172,7 @@ impl Writer {
         merges.set_del_docs_ratio_before_merge(DELETED_RATIO_MAX);
         writer.set_merge_policy(Box::new(merges));
         let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
-        Ok(Writer {
-            writer,
-            reader,
-            fields: Fields::new().0,
-            histories: topology.histories().to_vec(),
-            _slot: slot,
-        })
+        Ok(Writer { writer, reader, fields: Fields::new().0, histories: topology.histories().to_vec(), slot })
     }
 
     /// Deletes the committed guilds that are not in `ranges`.

@@ -31,7 +31,7 @@ use super::limits::{
     GUILDS_MAX, PAGE_MAX, POLL_INTERVAL,
 };
 use super::refresh::Refresh;
-use super::slot::{self, Slot};
+use super::slot::Slot;
 use crate::id::Id;
 use crate::owner::any_changed;
 use crate::storage::{
@@ -430,7 +430,8 @@ impl Indexer {
                 }
             }
             let dir = self.dir.clone();
-            if let Ok(Err(error)) = self.host.tasks.blocking(move || slot::remove_unused(&dir)).await {
+            let removed = self.with_writer(state, move |writer| Ok(writer.slot.remove_unused(&dir))).await?;
+            if let Err(error) = removed {
                 tracing::warn!(%error, "cannot delete the search index of a process that has exited");
             }
         }

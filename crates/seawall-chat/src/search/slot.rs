@@ -45,17 +45,19 @@ impl Slot {
     pub(super) fn index_dir(&self) -> PathBuf {
         self.dir.join("index")
     }
-}
 
-/// Deletes the indexes of processes that have exited, which would keep the words of deleted messages.
-pub(super) fn remove_unused(root: &Path) -> io::Result<()> {
-    let dirs = (0..).map(|number| dir(root, number)).take_while(|dir| dir.exists());
-    for dir in dirs.filter(|dir| dir.join("index").exists()) {
-        if let Some(slot) = Slot::lock(dir)? {
-            std::fs::remove_dir_all(slot.index_dir())?;
+    /// Deletes the indexes of processes that have exited, which would keep the words of deleted messages.
+    ///
+    /// It borrows the lock, because a process that is stopping would otherwise delete its own index too.
+    pub(super) fn remove_unused(&self, root: &Path) -> io::Result<()> {
+        let dirs = (0..).map(|number| dir(root, number)).take_while(|dir| dir.exists());
+        for dir in dirs.filter(|dir| *dir != self.dir && dir.join("index").exists()) {
+            if let Some(slot) = Slot::lock(dir)? {
+                std::fs::remove_dir_all(slot.index_dir())?;
+            }
         }
+        Ok(())
     }
-    Ok(())
 }
 
 fn dir(root: &Path, number: usize) -> PathBuf {
