@@ -1,4 +1,4 @@
-//! After a restore, repeats the locks of accounts and the removals of followers that came after the restored moment.
+//! After a restore, repeats the locks of accounts, blocks and removals of followers that came after the restored moment.
 //!
 //! Until that is done, the process reads nothing from the graph, which would show private posts, and is not ready.
 
@@ -14,6 +14,7 @@ use crate::error::FeedError;
 use crate::graph::Graph;
 use crate::graph::changes::FOLLOWS;
 use crate::id::Id;
+use crate::service::block_writes;
 use crate::storage::{Removal, Storage};
 
 /// Concurrent writes.
@@ -38,7 +39,7 @@ pub(crate) fn start(storage: Storage, graph: Graph, host: &Host) {
         drop(is_found.wait_for(|is_found| *is_found).await);
 
         while let Err(error) = repeat_all(&storage, &graph, &clock).await {
-            tracing::warn!(%error, "cannot repeat locks and removals of followers after a restore; will retry");
+            tracing::warn!(%error, "cannot repeat locks, blocks and removals after a restore; will retry");
             if !tasks.sleep(RETRY_DELAY).await {
                 return;
             }
@@ -72,6 +73,11 @@ async fn remove(
     removal: Removal,
     deadline: Deadline,
 ) -> Result<(), FeedError> {
-    graph.unlink(removal.follower, FOLLOWS, removal.user, deadline).await?;
+    if removal.is_block {
+        // The blocked account may be newer than the restored moment. Readers skip its id, as that of a deleted one.
+        graph.transact(&block_writes(removal.user, removal.follower), None, deadline).await?;
+    } else {
+        graph.unlink(removal.follower, FOLLOWS, removal.user, deadline).await?;
+    }
     Ok(storage.delete_pending_removal(removal, deadline).await?)
 }

@@ -125,7 +125,7 @@ impl Graph {
         let lacks_locks = self.0.lacks_locks.load(Ordering::Acquire);
         self.0.locator.problem().or_else(|| {
             lacks_locks
-                .then(|| Arc::from("locks and removals of followers are yet to be repeated after a restore"))
+                .then(|| Arc::from("locks, blocks and removals are yet to be repeated after a restore"))
         })
     }
 

@@ -94,7 +94,7 @@ impl Service {
             // Otherwise any number could become a record.
             return self.confirm_removal(user, deadline).await;
         }
-        self.finish_removal(user, other, deadline).await
+        self.finish_removal(Removal { user, follower: other, is_block: false }, deadline).await
     }
 
     async fn is_user(&self, id: Id, deadline: Deadline) -> Result<bool, FeedError> {
@@ -105,14 +105,9 @@ impl Service {
     }
 
     /// Call it once the graph has the change. A step that fails does not prevent the other.
-    pub(super) async fn finish_removal(
-        &self,
-        user: Id,
-        follower: Id,
-        deadline: Deadline,
-    ) -> Result<(), FeedError> {
-        let confirmed = self.confirm_removal(user, deadline).await;
-        let recorded = self.deps.storage.record_removal(Removal { user, follower }, deadline).await;
+    pub(super) async fn finish_removal(&self, removal: Removal, deadline: Deadline) -> Result<(), FeedError> {
+        let confirmed = self.confirm_removal(removal.user, deadline).await;
+        let recorded = self.deps.storage.record_removal(removal, deadline).await;
         confirmed.and(after_write(recorded.map_err(FeedError::from)))
     }
 

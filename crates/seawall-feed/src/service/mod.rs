@@ -59,6 +59,7 @@ pub use paging::ListCursor;
 pub use posts::{NewPost, TEXT_MAX, URL_MAX};
 pub(crate) use reports::Reported;
 pub(crate) use search::index_words;
+pub(crate) use users::block_writes;
 pub use users::{HANDLE_LEN, NAME_MAX, NewAccount, check_handle};
 
 /// How long a token lookup is cached. A process that misses a revocation accepts the token for this long.

@@ -10,7 +10,7 @@ use crate::error::FeedError;
 use crate::graph::{Object, RequestKey, Write, interaction_counts, number, objects, query};
 use crate::id::Id;
 use crate::model::{Author, Relation, Timeline, User};
-use crate::storage::{Account, ClaimResult, Job, NotificationKind, Priority};
+use crate::storage::{Account, ClaimResult, Job, NotificationKind, Priority, Removal};
 
 /// Allowed handle length, in characters.
 pub const HANDLE_LEN: std::ops::RangeInclusive<usize> = 2..=30;
@@ -321,21 +321,11 @@ impl Service {
         self.check_rate(&self.follow_limiter, user)?;
         let graph = &self.deps.graph;
         self.author(other, deadline).await?;
-        // Write `blocks` before the derived `apart` edge: a concurrent unblock by the other user checks
-        // `blocks`.
-        let writes = [
-            Write::link(user, "blocks", other),
-            Write::link(user, "apart", other),
-            Write::Unlink(user, "follows", other),
-            Write::Unlink(other, "follows", user),
-            Write::Unlink(user, REQUESTED, other),
-            Write::Unlink(other, REQUESTED, user),
-        ];
-        graph.transact(&writes, Some(self.random_key()), deadline).await?;
+        graph.transact(&block_writes(user, other), Some(self.random_key()), deadline).await?;
 
         self.deps.home_feeds.remove_author(user, other);
         self.update_feed(other, Update::RemoveAuthor(user), deadline).await?;
-        self.finish_removal(user, other, deadline).await
+        self.finish_removal(Removal { user, follower: other, is_block: true }, deadline).await
     }
 
     /// Changes another user's cached feed. If its owner is not reached, a job discards that feed later.
@@ -355,6 +345,8 @@ impl Service {
     /// Removes the user's block. The two stay hidden from each other while the other user also blocks.
     pub async fn unblock(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
+        self.deps.storage.record_unblock(user, other, deadline).await?;
+
         let was_blocking = self.deps.graph.unlink(user, "blocks", other, deadline).await?;
         let result = after_write(self.clear_block_edge(user, other, deadline).await);
         if was_blocking {
@@ -445,6 +437,18 @@ impl Service {
         }
         Ok(pager.finish())
     }
+}
+
+/// `blocks` comes before the derived `apart` edge: a concurrent unblock by the other user checks `blocks`.
+pub(crate) fn block_writes(user: Id, other: Id) -> [Write<'static>; 6] {
+    [
+        Write::link(user, "blocks", other),
+        Write::link(user, "apart", other),
+        Write::Unlink(user, "follows", other),
+        Write::Unlink(other, "follows", user),
+        Write::Unlink(user, REQUESTED, other),
+        Write::Unlink(other, REQUESTED, user),
+    ]
 }
 
 #[cfg(test)]

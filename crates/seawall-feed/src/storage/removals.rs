@@ -1,4 +1,4 @@
-//! What a restore needs to keep the later removals of followers. The follows themselves are in the graph.
+//! What a restore needs to keep the later blocks and removals of followers. The blocks and follows themselves are in the graph.
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
@@ -27,6 +27,24 @@ pub(super) const SCHEMA: &str = "
         PRIMARY KEY (hk, user_id, follower_id, removed_at)
     );";
 
+pub(super) const BLOCKS_SCHEMA: &str = "
+    -- The blocks that are in force. Each also has a row in feed_removals, by which an erasure finds it.
+    CREATE TABLE feed_blocks (
+        hk BIGINT NOT NULL,
+        user_id BIGINT NOT NULL,
+        blocked_id BIGINT NOT NULL,
+        blocked_at BIGINT NOT NULL,
+        PRIMARY KEY (hk, user_id, blocked_id, blocked_at)
+    );
+    -- Filled by a restore, with the blocks that the restored graph lacks.
+    CREATE TABLE feed_pending_blocks (
+        hk BIGINT NOT NULL,
+        user_id BIGINT NOT NULL,
+        blocked_id BIGINT NOT NULL,
+        blocked_at BIGINT NOT NULL,
+        PRIMARY KEY (hk, user_id, blocked_id, blocked_at)
+    );";
+
 const ROWS_PER_READ: usize = 100;
 
 const LIST_REMOVERS: Sql = Sql {
@@ -51,10 +69,29 @@ const LIST_PENDING: Sql = Sql {
     text: "SELECT user_id, follower_id FROM feed_pending_removals ORDER BY hk, user_id, follower_id LIMIT $1",
 };
 
+const ADD_BLOCK: Sql = Sql {
+    name: "record a block",
+    text: "INSERT INTO feed_blocks (hk, user_id, blocked_id, blocked_at) VALUES ($1, $2, $3, $4)
+           ON CONFLICT (hk, user_id, blocked_id, blocked_at) DO NOTHING",
+};
+const DELETE_BLOCK: Sql = Sql {
+    name: "delete the record of a block",
+    text: "DELETE FROM feed_blocks WHERE hk = $1 AND user_id = $2 AND blocked_id = $3",
+};
+const DELETE_PENDING_BLOCK: Sql = Sql {
+    name: "delete a pending block",
+    text: "DELETE FROM feed_pending_blocks WHERE hk = $1 AND user_id = $2 AND blocked_id = $3",
+};
+const LIST_PENDING_BLOCKS: Sql = Sql {
+    name: "a page of pending blocks",
+    text: "SELECT user_id, blocked_id FROM feed_pending_blocks ORDER BY hk, user_id, blocked_id LIMIT $1",
+};
+
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Removal {
     pub(crate) user: Id,
     pub(crate) follower: Id,
+    pub(crate) is_block: bool,
 }
 
 impl Storage {
@@ -64,11 +101,30 @@ impl Storage {
         removal: Removal,
         deadline: Deadline,
     ) -> Result<(), StorageError> {
-        let Removal { user, follower } = removal;
+        let Removal { user, follower, is_block } = removal;
         let Wall(now) = self.clock.wall();
-        let ops = vec![
+
+        let mut ops = vec![
             user_op(&DELETE_EARLIER, user, [follower.to_sql().into()]),
             user_op(&ADD, user, [follower.to_sql().into(), now.into()]),
+        ];
+        if is_block {
+            ops.push(user_op(&DELETE_BLOCK, user, [follower.to_sql().into()]));
+            ops.push(user_op(&ADD_BLOCK, user, [follower.to_sql().into(), now.into()]));
+        }
+        self.write(Batch::new(hk_user(user), ops), deadline).await.map(drop)
+    }
+
+    /// Call it before the graph has the change. A concurrent block that wins there then keeps its record.
+    pub(crate) async fn record_unblock(
+        &self,
+        user: Id,
+        other: Id,
+        deadline: Deadline,
+    ) -> Result<(), StorageError> {
+        let ops = vec![
+            user_op(&DELETE_BLOCK, user, [other.to_sql().into()]),
+            user_op(&DELETE_PENDING_BLOCK, user, [other.to_sql().into()]),
         ];
         self.write(Batch::new(hk_user(user), ops), deadline).await.map(drop)
     }
@@ -86,16 +142,25 @@ impl Storage {
 
             for row in rows {
                 let user = user_at(&row, 0)?;
-                let delete = user_op(&DELETE_EARLIER, user, [follower.into()]);
-                self.write_background(hk_user(user), vec![delete]).await?;
+                let ops = vec![
+                    user_op(&DELETE_EARLIER, user, [follower.into()]),
+                    user_op(&DELETE_BLOCK, user, [follower.into()]),
+                ];
+                self.write_background(hk_user(user), ops).await?;
                 after = user.to_sql();
             }
         }
     }
 
+    /// Blocks come in pages of their own: a block is also pending as a removal, and the two writes would conflict.
     pub(crate) async fn pending_removals(&self, max: usize) -> Result<Vec<Removal>, StorageError> {
-        let rows = self.merged(&LIST_PENDING, Vec::new(), max).await?;
-        rows.iter().map(|row| Ok(Removal { user: user_at(row, 0)?, follower: user_at(row, 1)? })).collect()
+        let blocks = self.merged(&LIST_PENDING_BLOCKS, Vec::new(), max).await?;
+        let is_block = !blocks.is_empty();
+        let rows = if is_block { blocks } else { self.merged(&LIST_PENDING, Vec::new(), max).await? };
+
+        rows.iter()
+            .map(|row| Ok(Removal { user: user_at(row, 0)?, follower: user_at(row, 1)?, is_block }))
+            .collect()
     }
 
     pub(crate) async fn delete_pending_removal(
@@ -103,7 +168,8 @@ impl Storage {
         removal: Removal,
         deadline: Deadline,
     ) -> Result<(), StorageError> {
-        let delete = user_op(&DELETE_PENDING, removal.user, [removal.follower.to_sql().into()]);
+        let sql = if removal.is_block { &DELETE_PENDING_BLOCK } else { &DELETE_PENDING };
+        let delete = user_op(sql, removal.user, [removal.follower.to_sql().into()]);
         self.write(Batch::new(hk_user(removal.user), vec![delete]), deadline).await.map(drop)
     }
 }

@@ -3,6 +3,9 @@
 use seawall_accounts::revocable;
 use seawall_store::credentials::{Credential, Owner, Replay};
 
+/// An account has a row in one of these.
+const ACCOUNT_TABLES: &[&str] = &["feed_unsuspended", "feed_suspensions"];
+
 const USER: Owner = Owner {
     column: "user_id",
     table: "feed_handles",
@@ -27,11 +30,12 @@ pub const CREDENTIALS: &[Credential] = &[
         ..Credential::new("feed_unlocked", &["hk", "user_id"], Some(USER))
     },
     Credential {
-        replay: Some(Replay {
-            pending: "feed_pending_removals",
-            placed_with: &["feed_unsuspended", "feed_suspensions"],
-        }),
+        replay: Some(Replay { pending: "feed_pending_removals", placed_with: ACCOUNT_TABLES }),
         ..Credential::new("feed_removals", &["hk", "user_id", "follower_id", "removed_at"], None)
+    },
+    Credential {
+        replay: Some(Replay { pending: "feed_pending_blocks", placed_with: ACCOUNT_TABLES }),
+        ..Credential::new("feed_blocks", &["hk", "user_id", "blocked_id", "blocked_at"], None)
     },
     revocable::passwords(USER),
     revocable::tokens(USER),

@@ -157,6 +157,7 @@ pub const SCHEMA: &[Migration] = &[Migration {
     Migration { version: 16, sql: super::people::REINDEX },
     Migration { version: 17, sql: super::locks::SCHEMA },
     Migration { version: 18, sql: super::removals::SCHEMA },
+    Migration { version: 19, sql: super::removals::BLOCKS_SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

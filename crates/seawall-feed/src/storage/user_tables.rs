@@ -19,6 +19,8 @@ pub(crate) const USER_TABLES: UserTables = UserTables {
         user_rows!("feed_pending_locks", "user_id"),
         user_rows!("feed_removals", "user_id"),
         user_rows!("feed_pending_removals", "user_id"),
+        user_rows!("feed_blocks", "user_id"),
+        user_rows!("feed_pending_blocks", "user_id"),
     ],
     elsewhere: &[
         // Deleted in the batch that records the deletion.

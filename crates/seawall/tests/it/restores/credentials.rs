@@ -73,10 +73,24 @@ impl Credentials {
             &self.feed_token,
             &Value::Null,
         ));
+        self.change_blocks(site);
         deactivate(site, name);
         ok(call(site.feed, "PUT", &format!("/api/v1/operator/suspensions/{name}_spam"), "", &Value::Null));
         keys(site, &["revoke", &format!("{name}0"), "--yes"]);
         keys(site, &["rotate", &format!("{name}1")]);
+    }
+
+    /// The follower that stays blocks the other two, and then unblocks one and removes the other.
+    fn change_blocks(&self, site: &Site) {
+        let name = self.name;
+        for (method, path) in [
+            ("PUT", format!("/api/v1/users/{name}_gone/block")),
+            ("PUT", format!("/api/v1/users/{name}_blocked/block")),
+            ("DELETE", format!("/api/v1/users/{name}_gone/block")),
+            ("DELETE", format!("/api/v1/followers/{name}_blocked")),
+        ] {
+            ok(call(site.feed, method, &path, &self.followers[2], &Value::Null));
+        }
     }
 
     #[track_caller]
@@ -101,6 +115,12 @@ impl Credentials {
         let read_post = |token: &String| call(site.feed, "GET", &self.post, token, &Value::Null).status;
         let expected = if is_valid { [200; 3] } else { [404, 404, 200] };
         assert_eq!(self.followers.each_ref().map(read_post), expected, "{}", self.name);
+
+        let blocks = ok(call(site.feed, "GET", "/api/v1/blocks", &self.followers[2], &Value::Null));
+        let blocked: Vec<String> =
+            blocks["items"].as_array().unwrap().iter().map(|user| field(user, "handle")).collect();
+        let expected = if is_valid { Vec::new() } else { vec![format!("{}_blocked", self.name)] };
+        assert_eq!(blocked, expected);
     }
 }
 

@@ -30,6 +30,7 @@ const TRANSIENT: &[&str] = &[
     "feed_erasure",
     "feed_held_notifications",
     "feed_jobs",
+    "feed_pending_blocks",
     "feed_pending_locks",
     "feed_pending_removals",
     "graph_intents",
@@ -157,6 +158,7 @@ impl Fixture {
         for handle in ["locked", "erased"] {
             feed("POST", "/api/v1/users", "", json!({"handle": handle, "name": handle}));
         }
+        feed("PUT", "/api/v1/users/locked/block", FEED_USER, Value::Null);
         feed("POST", "/api/v1/operator/users/locked/deactivate", "", json!({}));
         feed("DELETE", "/api/v1/operator/users/erased", "", Value::Null);
         let guarded = feed("POST", "/api/v1/users", "", json!({"handle": "guarded", "name": "guarded"}));
