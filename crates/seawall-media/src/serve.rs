@@ -97,8 +97,7 @@ impl Media {
             describe(response, &file.name, &object).header(CONTENT_LENGTH, range.end - range.start);
         let store = self.location.store(&self.table).await?;
         let chunks = match store.objects.download(&key.object(is_thumbnail)).await {
-            // It was deleted just now, or a restore has yet to put it back.
-            Err(error) if error.is_not_found() => return Ok(None),
+            Err(error) if error.is_not_found() => return self.require_deleted(key).await.map(|()| None),
             chunks => chunks?,
         };
         if head.method == Method::HEAD {
@@ -113,6 +112,15 @@ impl Media {
         });
         let within = within.try_take_while(|chunk| future::ready(Ok(chunk.is_some())));
         finish(response, Body::from_stream(within.map_ok(Option::unwrap_or_default)))
+    }
+
+    /// A file that the storage lacks was deleted just now, or has yet to be put back after a restore or a failover.
+    /// Clients take 404 as final, so the latter is an error.
+    async fn require_deleted(&self, key: &Key) -> Result<(), Error> {
+        if self.table.find(key).await?.is_some() {
+            return Err(Error::Storage("a file is missing; run `seawall files restore`".to_owned()));
+        }
+        Ok(())
     }
 
     /// A purge names one URL, so a shared cache may keep no other. Without purges, it keeps a deleted file for a day.

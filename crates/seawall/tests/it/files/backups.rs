@@ -175,6 +175,20 @@ fn a_missing_disk_fails_the_backup_until_its_files_are_given_up() {
 }
 
 #[test]
+fn missing_file_is_unavailable_until_it_is_given_up() {
+    let host = Host::new(&[]);
+    let chat = host.start();
+    let message = Channel::create(&chat).send(&chat);
+    let status = || download(chat.addr, &message["attachments"][0]["url"]).status;
+
+    fs::remove_file(host.data().join("files").join(key_of(&message))).unwrap();
+    assert_eq!(status(), 503);
+
+    stdout_of(&host.run(&["files", "restore", "--forget-missing"]));
+    assert_eq!(status(), 404);
+}
+
+#[test]
 fn two_hosts_on_postgresql_share_one_backup_that_refills_a_lost_store() {
     needs!(POSTGRES);
     let database = block_on(Cluster::start_new(&[])).unwrap().unwrap();
