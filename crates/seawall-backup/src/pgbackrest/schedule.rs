@@ -22,7 +22,9 @@ use crate::{Config, Metrics};
 const SOURCE: &str = "postgres";
 /// The longest time between two looks at the server, and before a failed backup is repeated.
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// The longest time before a failed verification, which is expensive, is repeated.
+/// A failed verification makes `seawall status` fail, and a brief fault may have caused it, so it is repeated soon.
+const VERIFY_RETRY_MIN: Duration = Duration::from_secs(30);
+/// It is expensive, so the pause doubles up to this.
 const VERIFY_RETRY_MAX: Duration = Duration::from_secs(3600);
 /// How long archiving may fail or lag before it is recorded as stalled. As for the alert `SeawallBackupBehind`.
 const STALL_MAX: Duration = Duration::from_secs(300);
@@ -44,6 +46,27 @@ struct Context {
     metrics: Metrics,
     clock: Arc<dyn Clock>,
     stop: Arc<AtomicBool>,
+}
+
+/// What follows from this process's last verification.
+#[derive(Default)]
+struct Verifications {
+    not_before: Mono,
+    /// The current pause, if it failed.
+    retry: Option<Duration>,
+}
+
+impl Verifications {
+    fn record(&mut self, has_failed: bool, now: Mono, every: Duration) {
+        let doubled = self.retry.map_or(VERIFY_RETRY_MIN, |pause| VERIFY_RETRY_MAX.min(pause * 2));
+        self.retry = has_failed.then_some(doubled);
+        self.not_before = now + every.min(self.retry.unwrap_or(VERIFY_RETRY_MAX));
+    }
+
+    /// A failure is repeated despite a recent success, which a wrong clock may have made look old.
+    fn is_due(&self, has_recent_success: bool, now: Mono) -> bool {
+        now >= self.not_before && (self.retry.is_some() || !has_recent_success)
+    }
 }
 
 impl Scheduler {
@@ -171,7 +194,7 @@ impl Context {
 
     /// The first round waits too, so that the systems have created their tables.
     fn work(&self) {
-        let mut verify_after = Mono(0);
+        let mut verifications = Verifications::default();
         while self.sleep() {
             // `monitor` reports why there is no primary to back up.
             let Ok(backups) = self.open() else { continue };
@@ -180,15 +203,15 @@ impl Context {
 
             // `monitor` renews the listing.
             let has_work =
-                |info: Info| self.is_backup_due(&info) || self.is_verification_due(&info, verify_after);
+                |info: Info| self.is_backup_due(&info) || self.is_verification_due(&info, &verifications);
             if self.listing.last(state.timeline).or_else(|| backups.info().ok()).is_none_or(has_work) {
-                self.round(&backups, &mut verify_after);
+                self.round(&backups, &mut verifications);
                 self.listing.forget();
             }
         }
     }
 
-    fn round(&self, backups: &PgBackRest, verify_after: &mut Mono) {
+    fn round(&self, backups: &PgBackRest, verifications: &mut Verifications) {
         let metrics = self.metrics.of(SOURCE);
         match self.back_up_if_due(backups) {
             Err(error) => report(&error, &metrics.snapshot_failures, "cannot back up PostgreSQL"),
@@ -200,8 +223,7 @@ impl Context {
             },
             Ok(_) => {}
         }
-        let every = self.config.verify_every;
-        if !backups.info().is_ok_and(|info| self.is_verification_due(&info, *verify_after)) {
+        if !backups.info().is_ok_and(|info| self.is_verification_due(&info, verifications)) {
             return;
         }
         let verified = backups.verify(&Target::Latest, Extent::Target, self.sets, &|_| ()).and_then(
@@ -210,19 +232,20 @@ impl Context {
                 false => Err(Error::Repository(result.problems.join("; "))),
             },
         );
+        verifications.record(verified.is_err(), self.clock.now(), self.config.verify_every);
         match verified {
             Ok(rows) => tracing::info!(rows, "PostgreSQL backup verified"),
             Err(error) => report(&error, &metrics.verify_failures, "PostgreSQL backup verification failed"),
         }
-        *verify_after = self.clock.now() + every.min(VERIFY_RETRY_MAX);
     }
 
-    fn is_verification_due(&self, info: &Info, verify_after: Mono) -> bool {
+    fn is_verification_due(&self, info: &Info, verifications: &Verifications) -> bool {
         let every = self.config.verify_every;
+        let has_recent_success =
+            info.verified().is_some_and(|time| is_within(time, self.clock.wall(), every));
         !every.is_zero()
-            && self.clock.now() >= verify_after
             && !info.backups.is_empty()
-            && info.verified().is_none_or(|time| !is_within(time, self.clock.wall(), every))
+            && verifications.is_due(has_recent_success, self.clock.now())
     }
 
     fn is_backup_due(&self, info: &Info) -> bool {
@@ -255,5 +278,27 @@ fn report(error: &Error, failures: &Counter, effect: &str) {
     if !matches!(error, Error::Stopped) {
         failures.inc();
         tracing::error!(error = chain(error), "{effect}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_verification_is_repeated_with_backoff_until_one_succeeds() {
+        let every = Duration::from_secs(86_400);
+        let after = |seconds: u64| Mono(0) + Duration::from_secs(seconds);
+        let mut verifications = Verifications::default();
+
+        for pause in [30, 60, 120, 240, 480, 960, 1920, 3600, 3600] {
+            verifications.record(true, Mono(0), every);
+            assert!(!verifications.is_due(false, after(pause - 1)), "{pause}");
+            assert!(verifications.is_due(true, after(pause)), "{pause}");
+        }
+
+        verifications.record(false, Mono(0), every);
+        assert!(!verifications.is_due(true, after(3600)));
+        assert!(verifications.is_due(false, after(3600)));
     }
 }
