@@ -229,6 +229,7 @@ const CASES: &[(Fault, &str, Verdict, u8)] = {
         (|f| f.process().lacks_backups = true, "backup-off", Serving, 0),
         (|f| f.postgres(0).backup_record = None, "postgres-backup-unknown", Unknown, 0),
         (|f| f.postgres(0).archive_failed = Some(NOW), "postgres-backup-failing", DataAtRisk, 1),
+        (|f| f.postgres(0).archive_failed = Some(NOW + DAY), "", Serving, 0),
         (|f| f.postgres(0).is_archiving = false, "postgres-backup-failing", DataAtRisk, 1),
         (|f| f.record(json!({})), "postgres-backup-failing", DataAtRisk, 1),
         (|f| f.record(json!({"last_backup": NOW, "is_stalled": true})), "postgres-backup-failing", DataAtRisk, 1),

@@ -47,7 +47,9 @@ pub(super) fn check(seen: &Observation, found: &mut Findings) {
 }
 
 fn check_archiver(name: &str, primary: &Reading, found: &mut Findings) {
-    if primary.is_archiving && primary.archive_failed > primary.archived {
+    // A failure while the clock was ahead would otherwise look newer than every success since.
+    let failed = primary.archive_failed.filter(|time| *time <= primary.now);
+    if primary.is_archiving && failed > primary.archived {
         // The statistics survive a clean restart, and the time that the server was stopped does not count.
         let duration = primary.age(primary.archived.unwrap_or(0).max(primary.started));
         let level = if duration > ARCHIVE_GRACE { Level::DataAtRisk } else { Level::Warning };
