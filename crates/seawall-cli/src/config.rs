@@ -199,16 +199,26 @@ impl Config {
 
     /// Like [`Config::load`], as if the file had no `[app]`. Only the shared sections are validated.
     pub(crate) fn load_without_apps(file: Option<&Path>, set: &[String]) -> Result<Config, Failure> {
+        let mut config = Config::load_edited(file, set, |table| drop(table.remove("app")))?;
+        config.origin.sets_operator = true;
+        Ok(config)
+    }
+
+    /// Like [`Config::load`], as if `edit` had changed the file. Only the shared sections are validated.
+    pub(crate) fn load_edited(
+        file: Option<&Path>,
+        set: &[String],
+        edit: impl FnOnce(&mut Table),
+    ) -> Result<Config, Failure> {
         let environment = Environment::of_process();
         let mut source = read(file.or(environment.config_file()))?;
         if let Some(source) = &mut source {
             let mut table = parse(&source.text, &source.name)?;
-            table.remove("app");
+            edit(&mut table);
             source.text = table.to_string();
         }
 
-        let mut config = Config::build(source.as_ref(), &environment, set, &|config| config.check(&[]))?;
-        config.origin.sets_operator = true;
+        let config = Config::build(source.as_ref(), &environment, set, &|config| config.check(&[]))?;
         let problems = config.check(&[]);
         if problems.is_empty() { Ok(config) } else { Err(Failure::Config(problems)) }
     }

@@ -38,19 +38,24 @@ pub(super) fn resolve(table: &mut Table, file: &Path) -> Result<(), String> {
 /// The files that a configuration reads.
 pub(crate) fn files(mut table: Table) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for (key, value) in &mut table {
+    map_files(&mut table, |path| {
+        files.push(PathBuf::from(path));
+        String::new()
+    });
+    files
+}
+
+/// Replaces the path of each file that a configuration reads.
+pub(crate) fn map_files(table: &mut Table, mut map: impl FnMut(&str) -> String) {
+    for (key, value) in table {
         visit(value, &[key], &mut |text, key| {
             if holds_database_url(key) {
-                drop(map_url_files(text, |_, path| {
-                    files.push(PathBuf::from(path));
-                    Ok::<_, ()>(String::new())
-                }));
+                *text = map_url_files(text, |_, path| Ok::<_, ()>(map(path))).unwrap_or_default();
             } else if !text.is_empty() && names_input_file(key) {
-                files.push(PathBuf::from(text.as_str()));
+                *text = map(text.as_str());
             }
         });
     }
-    files
 }
 
 pub(super) fn names_input_file(key: &[&str]) -> bool {

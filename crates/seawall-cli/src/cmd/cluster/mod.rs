@@ -22,6 +22,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use seawall_deploy::authority;
 
+pub(crate) use self::apply::settings::with_settings;
 use crate::config::Config;
 use crate::exit::Failure;
 use crate::up::System;

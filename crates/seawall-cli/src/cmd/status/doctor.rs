@@ -8,6 +8,7 @@ use serde_json::json;
 use super::gate::{self, Part, Question};
 use super::report::Report;
 use super::{StatusArgs, exit_code};
+use crate::cmd::cluster::with_settings;
 use crate::cmd::terminal::{escape, print};
 use crate::exit::Failure;
 
@@ -41,7 +42,8 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<ExitCode, Failure> {
 
 fn ask(args: &DoctorArgs, question: Question, host: &str, yes: &str) -> Result<ExitCode, Failure> {
     let StatusArgs { source, wait, json, .. } = &args.status;
-    let reasons = gate::objections(&source.load()?, question, host, args.only, wait.unwrap_or_default())?;
+    let config = with_settings(source.load()?, &source.set);
+    let reasons = gate::objections(&config, question, host, args.only, wait.unwrap_or_default())?;
 
     let lines = if reasons.is_empty() { vec![format!("{host} {yes}")] } else { reasons.clone() };
     let text = || Vec::from_iter(lines.iter().map(|line| escape(line))).join("\n");

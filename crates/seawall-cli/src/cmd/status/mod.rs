@@ -13,6 +13,7 @@ use clap::Args;
 
 use self::observe::Observer;
 use self::report::Report;
+use super::cluster::with_settings;
 use super::peers::{self, PeerClient};
 use super::terminal::print;
 use crate::config::{Config, ConfigSource};
@@ -49,7 +50,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
 
 impl StatusArgs {
     fn report(&self, is_good: fn(&Report) -> bool) -> Result<Report, Failure> {
-        let mut config = self.source.load_for_client()?;
+        let mut config = with_settings(self.source.load_for_client()?, &self.source.set);
         if self.systems == [System::Agent] && config.agent.plain_http {
             config.tls = Default::default();
         }

@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use seawall_deploy::directory;
+use seawall_deploy::directory::{self, Manifest};
+use seawall_net::auth::redact;
 use toml::{Table, Value};
 
 use super::role::Files;
 use super::source;
-use crate::config;
+use crate::config::{self, Config};
 use crate::exit::Failure;
 
 pub(in crate::cmd::cluster) const FILE: &str = "settings.toml";
@@ -82,6 +83,35 @@ impl Settings {
         merge(table, self.table.clone());
         Ok(())
     }
+}
+
+/// Adds the settings, if `config` was loaded from a host's file in a cluster's directory, with the overrides `set`. A
+/// mistake in them is only a warning, so that an unfinished edit does not keep `seawall status` from working.
+pub(crate) fn with_settings(config: Config, set: &[String]) -> Config {
+    let Some(file) = config.origin.file.as_deref() else { return config };
+    match load_merged(file, set) {
+        Ok(merged) => merged.unwrap_or(config),
+        Err(failure) => {
+            eprintln!("warning: {FILE} is ignored: {}", redact(&failure.to_string()));
+            config
+        }
+    }
+}
+
+fn load_merged(file: &Path, set: &[String]) -> Result<Option<Config>, Failure> {
+    let Ok(canonical) = file.canonicalize() else { return Ok(None) };
+    let Some(host_dir) = canonical.parent() else { return Ok(None) };
+    let Some(dir) = host_dir.parent() else { return Ok(None) };
+    if !Manifest::read(dir).is_ok_and(|manifest| manifest.hosts.iter().any(|host| host_dir.ends_with(host))) {
+        return Ok(None);
+    }
+
+    let mut settings = Settings::read(dir)?.table;
+    config::paths::map_files(&mut settings, |path| {
+        let base = if host_dir.join(path).exists() { host_dir } else { dir };
+        base.join(path).display().to_string()
+    });
+    Config::load_edited(Some(file), set, |table| merge(table, settings)).map(Some)
 }
 
 /// A list replaces the generated one, except that routes are added: the cluster's own names must stay reachable.

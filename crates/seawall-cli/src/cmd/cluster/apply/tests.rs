@@ -352,6 +352,27 @@ fn bad_settings_are_refused_before_any_connection() {
 }
 
 #[test]
+fn status_reads_a_hosts_file_with_the_settings_unless_they_are_invalid() {
+    let cluster = Cluster::with_backups();
+    let dir = cluster.0.path().canonicalize().unwrap();
+    let load = |text: &str| {
+        cluster.write(settings::FILE, text);
+        let config = crate::config::Config::load_without_environment(&dir.join("a.test/seawall.toml"));
+        settings::with_settings(config.unwrap(), &[])
+    };
+
+    let ignore = "operator.ignore_findings = ['clock-offset']";
+    assert_eq!(load(ignore).operator.ignore_findings, ["clock-offset"]);
+    assert!(load(&format!("{ignore}\nlog.levell = 'info'")).operator.ignore_findings.is_empty());
+
+    for file in ["phrase", "a.test/phrase"] {
+        cluster.write(file, "secret");
+        let config = load("backup.postgres.passphrase_file = 'phrase'");
+        assert_eq!(config.backup.postgres.passphrase_file, dir.join(file));
+    }
+}
+
+#[test]
 fn unit_is_relaxed_only_for_applications() {
     const DROP_IN: &str = "/etc/systemd/system/seawall.service.d/applications.conf";
     let cluster = Cluster::with_backups();

@@ -155,7 +155,7 @@ impl<'a> Site<'a> {
             fs::write(unit, text)?;
         }
         if self.database == Database::Provider {
-            // The provider takes the backups. Not in `settings.toml`, which the administrator's `status` does not read.
+            // The provider takes the backups.
             let section = "[operator]\nignore_findings = ['postgres-backup-unknown']";
             fs::write(
                 self.config(name),
