@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use super::System;
 use super::backup::coverage;
+use super::disk_probe::DiskProbe;
 use super::supervise::Shared;
 use crate::config::Config;
 use crate::config::compare::Settings;
@@ -46,16 +47,24 @@ pub(super) fn start(
         facts: shared.listeners.node().facts.clone(),
         clock: shared.clock.clone(),
     };
-    gatherer.publish();
+    gatherer.publish(false);
 
-    let thread = thread::Builder::new().name("facts".to_owned()).spawn(move || gatherer.run());
-    thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+    let no_thread = |error: std::io::Error| format!("cannot start a thread: {error}");
+    let probe = has_local_data(&config, &shared.systems).then(|| DiskProbe::start(data.to_owned()));
+    let probe = probe.transpose().map_err(no_thread)?;
+    let thread = thread::Builder::new().name("facts".to_owned()).spawn(move || gatherer.run(probe));
+    thread.map(drop).map_err(no_thread)
+}
+
+fn has_shards(systems: &[System]) -> bool {
+    systems.iter().any(|system| matches!(system, System::Sharded(_)))
+}
+
+fn has_local_data(config: &Config, systems: &[System]) -> bool {
+    systems.contains(&System::Registry) || (has_shards(systems) && config.store.url.is_empty())
 }
 
 fn describe(config: &Config, systems: &[System]) -> Process {
-    let has_shards = systems.iter().any(|system| matches!(system, System::Sharded(_)));
-    let uses_postgres = has_shards && !config.store.url.is_empty();
-    let has_local_data = systems.contains(&System::Registry) || (has_shards && !uses_postgres);
     Process {
         systems: systems
             .iter()
@@ -63,19 +72,19 @@ fn describe(config: &Config, systems: &[System]) -> Process {
             .collect(),
         build: super::build_id::read().unwrap_or_default(),
         architecture: std::env::consts::ARCH.to_owned(),
-        uses_postgres,
-        lacks_backups: has_local_data && !config.backup.is_enabled(),
+        uses_postgres: has_shards(systems) && !config.store.url.is_empty(),
+        lacks_backups: has_local_data(config, systems) && !config.backup.is_enabled(),
         ..Process::default()
     }
 }
 
 impl Gatherer {
-    fn run(mut self) {
+    fn run(mut self, mut probe: Option<DiskProbe>) {
         while let Ok(is_reloaded) = self.live_config.has_changed() {
             if is_reloaded {
                 self.compare_settings();
             }
-            self.publish();
+            self.publish(probe.as_mut().is_some_and(DiskProbe::poll));
             thread::sleep(INTERVAL);
         }
     }
@@ -89,7 +98,7 @@ impl Gatherer {
         }
     }
 
-    fn publish(&mut self) {
+    fn publish(&mut self, is_disk_failing: bool) {
         self.process.is_file_rejected = !self.file_problems.borrow().is_empty();
         if !self.process.uses_postgres {
             self.process.missing_shards = coverage::missing_shards(&self.data);
@@ -99,6 +108,9 @@ impl Gatherer {
             total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
         });
         self.process.gathered_ms = self.clock.wall().0;
-        self.facts.publish(json!(self.process));
+
+        let mut facts = json!(self.process);
+        facts["is_disk_failing"] = json!(is_disk_failing);
+        self.facts.publish(facts);
     }
 }

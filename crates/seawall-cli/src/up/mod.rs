@@ -13,6 +13,7 @@ mod advertise;
 pub(crate) mod backup;
 mod build_id;
 mod data;
+mod disk_probe;
 mod facts;
 #[cfg(feature = "operator")]
 mod launch;

@@ -114,6 +114,8 @@ checks! {
         "Synchronise its clock, for example with `timedatectl set-ntp true`.";
     DISK_SPACE = "disk-space", IfDataAtRisk,
         "Free some space, or enlarge the volume. See docs/storage/retention.md.";
+    DISK_FAILING = "disk-failing", IfDataAtRisk,
+        "Check `dmesg` and `iostat -x` there, and whether a snapshot has left the file system frozen.";
     CERTIFICATE_EXPIRY = "certificate-expiry", IfDataAtRisk,
         "Run `seawall cluster rotate ca`, replace a certificate of your own, or find the failed ACME renewal in \
          the log.";

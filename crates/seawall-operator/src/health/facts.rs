@@ -26,6 +26,8 @@ pub struct HostFacts {
     pub processes: Vec<Process>,
     /// Relative to the observer's.
     pub clock: Option<Offset>,
+    /// Whether a process's test write to its data directory blocks or fails.
+    pub is_disk_failing: bool,
     /// Why a process is missing.
     pub error: Option<String>,
 }
@@ -33,7 +35,16 @@ pub struct HostFacts {
 #[derive(Deserialize)]
 struct Response {
     time_ms: i64,
+    #[serde(rename = "process")]
+    report: Report,
+}
+
+#[derive(Deserialize)]
+struct Report {
+    #[serde(flatten)]
     process: Process,
+    #[serde(default)]
+    is_disk_failing: bool,
 }
 
 pub struct Reader<'a> {
@@ -73,7 +84,8 @@ impl Reader<'_> {
             };
             facts.clock =
                 Some(Offset::measure(sent, self.clock.now().since(started), Wall(response.time_ms)));
-            facts.processes.push(response.process);
+            facts.is_disk_failing |= response.report.is_disk_failing;
+            facts.processes.push(response.report.process);
         }
         facts
     }
@@ -92,7 +104,7 @@ impl Reader<'_> {
             return Err(format!("its facts are larger than {BODY_MAX} bytes"));
         }
         let response: Response = serde_json::from_slice(&body).map_err(|_| "it reports no facts")?;
-        if response.time_ms.saturating_sub(response.process.gathered_ms) > AGE_MAX {
+        if response.time_ms.saturating_sub(response.report.process.gathered_ms) > AGE_MAX {
             return Err("its facts are stale; check whether its disk responds".to_owned());
         }
         Ok(response)

@@ -56,7 +56,8 @@ impl Fixture {
             uses_postgres: true,
             ..Process::default()
         };
-        let facts = HostFacts { processes: vec![process], clock: Some(Offset::default()), error: None };
+        let facts =
+            HostFacts { processes: vec![process], clock: Some(Offset::default()), ..HostFacts::default() };
         self.0.facts.insert(host.into(), facts);
     }
 
@@ -242,6 +243,7 @@ const CASES: &[(Fault, &str, Verdict, u8)] = {
         (|f| f.clock(2, -600_000, 5), "clock-offset", Serving, 0),
         (|f| f.clock(2, 1200, 1200), "", Serving, 0),
         (|f| (0..3).for_each(|host| f.clock(host, DAY, 5)), "", Serving, 0),
+        (|f| f.facts(2).is_disk_failing = true, "disk-failing", Failing, 0),
         (|f| f.process().disk = disk(5, 100), "disk-space", Serving, 0),
         (|f| f.postgres(2).disk = disk(5, 100), "disk-space", Serving, 0),
         (|f| f.process().disk = disk(500, 10_000), "", Serving, 0),

@@ -24,6 +24,10 @@ pub(super) fn check(seen: &Observation, found: &mut Findings) {
         if let Some(message) = describe_gap(seen, host) {
             found.add(checks::HOST_UNKNOWN, Level::Unknown, host, message);
         }
+        if seen.facts.get(host).is_some_and(|facts| facts.is_disk_failing) {
+            let message = format!("writes to the disk of {host} block or fail");
+            found.add(checks::DISK_FAILING, Level::Failing, host, message);
+        }
         if let Some(expiry) = seen.certificate_expiry(host) {
             check_expiry(checks::CERTIFICATE_EXPIRY, host, expiry.0 - seen.now.0, EXPIRY_NOTICE, found);
         }
