@@ -37,6 +37,7 @@ pub mod snapshot;
 pub mod time;
 pub mod uploads;
 pub mod verify;
+mod verify_schedule;
 
 pub use archiver::{Archiver, Hooks};
 pub use config::Config;

@@ -10,6 +10,7 @@ use super::{Context, catch_panic, spawn};
 use crate::catalog::{Target, VERIFIED, Verified};
 use crate::metrics::SourceMetrics;
 use crate::verify::Extent;
+use crate::verify_schedule::Verifications;
 use crate::{Error, Repository, STATE_DIR};
 
 /// The longest time between rounds, and so before a failed test restore is repeated.
@@ -41,10 +42,12 @@ fn run(context: &Context, repository: &Repository, metrics: &SourceMetrics) {
         interval = interval.min(config.verify_every);
     }
 
-    let mut due = context.clock.now();
+    let mut verifications = Verifications::default();
     while context.stop.sleep(POLL_INTERVAL) {
         let series = context.series.lock().clone();
-        let Some(series) = series.filter(|_| context.clock.now() >= due) else { continue };
+        let Some(series) = series.filter(|_| verifications.is_due(false, context.clock.now())) else {
+            continue;
+        };
 
         if let Err(error) = catch_panic(|| verify_if_due(context, repository, metrics, verifies)) {
             metrics.verify_failures.inc();
@@ -56,7 +59,7 @@ fn run(context: &Context, repository: &Repository, metrics: &SourceMetrics) {
             metrics.prune_failures.inc();
             tracing::error!(error = chain(&error), "cannot prune backups");
         }
-        due = context.clock.now() + interval;
+        verifications.record(metrics.verify_problems.get() > 0, context.clock.now(), interval);
     }
 }
 
