@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{by_client, describe, entry_host};
-use crate::scenario::chaos::observe::Status;
+use crate::scenario::chaos::observe::{Group, Status};
 use crate::scenario::chaos::record::{Check, Findings, Record, Span, Violation};
 use crate::scenario::chaos::workload::Request;
 
@@ -67,9 +67,13 @@ fn missed_failure<'a>(record: &Record, status: &Status, client: &[&'a Request]) 
     // The client may have been served between one event and the next.
     let pause = Span { start: before.start, end: after.end };
     let is_new_outage = record.events().any(|played| pause.contains(played.span.start));
-    // Or it was served again, and one more request failed as the system recovered.
-    let has_ended = client.iter().any(|request| request.error.is_none() && pause.contains(request.start))
-        && after.start == outage[outage.len() - 1].start;
+
+    // Or it was served again. Then one more request failed as the system recovered, or an action that had waited for
+    // the recovery stopped the primary.
+    let was_served = client.iter().any(|request| request.error.is_none() && pause.contains(request.start));
+    let mut primaries = record.samples.leaderships.iter().filter(|leader| leader.group == Group::Database);
+    let has_lost_primary = primaries.any(|primary| pause.contains(primary.last.start));
+    let has_ended = was_served && (has_lost_primary || after.start == outage[outage.len() - 1].start);
     (!is_new_outage && !has_ended && outage[0].start + UNNOTICED_MAX <= status.span.start)
         .then_some(outage[0])
 }

@@ -117,8 +117,14 @@ fn status_must_fail_in_an_outage_and_show_full_redundancy_at_the_end() {
     };
     assert_eq!(missed(served_until_the_next_fault), []);
 
-    for (later, expected) in [(93..94, vec![]), (93..95, vec![Check::StatusTruth])] {
+    for (later, switchover, expected) in
+        [(93..94, 50, vec![]), (93..95, 50, vec![Check::StatusTruth]), (93..95, 92, vec![])]
+    {
         let fails_again = |record: &mut Record| {
+            let leaderships = &mut record.samples.leaderships;
+            leaderships.retain(|leadership| leadership.group != Group::Database);
+            leaderships.push(leader(Group::Database, "node1", 0, switchover));
+            leaderships.push(Leadership { term: 2, ..leader(Group::Database, "node2", switchover + 3, 200) });
             reported(record);
             fail(record, later);
             record.samples.statuses[93..95].iter_mut().for_each(|status| status.is_success = false);
