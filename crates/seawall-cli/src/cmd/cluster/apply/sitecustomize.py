@@ -1,4 +1,4 @@
-"""Corrects two faults of Patroni. `seawall cluster apply` installs this file.
+"""Corrects three faults of Patroni. `seawall cluster apply` installs this file.
 
 Patroni times its loop with `time.time()`. After a step back by an hour it sleeps for an hour, in
 which it neither renews its lease nor stops its primary. Log lines keep the wall clock.
@@ -7,6 +7,9 @@ A primary that has lost the registry stops, which takes long if the WAL archive 
 reaches the standbys meanwhile, it claims in failsafe mode that it still leads, and they hold no
 election for another lease period. If it reaches the registry, it renews its lease until it has
 stopped, started and been promoted again.
+
+Standbys honour a claim in failsafe mode for a lease period, even if its sender has stepped down
+since. A switchover soon after an outage of the registry would leave no primary for that long.
 """
 
 import sys
@@ -53,6 +56,23 @@ def _hand_over_when_shut_down(ha_class: Any) -> None:
     ha_class.handle_long_action_in_progress = handle_long_action
 
 
+def _ignore_claim_of_former_primary(failsafe_class: Any) -> None:
+    original = getattr(failsafe_class, "update_cluster", None)
+    if original is None:
+        return
+
+    def update_cluster(failsafe: Any, cluster: Any) -> Any:
+        claim = failsafe.leader
+        if claim and cluster.is_unlocked():
+            # A member's key expires with its lease, so a primary that is cut off has none.
+            sender = cluster.get_member(claim.name, fallback_to_leader=False)
+            if sender and sender.data.get("role") in ("demoted", "replica"):
+                return cluster
+        return original(failsafe, cluster)
+
+    failsafe_class.update_cluster = update_cluster
+
+
 class _HaLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
@@ -61,6 +81,7 @@ class _HaLoader(SourceFileLoader):
             return
 
         _hand_over_when_shut_down(module.Ha)
+        _ignore_claim_of_former_primary(getattr(module, "Failsafe", None))
         original = getattr(module.Ha, "_handle_dcs_error", None)
         if original is None:
             return

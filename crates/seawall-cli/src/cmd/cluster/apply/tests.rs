@@ -274,6 +274,26 @@ for state, is_synchronous in [('shut down', True), ('in production', True), ('sh
 }
 
 #[test]
+fn standbys_honour_a_failsafe_claim_until_its_sender_steps_down() {
+    seawall_testkit::needs!(PATRONI);
+    let script = "
+import sys
+from unittest.mock import Mock
+exec(sys.argv[1], {})
+from patroni.dcs import Cluster, Member
+from patroni.ha import Failsafe
+failsafe = Failsafe(Mock(ttl=3600))
+failsafe.update({'name': 'a', 'conn_url': '', 'api_url': ''})
+for name, role in [('b', 'replica'), ('a', 'master'), ('a', 'demoted'), ('a', 'replica')]:
+    cluster = Cluster.empty()
+    cluster.members.append(Member(0, name, None, {'role': role}))
+    print(failsafe.update_cluster(cluster).leader_name)";
+    let mut python = seawall_testkit::needs::command("/usr/bin/python3");
+    let output = python.args(["-c", script, include_str!("sitecustomize.py")]).output().unwrap();
+    assert_eq!(output.stdout, b"a\na\nNone\nNone\n", "{output:?}");
+}
+
+#[test]
 fn a_file_affects_only_the_keys_with_its_whole_name() {
     let cluster = Cluster::with_backups();
     cluster.write("s3-ca.pem", "");
