@@ -66,7 +66,7 @@ impl Inner {
                 let opening = installation.map(|installation| self.check(installation, set, kept_identity));
                 let located =
                     self.locate(set, spread, shards, schema, opening.transpose()?, cutover_pools)?;
-                open.insert(self.start_all(set, spread, located)?)
+                open.insert(self.start_all(set, spread, located, cutover_pools.is_some())?)
             }
         };
         let place = || open_shards[0].running.core.location.clone();
@@ -81,6 +81,7 @@ impl Inner {
         }
         let placement = Arc::new(Placement::new(spread, layout));
         let mut epochs = postgres::Epochs::new(pools);
+        epochs.prefetch(open_shards.iter().map(|shard| &shard.location), &self.options.clock);
         let handles = (0..).zip(open_shards).map(|(index, OpenShard { location, running })| {
             let epoch = prepare::epoch(&self.options, location, self.is_read_only, &mut epochs);
             let epoch = epoch.inspect_err(|error| {
@@ -153,12 +154,19 @@ impl Inner {
         Ok(Located { layout, locations, identity })
     }
 
-    fn start_all(&self, set: &'static str, spread: Spread, located: Located) -> Result<OpenSet, OpenError> {
+    fn start_all(
+        &self,
+        set: &'static str,
+        spread: Spread,
+        located: Located,
+        is_cutover: bool,
+    ) -> Result<OpenSet, OpenError> {
         let data = &self.options.data;
         let Located { layout, locations, identity } = located;
         let (mut open_shards, outdated) = (Vec::new(), OutdatedFlag::default());
         for (entry, location) in layout.entries.iter().zip(locations) {
-            let running = Arc::new(self.start(set, entry.id.index, entry.parent, &location, &outdated)?);
+            let running =
+                Arc::new(self.start(set, entry.id.index, entry.parent, &location, &outdated, is_cutover)?);
             open_shards.push(OpenShard { location, running });
         }
         // Sync the directory, so that new files survive a power loss.

@@ -35,6 +35,7 @@ impl Inner {
         parent: Option<Parent>,
         location: &ShardLocation,
         outdated: &OutdatedFlag,
+        is_cutover: bool,
     ) -> Result<RunningShard, OpenError> {
         let database = match location {
             ShardLocation::File(_) => None,
@@ -84,8 +85,12 @@ impl Inner {
             replica,
         });
         let no_thread = |source| OpenError::Thread { place: core.location.clone(), source };
-        let watch = database.map(|(database, schema)| database.watch(&core, schema));
+        let watch = database.as_ref().map(|(database, schema)| database.watch(&core, schema));
         let watch = watch.transpose().map_err(no_thread)?;
+        // At a cutover the pool is warm. Clients would wait for a login if another system is using a connection.
+        if !is_cutover && let Some((database, _)) = &database {
+            database.warm_up(set);
+        }
         let bodies = match location {
             ShardLocation::File(path) => self.sqlite_threads(&core, path)?,
             ShardLocation::Schema(primary) => postgres_threads(&core, primary),

@@ -100,6 +100,8 @@ impl Servers {
             return Err(OpenError::OtherSet { place, database: map.shards[0].database.clone() });
         }
         let mut epochs = postgres::Epochs::new(pools);
+        let current = layout.entries.iter().filter_map(|entry| survey.get(entry.id).ok());
+        epochs.prefetch(current.map(|shard| &shard.location), clock);
         let (mut shards, mut locations) = (Vec::new(), Vec::new());
         for entry in &layout.entries {
             let recorded = known

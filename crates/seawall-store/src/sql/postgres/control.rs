@@ -9,13 +9,13 @@ use seawall_policy::Clock;
 use super::location::SchemaLocation;
 use super::schema::{SchemaSession, connect, lock_timeout_sql, transaction_until};
 use super::session::{Session, call};
-use super::{RemotePools, Server, spare};
+use super::{RemotePools, Server, remote, spare};
 use crate::error::OpenError;
 use crate::layout::ShardId;
 use crate::layout::control::Control;
 use crate::limits;
-use crate::sql::dialect;
 use crate::sql::schema::{PrepareError, ShardMeta};
+use crate::sql::{dialect, statements};
 use crate::types::Sql;
 
 /// Locks `sw_shard` against writers and cutovers, if the shard is active.
@@ -68,11 +68,22 @@ fn read_schemas(
     let deadline = || clock.now() + query_timeout;
     let public = SchemaLocation { server: server.clone(), schema: "public".to_owned() };
     session.use_schema(&public.schema);
+    let mut listed = tables(&mut SchemaSession::new(session, &public, deadline()), &format!("{set}_"))?;
+    listed.retain(|schema, names| {
+        ShardId::parse(schema, set, '_').is_some() && names.iter().any(|name| name == "sw_meta")
+    });
+    let schemas: Vec<&str> = listed.keys().map(String::as_str).collect();
+    let prefetched = remote::read_each(session, server, &statements::READ_META, &schemas, deadline())?;
+
     let mut found = Vec::new();
-    for (schema, names) in tables(&mut SchemaSession::new(session, &public, deadline()), &format!("{set}_"))?
-    {
-        let id = ShardId::parse(&schema, set, '_').filter(|_| names.iter().any(|name| name == "sw_meta"));
-        let Some(id) = id else { continue };
+    for (schema, names) in listed {
+        let Some(id) = ShardId::parse(&schema, set, '_') else { continue };
+        if let Some(rows) = prefetched.get(&schema) {
+            let pairs = rows.iter().filter_map(|row| Some((row.get(0)?.to_owned(), row.get(1)?.to_owned())));
+            found.push((id, names, ShardMeta(pairs.collect())));
+            continue;
+        }
+
         session.use_schema(&schema);
         let location = SchemaLocation { server: server.clone(), schema };
         match SchemaSession::new(session, &location, deadline()).meta() {

@@ -103,8 +103,14 @@ impl Database {
             saved::keep_saving(&self.monitor)?;
             self.await_lag()?;
         }
-        self.pool.warm_up(core.set);
         Ok(self.monitor.watch(core, schema))
+    }
+
+    /// Opens the connections that are kept to another region.
+    pub(crate) fn warm_up(&self, set: &'static str) {
+        // Two calls at once would each open as many.
+        let _alone = self.has_threads.lock().unwrap_or_else(PoisonError::into_inner);
+        self.pool.warm_up(set);
     }
 
     pub(crate) fn lag(&self) -> Option<Arc<Lag>> {

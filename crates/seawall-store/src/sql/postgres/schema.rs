@@ -14,11 +14,12 @@ use super::location::SchemaLocation;
 use super::server::{Server, ServerError, ServerErrorKind};
 use super::session::{Call, Session, TimedOut, call, call_no_args};
 use super::transaction::{BEGIN_READ, END_READ, first_int};
-use super::{RemotePools, spare};
+use super::{RemotePools, remote, spare};
 use crate::error::OpenError;
 use crate::layout::address;
 use crate::limits;
 use crate::shard_map::ShardMap;
+use crate::sql::location::ShardLocation;
 use crate::sql::schema::{FORMAT, FORMAT_UNSPLIT, Identity, Migration, ShardMeta, TABLES, check_version};
 use crate::sql::{dialect, statements};
 use crate::types::{Epoch, Sql};
@@ -148,11 +149,42 @@ pub(crate) fn open_shard(
 pub(crate) struct Epochs<'a> {
     pools: Option<RemotePools<'a>>,
     sessions: HashMap<String, Session>,
+    /// By schema. Each is used once.
+    prefetched: HashMap<String, Epoch>,
 }
 
 impl<'a> Epochs<'a> {
     pub(crate) fn new(pools: Option<RemotePools<'a>>) -> Self {
-        Epochs { pools, sessions: HashMap::new() }
+        Epochs { pools, sessions: HashMap::new(), prefetched: HashMap::new() }
+    }
+
+    /// Reads the epochs of a set's shards in another region, with one round trip for neighbours in one database.
+    pub(crate) fn prefetch<'s>(
+        &mut self,
+        shards: impl Iterator<Item = &'s ShardLocation>,
+        clock: &Arc<dyn Clock>,
+    ) {
+        let Some(pools) = self.pools else { return };
+        let locations: Vec<&SchemaLocation> = shards
+            .filter_map(|shard| match shard {
+                ShardLocation::Schema(location) => Some(location),
+                ShardLocation::File(_) => None,
+            })
+            .collect();
+
+        for neighbours in locations.chunk_by(|a, b| a.server.is_same_primary(&b.server)) {
+            let server = &neighbours[0].server;
+            let schemas: Vec<&str> = neighbours.iter().map(|location| location.schema.as_str()).collect();
+            let read = |session: &mut Session| {
+                let deadline = clock.now() + limits::POLL_TIME_MAX;
+                remote::read_each(session, server, &statements::EPOCH, &schemas, deadline)
+            };
+            for (schema, rows) in pools.read(server, read).unwrap_or_default() {
+                if let Some(epoch) = rows.first().and_then(|row| row.get(0)?.parse::<u64>().ok()) {
+                    self.prefetched.insert(schema, Epoch(epoch));
+                }
+            }
+        }
     }
 
     pub(crate) fn get(
@@ -160,6 +192,10 @@ impl<'a> Epochs<'a> {
         location: &SchemaLocation,
         clock: &Arc<dyn Clock>,
     ) -> Result<Epoch, OpenError> {
+        if let Some(epoch) = self.prefetched.remove(&location.schema) {
+            return Ok(epoch);
+        }
+
         let read_pooled = |session: &mut Session| {
             session.use_schema(&location.schema);
             SchemaSession::new(session, location, clock.now() + limits::POLL_TIME_MAX).epoch()
