@@ -162,6 +162,7 @@ struct Incarnation {
     set: Option<ShardSet>,
     /// The database has lost commits, which may have deleted files.
     may_lack_files: bool,
+    follows_cutover: bool,
 }
 
 struct Supervisor {
@@ -189,16 +190,18 @@ impl Supervisor {
         let (mut has_started, mut starts) = (false, 0);
         let mut start_retries = 0;
         let mut may_lack_files = false;
+        let mut follows_cutover = false;
         loop {
             let runtime = match self.runtime() {
                 Ok(runtime) => runtime,
                 Err(e) => return Event::StartFailed(self.system, format!("cannot start a runtime: {e}")),
             };
-            let mut incarnation = Incarnation { number: starts, set: None, may_lack_files };
+            let mut incarnation = Incarnation { number: starts, set: None, may_lack_files, follows_cutover };
             starts += 1;
             let exit = self.run_once(&runtime, &mut incarnation, &mut restart, &mut has_started);
             may_lack_files = incarnation.may_lack_files
                 || matches!(exit, Exit::Outdated { reason: Outdated::Diverged, .. });
+            follows_cutover = matches!(exit, Exit::Outdated { reason: Outdated::Resharded, .. });
             let limit = exit.shutdown_limit();
             let relaying = match exit {
                 Exit::Outdated { is_relaying: true, .. } => Some(runtime),
@@ -371,14 +374,14 @@ impl Supervisor {
         incarnation: &mut Incarnation,
         has_started: &mut bool,
     ) -> Result<Running, Fault> {
-        let Incarnation { set, may_lack_files, .. } = incarnation;
+        let Incarnation { set, may_lack_files, follows_cutover, .. } = incarnation;
         let files = self.shared.storage.for_system(self.system);
         let store = SystemStore::of(self.system, &self.live_config.borrow(), files);
         if let Some(store) = &store {
             // Start-up is reported as complete, or a service manager would kill the process and its registry.
             let report =
                 async |endpoint| drop(self.events.send(Event::Started(self.system, vec![endpoint])).await);
-            *set = Some(store.wait_until_open(&host, report).await?);
+            *set = Some(store.wait_until_open(&host, *follows_cutover, report).await?);
             if std::mem::take(may_lack_files) {
                 store.restore_files().await;
             }

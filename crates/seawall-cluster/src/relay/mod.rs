@@ -36,7 +36,7 @@ use seawall_net::tasks::Tasks;
 use seawall_net::{idempotency, trace};
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
-use seawall_store::ShardSet;
+use seawall_store::{Outdated, ShardSet};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tower::ServiceExt;
@@ -47,6 +47,8 @@ use crate::ownership::forward::add_key;
 /// How long a request waits for the successor, unless its deadline is sooner. One that takes longer to start is
 /// waiting for its database, and the client had better try another instance.
 pub const WAIT_MAX: Duration = Duration::from_secs(3);
+/// The same after a cutover. Every instance reopens then, and one in another region needs dozens of round trips.
+pub const CUTOVER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Successors tried per request, in case one is outdated as soon as it has started.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -203,7 +205,9 @@ impl Handler {
     }
 
     async fn successor(&self, deadline: Option<&Deadline>) -> Option<Arc<Incarnation>> {
-        let wait = deadline.map_or(WAIT_MAX, |deadline| deadline.remaining(self.clock.now()).min(WAIT_MAX));
+        let is_cutover = self.own.set.outdated() == Some(Outdated::Resharded);
+        let wait_max = if is_cutover { CUTOVER_WAIT_MAX } else { WAIT_MAX };
+        let wait = deadline.map_or(wait_max, |deadline| deadline.remaining(self.clock.now()).min(wait_max));
         let mut changes = self.port.current.subscribe();
         let started =
             changes.wait_for(|current| current.as_ref().is_some_and(|c| c.set.outdated().is_none()));

@@ -13,6 +13,7 @@ use http::Method;
 use parking_lot::Mutex;
 use seawall_backup::uploads::Uploads;
 use seawall_cluster::descriptor::Port;
+use seawall_cluster::relay::CUTOVER_WAIT_MAX;
 use seawall_net::access::Requirement;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::host::{Endpoint, Fault, Host, State, chain};
@@ -79,13 +80,15 @@ impl SystemStore {
     pub(super) async fn wait_until_open(
         &self,
         host: &Host,
+        follows_cutover: bool,
         on_waiting: impl AsyncFnOnce(Endpoint),
     ) -> Result<ShardSet, Fault> {
+        let serve_after = if follows_cutover { CUTOVER_WAIT_MAX } else { SERVE_AFTER };
         let (state, mut state_changes) = watch::channel(State::Starting(OPENING));
         let mut opening = pin!(self.open_with_retries(&state));
         tokio::select! {
             result = &mut opening => return result,
-            _ = timeout(SERVE_AFTER, state_changes.changed()) => {}
+            _ = timeout(serve_after, state_changes.changed()) => {}
         }
         let bound = host.listeners.tcp(self.port.key, self.port.addr, self.port.purpose)?;
         let (addr, what) = (bound.addr, "waiting for its store");
