@@ -83,9 +83,13 @@ impl Expiries {
 
     /// The offsets of the other processes' clocks. `None` while one differs from `own` and may just be long dead.
     pub(super) fn clock_offsets(&self, own: i64) -> Option<Vec<i64>> {
+        // A single peer cannot outvote this process, so its ranges need not wait to learn whether that one lives.
+        let is_pair = self.peers.len() == 1;
         let known =
             self.peers.values().filter_map(|peer| Some((peer.clock_offset?, peer.seen_alive_at.is_some())));
-        known.map(|(offset, is_alive)| (is_alive || clock::agree(offset, own)).then_some(offset)).collect()
+        known
+            .map(|(offset, is_alive)| (is_alive || is_pair || clock::agree(offset, own)).then_some(offset))
+            .collect()
     }
 
     /// When the next decision is due.
@@ -99,5 +103,26 @@ impl Expiries {
     /// Whether every other process was seen to write. Until then, one may be long dead.
     pub(super) fn are_all_alive(&self) -> bool {
         self.peers.values().all(|peer| peer.seen_alive_at.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vote_waits_for_two_silent_peers_with_another_time_but_not_for_one() {
+        let mut expiries = Expiries::default();
+        for (holder, expected) in [("a", Some(vec![600_000])), ("b", None)] {
+            let peer = Peer {
+                core: Core::new("own".to_owned(), String::new()),
+                renewal: Some(1),
+                seen_alive_at: None,
+                revoked_at: None,
+                clock_offset: Some(600_000),
+            };
+            expiries.peers.insert(holder.to_owned(), peer);
+            assert_eq!(expiries.clock_offsets(0), expected, "{holder}");
+        }
     }
 }
