@@ -213,14 +213,17 @@ impl State {
         }
         // Jitter the first heartbeat so that sessions do not send theirs in lockstep.
         let mut next_heartbeat = self.clock.now() + interval.mul_f64(self.rng.below(1000) as f64 / 1000.0);
-        let mut last_frame = self.clock.now();
+        // A takeover from another region can take longer than `limit`, and giving up helps only with another host.
+        let has_other_host =
+            (0..self.endpoint.count()).any(|server| self.endpoint.addr(server) != self.endpoint.addr(0));
+        let mut give_up_at = self.clock.now() + if has_other_host { limit } else { TIMEOUT };
         loop {
             tokio::select! {
                 frame = next_payload(&mut socket) => match frame {
-                    Some(frame) if self.handle_frame(&frame).is_continue() => last_frame = self.clock.now(),
+                    Some(frame) if self.handle_frame(&frame).is_continue() => give_up_at = self.clock.now() + limit,
                     _ => return,
                 },
-                () = tokio::time::sleep((last_frame + limit).since(self.clock.now())), if fails_over => return,
+                () = tokio::time::sleep(give_up_at.since(self.clock.now())), if fails_over => return,
                 () = tokio::time::sleep(next_heartbeat.since(self.clock.now())) => {
                     if send(&mut socket, &json!({"op": 1, "d": self.seq})).await.is_none() {
                         return;
