@@ -150,6 +150,7 @@ fn run(context: &Arc<Context>, all_metrics: &Metrics) {
     let mut pause = RESTART_PAUSE_MIN;
     loop {
         let started = context.clock.now();
+        let had_joined = writer.has_joined();
         let continues = match catch_panic(|| begin(&repository, &mut writer)) {
             Ok(Some(term)) => {
                 all_metrics.set_blocked(None);
@@ -167,7 +168,11 @@ fn run(context: &Arc<Context>, all_metrics: &Metrics) {
             Err(error @ Error::Blocked { reason, .. }) => {
                 all_metrics.set_blocked(Some(reason));
                 metrics.archived.clear();
-                pause_after(error, writer.poll_interval())
+
+                // A reinstalled host joins just after its start, and its data counts as at risk until the next attempt.
+                let polls = writer.poll_interval().as_secs() / POLL_INTERVAL.as_secs();
+                let mut rest = (1..polls).take_while(|_| writer.has_joined() == had_joined);
+                pause_after(error, POLL_INTERVAL) && rest.all(|_| context.stop.sleep(POLL_INTERVAL))
             }
             Err(error) => pause_after(error, POLL_INTERVAL),
         };

@@ -95,6 +95,11 @@ impl Writer {
         self.claim.poll_interval()
     }
 
+    /// Whether the directory has joined an installation in PostgreSQL. Makes no request.
+    pub(crate) fn has_joined(&self) -> bool {
+        shared_store(&self.data).is_some()
+    }
+
     /// Refuses unless the directory may write. Changes nothing.
     pub(crate) fn check(&mut self, repository: &Repository) -> Result<Permit, Error> {
         repository.block_on(self.claim.read())?;
