@@ -81,6 +81,10 @@ fn reinstall(host: &str) -> Vec<Step> {
     ]
 }
 
+pub(super) async fn take_over(site: &Site<'_>, host: &str) -> Result<(), DrillError> {
+    site.ssh(host, &format!("{AS_SEAWALL} installation take-over --data {DATA}")).await.map(drop)
+}
+
 fn add(members: Vec<String>, new: String) -> Vec<Step> {
     vec![
         Step::Provision(new.clone()),

@@ -77,6 +77,22 @@ impl Player<'_> {
         }
     }
 
+    /// A fault can keep a host from releasing its backup location before it is reinstalled. `status` then asks for this.
+    async fn take_over_backups(&self, events: &[PlayedEvent], repaired: Mono) -> Infallible {
+        let has_fault = events.iter().any(|played| matches!(played.event.kind, Kind::Fault(_)));
+        let reinstall = events.iter().find(|played| played.event.kind == Kind::Action(Action::Reinstall));
+        if has_fault && let Some(host) = reinstall.and_then(|played| played.hosts.first()) {
+            let finding = format!("on {host}: waiting for the installation that holds the backup location");
+            while !self.observer.keeps_reporting(&finding, repaired)
+                || actions::take_over(self.site, host).await.is_err()
+            {
+                sleep(RUNBOOK_INTERVAL).await;
+            }
+            self.note(&format!("{host} takes its backup location over"));
+        }
+        std::future::pending().await
+    }
+
     async fn play_round(
         &self,
         drill: &impl Drill,
@@ -98,7 +114,10 @@ impl Player<'_> {
         let repaired = self.now();
         let outcome = match unfinished {
             Some(event) => Err(DrillError::Unexpected(event)),
-            None => self.settle(repaired).await,
+            None => tokio::select! {
+                outcome = self.settle(repaired) => outcome,
+                never = self.take_over_backups(&events, repaired) => match never {},
+            },
         };
         let (times, runbook): (Vec<Mono>, Vec<String>) = self.manual_steps.take().into_iter().unzip();
         let repaired = times.into_iter().fold(repaired, Mono::max);

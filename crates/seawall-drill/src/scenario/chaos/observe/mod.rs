@@ -129,6 +129,13 @@ impl Observer {
         samples.last_statuses(self.topology, span).is_some_and(|last| last.iter().all(Status::is_green))
     }
 
+    /// Whether three runs of `status` since `since` have had a finding with `text`.
+    pub(super) fn keeps_reporting(&self, text: &str, since: Mono) -> bool {
+        let samples = self.context.samples();
+        let recent = samples.statuses.iter().filter(|status| status.span.start >= since);
+        recent.filter(|status| status.findings.iter().any(|finding| finding.contains(text))).count() >= 3
+    }
+
     pub(super) fn samples(&self) -> Samples {
         self.context.samples().clone()
     }
