@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use futures_util::future::join_all;
+use seawall_store::limits::READERS_REMOTE;
 use seawall_store::{Sql, Value};
 
 use super::agent::Agent;
@@ -41,12 +43,21 @@ pub(super) async fn totals(tables: &Tables, links: &[String]) -> Result<Vec<Opti
     let mut found = HashMap::new();
     let by_shard = keys.chunk_by(|a, b| tables.set.index_of(a.0) == tables.set.index_of(b.0));
     let reads: Vec<_> = by_shard.flat_map(|keys| keys.chunks(TOTALS_LINKS)).collect();
-    for keys in reads {
-        let mut args: Vec<Value> =
-            keys.iter().flat_map(|(hk, link)| [(*hk).into(), (*link).into()]).collect();
-        args.resize(2 * TOTALS_LINKS, Value::Null);
-        for row in tables.read(keys[0].0, &TOTALS, args).await? {
-            found.insert(row.text(0)?.to_owned(), row.int(1)?.cast_unsigned());
+
+    // One at a time, the reads for a full page would time out on a database that is 10 ms away.
+    for round in reads.chunks(READERS_REMOTE) {
+        let mut running = Vec::new();
+        for keys in round {
+            let mut args: Vec<Value> =
+                keys.iter().flat_map(|(hk, link)| [(*hk).into(), (*link).into()]).collect();
+            args.resize(2 * TOTALS_LINKS, Value::Null);
+            running.push(tables.read(keys[0].0, &TOTALS, args));
+        }
+
+        for rows in join_all(running).await {
+            for row in rows? {
+                found.insert(row.text(0)?.to_owned(), row.int(1)?.cast_unsigned());
+            }
         }
     }
     Ok(links.iter().map(|link| found.get(link).copied()).collect())
