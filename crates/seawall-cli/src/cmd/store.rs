@@ -3,6 +3,7 @@
 //! Works directly on files and databases. Running systems detect the new location by themselves.
 
 mod adopt;
+mod distance;
 mod reshard;
 mod switchover;
 

@@ -14,7 +14,7 @@ use seawall_store::Server;
 use seawall_store::moving::{MoveFailpoints, Plan, Progress, Reshard, ShardInfo, ShardState, Step};
 use serde_json::{Value, json};
 
-use super::{StepArgs, failed, print_reports, progress_bar, update_progress};
+use super::{StepArgs, distance, failed, print_reports, progress_bar, update_progress};
 use crate::cmd::terminal::{json as json_line, print_line};
 use crate::config;
 use crate::config::ConfigSource;
@@ -183,9 +183,14 @@ fn find_database(databases: &[Server], to: &str) -> Result<usize, Failure> {
 /// `done` is the word for a shard that has been cut over.
 fn run(
     job: &Reshard,
-    CommonArgs { dry_run, step, .. }: &CommonArgs,
+    CommonArgs { location, dry_run, step }: &CommonArgs,
     done: &str,
 ) -> Result<ExitCode, Failure> {
+    let copies = !(*dry_run || step.cancel || step.complete);
+    if copies && !location.source.load()?.store.region.is_empty() {
+        distance::require_near_primary(&job.databases, &*job.clock)?;
+    }
+
     // Otherwise a wrong --data or --config would look like success.
     let has_leftovers =
         || job.shards().map(|shards| shards.iter().any(|shard| shard.state != ShardState::Active));

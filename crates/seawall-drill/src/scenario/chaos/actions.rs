@@ -127,7 +127,10 @@ fn move_and_return(site: &Site<'_>) -> Vec<Step> {
 }
 
 fn reshard(site: &Site<'_>, command: &str, ending: &[&str]) -> Vec<Step> {
-    let with_flag = |flag: &&str| on(&site.members()[0], format!("{AS_SEAWALL} store {command} {flag}"));
+    let with_flag = |flag: &&str| {
+        let script = format!("{AS_SEAWALL} store {command} {flag}");
+        if site.topology.has_regions() { Step::OnPrimary(script) } else { on(&site.members()[0], script) }
+    };
     [with_flag(&""), TRIAL].into_iter().chain(ending.iter().map(with_flag)).collect()
 }
 
