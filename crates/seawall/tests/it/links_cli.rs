@@ -289,6 +289,16 @@ fn statistics_print_as_table_json_and_csv() {
 }
 
 #[test]
+fn export_reports_missing_clicks_and_a_search_without_matches() {
+    let site = Site::temporary();
+    let _up = site.start(&["links", "--set", "links.analytics.enabled=false"]);
+    stdout_of(&site.run(&["links", "shorten", URL]));
+
+    assert_exit(&site.run(&["links", "export"]), 0, &["no click count for 1 of the links"]);
+    assert_exit(&site.run(&["links", "export", "links.csv"]), 0, &["no link matches \"links.csv\""]);
+}
+
+#[test]
 fn owner_is_shown_and_listed_by_name() {
     let links = Links::start();
     fs::write(links.site.dir.join("ada.key"), links.text("keys create ada")).unwrap();

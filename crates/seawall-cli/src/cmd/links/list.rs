@@ -1,5 +1,6 @@
 //! `seawall links ls|export|domains|hot`.
 
+use std::cell::Cell;
 use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;
 
@@ -146,9 +147,27 @@ pub(super) async fn export(links: &ApiClient, args: &ExportArgs) -> Result<ExitC
 
 /// Fails if links are left out, so that a script does not keep a part for the whole.
 async fn export_pages(links: &ApiClient, filter: &Filter, format: Format<'_>) -> Result<ExitCode, Failure> {
-    let is_partial = write_pages(links, filter, usize::MAX, format).await?;
+    let is_empty = Cell::new(true);
+    let without_clicks = Cell::new(0);
+    let count_and_format = |page: &[Link]| {
+        is_empty.set(false);
+        without_clicks.set(without_clicks.get() + page.iter().filter(|link| link.clicks.is_none()).count());
+        format(page)
+    };
+
+    let is_partial = write_pages(links, filter, usize::MAX, &count_and_format).await?;
     if is_partial {
         return Err(Failure::Failed(format!("the export is incomplete: {PARTIAL}")));
+    }
+
+    if is_empty.get() && !filter.words.is_empty() {
+        eprintln!("note: no link matches {:?}; to write a file, redirect the output", filter.words.join(" "));
+    }
+    if without_clicks.get() > 0 {
+        eprintln!(
+            "warning: no click count for {} of the links: analytics is off or did not respond in time",
+            without_clicks.get()
+        );
     }
     Ok(ExitCode::SUCCESS)
 }
