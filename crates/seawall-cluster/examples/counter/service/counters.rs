@@ -128,8 +128,8 @@ pub(super) async fn increment(
     };
 
     let result = shard.commit(batch, deadline.at).await;
-    if matches!(result, Err(StorageError::Fenced)) {
-        // Another process has claimed the range, so the cache can no longer be trusted.
+    if matches!(result, Err(StorageError::Fenced | StorageError::OutcomeUnknown)) {
+        // Another process has claimed the range, or the write may still commit, so the cache can no longer be trusted.
         term.end();
     }
 
