@@ -128,7 +128,10 @@ pub(super) async fn increment(
     };
 
     let result = shard.commit(batch, deadline.at).await;
-    if matches!(result, Err(StorageError::Fenced | StorageError::OutcomeUnknown)) {
+    if matches!(
+        result,
+        Err(StorageError::Fenced | StorageError::OutcomeUnknown | StorageError::DeadlineExceeded)
+    ) {
         // Another process has claimed the range, or the write may still commit, so the cache can no longer be trusted.
         term.end();
     }
