@@ -33,7 +33,7 @@ pub fn run() -> ExitCode {
     let cli = match cli::Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            let command = std::env::args_os().nth(1).unwrap_or_default();
+            let command = std::env::args_os().skip(1).find(|arg| arg != "help").unwrap_or_default();
             if let Err(error) = left_out::require_command(&command.to_string_lossy()) {
                 eprintln!("seawall: {error}");
                 return exit::Failure::from(error).code();

@@ -30,6 +30,7 @@ pub(super) fn verify() -> Result<(), Failure> {
     check_backup(&dir)?;
     for (args, feature) in [
         ("chat", "chat"),
+        ("help chat", "chat"),
         ("config check chat", "chat"),
         ("restore --data other --only chat", "chat"),
         ("status --help", "operator"),
