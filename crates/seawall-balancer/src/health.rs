@@ -65,6 +65,8 @@ impl Degraded {
     fn of(pool: &Pool, mode: Mode) -> Option<Degraded> {
         let mut backends = pool.members.iter().map(|member| &member.backend);
         match mode {
+            // `seawall status --wait` relies on the report until the first one is discovered.
+            Mode::Empty if pool.has_had_members && own_services::is_optional(pool) => None,
             Mode::Empty => Some(Degraded::Empty),
             Mode::Panic => Some(Degraded::Panic),
             // A pool that turns panic mode off itself, such as another region's, is expected to be down at times.
@@ -394,6 +396,22 @@ fn connect_failure(failure: Failure) -> probe::Failure {
 mod tests {
     use super::*;
     use crate::fixture::{NOW, table};
+
+    #[test]
+    fn only_the_operators_pool_may_become_empty() {
+        for (service, key, is_degraded) in [
+            ("operator", "panic_threshold = 0.0", false),
+            ("operator", "", true),
+            ("shop", "panic_threshold = 0.0", true),
+        ] {
+            let text = format!("[[route]]\npool = 'p'\n[pool.p]\nservice = '{service}'\n{key}");
+            let mut pool = table(&text).pools.remove(0);
+            assert!(Degraded::of(&pool, Mode::Empty).is_some(), "{service} {key}");
+
+            Arc::get_mut(&mut pool).unwrap().has_had_members = true;
+            assert_eq!(Degraded::of(&pool, Mode::Empty).is_some(), is_degraded, "{service} {key}");
+        }
+    }
 
     #[test]
     fn full_backend_counts_as_busy_for_a_limited_time() {

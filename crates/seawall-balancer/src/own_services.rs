@@ -58,6 +58,11 @@ pub(crate) fn is_registry_write(pool: &Pool, request: &Request) -> bool {
         && (pool.settings.has_own_instances || pool.settings.probe.asks_readiness())
 }
 
+/// Whether `pool` is the operators', as `cluster init` writes it. No client depends on them, so all may leave the registry.
+pub(crate) fn is_optional(pool: &Pool) -> bool {
+    service_name(pool) == Some(systems::OPERATOR.name) && pool.settings.own.panic_threshold == Some(0.0)
+}
+
 /// Whether only a default route leads to `pool`, and its system has not been seen. The user may not want that system.
 pub(crate) fn has_never_run(pool: &Pool, config: &Config) -> bool {
     let PoolId::Service(name) = &pool.id else { return false };
