@@ -190,25 +190,6 @@ impl Ledger {
         state.acknowledged.iter().filter_map(|key| state.writes.get(key)?.acknowledged.clone()).collect()
     }
 
-    /// Removes and returns the writes that were acknowledged at `since` or later.
-    pub fn take_acknowledged(&self, since: Mono) -> Vec<AcknowledgedWrite> {
-        let mut taken = self.all_acknowledged();
-        taken.retain(|write| write.at >= since);
-        let State { writes, acknowledged, .. } = &mut *self.state();
-        for write in &taken {
-            writes.remove(&write.key);
-        }
-        acknowledged.retain(|key| writes.contains_key(key));
-        taken
-    }
-
-    /// Returns one of [`Ledger::take_acknowledged`]. It is dropped if the ledger has filled up since.
-    pub fn put_back(&self, write: &AcknowledgedWrite) {
-        if self.record_attempt(&write.key, &write.content).is_ok() {
-            self.record_ack(&write.key, &write.value, write.at);
-        }
-    }
-
     /// Reads every acknowledged write back. The age of a lost write is measured up to `now`.
     pub async fn verify<R>(&self, now: Mono, mut read: R) -> Verification
     where

@@ -42,12 +42,6 @@ impl GraphClient {
         GraphClient { endpoint, server: 0, timeout, connection: None, ticket: None, connections_opened: 0 }
     }
 
-    /// Sets the timeout per request.
-    #[must_use]
-    pub fn with_timeout(self, timeout: Duration) -> GraphClient {
-        GraphClient { timeout, ..self }
-    }
-
     #[must_use]
     pub fn connections_opened(&self) -> u64 {
         self.connections_opened
