@@ -156,7 +156,7 @@ async fn kill_repeatedly(
     shared: &Shared,
     rng: &mut Rng,
 ) -> Result<Vec<Kill>, DrillError> {
-    let is_control = ctx.options.failpoint.is_some() || !ctx.options.without.is_empty();
+    let is_control = ctx.options.is_control();
     let default = match (is_control, ctx.options.quick) {
         (true, _) => CONTROL_KILLS_MAX,
         (false, true) => KILLS_QUICK,

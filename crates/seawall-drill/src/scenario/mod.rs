@@ -184,18 +184,18 @@ pub enum Mechanism {
     Synchronous,
     /// The home keeps taking writes while another region is beyond the lag bound.
     Hold,
-    /// There is no witness, and a failover is approved while the old home still runs.
+    /// A primary outlives its lease, and a failover is approved while it still runs.
     Fence,
     /// The registry evicts every instance whose TTL expires.
     Preservation,
     /// The operator probes instances only every 20 s, the balancers and GeoDNS probe nothing, or an open breaker
     /// probes the store only after 15 s.
     Probe,
-    /// The operator shares a process with the other systems, so its faults hit them too.
+    /// The balancer's readiness depends on the operators, as on any other pool.
     Isolation,
     /// The operator only observes, and adds no process.
     Autoscaling,
-    /// A rotation stops while the hosts accept both the old secrets and the new.
+    /// A rotation reports success without withdrawing the old secrets.
     Revocation,
     /// The failover of a region waits for approval.
     Failover,
@@ -325,6 +325,13 @@ pub struct Options {
     /// Directory in which to keep the processes' data and output. By default a temporary one is used and
     /// removed.
     pub keep: Option<PathBuf>,
+}
+
+impl Options {
+    /// Whether the run is meant to fail.
+    fn is_control(&self) -> bool {
+        self.failpoint.is_some() || !self.without.is_empty()
+    }
 }
 
 /// Why a drill could not run. A missed target is not an error but part of the [`Report`].

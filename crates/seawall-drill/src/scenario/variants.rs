@@ -1,7 +1,7 @@
 //! The `--without` flags that change a drill's own steps or clients.
 //!
 //! They make the drill fail, but do not show that it detects a fault of the product. So they are accepted, and are
-//! not negative controls. A few others remain controls, because nothing else makes their measure fail.
+//! not negative controls.
 
 use super::Mechanism;
 

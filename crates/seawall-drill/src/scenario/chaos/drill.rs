@@ -36,6 +36,11 @@ pub(super) trait Drill {
         Ok(())
     }
 
+    /// Whether the events so far have missed a target. A negative control then stops, without recovery or audit.
+    fn has_missed(&self) -> bool {
+        false
+    }
+
     /// Everything serves again.
     async fn after_round(&self, _player: &Player<'_>, _index: usize) -> Result<(), DrillError> {
         Ok(())

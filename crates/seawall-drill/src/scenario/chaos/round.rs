@@ -114,6 +114,9 @@ impl Player<'_> {
         let repaired = self.now();
         let outcome = match unfinished {
             Some(event) => Err(DrillError::Unexpected(event)),
+            None if self.ctx.options.is_control() && drill.has_missed() => {
+                Err(DrillError::Unexpected("the negative control has missed a target".to_owned()))
+            }
             None => tokio::select! {
                 outcome = self.settle(repaired) => outcome,
                 never = self.take_over_backups(&events, repaired) => match never {},

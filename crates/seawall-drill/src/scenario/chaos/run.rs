@@ -71,9 +71,7 @@ pub(super) fn run_drill<D: Drill + Send>(
             None => error,
         })?;
 
-    // A negative control is meant to fail.
-    let is_control = options.failpoint.is_some() || !options.without.is_empty();
-    run.logs = if has_passed(drill, &run) || is_control { kept } else { keep_logs() };
+    run.logs = if has_passed(drill, &run) || options.is_control() { kept } else { keep_logs() };
     if let Some(dir) = &run.logs {
         write(&dir.join("schedule.toml"), &schedule.to_string())?;
         write(&dir.join("run.json"), &serde_json::to_string(&run).expect("every map has names as keys"))?;

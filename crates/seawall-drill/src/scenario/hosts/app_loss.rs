@@ -155,6 +155,9 @@ impl Site<'_> {
         let took = moved.map(|_| self.ctx.clock.now().since(start));
         self.repeat.record(TAKEOVER, Value::seconds(took));
         self.finish_load(load, LOSS_FAILED).await?;
+        if took.is_none() && self.ctx.options.is_control() {
+            return Ok(());
+        }
 
         let load = self.start_load(others)?;
         let start = self.note(format!("{} returns", lost[0].name()));

@@ -45,11 +45,10 @@ fn on_network(
         let measures = judge(scenario.targets, std::slice::from_ref(repeat));
         Verdict::worst_of(measures.iter().filter_map(|measure| measure.verdict)) == Verdict::Pass
     });
-    let is_control = ctx.options.failpoint.is_some() || !ctx.options.without.is_empty();
     let logs = match &ctx.options.keep {
         Some(_) => Some(dir),
         // A negative control is meant to fail.
-        None if has_passed || (result.is_ok() && is_control) => None,
+        None if has_passed || (result.is_ok() && ctx.options.is_control()) => None,
         None => logs::keep(network.hosts()),
     };
     match (result, logs) {

@@ -46,6 +46,9 @@ pub(crate) struct RotateArgs {
     token_file: Option<PathBuf>,
     #[command(flatten)]
     validity: Validity,
+    /// Enable a failpoint, to verify that a drill detects the fault
+    #[arg(long, hide = true, value_name = "FAULT", value_parser = ["keep-old-secrets"])]
+    failpoint: Option<String>,
 }
 
 /// The replacement of one kind of secret. The methods run in this order in each phase, and may be repeated.
@@ -116,6 +119,10 @@ pub(super) fn run(args: &RotateArgs) -> Result<(), Failure> {
         })?;
 
         let Some(next) = rotation.phase.next() else { break };
+        if next == Phase::Drop && args.failpoint.is_some() {
+            eprintln!("warning: failpoint enabled; the old secrets stay valid");
+            break;
+        }
         rotation.phase = next;
         rotation.save(dir)?;
         if next == Phase::Use && rotation.ca.is_some() && !args.no_pause {

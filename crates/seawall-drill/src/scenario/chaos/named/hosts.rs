@@ -1,5 +1,6 @@
 //! Drills: three hosts lose power or restart in turn, and their provider's database restarts.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -63,17 +64,25 @@ pub(in crate::scenario) const POWER_LOSS: Scenario = Scenario {
 
 fn lose_power(ctx: &RunContext) -> Result<Repeat, DrillError> {
     let schedule = schedule(include_str!("../../../../schedules/host-power-loss.toml"));
-    play(ctx, &POWER_LOSS, shorten_if_quick(schedule, &ctx.options), PowerLoss)
+    play(ctx, &POWER_LOSS, shorten_if_quick(schedule, &ctx.options), PowerLoss::default())
 }
 
-struct PowerLoss;
+#[derive(Default)]
+struct PowerLoss {
+    has_missed: Cell<bool>,
+}
 
 impl Drill for PowerLoss {
     /// Recovery must not be due to the host's return. A full run can time an outage that a timeout of a minute ends.
     async fn during(&self, player: &Player<'_>, fault: &PlayedEvent) -> Result<(), DrillError> {
         let limit = Duration::from_secs(if player.ctx.options.quick { 20 } else { 90 });
-        player.wait_for_clients(fault.span.start, limit).await;
+        let is_serving = player.wait_for_clients(fault.span.start, limit).await;
+        self.has_missed.set(!is_serving);
         Ok(())
+    }
+
+    fn has_missed(&self) -> bool {
+        self.has_missed.get()
     }
 
     fn measure(&self, run: &Run, repeat: &mut Repeat) {

@@ -11,11 +11,11 @@ use serde_json::Value as Json;
 use tokio::time::sleep;
 
 use super::measures::{self, failed, ordinary, probes};
-use super::{POLL_INTERVAL, play, poll, schedule, shorten_if_quick};
+use super::{POLL_INTERVAL, play, poll, schedule};
 use crate::scenario::chaos::drill::Drill;
 use crate::scenario::chaos::record::{PlayedEvent, Run};
 use crate::scenario::chaos::round::Player;
-use crate::scenario::chaos::schedule::{Fault, Kind, Process, Selector};
+use crate::scenario::chaos::schedule::{Fault, Kind, Selector};
 use crate::scenario::chaos::site::Site;
 use crate::scenario::chaos::workload::Probe;
 use crate::scenario::hosts::api;
@@ -31,6 +31,8 @@ const TAKEOVER: &str = "until another operator holds the lease";
 const TWO_HOLDERS: &str = "moments with two lease holders";
 const DETECTION: &str = "until the console shows a dead host";
 
+/// In seconds.
+const DETECTION_MAX: f64 = 5.0;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit of each wait. Above every target.
 const TIMEOUT: Duration = Duration::from_secs(45);
@@ -64,7 +66,12 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
             "polls",
             "a frozen holder knows from its clock that the lease has lapsed",
         ),
-        Target::at_most(DETECTION, 5.0, "s", "at both other operators, plus the page's refresh interval"),
+        Target::at_most(
+            DETECTION,
+            DETECTION_MAX,
+            "s",
+            "at both other operators, plus the page's refresh interval",
+        ),
         measures::LOST,
     ],
     controls: &[
@@ -76,7 +83,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     run_repeat: |ctx| Box::pin(async move { run(&ctx) }),
 };
 
-/// A control plays only the rounds up to the one that it breaks.
+/// A control plays only the round that it breaks. `--quick` shortens nothing: the operators' registrations must expire.
 fn run(ctx: &RunContext) -> Result<Repeat, DrillError> {
     let mut schedule = schedule(include_str!("../../../../schedules/operator-loss.toml"));
     let is_without = |mechanism| ctx.options.without.contains(&mechanism);
@@ -84,17 +91,20 @@ fn run(ctx: &RunContext) -> Result<Repeat, DrillError> {
         schedule.settings.push_str("[operator]\nprobe_interval = '20s'\n");
     }
     if is_without(Mechanism::Isolation) {
-        schedule.separate_operator = false;
-        schedule.rounds[0].events[0].kind = Kind::Fault(Fault::Freeze(Process::Seawall));
-    }
-    if is_without(Mechanism::Isolation) || is_without(Mechanism::Spare) {
-        schedule.rounds.truncate(1);
+        schedule.settings.push_str("[balancer.pool.operator]\npanic_threshold = 0.5\n");
     }
     schedule.settings.push_str(WEBHOOK);
 
-    let has_one_contender = is_without(Mechanism::Spare) && schedule.separate_operator;
-    let drill = OperatorLoss { has_one_contender, ..OperatorLoss::default() };
-    play(ctx, &SCENARIO, shorten_if_quick(schedule, &ctx.options), drill)
+    if ctx.options.is_control() {
+        schedule.rounds.retain(|round| match round.events[0].on {
+            Some(Selector::LeaseHolder) => is_without(Mechanism::Spare),
+            Some(Selector::All) => is_without(Mechanism::Isolation),
+            _ => is_without(Mechanism::Probe),
+        });
+        schedule.rounds.truncate(1);
+    }
+    let drill = OperatorLoss { has_one_contender: is_without(Mechanism::Spare), ..OperatorLoss::default() };
+    play(ctx, &SCENARIO, schedule, drill)
 }
 
 #[derive(Default)]
@@ -159,6 +169,18 @@ impl Drill for OperatorLoss {
         Ok(())
     }
 
+    /// The host dies just after a probe of it. Otherwise even rare probes could find it in time, by chance.
+    async fn before(&self, player: &Player<'_>, fault: &PlayedEvent) -> Result<(), DrillError> {
+        if !player.ctx.options.without.contains(&Mechanism::Probe) || fault.event.kind != HOST_LOSS {
+            return Ok(());
+        }
+        let host = &fault.hosts[0];
+        let mut operators = operators(player, &fault.hosts);
+        let first = last_seen(&read_all(&mut operators).await[0], host);
+        poll(TIMEOUT, async || last_seen(&read_all(&mut operators).await[0], host) > first).await;
+        Ok(())
+    }
+
     async fn during(&self, player: &Player<'_>, fault: &PlayedEvent) -> Result<(), DrillError> {
         let mut operators = operators(player, &fault.hosts);
         let elapsed = || player.now().since(fault.span.start);
@@ -190,6 +212,14 @@ impl Drill for OperatorLoss {
     async fn after(&self, player: &Player<'_>, _fault: &PlayedEvent) -> Result<(), DrillError> {
         self.has_holder(&mut operators(player, &[])).await;
         Ok(())
+    }
+
+    fn has_missed(&self) -> bool {
+        let is_late =
+            matches!(*self.detection.borrow(), Some(Value::Measured(seconds)) if seconds > DETECTION_MAX);
+        let has_changed = self.states.borrow().values().any(|seen| seen.len() > 1);
+        let has_no_successor = self.takeovers.borrow().contains(&None);
+        is_late || has_changed || has_no_successor
     }
 
     fn measure(&self, run: &Run, repeat: &mut Repeat) {
@@ -241,6 +271,12 @@ async fn read_all(pages: &mut [Page]) -> Vec<Json> {
     let responses = join_all(requests).await.into_iter();
     let bodies = responses.map(|response| serde_json::from_slice::<Json>(response.ok()?.body()).ok());
     bodies.map(Option::unwrap_or_default).collect()
+}
+
+/// When an instance on `host` last responded to a probe, in RFC 3339.
+fn last_seen(cluster: &Json, host: &str) -> Option<String> {
+    let instances = cluster["instances"].as_array()?.iter().filter(|instance| instance["host"] == host);
+    instances.filter_map(|instance| instance["last_seen"].as_str()).max().map(str::to_owned)
 }
 
 fn count(cluster: &Json, filter: impl Fn(&Json) -> bool) -> usize {

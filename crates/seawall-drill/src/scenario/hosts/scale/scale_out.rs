@@ -47,6 +47,8 @@ const MEASURES: [[&str; 5]; 3] = [
         "feed: 1 process, 1/4 load",
     ],
 ];
+/// In percent.
+const BUSIEST_MAX: f64 = 32.0;
 const GUILDS: usize = 100;
 const MESSAGES_PER_SECOND: f64 = 400.0;
 const OBJECTS: usize = 2_000;
@@ -74,7 +76,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     targets: &[
         Target::at_most(FAILED, 0.0, "requests", "requests wait while a range moves"),
         Target::at_most(MOVED, 5.0, "points", "only the new process's share moves"),
-        Target::at_most(BUSIEST, 32.0, "%", "of the CPU time; an even share is 25 %"),
+        Target::at_most(BUSIEST, BUSIEST_MAX, "%", "of the CPU time; an even share is 25 %"),
         growth(0),
         growth(1),
         growth(2),
@@ -115,6 +117,9 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
         vec![Pacer::start(site, guilds.clone(), GUILDS, MESSAGES_PER_SECOND * share)]
     };
     grow(site, &load, Some(&guilds), MEASURES[0], &mut totals).await?;
+    if conclude_control(site, &totals) {
+        return Ok(());
+    }
 
     site.launch(&["graph"], 1, &[]).await?;
     let mix = Arc::new(GraphMix { ids: create_objects(site, OBJECTS).await?, seed: site.ctx.seed });
@@ -122,6 +127,9 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
         vec![Pacer::start(site, mix.clone(), GRAPH_WORKERS, GRAPH_PER_SECOND * share)]
     };
     grow(site, &load, None, MEASURES[1], &mut totals).await?;
+    if conclude_control(site, &totals) {
+        return Ok(());
+    }
 
     site.launch(&["feed"], 1, &["graph"]).await?;
     let users = Users::create(site, AUTHORS, READERS, "").await?;
@@ -139,6 +147,19 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
     site.record(MOVED, Value::Measured(totals.moved));
     site.record(BUSIEST, Value::Measured(totals.busiest));
     Ok(())
+}
+
+/// If a negative control has missed its target, records that and returns true.
+fn conclude_control(site: &mut Site<'_>, totals: &Totals) -> bool {
+    if site.ctx.options.failpoint.is_some() && totals.failed > 0 {
+        site.count(FAILED, totals.failed);
+        return true;
+    }
+    if site.ctx.options.without.contains(&Mechanism::Balancing) && totals.busiest > BUSIEST_MAX {
+        site.record(BUSIEST, Value::Measured(totals.busiest));
+        return true;
+    }
+    false
 }
 
 async fn grow(

@@ -65,7 +65,7 @@ fn run(ctx: &RunContext) -> Result<Repeat, DrillError> {
     let drains = !ctx.options.without.contains(&Mechanism::Handover);
     let revokes = !ctx.options.without.contains(&Mechanism::Revocation);
     schedule.rounds.retain(|round| match round.events[0].kind {
-        Kind::Action(Action::Upgrade) => true,
+        Kind::Action(Action::Upgrade) => revokes || !drains || ctx.options.upgrade_from.is_some(),
         Kind::Action(Action::Rotate(_)) => drains,
         _ => drains && revokes,
     });
@@ -90,6 +90,7 @@ impl Lifecycle {
     ) -> Result<(), DrillError> {
         match (action, hosts) {
             (Action::Upgrade, _) => self.upgrade(player.site).await?,
+            (Action::Rotate(_), _) if !self.revokes => return self.rotate(player, tally).await,
             (Action::Rotate(_), _) => self.rotate(player, tally).await?,
             (Action::Remove | Action::Replace, [host]) => {
                 let token = OldSecrets::copy(player, tally, host, &[secrets::HOST_TOKEN]).await?;
@@ -118,11 +119,12 @@ impl Lifecycle {
         // It pauses once the hosts accept the old secrets and the new, so that clients can learn the new CA.
         site.seawall(&command).await?;
         site.publish(&site.members())?;
+        sleep(DRAIN).await;
         if !self.revokes {
+            site.seawall(&["cluster", "rotate", "all", "--failpoint=keep-old-secrets"]).await?;
             return old.present(player, tally).await;
         }
 
-        sleep(DRAIN).await;
         site.seawall(&command).await?;
         let expiry = player.now() + LIFETIME;
         old.present(player, tally).await?;
@@ -151,6 +153,10 @@ impl Drill for Lifecycle {
         }
         self.old_secrets.replace(tally);
         Ok(())
+    }
+
+    fn has_missed(&self) -> bool {
+        self.old_secrets.borrow().accepted > 0
     }
 
     fn measure(&self, run: &Run, repeat: &mut Repeat) {

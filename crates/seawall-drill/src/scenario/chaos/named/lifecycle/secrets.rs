@@ -26,7 +26,7 @@ const REFUSED: &str = "refused";
 /// The outcomes of presenting old secrets.
 #[derive(Default)]
 pub(super) struct Tally {
-    accepted: u32,
+    pub(super) accepted: u32,
     refused: u32,
     /// Attempts that prove nothing, and copies that have not been presented.
     unknown: u32,

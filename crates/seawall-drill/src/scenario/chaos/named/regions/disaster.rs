@@ -23,6 +23,8 @@ const LAG_MAX: Duration = Duration::from_secs(5);
 const SOUTH: &str = "south1";
 const RECOVER_GLOBAL_REGISTRY: &str = "systemctl stop seawall-global; \
     runuser -u seawall -- seawall registry recover --data /var/lib/seawall-global; systemctl start seawall-global";
+const BACK_UP: &str =
+    "runuser -u postgres -- seawall backup run --only postgres --config /etc/patroni/backup-east.toml";
 
 /// The measures of one disaster.
 struct Measures {
@@ -116,6 +118,16 @@ impl Drill for Disasters {
             return Err(DrillError::not_serving("south did not serve", RTO));
         }
         self.has_south_served.set(true);
+
+        if player.ctx.options.without.contains(&Mechanism::Backup) {
+            // South takes one within a minute of its promotion. Just before the disaster, it would hide the lack of
+            // an archive, and without any the clients would lose their accounts.
+            let back_up = async || {
+                sleep(Duration::from_secs(1)).await;
+                player.site.ssh(SOUTH, BACK_UP).await.ok()
+            };
+            wait_for(player, "south took no backup", back_up).await?;
+        }
 
         // Writes that only the promoted region has archived must come back too.
         sleep(LAG_MAX).await;

@@ -105,9 +105,10 @@ pub(in crate::scenario) const ASYNCHRONOUS: Scenario = Scenario {
 };
 
 fn run(ctx: &RunContext, scenario: &Scenario, mut schedule: Schedule) -> Result<Repeat, DrillError> {
-    // This is neither synchronous, nor does it hold writes.
-    if !ctx.options.without.is_empty() {
+    if ctx.options.is_control() {
+        // This is neither synchronous, nor does it hold writes.
         schedule.regions = Regions::Automatic;
+        schedule.rounds.truncate(1);
     }
     play(ctx, scenario, schedule, Loss::default())
 }

@@ -3,6 +3,7 @@
 //! The clients still reach both regions, as those near each would, and try to write in both.
 
 use std::cell::Cell;
+use std::fs;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -16,7 +17,8 @@ use crate::scenario::chaos::named::{measures, play, schedule};
 use crate::scenario::chaos::observe::Group;
 use crate::scenario::chaos::record::{PlayedEvent, Run};
 use crate::scenario::chaos::round::Player;
-use crate::scenario::chaos::schedule::{Fault, Kind, Regions, Topology};
+use crate::scenario::chaos::schedule::{Fault, Kind, Regions};
+use crate::scenario::chaos::site::Site;
 use crate::scenario::{
     Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,
 };
@@ -47,6 +49,8 @@ const LEASE_REST: Duration = Duration::from_secs(20);
 const UNAPPROVED_FOR: Duration = Duration::from_secs(45);
 /// How long both regions are tried once the new home takes writes.
 const OVERLAP: Duration = Duration::from_secs(5);
+
+const SELF_APPROVAL: &str = "self-approval";
 
 const fn targets(first: Target, second: Target) -> [Target; 12] {
     use measures::{ACKNOWLEDGED, DUPLICATED, WRONG};
@@ -90,7 +94,7 @@ pub(in crate::scenario) const WITHOUT_WITNESS: Scenario = Scenario {
               home restarts",
     targets: &targets(UNAPPROVED, APPROVED),
     controls: &[NegativeControl {
-        control: Control::Failpoint("self-approval"),
+        control: Control::Failpoint(SELF_APPROVAL),
         breaks: &[UNAPPROVED.name, TWO_PRIMARIES.name],
     }],
     repeats: 1,
@@ -99,17 +103,22 @@ pub(in crate::scenario) const WITHOUT_WITNESS: Scenario = Scenario {
 
 fn with_witness(ctx: &RunContext) -> Result<Repeat, DrillError> {
     let mut schedule = schedule(include_str!("../../../../../schedules/region-partition.toml"));
+    if ctx.options.is_control() {
+        schedule.rounds = Vec::from_iter(schedule.rounds.pop());
+    }
+
+    let mut ctx = ctx.clone();
     let mut drill = Partition { stalls: Cell::new(schedule.rounds.len() - 1), ..Partition::default() };
     if ctx.options.without.contains(&Mechanism::Failover) {
         schedule.regions = Regions::Approval;
         drill.approve_after = Some(UNAPPROVED_FOR);
     }
     if ctx.options.without.contains(&Mechanism::Fence) {
-        schedule.topology = Topology::TwoSites;
-        schedule.regions = Regions::Approval;
-        drill.approve_after = Some(Duration::ZERO);
+        drill.ignores_lease = true;
+        // The operator sees that setting, and would wait for an approval.
+        ctx.options.failpoint = Some(SELF_APPROVAL.to_owned());
     }
-    play(ctx, &WITH_WITNESS, schedule, drill)
+    play(&ctx, &WITH_WITNESS, schedule, drill)
 }
 
 fn without_witness(ctx: &RunContext) -> Result<Repeat, DrillError> {
@@ -128,10 +137,23 @@ struct Partition {
     stalls: Cell<usize>,
     /// Approves the failover while the home runs, which the runbook never does.
     approve_after: Option<Duration>,
+    /// Turns on Patroni's failsafe mode in the home, so that its primary outlives the lease.
+    ignores_lease: bool,
+    has_missed: Cell<bool>,
     readings: Readings,
 }
 
 impl Drill for Partition {
+    fn configure(&self, site: &Site<'_>) -> Result<(), DrillError> {
+        if !self.ignores_lease {
+            return Ok(());
+        }
+        let path = site.dir.join("patroni").join(EAST).join("east.yml");
+        let text = fs::read_to_string(&path).map_err(DrillError::setup("read Patroni's configuration"))?;
+        let text = text.replace("failsafe_mode: false", "failsafe_mode: true");
+        fs::write(&path, text).map_err(|source| DrillError::Write { path, source })
+    }
+
     async fn before(&self, player: &Player<'_>, played: &PlayedEvent) -> Result<(), DrillError> {
         if played.event.kind != Kind::Fault(Fault::PowerCut) {
             return Ok(());
@@ -162,6 +184,7 @@ impl Drill for Partition {
         let late = player.workload.writes_at(EAST, first).len();
         let last = player.workload.writes_at(EAST, cut).pop();
         let approved = approval(player).or(self.approve_after.map(|wait| cut + wait));
+        self.has_missed.set(late > 0 || self.approve_after.is_some());
         self.readings.add(LATE_WRITES, Value::Measured(late as f64));
         self.readings.add(GAP, Value::seconds(last.map(|last| first.since(last.end))));
         self.readings.add(TAKEOVER, Value::seconds(Some(first.since(fault.span.start))));
@@ -174,6 +197,10 @@ impl Drill for Partition {
             sleep(LEASE_REST).await;
         }
         Ok(())
+    }
+
+    fn has_missed(&self) -> bool {
+        self.has_missed.get()
     }
 
     async fn after_round(&self, player: &Player<'_>, _: usize) -> Result<(), DrillError> {
