@@ -40,11 +40,7 @@ pub struct Encoded {
 
 #[must_use]
 pub fn json<T: Serialize + ?Sized>(value: &T, pretty: bool) -> Bytes {
-    json_with_capacity(value, pretty, OBJECT_BYTES)
-}
-
-fn json_with_capacity<T: Serialize + ?Sized>(value: &T, pretty: bool, capacity: usize) -> Bytes {
-    let mut body = Vec::with_capacity(capacity);
+    let mut body = Vec::with_capacity(OBJECT_BYTES);
     let result = if pretty {
         serde_json::to_writer_pretty(&mut body, value)
     } else {
@@ -52,12 +48,6 @@ fn json_with_capacity<T: Serialize + ?Sized>(value: &T, pretty: bool, capacity: 
     };
     result.expect("responses have only string keys, so they always serialize");
     Bytes::from(body)
-}
-
-/// Reserves the whole body at once. Values are in base64.
-fn entries_json(entries: &[(String, Shared<Entry>)], pretty: bool) -> Bytes {
-    let sizes = entries.iter().map(|(key, e)| OBJECT_BYTES + key.len() + e.value.len().div_ceil(3) * 4);
-    json_with_capacity(&list(entries, |(key, e)| entry(key, e)), pretty, sizes.sum())
 }
 
 #[must_use]
@@ -80,7 +70,8 @@ pub fn read_result(result: &ReadResult, pretty: bool) -> Encoded {
         ReadResult::HealthService(instances) => found(json(&list(instances, health_service), pretty)),
         ReadResult::Checks(checks) => found(json(&list(checks, |c| check(c)), pretty)),
         ReadResult::Entries(entries) if entries.is_empty() => missing(),
-        ReadResult::Entries(entries) => found(entries_json(entries, pretty)),
+        ReadResult::Entries(entries) if pretty => found(json(&list(entries, |(key, e)| entry(key, e)), true)),
+        ReadResult::Entries(entries) => found(super::entries::compact(entries)),
         // The root prefix always returns a list, even an empty one.
         ReadResult::Keys(prefix, keys) if keys.is_empty() && !prefix.is_empty() => missing(),
         ReadResult::Keys(_, keys) => found(json(keys, pretty)),
@@ -478,5 +469,24 @@ pub(super) fn entry<'a>(key: &'a str, e: &'a Entry) -> EntryJson<'a> {
         session: e.session.as_deref(),
         create_index: e.created,
         modify_index: e.modified,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compact_entries_equal_the_serialized_ones() {
+        let mut entries = Vec::new();
+        for len in 0..=u8::MAX {
+            let value = (0..len).map(|byte| byte.wrapping_mul(len)).collect();
+            let session = len.is_multiple_of(2).then(|| format!("session \"{len}\""));
+            let stored = Entry { value, flags: u64::MAX, created: 2, modified: 3, lock_index: 1, session };
+            entries.push((format!("key/{}", char::from(len)), Shared::new(stored)));
+        }
+
+        let expected = json(&list(&entries, |(key, e)| entry(key, e)), false);
+        assert_eq!(read_result(&ReadResult::Entries(entries), false).body, expected);
     }
 }

@@ -26,6 +26,7 @@ mod deliveries;
 mod dispatch;
 mod embedded;
 pub mod encode;
+mod entries;
 pub mod error;
 mod events;
 mod execute;

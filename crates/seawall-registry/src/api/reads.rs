@@ -2,23 +2,19 @@
 
 use std::time::Duration;
 
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderValue, StatusCode};
 use seawall_net::admission::Admitted;
 use seawall_net::exchange::InlineResponse;
 
 use super::access::{Access, Limited, mark_filtered};
 use super::call::Read;
 use super::error::ApiError;
-use super::response::{CONSISTENCY, INDEX, JSON, KNOWN_LEADER, LAST_CONTACT, raw_value};
+use super::response::{CONSISTENCY, INDEX, KNOWN_LEADER, LAST_CONTACT, json, raw_value};
 use super::response_cache::Response;
 use super::{Api, encode};
 use crate::error::RegistryError;
 use crate::machine::Topic;
 use crate::result::ReadQuery;
-
-/// Of a complete response, with the server's own. One more would make a default map grow.
-const HEADERS: usize = 6;
 
 impl Api {
     pub(super) async fn blocking_read(
@@ -114,12 +110,7 @@ impl Api {
 
         // The header tells that a hidden name exists. Consul accepts that, and scopes do not.
         let is_told = is_filtered && (wider_index.is_none() || filter.is_some_and(Limited::has_rules));
-        let mut headers = HeaderMap::with_capacity(HEADERS + usize::from(is_told));
-        if !encoded.body.is_empty() {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
-        }
-
-        let response = InlineResponse { status: encoded.status, headers, body: encoded.body };
+        let response = InlineResponse { status: encoded.status, ..json(encoded.body) };
         self.read_headers(mark_filtered(response, filter, is_told), wider_index.unwrap_or(index), consistency)
     }
 
