@@ -123,7 +123,7 @@ pub fn finish_restore(data: &Path) -> Result<Option<BackupSummary>, ReplicaError
 pub fn delete_restored_keys(data: &Path, prefix: &str, kept: &[&str]) -> Result<(), ReplicaError> {
     let Some(mut node) = open_node(&data.join(RAFT_DIR))? else { return Ok(()) };
     let keys = node.machine.0.keys(prefix).filter(|(key, _)| !kept.contains(&&key[prefix.len()..]));
-    let commands: Vec<_> = keys.map(|(key, _)| Command::Delete { key: key.clone(), cas: None }).collect();
+    let commands: Vec<_> = keys.map(|(key, _)| Command::Delete { key: key.to_string(), cas: None }).collect();
     node.machine.execute(&commands);
 
     let id = node.id();

@@ -252,7 +252,7 @@ pub fn collect(machine: &Machine, read: &ReadQuery) -> ReadResult {
         }
         ReadQuery::Tree(prefix) => {
             let listed = machine.keys(prefix).filter(|(key, _)| reserved::is_listed(prefix, key));
-            ReadResult::Entries(listed.map(|(key, entry)| (key.clone(), entry.clone())).collect())
+            ReadResult::Entries(listed.map(|(key, entry)| (key.as_str().to_owned(), entry.clone())).collect())
         }
         ReadQuery::Keys(prefix, separator) => {
             ReadResult::Keys(prefix.clone(), machine.key_names(prefix, separator))

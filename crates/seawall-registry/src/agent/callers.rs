@@ -275,9 +275,9 @@ impl Agent {
         let secrets = machine.services_on(&self.node.name).map(|service| token_of(&machine, &service.id));
         let in_use: HashSet<_> =
             secrets.chain([self.upstream.token()]).map(|secret| rights_key(&secret)).collect();
-        all.retain(|(key, _)| !in_use.contains(*key));
+        all.retain(|(key, _)| !in_use.contains(key.as_str()));
         all.sort_by_key(|(_, entry)| entry.modified);
-        all.into_iter().take(excess).map(|(key, _)| key.clone()).collect()
+        all.into_iter().take(excess).map(|(key, _)| key.to_string()).collect()
     }
 }
 

@@ -15,6 +15,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 
 use super::command::Reply;
 use super::effects::{Effects, Topic};
@@ -29,7 +30,8 @@ pub(super) type KeyWrite<'a> = (&'a str, &'a [u8], u64);
 /// All keys, in order, so that a prefix is a range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Kv {
-    entries: Map<Shared<Entry>>,
+    /// A write clones two keys at each level of the tree, and cloning these allocates nothing.
+    entries: Map<Shared<Entry>, SmolStr>,
     #[serde(rename = "graves")]
     tombstones: Tombstones,
     bytes: u64,
@@ -70,20 +72,21 @@ impl Machine {
     /// a name are skipped and not read.
     #[must_use]
     pub fn key_names(&self, prefix: &str, separator: &str) -> Vec<String> {
-        let (mut names, mut keys) = (Vec::<String>::new(), self.kv.entries.starting_at(prefix.to_owned()));
+        let mut names = Vec::<String>::new();
+        let mut keys = self.kv.entries.starting_at(prefix.into());
         while let Some(key) = keys.next().filter(|key| key.starts_with(prefix)) {
             if !reserved::is_listed(prefix, key) {
                 continue;
             }
             let Some(at) = key[prefix.len()..].find(separator).filter(|_| !separator.is_empty()) else {
-                names.push(key.clone());
+                names.push(key.as_str().to_owned());
                 continue;
             };
             let name = &key[..prefix.len() + at + separator.len()];
             // Only a key that continues with the last character sorts after the bound.
             if names.last().is_none_or(|last| last != name) {
                 names.push(name.to_owned());
-                keys = self.kv.entries.starting_at(format!("{name}{}", char::MAX));
+                keys = self.kv.entries.starting_at(format!("{name}{}", char::MAX).into());
             }
         }
         names
@@ -111,7 +114,7 @@ impl Kv {
     pub(super) fn under<'a>(
         &'a self,
         prefix: &'a str,
-    ) -> impl Iterator<Item = (&'a String, &'a Shared<Entry>)> {
+    ) -> impl Iterator<Item = (&'a SmolStr, &'a Shared<Entry>)> {
         self.entries.under(prefix)
     }
 
@@ -211,7 +214,7 @@ impl Kv {
     }
 
     pub(super) fn delete_tree(&mut self, index: u64, prefix: &str, effects: &mut Effects) -> Reply {
-        let keys: Vec<String> = self.under(prefix).map(|(key, _)| key.clone()).collect();
+        let keys: Vec<SmolStr> = self.under(prefix).map(|(key, _)| key.clone()).collect();
         for key in keys {
             self.delete(index, &key, None, effects);
         }
@@ -220,7 +223,7 @@ impl Kv {
 
     pub(super) fn delete_user_tree(&mut self, index: u64, prefix: &str, effects: &mut Effects) {
         let keys = self.under(prefix).map(|(key, _)| key).filter(|key| !reserved::contains(key));
-        let keys: Vec<String> = keys.cloned().collect();
+        let keys: Vec<SmolStr> = keys.cloned().collect();
         for key in keys {
             self.delete(index, &key, None, effects);
         }
@@ -232,7 +235,7 @@ impl Kv {
         self.tombstones.remove(key);
         self.bytes += (key.len() + entry.value.len()) as u64;
         let copy = Entry { value: entry.value.clone(), session: None, ..*entry };
-        self.entries.insert(key.to_owned(), Shared::new(copy));
+        self.entries.insert(key.into(), Shared::new(copy));
     }
 
     fn store(
@@ -249,19 +252,27 @@ impl Kv {
             return;
         }
         let created = old.map_or(index, |entry| entry.created);
-        self.remove_entry(key);
+        if let Some(old) = old.cloned() {
+            self.discount(key, &old);
+        }
         self.tombstones.remove(key);
         self.bytes += (key.len() + value.len()) as u64;
         if let Some(session) = &session {
             self.held.get_or_insert_with(session, Set::default).insert(key.to_owned());
         }
         let entry = Entry { value: value.to_vec(), flags, created, modified: index, lock_index, session };
-        self.entries.insert(key.to_owned(), Shared::new(entry));
+        self.entries.insert(key.into(), Shared::new(entry));
         effects.touch(Topic::Key(key.to_owned()));
     }
 
     fn remove_entry(&mut self, key: &str) {
-        let Some(old) = self.entries.remove(key) else { return };
+        if let Some(old) = self.entries.remove(key) {
+            self.discount(key, &old);
+        }
+    }
+
+    /// Takes an entry that is removed or replaced out of the size and of its session's locks.
+    fn discount(&mut self, key: &str, old: &Entry) {
         self.bytes -= (key.len() + old.value.len()) as u64;
         let Some(session) = &old.session else { return };
         let is_last =
@@ -277,7 +288,7 @@ impl Kv {
         let mut by_keys = BTreeMap::<String, BTreeSet<String>>::new();
         for (key, entry) in self.entries.iter() {
             if let Some(session) = &entry.session {
-                by_keys.entry(session.clone()).or_default().insert(key.clone());
+                by_keys.entry(session.clone()).or_default().insert(key.to_string());
             }
         }
         let held = self.held.iter().map(|(session, keys)| (session.clone(), keys.iter().cloned().collect()));
@@ -291,6 +302,22 @@ mod tests {
 
     use super::*;
     use crate::machine::Command;
+
+    #[test]
+    fn short_and_long_keys_are_stored_as_strings() {
+        let mut kv = Kv::new();
+        for len in 1..200 {
+            for value in [b"old", b"new"] {
+                kv.put(2, ("é".repeat(len).as_str(), value.as_slice(), 0), None, &mut Effects::default());
+            }
+        }
+
+        let stored = rmp_serde::to_vec_named(&kv.entries).unwrap();
+        let strings: Map<Shared<Entry>> = rmp_serde::from_slice(&stored).unwrap();
+        assert_eq!(strings.len(), 199);
+        assert!(strings.values().all(|entry| entry.value == b"new"));
+        assert_eq!(rmp_serde::to_vec_named(&strings).unwrap(), stored);
+    }
 
     proptest! {
         #[test]

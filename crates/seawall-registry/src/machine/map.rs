@@ -4,6 +4,7 @@
 //! state while it keeps changing. Clones share all unmodified data, so they cost the same for ten keys as for
 //! two million and do not stall the log.
 
+use std::borrow::Borrow;
 use std::ops::Bound;
 
 use immutable_chunkmap::map::Map as SharedMap;
@@ -15,20 +16,26 @@ const CHUNK: usize = 64;
 
 /// An ordered map with string keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent, bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
-pub(super) struct Map<V: Clone>(SharedMap<String, V, CHUNK>);
+#[serde(
+    transparent,
+    bound(
+        serialize = "K: Serialize, V: Serialize",
+        deserialize = "K: Deserialize<'de>, V: Deserialize<'de>"
+    )
+)]
+pub(super) struct Map<V: Clone, K: Ord + Clone = String>(SharedMap<K, V, CHUNK>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent, bound(serialize = "K: Serialize", deserialize = "K: Deserialize<'de>"))]
 pub(super) struct Set<K: Ord + Clone>(SharedSet<K, CHUNK>);
 
-impl<V: Clone> Default for Map<V> {
-    fn default() -> Map<V> {
+impl<V: Clone, K: Ord + Clone> Default for Map<V, K> {
+    fn default() -> Map<V, K> {
         Map(SharedMap::new())
     }
 }
 
-impl<V: Clone> Map<V> {
+impl<V: Clone, K: Ord + Clone + Borrow<str> + for<'k> From<&'k str>> Map<V, K> {
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
@@ -42,18 +49,18 @@ impl<V: Clone> Map<V> {
     }
 
     pub(super) fn get_or_insert_with(&mut self, name: &str, new: impl FnOnce() -> V) -> &mut V {
-        self.0.get_or_insert_cow(name.to_owned(), new)
+        self.0.get_or_insert_cow(K::from(name), new)
     }
 
-    pub(super) fn insert(&mut self, name: String, value: V) -> Option<V> {
+    pub(super) fn insert(&mut self, name: K, value: V) -> Option<V> {
         self.0.insert_cow(name, value)
     }
 
     pub(super) fn remove(&mut self, name: &str) -> Option<V> {
-        self.0.remove_cow(&name.to_owned())
+        self.0.remove_cow::<K>(&K::from(name))
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &V)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.0.into_iter()
     }
 
@@ -69,6 +76,7 @@ impl<V: Clone> Map<V> {
             loop {
                 let start = from.take()?;
                 let (key, _) = self.0.range::<str, _>((Bound::Included(&*start), Bound::Unbounded)).next()?;
+                let key = <K as Borrow<str>>::borrow(key);
                 from = next_spelling(name, key);
                 if key.eq_ignore_ascii_case(name) {
                     return self.get(key);
@@ -78,14 +86,14 @@ impl<V: Clone> Map<V> {
     }
 
     /// The keys from `start` on.
-    pub(super) fn starting_at(&self, start: String) -> impl Iterator<Item = &String> {
-        self.0.range((Bound::Included(start), Bound::Unbounded)).map(|(key, _)| key)
+    pub(super) fn starting_at(&self, start: K) -> impl Iterator<Item = &K> {
+        self.0.range::<K, _>((Bound::Included(start), Bound::Unbounded)).map(|(key, _)| key)
     }
 
     /// All entries whose keys start with `prefix`.
-    pub(super) fn under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a V)> {
+    pub(super) fn under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a K, &'a V)> {
         let from = self.0.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        from.take_while(move |(name, _)| name.starts_with(prefix))
+        from.take_while(move |(name, _)| <K as Borrow<str>>::borrow(name).starts_with(prefix))
     }
 }
 
@@ -141,7 +149,7 @@ mod tests {
             names in prop::collection::btree_set("[aAbB_é0]{0,3}", 0..60),
             needle in "[aAbB_é0]{0,3}",
         ) {
-            let mut map = Map::default();
+            let mut map: Map<String> = Map::default();
             for name in &names {
                 map.insert(name.clone(), name.clone());
             }

@@ -19,6 +19,7 @@
 //! command.
 
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 
 pub mod catalog;
 pub mod command;
@@ -289,7 +290,7 @@ impl Machine {
     }
 
     /// All keys with a prefix, in order, including the [`reserved`] ones.
-    pub fn keys<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a Shared<Entry>)> {
+    pub fn keys<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a SmolStr, &'a Shared<Entry>)> {
         self.kv.under(prefix)
     }
 }

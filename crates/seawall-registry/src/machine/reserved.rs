@@ -125,7 +125,7 @@ impl Machine {
             let is_new_tombstone = key.starts_with(REMOVED) && self.kv.get(key).is_none();
             if is_new_tombstone || (is_revoked(&later.kv, key) && !is_revoked(&self.kv, key)) {
                 commands.push(Command::Put {
-                    key: key.clone(),
+                    key: key.to_string(),
                     value: entry.value.to_vec(),
                     flags: 0,
                     cas: None,
@@ -139,7 +139,7 @@ impl Machine {
             for (key, entry) in self.kv.under(TOKENS).filter(|(key, _)| !key.starts_with(ACL)) {
                 if TokenRecord::of(&entry.value) == TokenRecord::Acl && later.kv.get(key).is_none() {
                     let info = format!("{ACL}token/{}", &key[TOKENS.len()..]);
-                    commands.extend([key.clone(), info].map(|key| Command::Delete { key, cas: None }));
+                    commands.extend([key.to_string(), info].map(|key| Command::Delete { key, cas: None }));
                 }
             }
         }

@@ -270,7 +270,7 @@ impl Machine {
     fn tree(&self, prefix: &str) -> OpResult {
         let (mut outcomes, mut bytes) = (Vec::new(), 0);
         for (key, entry) in self.kv.under(prefix) {
-            let outcome = Outcome::Key(key.clone(), entry.clone());
+            let outcome = Outcome::Key(key.as_str().to_owned(), entry.clone());
             bytes += outcome.bytes();
             if bytes > RESULT_BYTES_MAX {
                 return Err(too_large_message());
