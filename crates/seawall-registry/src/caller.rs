@@ -63,8 +63,8 @@ impl Caller {
         let peer = peer.0.ip().to_canonical();
 
         // A proxy that connects over loopback stands in front of this server alone, unless all are on one machine.
-        let is_sidecar = peer.is_loopback() && !me.is_in_loopback_cluster();
-        if !is_sidecar && PROXY_HEADERS.iter().any(|name| head.headers.contains_key(*name)) {
+        let is_sidecar = || peer.is_loopback() && !me.is_in_loopback_cluster();
+        if head.headers.keys().any(|name| PROXY_HEADERS.contains(&name.as_str())) && !is_sidecar() {
             let client = head.extensions.get::<ClientAddr>();
             return Caller::Balanced(client.map_or(peer, |client| client.ip.to_canonical()));
         }
