@@ -91,9 +91,12 @@ impl Registry {
     pub async fn catch_up(&self) -> Result<()> {
         if !self.is_sole_voter() {
             let span = Span::start(Kind::Internal, "raft read index");
-            self.log
-                .node
-                .read_barrier()
+            let barrier = || {
+                let node = self.log.node.clone();
+                async move { node.read_barrier().await }
+            };
+            self.read_barriers
+                .wait(&self.tasks, barrier)
                 .await
                 .map_err(RaftError::from)
                 .inspect_err(|_| span.fail("failed"))?;

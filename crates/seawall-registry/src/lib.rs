@@ -42,6 +42,7 @@ pub mod machine;
 pub mod metrics;
 pub mod preservation;
 mod queries;
+mod read_barriers;
 pub mod recovery;
 pub mod reload;
 pub mod removed;

@@ -20,6 +20,7 @@ use crate::machine::transaction::{Operation, WriteOp};
 use crate::machine::{Command, Machine, Registration, Reply, ServiceSpec, Status, Topic};
 use crate::metrics::Metrics;
 use crate::preservation::{self, Mode};
+use crate::read_barriers::ReadBarriers;
 use crate::result::{ReadQuery, ReadResult, collect};
 use crate::servers::{Liveness, ServerInfo};
 use crate::state::State;
@@ -74,6 +75,7 @@ pub struct Registry {
     /// An opened backup, which shows the catalog as it was: nothing is checked and nothing expires.
     pub(crate) is_isolated: bool,
     pub(crate) log: RaftLog,
+    pub(crate) read_barriers: ReadBarriers,
     limits: CapacityLimits,
     /// Its mode is never `Auto`.
     pub(crate) preservation: preservation::Config,
@@ -131,6 +133,7 @@ impl Registry {
             is_isolated: host.node().is_isolated,
             state,
             log,
+            read_barriers: ReadBarriers::default(),
             limits,
             preservation,
             clock,
