@@ -66,16 +66,40 @@ impl FromStr for Schedule {
     type Err = DrillError;
 
     fn from_str(text: &str) -> Result<Schedule, DrillError> {
-        let schedule = toml::from_str(text).map_err(|error| {
-            let hint = "the name needs a value, as in { kill = \"seawall\" } or { host = 1 }";
-            let message = error.to_string();
-            let message =
-                message.trim_end().replace("invalid type: unit variant, expected newtype variant", hint);
-            DrillError::Usage(message)
-        })?;
+        if text.trim_start().starts_with("{\"") {
+            return Err(DrillError::Usage("a schedule is TOML; pass a run.json to --include".to_owned()));
+        }
+        let schedule = toml::from_str(text).map_err(|error| DrillError::Usage(explain(&error, text)))?;
         rules::check(&schedule).map_err(|error| DrillError::Usage(error.to_string()))?;
         Ok(schedule)
     }
+}
+
+/// The parser's message, with the file's syntax in place of Rust's types.
+fn explain(error: &toml::de::Error, text: &str) -> String {
+    let name = error.span().and_then(|span| text.get(span)).unwrap_or_default().trim_matches(['"', '\'']);
+    let example = match name {
+        "kill" | "freeze" => "\"seawall\"",
+        "rotate" => "\"ca\"",
+        "delay" => "\"200ms\"",
+        "host" => "1",
+        _ => "20",
+    };
+    let needs_value = format!("the name needs a value, as in {{ {name} = {example} }}");
+
+    let mut message = error.to_string().trim_end().to_owned();
+    for (from, to) in [
+        ("invalid type: unit variant, expected newtype variant", needs_value.as_str()),
+        ("wanted string or table", "expected a name in quotes, or a table such as { host = 1 }"),
+        ("expected u8", "expected a whole percentage, such as 20"),
+        ("expected i64", "expected whole seconds, such as -600"),
+        ("expected usize", "expected a host's number, such as 1"),
+        ("expected a string", "expected a string; write a time as \"5s\""),
+        ("expected a sequence", "expected a list; write [[round]] and events = [...]"),
+    ] {
+        message = message.replace(from, to);
+    }
+    message
 }
 
 impl fmt::Display for Schedule {
@@ -126,6 +150,12 @@ mod tests {
             ("{ action = 'replace', on = 'all' }", "does not apply to all"),
             ("{ action = 'add' }, { action = 'upgrade' }", "event 2 (upgrade): it cannot share"),
             ("{ fault = 'kill', on = 'all', for = '1s' }", "needs a value"),
+            ("{ fault = 'packet-loss', on = 'all', for = '1s' }", "as in { packet-loss = 20 }"),
+            ("{ fault = { packet-loss = '20%' }, on = 'all', for = '1s' }", "whole percentage"),
+            ("{ fault = { clock-step = '10m' }, on = 'all', for = '1s' }", "whole seconds"),
+            ("{ fault = 'silence', on = 1, for = '1s' }", "such as { host = 1 }"),
+            ("{ fault = 'silence', on = 'all', for = 5 }", "write a time as"),
+            ("{ fault = 'silence', on = 'all', for = '0s' }", "missing or zero"),
             ("{ fault = 'silence', on = 'all' }", "`for` is missing"),
             ("{ fault = 'silence', on = { host = 4 }, for = '1s' }", "has no host 4"),
             ("{ fault = 'silence', on = 'added', for = '1s' }", "has no added"),

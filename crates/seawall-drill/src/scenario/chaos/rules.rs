@@ -35,6 +35,8 @@ pub(super) enum InvalidSchedule {
 pub(super) enum InvalidEvent {
     #[error("`{0}` is missing")]
     MissingKey(&'static str),
+    #[error("`for` is missing or zero")]
+    NoDuration,
     #[error("`{0}` does not apply to it")]
     ExtraKey(&'static str),
     #[error("`at` and `for` are at most {}", duration::format(TIME_MAX))]
@@ -149,7 +151,11 @@ fn check_keys(event: &Event) -> Result<(), InvalidEvent> {
         ("peer", event.peer.is_some(), event.peer.is_some() && takes_peer(event.kind)),
     ] {
         if is_set != is_needed {
-            return Err(if is_set { InvalidEvent::ExtraKey(key) } else { InvalidEvent::MissingKey(key) });
+            return Err(match key {
+                _ if is_set => InvalidEvent::ExtraKey(key),
+                "for" => InvalidEvent::NoDuration,
+                _ => InvalidEvent::MissingKey(key),
+            });
         }
     }
     if event.at.max(event.duration) > TIME_MAX {
