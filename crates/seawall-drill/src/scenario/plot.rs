@@ -87,7 +87,8 @@ impl Plot {
         }
 
         let time = self.time;
-        let step = Duration::from_secs(self.length().as_secs().div_ceil(120) * 10);
+        let length = self.length().as_secs();
+        let step = Duration::from_secs(if length < 30 { 2 } else { length.div_ceil(120) * 10 });
         let ticks = (0..).map(|index| Mono::default() + step * index).take_while(|at| *at <= time.end);
         for at in ticks.filter(|at| time.contains(*at)) {
             let x = self.x(at);
@@ -95,7 +96,7 @@ impl Plot {
             self.body += &format!("<path class='grid' d='M{x:.0} {ROW_HEIGHT}V{}'/>", self.bottom);
         }
         format!(
-            "<svg viewBox='0 0 {} {}'>{}{rows}</svg>",
+            "<div class=scroll tabindex=0><svg viewBox='0 0 {} {}'>{}{rows}</svg></div>",
             LABEL_WIDTH + PLOT_WIDTH + 20.0,
             self.bottom + 1.0,
             self.body

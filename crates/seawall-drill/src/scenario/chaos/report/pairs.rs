@@ -12,7 +12,10 @@ pub(super) fn table(topology: Topology, runs: &[&Run]) -> String {
     let counts = count(runs);
     let possible = BTreeSet::from_iter(draw::pairs(topology).into_iter().map(key));
     let seen = possible.iter().filter(|pair| counts.contains_key(*pair)).count();
-    let mut table = format!("<h3>{topology}: {seen} of {} pairs</h3><table class=pairs>", possible.len());
+    let mut table = format!(
+        "<h3>{topology}: {seen} of {} pairs</h3><div class=scroll tabindex=0><table class=pairs>",
+        possible.len()
+    );
 
     let kinds = draw::kinds(topology);
     for (index, row) in kinds.iter().enumerate() {
@@ -27,7 +30,7 @@ pub(super) fn table(topology: Topology, runs: &[&Run]) -> String {
     }
     table += "<tfoot><tr><th>";
     table.extend(kinds.iter().map(|kind| format!("<th><span>{}</span>", kind.name())));
-    table + "</table>\n"
+    table + "</table></div>\n"
 }
 
 fn count(runs: &[&Run]) -> BTreeMap<BTreeSet<String>, usize> {
