@@ -111,7 +111,7 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
             } else if chaos.dry_run {
                 return chaos.print_schedules(&options).map(|()| ExitCode::SUCCESS);
             } else {
-                chaos.play(&options, &clock)?
+                chaos.play(&options, &clock, run.json)?
             };
             print!("{}", if run.json { report.json() + "\n" } else { report.table() });
             Ok(exit(report.verdict.exit_code()))

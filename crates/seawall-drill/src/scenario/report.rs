@@ -27,7 +27,7 @@ pub struct Repeat {
 /// An entry in a run's timeline.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// Seconds since the start of the load.
+    /// Seconds since the start of the load; for `chaos`, since the start of the drill.
     pub at_s: f64,
     #[serde(rename = "what")]
     pub description: String,

@@ -69,4 +69,5 @@ fn options_that_would_be_ignored_are_refused() {
     assert_exit(&chaos(&["--schedule", "a.toml", "--seed", "1"]), 2, &["--seed"]);
     assert_exit(&chaos(&["--topology", "ring"]), 2, &["three-hosts"]);
     assert_exit(&chaos(&["--kills", "1"]), 2, &["--kills"]);
+    assert_exit(&chaos(&["--dry-run", "--failpoint", "typo"]), 2, &["keep-comments"]);
 }

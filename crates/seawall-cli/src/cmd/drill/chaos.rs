@@ -51,20 +51,24 @@ impl ChaosArgs {
     }
 
     pub(super) fn print_schedules(&self, options: &Options) -> Result<(), Failure> {
+        chaos::check_options(options).map_err(super::failure)?;
         let texts: Vec<String> = self.schedules(options)?.iter().map(Schedule::to_string).collect();
         print!("{}", texts.join("\n"));
         Ok(())
     }
 
-    pub(super) fn play(&self, options: &Options, clock: &Arc<dyn Clock>) -> Result<Report, Failure> {
-        if options.kills.is_some() {
-            return Err(Failure::Usage("--kills does not apply to chaos".to_owned()));
-        }
+    pub(super) fn play(
+        &self,
+        options: &Options,
+        clock: &Arc<dyn Clock>,
+        as_json: bool,
+    ) -> Result<Report, Failure> {
         let plan = Plan {
             schedules: self.schedules(options)?,
             earlier: self.include.iter().map(|path| read_run(path)).collect::<Result<_, _>>()?,
             report: self.report.clone(),
             shrink: self.shrink.clone(),
+            is_brief: !as_json,
         };
         let mut report = chaos::play(plan, options, clock).map_err(super::failure)?;
 

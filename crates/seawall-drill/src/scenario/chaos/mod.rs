@@ -29,7 +29,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use seawall_policy::Clock;
+use seawall_policy::{Clock, Mono};
 
 use self::record::Check;
 pub use self::record::Run;
@@ -63,7 +63,7 @@ pub const SCENARIO: Scenario = Scenario {
     run_repeat: |ctx| {
         Box::pin(async move {
             let schedule = Schedule::default_for(&ctx.options);
-            run::run(&schedule, &ctx.options, &ctx.clock).map(|run| summarize(&run))
+            run::run(&schedule, &ctx.options, &ctx.clock).map(|run| summarize(&run, true))
         })
     },
 };
@@ -78,11 +78,21 @@ pub struct Plan {
     pub report: Option<PathBuf>,
     /// Shrinks the first run that has a violation. The file always has the smallest schedule so far.
     pub shrink: Option<PathBuf>,
+    /// Of several runs, only those that are not clean list their events. The HTML report always has all.
+    pub is_brief: bool,
+}
+
+/// Rejects the options that do not apply to this drill.
+pub fn check_options(options: &Options) -> Result<(), DrillError> {
+    if options.kills.is_some() {
+        return Err(DrillError::Usage("--kills does not apply to chaos".to_owned()));
+    }
+    SCENARIO.check(options)
 }
 
 /// Plays the schedules in turn, each as one repeat of the report. Blocks; must not be called from async code.
 pub fn play(plan: Plan, options: &Options, clock: &Arc<dyn Clock>) -> Result<Report, DrillError> {
-    SCENARIO.check(options)?;
+    check_options(options)?;
     let write_report =
         |runs: &[Run]| plan.report.iter().try_for_each(|path| write(path, &report::html(runs)));
     let mut runs = plan.earlier;
@@ -101,7 +111,10 @@ pub fn play(plan: Plan, options: &Options, clock: &Arc<dyn Clock>) -> Result<Rep
     if let Some(path) = &plan.shrink {
         shrink_first_failure(&runs, path, options, clock)?;
     }
-    Ok(Report::new(&SCENARIO, options, runs.iter().map(summarize).collect()))
+
+    let lists_all = !plan.is_brief || runs.len() == 1;
+    let repeats = runs.iter().map(|run| summarize(run, lists_all || !run.findings.is_clean()));
+    Ok(Report::new(&SCENARIO, options, repeats.collect()))
 }
 
 fn shrink_first_failure(
@@ -114,33 +127,61 @@ fn shrink_first_failure(
         progress("no run has a violation, so there is nothing to shrink");
         return Ok(());
     };
-    let save = |schedule: &Schedule| write(path, &format!("# Finds: {}\n{schedule}", first.check.name()));
+    let options = replay_options(run, options)?;
+    let name = first.check.name();
+    let save =
+        |schedule: &Schedule| write(path, &format!("# Finds: {name}\n{}", run.schedule_file(schedule)));
     save(&run.schedule)?;
 
     let suspect = run.record.rounds.iter().rposition(|round| round.span.start <= first.at);
+    let mut replays = 0;
     let smallest = shrink::shrink(&run.schedule, suspect, |candidate| {
-        let violations = run::run(candidate, options, clock)?.findings.violations;
+        replays += 1;
+        progress(&format!("shrinking: replay {replays} of at most {}", shrink::REPLAYS_MAX));
+        let violations = run::run(candidate, &options, clock)?.findings.violations;
         let fails = violations.iter().any(|violation| violation.check == first.check);
         if fails {
             save(candidate)?;
         }
         Ok::<_, DrillError>(fails)
     })?;
-    progress(&format!(
-        "{} has the smallest schedule with {}:\n{smallest}",
-        path.display(),
-        first.check.name()
-    ));
+
+    let file = path.display();
+    match smallest {
+        Some(smallest) => progress(&format!("{file} has the smallest schedule with {name}:\n{smallest}")),
+        None => progress(&format!("no replay had {name}, so {file} has the whole schedule")),
+    }
     Ok(())
 }
 
-fn summarize(run: &Run) -> Repeat {
+/// Adds the run's failpoint. A binary runs as root, so only the command line may name one.
+fn replay_options(run: &Run, options: &Options) -> Result<Options, DrillError> {
+    let Some(origin) = &run.record.origin else { return Ok(options.clone()) };
+    if let (Some(path), None) = (&origin.upgrade_from, &options.upgrade_from) {
+        return Err(DrillError::Usage(format!(
+            "the run upgraded from {path}; pass --upgrade-from to shrink it"
+        )));
+    }
+
+    let failpoint = options.failpoint.clone().or_else(|| origin.failpoint.clone());
+    let options = Options { failpoint, ..options.clone() };
+    check_options(&options)?;
+    Ok(options)
+}
+
+fn summarize(run: &Run, lists_events: bool) -> Repeat {
     let record = &run.record;
     let mut repeat = Repeat::new(record.seed);
     repeat.record(EVENTS.name, Value::Measured(report::played(run).count() as f64));
 
     let mut timeline = vec![(record.load.start, format!("the topology is {}", record.topology))];
-    timeline.extend(record.events().map(|event| (event.span.start, event.to_string())));
+    let flags = record.flags();
+    if !flags.is_empty() {
+        timeline.push((record.load.start, format!("played with{flags}")));
+    }
+    if lists_events {
+        timeline.extend(record.events().map(|event| (event.span.start, event.to_string())));
+    }
     for check in Check::ALL {
         repeat.record(check.name(), run.findings.value(check));
         for violation in
@@ -152,7 +193,8 @@ fn summarize(run: &Run) -> Repeat {
     timeline
         .extend(run.logs.iter().map(|dir| (record.load.end, format!("the logs are in {}", dir.display()))));
     timeline.sort_by_key(|(at, _)| *at);
-    repeat.add_events(record.load.start, timeline);
+    // The violations' texts, the progress lines and the HTML report count from the drill's start too.
+    repeat.add_events(Mono::default(), timeline);
     repeat
 }
 
@@ -163,4 +205,36 @@ fn write(path: &Path, text: &str) -> Result<(), DrillError> {
 #[expect(clippy::print_stderr, reason = "the report comes only after many minutes")]
 fn progress(line: &str) {
     eprintln!("{}: {line}", SCENARIO.name);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::record::Origin;
+    use super::*;
+    use crate::scenario::tests::options;
+
+    #[test]
+    fn replay_inherits_the_failpoint_but_no_binary() {
+        let mut run = checks::tests::run("three-hosts", "{ action = 'erase' }");
+        run.record.origin = Some(Origin { failpoint: Some("keep-comments".to_owned()), ..Origin::default() });
+        assert_eq!(replay_options(&run, &options()).unwrap().failpoint.as_deref(), Some("keep-comments"));
+
+        let file = run.schedule_file(&run.schedule);
+        assert!(file.contains("--failpoint keep-comments"));
+        assert_eq!(file.parse::<Schedule>().unwrap(), run.schedule);
+
+        run.record.origin = Some(Origin { upgrade_from: Some("old".to_owned()), ..Origin::default() });
+        assert!(replay_options(&run, &options()).unwrap_err().to_string().contains("pass --upgrade-from"));
+    }
+
+    #[test]
+    fn summary_has_the_times_of_the_record() {
+        let mut run = checks::tests::run("three-hosts", "{ action = 'erase', at = '30s' }");
+        run.record.load.start = Mono::default() + std::time::Duration::from_secs(10);
+        for (lists_events, expected) in [(true, vec![10.0, 30.0]), (false, vec![10.0])] {
+            let times: Vec<f64> =
+                summarize(&run, lists_events).events.iter().map(|event| event.at_s).collect();
+            assert_eq!(times, expected);
+        }
+    }
 }

@@ -24,6 +24,8 @@ pub(super) struct Record {
     #[serde(default)]
     pub(super) database: Database,
     pub(super) seed: u64,
+    /// `None` if the run did not start, or an earlier release recorded it.
+    pub(super) origin: Option<Origin>,
     /// From when everything first served until the load stopped.
     pub(super) load: Span,
     pub(super) rounds: Vec<PlayedRound>,
@@ -37,6 +39,16 @@ pub(super) struct Record {
     pub(super) stopped_early: Option<String>,
 }
 
+/// What a run depends on besides its schedule.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub(super) version: String,
+    /// The wall time at the end of the installation.
+    pub(super) installed: String,
+    pub(super) failpoint: Option<String>,
+    pub(super) upgrade_from: Option<String>,
+}
+
 /// What a named drill has observed, for its timeline.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Note {
@@ -46,6 +58,16 @@ pub(super) struct Note {
 }
 
 impl Record {
+    /// The options that a replay needs, each after a space.
+    pub(super) fn flags(&self) -> String {
+        let mut flags = String::new();
+        if let Some(origin) = &self.origin {
+            flags.extend(origin.failpoint.iter().map(|name| format!(" --failpoint {name}")));
+            flags.extend(origin.upgrade_from.iter().map(|path| format!(" --upgrade-from {path}")));
+        }
+        flags
+    }
+
     pub(super) fn events(&self) -> impl Iterator<Item = &PlayedEvent> {
         self.rounds.iter().flat_map(|round| &round.events)
     }
@@ -244,6 +266,30 @@ impl Findings {
         self.unmeasured.extend(other.unmeasured);
     }
 
+    pub(super) fn is_clean(&self) -> bool {
+        Check::ALL.into_iter().all(|check| self.value(check) == Value::Measured(0.0))
+    }
+
+    /// The checks that did not pass, in one line.
+    pub(super) fn summary(&self) -> String {
+        let mut parts = Vec::new();
+        let mut unmeasured = Vec::new();
+        for check in Check::ALL {
+            match self.value(check) {
+                Value::Measured(0.0) => {}
+                Value::NotMeasured(_) => unmeasured.push(check.name()),
+                count => parts.push(format!("{count} {}", check.name())),
+            }
+        }
+
+        match unmeasured.as_slice() {
+            [] => {}
+            [name] => parts.push(format!("{name} not measured")),
+            names => parts.push(format!("{} checks not measured", names.len())),
+        }
+        if parts.is_empty() { "clean".to_owned() } else { parts.join(", ") }
+    }
+
     /// The number of violations. Those of an incomplete check still count.
     pub(super) fn value(&self, check: Check) -> Value {
         let count = self.violations.iter().filter(|violation| violation.check == check).count();
@@ -270,6 +316,11 @@ impl Run {
         let Schedule { topology, regions, database, seed, .. } = *schedule;
         let record = Record { topology, regions, database, seed, ..Record::default() };
         Run { schedule: schedule.clone(), record, findings: Findings::default(), logs: None }
+    }
+
+    /// The file that replays `schedule`, which is this run's or a part of it.
+    pub(super) fn schedule_file(&self, schedule: &Schedule) -> String {
+        format!("# seawall drill run chaos --schedule FILE{}\n{schedule}", self.record.flags())
     }
 }
 

@@ -11,7 +11,7 @@ use seawall_rig::hosts::Network;
 use super::drill::{Drill, Plain};
 use super::interrupt::Interrupt;
 use super::observe::Observer;
-use super::record::{Check, Findings, Outcome, Record, Run, Violation};
+use super::record::{Check, Findings, Origin, Outcome, Record, Run, Violation};
 use super::round::Player;
 use super::schedule::{Action, Kind, Schedule};
 use super::site::{self, Site};
@@ -19,7 +19,7 @@ use super::workload::{self, Audit, Workload};
 use super::{actions, checks, draw, progress, write};
 use crate::scenario::hosts::logs;
 use crate::scenario::matrix::{chain, first_and_last_line};
-use crate::scenario::{DrillError, Options, RunContext, Value};
+use crate::scenario::{DrillError, Options, RunContext};
 
 /// Blocks. An error means that the load never started, or that a signal arrived.
 pub(super) fn run(schedule: &Schedule, options: &Options, clock: &Arc<dyn Clock>) -> Result<Run, DrillError> {
@@ -30,15 +30,8 @@ pub(super) fn run(schedule: &Schedule, options: &Options, clock: &Arc<dyn Clock>
 
 /// Prints the checks that did not pass. Returns whether all did.
 fn announce(run: &Run) -> bool {
-    let open = Check::ALL.into_iter().filter(|check| run.findings.value(*check) != Value::Measured(0.0));
-    let open: Vec<String> =
-        open.map(|check| format!("{} {}", run.findings.value(check), check.name())).collect();
-    progress(&format!(
-        "seed {}: {}",
-        run.schedule.seed,
-        if open.is_empty() { "clean".to_owned() } else { open.join(", ") }
-    ));
-    open.is_empty()
+    progress(&format!("seed {}: {}", run.schedule.seed, run.findings.summary()));
+    run.findings.is_clean()
 }
 
 /// Like [`run`]. The logs are kept unless the run `has_passed`.
@@ -73,7 +66,7 @@ pub(super) fn run_drill<D: Drill + Send>(
 
     run.logs = if has_passed(drill, &run) || options.is_control() { kept } else { keep_logs() };
     if let Some(dir) = &run.logs {
-        write(&dir.join("schedule.toml"), &schedule.to_string())?;
+        write(&dir.join("schedule.toml"), &run.schedule_file(schedule))?;
         write(&dir.join("run.json"), &serde_json::to_string(&run).expect("every map has names as keys"))?;
         progress(&format!("the schedule, the record and the logs are in {}", dir.display()));
     }
@@ -107,6 +100,12 @@ async fn play(
 
     let mut run = Run::new(schedule);
     let Run { record, findings, .. } = &mut run;
+    record.origin = Some(Origin {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        installed: ctx.clock.wall().to_string(),
+        failpoint: ctx.options.failpoint.clone(),
+        upgrade_from: ctx.options.upgrade_from.as_ref().map(|path| path.display().to_string()),
+    });
     let outcome = interrupt.guard(Box::pin(player.play(&*drill, &schedule.rounds, record))).await;
     record.load.end = match outcome {
         // The record lacks the events that explain the failures of an unfinished round.
@@ -198,6 +197,7 @@ fn failed_actions(record: &Record) -> Vec<Violation> {
 mod tests {
     use super::super::record::{PlayedEvent, PlayedRound};
     use super::*;
+    use crate::scenario::Value;
 
     #[test]
     fn action_may_fail_only_beside_another_event_and_must_then_succeed() {
@@ -238,5 +238,9 @@ mod tests {
         discard_passes(&mut findings, &DrillError::Unexpected("no disk".to_owned()));
         assert_eq!(findings.value(Check::Lost), Value::Measured(1.0));
         assert!(matches!(findings.value(Check::Doubled), Value::NotMeasured(_)));
+        assert_eq!(
+            findings.summary(),
+            format!("1 lost writes, {} checks not measured", Check::ALL.len() - 1)
+        );
     }
 }

@@ -8,24 +8,26 @@ use std::collections::BTreeSet;
 use super::rules;
 use super::schedule::Schedule;
 
-const REPLAYS_MAX: usize = 30;
+pub(super) const REPLAYS_MAX: usize = 30;
 
 /// Events of the original schedule, each as the index of its round and its index there.
 type Selection = BTreeSet<(usize, usize)>;
 
-/// Returns the smallest schedule that `fails`. The round with the index `suspect` is tried alone first.
+/// Returns the smallest schedule that `fails`, or `None` if not even the original does.
+/// The round with the index `suspect` is tried alone first.
 pub(super) fn shrink<E>(
     original: &Schedule,
     suspect: Option<usize>,
     mut fails: impl FnMut(&Schedule) -> Result<bool, E>,
-) -> Result<Schedule, E> {
+) -> Result<Option<Schedule>, E> {
     let mut kept = Selection::new();
     for (index, round) in original.rounds.iter().enumerate() {
         kept.extend((0..round.events.len()).map(|event| (index, event)));
     }
 
     let mut passed: Vec<Selection> = Vec::new();
-    for _ in 0..REPLAYS_MAX {
+    // One replay is reserved for the original.
+    for _ in 1..REPLAYS_MAX {
         let next = reductions(&kept, suspect).into_iter().find(|candidate| {
             candidate.len() < kept.len()
                 && !passed.iter().any(|larger| candidate.is_subset(larger))
@@ -38,7 +40,10 @@ pub(super) fn shrink<E>(
             passed.push(candidate);
         }
     }
-    Ok(select(original, &kept))
+
+    let smallest = select(original, &kept);
+    let has_recurred = smallest != *original || fails(original)?;
+    Ok(has_recurred.then_some(smallest))
 }
 
 fn reductions(kept: &Selection, suspect: Option<usize>) -> Vec<Selection> {
@@ -89,8 +94,19 @@ mod tests {
                     causes.split_whitespace().all(|cause| names(schedule).contains(&cause.to_owned())),
                 )
             });
-            assert_eq!(names(&shrunk.unwrap()).join(" "), expected);
+            assert_eq!(names(&shrunk.unwrap().unwrap()).join(" "), expected);
             assert!(replays <= replays_max, "{causes}: {replays}");
+        }
+    }
+
+    #[test]
+    fn schedule_that_cannot_be_reduced_must_fail_again() {
+        let text =
+            "topology = 'one-machine'\n[[round]]\nevents = [{ action = 'erase' }, { action = 'backup' }]";
+        let original: Schedule = text.parse().unwrap();
+        for recurs in [true, false] {
+            let shrunk = shrink(&original, Some(0), |schedule| Ok::<_, ()>(recurs && *schedule == original));
+            assert_eq!(shrunk.unwrap().as_ref(), recurs.then_some(&original));
         }
     }
 }

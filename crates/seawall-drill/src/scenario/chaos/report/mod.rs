@@ -23,7 +23,8 @@ pub(super) fn html(runs: &[Run]) -> String {
         page += &section(run, runs.len() == 1 || verdict(run) != Verdict::Pass);
     }
 
-    page += "<h2>Events that overlapped</h2><p>Each cell counts the times that both events were under way at once.</p>";
+    page += "<h2>Events that overlapped</h2><p>Each cell counts the times that both events were under way at once. \
+             A grey pair did not overlap, and a blank one is never drawn.</p>";
     for topology in Topology::ALL {
         let runs = Vec::from_iter(runs.iter().filter(|run| run.record.topology == topology));
         if !runs.is_empty() {
@@ -81,20 +82,34 @@ fn section(run: &Run, is_open: bool) -> String {
     let requests = &record.history.requests;
     let checks = Check::ALL.map(|check| check_row(run, check)).concat();
     format!(
-        "<details{open}><summary>{verdict} {topology}, seed {seed}: {events} events, {failed} of {count} requests \
-         failed</summary>{timeline}<h3>Checks</h3><table>{checks}</table><h3>Events</h3><table>{rows}</table>\
-         <h3>Schedule</h3><pre>{schedule}</pre></details>\n",
+        "<details{open}><summary>{verdict} {topology}, seed {seed}{flags}: {findings}. Events: {events}. Failed \
+         requests: {failed} of {count}.</summary>{origin}{timeline}<h3>Checks</h3><table>{checks}</table>\
+         <h3>Events</h3><table>{rows}</table><h3>Schedule</h3><pre>{schedule}</pre></details>\n",
         open = if is_open { " open" } else { "" },
         verdict = verdict(run).label(),
         topology = record.topology,
         seed = record.seed,
+        flags = escape(record.flags()),
+        findings = run.findings.summary(),
+        origin = origin_line(run),
         events = played(run).count(),
         failed = requests.iter().filter(|request| request.error.is_some()).count(),
         count = requests.len(),
         timeline = timeline::svg(run),
         rows = event_rows(run),
-        schedule = escape(&run.schedule),
+        schedule = escape(run.schedule_file(&run.schedule)),
     )
+}
+
+fn origin_line(run: &Run) -> String {
+    let mut text = String::new();
+    if let Some(origin) = &run.record.origin {
+        text += &format!("Seawall {}, {}. ", origin.version, origin.installed);
+    }
+    if let Some(dir) = &run.logs {
+        text += &format!("Logs: {}", dir.display());
+    }
+    format!("<p>{}</p>", escape(text))
 }
 
 fn check_row(run: &Run, check: Check) -> String {
@@ -147,6 +162,7 @@ fn title(played: &PlayedEvent) -> String {
 mod tests {
     use super::*;
     use crate::scenario::chaos::checks::{self, tests as fixtures};
+    use crate::scenario::chaos::record::Origin;
 
     const EVENTS: &str = "{ fault = 'silence', on = 's3', for = '9s' }, { action = 'backup', at = '5s' }, \
                           { action = 'erase', at = '30s' }";
@@ -156,6 +172,7 @@ mod tests {
         let text = || "<script>".to_owned();
         let mut run = fixtures::run("three-hosts", EVENTS);
         let record = &mut run.record;
+        record.origin = Some(Origin { version: text(), failpoint: Some(text()), ..Origin::default() });
         record.history.requests[0].error = Some(text());
         record.samples.statuses[0].findings.push(text());
         record.samples.leaderships[0].host = text();
