@@ -311,7 +311,9 @@ impl Graph {
         let failed = |outcome, is_sent| Err(AttemptError { outcome, is_sent, retry_after: None });
         let result = tokio::select! {
             sent = timeout(time_limit, follower.send(class, pipeline)) => match sent {
-                Ok(Ok(response)) => find_transient_error(response.values(), required).map_or(Ok(response), Err),
+                Ok(Ok(response)) => {
+                    find_transient_error(response.values(), pipeline.len(), required).map_or(Ok(response), Err)
+                }
                 Ok(Err(error)) => failed(Outcome::Unreachable, error.is_sent),
                 Err(_) => failed(Outcome::Timeout, true),
             },
@@ -324,17 +326,20 @@ impl Graph {
     }
 }
 
-/// Finds a transient error among the first `required` replies, or `LOADING` in any reply: a follower
+/// Finds a transient error among the first `required` of `total` replies, or `LOADING` in any: a follower
 /// can stop serving in the middle of a pipeline. Other errors are left to the caller.
-fn find_transient_error(mut replies: Replies<'_>, required: usize) -> Option<AttemptError> {
-    for index in 0.. {
-        if let Value::Error(message) = replies.clone().next()?
-            && (index < required || message.starts_with(b"LOADING"))
-            && let Some(error) = parse_transient_error(message)
-        {
-            return Some(error);
+fn find_transient_error(mut replies: Replies<'_>, total: usize, required: usize) -> Option<AttemptError> {
+    for index in 0..total {
+        match replies.next()? {
+            Value::Error(message) if index < required || message.starts_with(b"LOADING") => {
+                if let Some(error) = parse_transient_error(message) {
+                    return Some(error);
+                }
+            }
+            // The last reply is often the longest, and its items need no parsing.
+            Value::Array(items) if index + 1 < total => (0..items).for_each(|_| replies.skip_value()),
+            _ => {}
         }
-        replies.skip_value();
     }
     None
 }
@@ -430,7 +435,7 @@ mod tests {
     fn transient_error_in_required_replies_is_detected() {
         let replies = b"*2\r\n:1\r\n-ERR inside\r\n:5\r\n-TRYAGAIN shard 1 is away; retry in 7 ms\r\n:6\r\n";
         let find = |required| {
-            find_transient_error(Replies::new(replies), required)
+            find_transient_error(Replies::new(replies), 4, required)
                 .map(|error| (error.outcome, error.retry_after))
         };
         let transient = Some((Outcome::Overloaded, Some(Duration::from_millis(7))));
@@ -440,7 +445,10 @@ mod tests {
     #[test]
     fn end_of_term_in_any_reply_fails_the_attempt() {
         let replies = Replies::new(b":1\r\n*1\r\n:2\r\n-LOADING this process is a standby\r\n");
-        assert_eq!(find_transient_error(replies, 1).map(|error| error.outcome), Some(Outcome::Unreachable));
+        assert_eq!(
+            find_transient_error(replies, 3, 1).map(|error| error.outcome),
+            Some(Outcome::Unreachable)
+        );
     }
 
     #[test]

@@ -202,7 +202,7 @@ mod tests {
             "+OK\r\n+QUEUED\r\n-TRYAGAIN this request needs every graph process to be upgraded, but\r\n",
         ] {
             let mut values = Replies::new(replies.as_bytes());
-            assert!(crate::graph::find_transient_error(values.clone(), 3).is_none(), "{replies}");
+            assert!(crate::graph::find_transient_error(values.clone(), usize::MAX, 3).is_none(), "{replies}");
             assert_eq!(first_result(&mut values, 1), Err(FeedError::Upgrading), "{replies}");
         }
     }
