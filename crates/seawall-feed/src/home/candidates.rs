@@ -4,7 +4,7 @@
 //! It takes three round trips for any number of users: the reader's own lists, the newest posts of each
 //! followed user, and the engagement counts of the selected posts. Each cached list costs the graph a few
 //! microseconds. If some users posted more than their equal quota and the feed has room, only their lists are
-//! read further.
+//! read further. Cached engagement counts are validated by a request for changes, which concurrent pages share.
 
 use std::collections::HashMap;
 
@@ -12,8 +12,10 @@ use seawall_net::resp::client::Pipeline;
 use seawall_net::resp::{Replies, Value};
 use seawall_policy::deadline::Deadline;
 
+use super::hydrate::Hydrator;
 use crate::cache::message::Entry;
 use crate::error::FeedError;
+use crate::graph::changes::COUNTED_LISTS;
 use crate::graph::query::range;
 use crate::graph::{Edge, EdgeWithFields, Graph, Object, counts, edges, edges_with_fields, number, objects};
 use crate::id::Id;
@@ -85,6 +87,7 @@ struct ReaderLists {
 
 pub(super) async fn gather_candidates(
     graph: &Graph,
+    hydrator: &Hydrator,
     reader: Id,
     now: u32,
     limits: CandidateLimits,
@@ -107,7 +110,7 @@ pub(super) async fn gather_candidates(
         }
         entries = merge(&sources, limits.candidates);
     }
-    let (engagement, is_partial) = fetch_engagement(graph, &mut entries, deadline).await?;
+    let (engagement, is_partial) = fetch_engagement(graph, hydrator, &mut entries, deadline).await?;
     set.is_partial |= is_partial;
 
     let by_user: HashMap<Id, &RecentPosts> = sources.iter().map(|source| (source.user, source)).collect();
@@ -361,6 +364,7 @@ async fn read_further(
 /// shared posts. The flag is set if a read failed; then those counts are zero, or all shares are dropped.
 async fn fetch_engagement(
     graph: &Graph,
+    hydrator: &Hydrator,
     entries: &mut Vec<Entry>,
     deadline: Deadline,
 ) -> Result<(Vec<[u32; 3]>, bool), FeedError> {
@@ -370,11 +374,20 @@ async fn fetch_engagement(
     let shared: Vec<Id> =
         entries.iter().filter(|entry| entry.shared_by.is_some()).map(|entry| entry.post).collect();
     let posts: Vec<Id> = entries.iter().map(|entry| entry.post).collect();
+    let known = hydrator.known_engagement(&posts, deadline).await;
+    let missing = known.missing();
+    let mut lists: [Vec<u32>; 3] = Default::default();
+    if missing.is_empty() && shared.is_empty() {
+        return Ok((known.complete(&lists), false));
+    }
+
     let mut pipeline = Pipeline::new();
     // As in `fetch_recent`: a multi-key command fails entirely if one shard is down.
     pipeline.command(1).arg("PING");
-    for list in ["liked_by", "has_comment", "shared_by"] {
-        command_with_ids(&mut pipeline, &["ASSOC.MCOUNT", list], &posts);
+    if !missing.is_empty() {
+        for list in COUNTED_LISTS {
+            command_with_ids(&mut pipeline, &["ASSOC.MCOUNT", list], &missing);
+        }
     }
     if !shared.is_empty() {
         command_with_ids(&mut pipeline, &["OBJ.MGET"], &shared);
@@ -382,9 +395,11 @@ async fn fetch_engagement(
     let response = graph.read_bulk(&pipeline, deadline).await?;
     let replies = &mut response.values();
     replies.skip_value();
-    let all = [counts(replies), counts(replies), counts(replies)];
-    let mut is_partial = all.iter().any(Result::is_err);
-    let [likes, comments, shares] = all.map(|counts| counts.unwrap_or_else(|_| vec![0; posts.len()]));
+    if !missing.is_empty() {
+        lists = COUNTED_LISTS.map(|_| counts(replies).unwrap_or_default());
+    }
+    let mut is_partial = lists.iter().any(|list| list.len() < missing.len());
+
     let mut authors = HashMap::new();
     if !shared.is_empty() {
         let found = objects(replies);
@@ -395,15 +410,16 @@ async fn fetch_engagement(
             }
         }
     }
+
     let mut engagement = Vec::with_capacity(entries.len());
-    let mut rows = likes.into_iter().zip(comments).zip(shares);
+    let mut rows = known.complete(&lists).into_iter();
     entries.retain_mut(|entry| {
-        let Some(((likes, comments), shares)) = rows.next() else { return false };
+        let Some(row) = rows.next() else { return false };
         if entry.shared_by.is_some() {
             let Some(author) = authors.get(&entry.post) else { return false };
             entry.author = *author;
         }
-        engagement.push([likes, comments, shares]);
+        engagement.push(row);
         true
     });
     Ok((engagement, is_partial))

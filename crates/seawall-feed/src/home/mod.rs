@@ -441,7 +441,7 @@ impl HomeFeeds {
         let len = if effects.half_candidates { self.options.len / 2 } else { self.options.len };
         let limits =
             CandidateLimits { candidates: len, celebrity_threshold: self.options.celebrity_threshold };
-        let set = gather_candidates(&self.deps.graph, reader, now, limits, deadline).await?;
+        let set = gather_candidates(&self.deps.graph, &self.hydrator, reader, now, limits, deadline).await?;
 
         let response = if effects.chronological || set.candidates.is_empty() {
             None
@@ -519,7 +519,7 @@ impl HomeFeeds {
             candidates: self.options.len,
             celebrity_threshold: self.options.celebrity_threshold,
         };
-        let set = gather_candidates(&self.deps.graph, reader, now, limits, deadline).await?;
+        let set = gather_candidates(&self.deps.graph, &self.hydrator, reader, now, limits, deadline).await?;
         let index = set.candidates.iter().position(|candidate| candidate.entry.post == post);
         let Some(index) = index else {
             return if set.is_partial {

@@ -7,6 +7,7 @@
 //! The viewer-independent form of each post is cached with its JSON, and so is each reader's state for their
 //! page. The [`ChangeTracker`] validates both, so only changed or uncached data is read again.
 
+mod engagement;
 mod fetches;
 mod reader;
 
@@ -24,6 +25,7 @@ use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono};
 
+use self::engagement::{EngagementCache, EngagementLookup};
 use self::fetches::{Fetches, PostKey, key_of};
 use self::reader::{ReaderQuery, ReaderState};
 use super::candidates::command_with_ids;
@@ -109,6 +111,7 @@ pub struct Hydrator {
     polls: Rounds,
     posts: Cache<PostKey, CachedRead<Option<CachedItem>>, SizeWeighter>,
     fetches: Fetches,
+    engagement: EngagementCache,
     readers: Cache<Id, CachedRead<Arc<ReaderState>>, SizeWeighter>,
     /// Authors of posts shared by celebrities; `None` for deleted posts. Every first page needs them, and
     /// they never change.
@@ -170,6 +173,7 @@ impl Hydrator {
             polls: Rounds::default(),
             posts: Cache::with_weighter(4_096, POSTS_BYTES, SizeWeighter),
             fetches: Fetches::default(),
+            engagement: EngagementCache::new(),
             readers: Cache::with_weighter(4_096, READERS_BYTES, SizeWeighter),
             authors: Cache::new(AUTHORS_MAX),
         }
@@ -238,6 +242,17 @@ impl Hydrator {
         self.poll_changes(deadline).await.is_ok() && advance(version).is_some()
     }
 
+    /// The cached engagement counts of `posts` that the graph confirms as unchanged.
+    pub(super) async fn known_engagement(&self, posts: &[Id], deadline: Deadline) -> EngagementLookup<'_> {
+        let mut lookup = self.engagement.lookup(posts, self.version(), self.clock.coarse());
+        if lookup.has_hits() && self.poll_changes(deadline).await.is_ok() {
+            lookup.drop_changed(&self.changes.log());
+        } else {
+            lookup.drop_hits();
+        }
+        lookup
+    }
+
     /// Waits for the missing posts that other requests are reading, and takes them from the cache. Returns whether
     /// there were any.
     async fn join_fetches(&self, page: &mut PendingPage<'_>) -> bool {
@@ -299,6 +314,7 @@ impl Hydrator {
 
     pub(super) fn clear(&self) {
         self.posts.clear();
+        self.engagement.clear();
         self.readers.clear();
         self.authors.clear();
     }
