@@ -13,9 +13,18 @@ use tokio::net::TcpStream;
 
 use crate::worker::Connections;
 
-/// Eight times the default, for fewer system calls. All pipes together stay within the 64 MiB that the kernel
-/// allows a user by default.
-const CAPACITY: usize = 512 * 1024;
+/// The largest pipe that the kernel allows a user by default.
+const CAPACITY_MAX: usize = 1024 * 1024;
+
+/// The size of a new pipe while `open` others exist. A larger pipe needs fewer system calls, but by default a user's
+/// pipes may hold only 64 MiB together. Many are open only while receivers are slow, and those gain nothing from size.
+fn capacity(open: usize) -> usize {
+    match open {
+        0..16 => CAPACITY_MAX,
+        16..96 => CAPACITY_MAX / 2,
+        _ => CAPACITY_MAX / 4,
+    }
+}
 
 pub(crate) struct Pipe {
     read: OwnedFd,
@@ -32,7 +41,7 @@ impl Pipe {
 
     /// Takes at most `max` bytes from the socket.
     pub(crate) fn fill(&mut self, from: &TcpStream, max: usize) -> io::Result<usize> {
-        let moved = splice(from, None, &self.write, None, max.min(CAPACITY), SpliceFlags::NONBLOCK)?;
+        let moved = splice(from, None, &self.write, None, max.min(CAPACITY_MAX), SpliceFlags::NONBLOCK)?;
         self.len += moved;
         Ok(moved)
     }
@@ -79,9 +88,9 @@ impl Pipes {
             return None;
         }
         let (read, write) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK).ok()?;
+        let open = counts.pipes.fetch_add(1, Ordering::Relaxed);
         // A pipe that may not grow still works.
-        let _ = fcntl_setpipe_size(&write, CAPACITY);
-        counts.pipes.fetch_add(1, Ordering::Relaxed);
+        let _ = fcntl_setpipe_size(&write, capacity(open));
         Some(Pipe { read, write, len: 0, counts: counts.clone() })
     }
 
@@ -95,5 +104,16 @@ impl Pipes {
     /// Closes the empty pipes, so that other workers can open some.
     pub(crate) fn sweep(&self) {
         self.free.borrow_mut().clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn up_to_128_pipes_stay_within_the_default_allowance_of_a_user() {
+        let total: usize = (0..128).map(capacity).sum();
+        assert!(total <= 64 * 1024 * 1024, "{total}");
     }
 }
