@@ -16,6 +16,16 @@ const ALONE: i64 = i64::MIN;
 pub(super) struct ClusterClock {
     host: Arc<dyn Clock>,
     offset: AtomicI64,
+    /// The result of the last vote with others, which outlasts them. It is [`ALONE`] before the first.
+    last_agreed: AtomicI64,
+}
+
+/// Another process's clock.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Vote {
+    pub(super) offset: i64,
+    /// Whether it joined before this process, and has not been outvoted.
+    pub(super) is_senior: bool,
 }
 
 /// Wall time minus this process's monotonic time, in milliseconds.
@@ -33,28 +43,41 @@ pub(super) fn agree(a: i64, b: i64) -> bool {
 
 impl ClusterClock {
     pub(super) fn new(host: Arc<dyn Clock>) -> ClusterClock {
-        ClusterClock { host, offset: AtomicI64::new(ALONE) }
+        ClusterClock { host, offset: AtomicI64::new(ALONE), last_agreed: AtomicI64::new(ALONE) }
     }
 
     pub(super) fn own_offset(&self) -> i64 {
         offset(self.host.wall(), self.host.now())
     }
 
-    /// Takes the median of this host's offset and the others'. In a tie, the one that has not jumped wins.
-    pub(super) fn vote(&self, mut offsets: Vec<i64>) {
-        if offsets.is_empty() {
+    fn last_agreed(&self) -> Option<i64> {
+        Some(self.last_agreed.load(Ordering::Relaxed)).filter(|offset| *offset != ALONE)
+    }
+
+    /// Whether this host's clock differs from the last time that the cluster agreed on.
+    pub(super) fn is_outvoted(&self) -> bool {
+        self.last_agreed().is_some_and(|agreed| !agree(agreed, self.own_offset()))
+    }
+
+    /// Takes the median of this host's offset and the others'. In a tie, the time that the cluster had wins. A process
+    /// that has just started learns it from one that was there before.
+    pub(super) fn vote(&self, votes: &[Vote]) {
+        if votes.is_empty() {
             return self.offset.store(ALONE, Ordering::Relaxed);
         }
         let own = self.own_offset();
-        let previous =
-            Some(self.offset.load(Ordering::Relaxed)).filter(|known| *known != ALONE).unwrap_or(own);
+        let senior = votes.iter().find(|vote| vote.is_senior).map(|vote| vote.offset);
+        let previous = self.last_agreed().or(senior).unwrap_or(own);
 
-        offsets.push(own);
+        let mut offsets = Vec::from_iter(votes.iter().map(|vote| vote.offset).chain([own]));
         offsets.sort_unstable();
         let lower = offsets[(offsets.len() - 1) / 2];
         let upper = offsets[offsets.len() / 2];
         let is_lower = !agree(lower, upper) && lower.abs_diff(previous) < upper.abs_diff(previous);
-        self.offset.store(if is_lower { lower } else { upper }, Ordering::Relaxed);
+
+        let agreed = if is_lower { lower } else { upper };
+        self.offset.store(agreed, Ordering::Relaxed);
+        self.last_agreed.store(agreed, Ordering::Relaxed);
     }
 }
 

@@ -5,9 +5,20 @@ use std::time::Duration;
 
 use seawall_policy::{Mono, Wall};
 
-use super::clock;
+use super::Member;
+use super::clock::{self, Vote};
 use super::table::{Snapshot, stamped_at};
 use crate::lease::{Core, Row};
+
+/// A renewal that seems at most this old is taken to be late, as after a cutover, and not to show a wrong clock.
+const LATE_MAX_MS: i64 = 60_000;
+
+/// The other processes' clocks, as far as they are known.
+pub(super) struct Ballot {
+    pub(super) votes: Vec<Vote>,
+    /// False while a process with another time may still prove to be alive.
+    pub(super) is_complete: bool,
+}
 
 #[derive(Default)]
 pub(super) struct Expiries {
@@ -81,15 +92,29 @@ impl Expiries {
         self.peers.get(holder)?.seen_alive_at
     }
 
-    /// The offsets of the other processes' clocks. `None` while one differs from `own` and may just be long dead.
-    pub(super) fn clock_offsets(&self, own: i64) -> Option<Vec<i64>> {
-        // A single peer cannot outvote this process, so its ranges need not wait to learn whether that one lives.
-        let is_pair = self.peers.len() == 1;
-        let known =
-            self.peers.values().filter_map(|peer| Some((peer.clock_offset?, peer.seen_alive_at.is_some())));
-        known
-            .map(|(offset, is_alive)| (is_alive || is_pair || clock::agree(offset, own)).then_some(offset))
-            .collect()
+    /// `members` are in the order in which they joined. One that was not seen to write may be long dead, so such ones
+    /// vote only if they all agree with `own_offset`.
+    pub(super) fn ballot(&self, members: &[Member], own_holder: &str, own_offset: i64) -> Ballot {
+        let earlier = members.iter().take_while(|member| member.holder != own_holder).count();
+        let mut votes = Vec::new();
+        let mut silent = Vec::new();
+        for (index, member) in members.iter().enumerate() {
+            let Some(peer) = self.peers.get(&member.holder) else { continue };
+            let Some(offset) = peer.clock_offset else { continue };
+            let list = if peer.seen_alive_at.is_some() { &mut votes } else { &mut silent };
+            list.push(Vote { offset, is_senior: index < earlier && !member.is_clock_outvoted });
+        }
+
+        if silent.iter().all(|vote| clock::agree(vote.offset, own_offset)) {
+            votes.append(&mut silent);
+        }
+        let is_late = |vote: &Vote| (0..=LATE_MAX_MS).contains(&own_offset.saturating_sub(vote.offset));
+        let is_complete = match silent.as_slice() {
+            [] => true,
+            [only] => votes.is_empty() && (!only.is_senior || is_late(only)),
+            _ => false,
+        };
+        Ballot { votes, is_complete }
     }
 
     /// When the next decision is due.
@@ -111,18 +136,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn vote_waits_for_two_silent_peers_with_another_time_but_not_for_one() {
-        let mut expiries = Expiries::default();
-        for (holder, expected) in [("a", Some(vec![600_000])), ("b", None)] {
-            let peer = Peer {
-                core: Core::new("own".to_owned(), String::new()),
-                renewal: Some(1),
-                seen_alive_at: None,
-                revoked_at: None,
-                clock_offset: Some(600_000),
-            };
-            expiries.peers.insert(holder.to_owned(), peer);
-            assert_eq!(expiries.clock_offsets(0), expected, "{holder}");
+    fn ballot_waits_for_silent_peers_that_could_change_the_time() {
+        const DAY: i64 = 86_400_000;
+        for (case, peers, voters, is_complete) in [
+            ("same time", vec![(0, "silent"), (0, "silent")], 2, true),
+            ("one is late", vec![(-20_000, "silent")], 0, true),
+            ("one was outvoted", vec![(DAY, "outvoted")], 0, true),
+            ("one is ahead", vec![(20_000, "silent")], 0, false),
+            ("one is behind", vec![(-DAY, "silent")], 0, false),
+            ("only a predecessor agrees", vec![(0, "silent"), (DAY, "silent")], 0, false),
+            ("one of two lives", vec![(DAY, "alive"), (DAY, "silent")], 1, false),
+        ] {
+            let mut expiries = Expiries::default();
+            let mut members = Vec::new();
+            for (offset, state) in peers {
+                let holder = members.len().to_string();
+                let peer = Peer {
+                    core: Core::new("own".to_owned(), String::new()),
+                    renewal: Some(1),
+                    seen_alive_at: (state == "alive").then_some(Mono(0)),
+                    revoked_at: None,
+                    clock_offset: Some(offset),
+                };
+                expiries.peers.insert(holder.clone(), peer);
+                members.push(Member { holder, is_clock_outvoted: state == "outvoted", ..Member::default() });
+            }
+
+            let ballot = expiries.ballot(&members, "own", 0);
+            assert_eq!((ballot.votes.len(), ballot.is_complete), (voters, is_complete), "{case}");
         }
     }
 }

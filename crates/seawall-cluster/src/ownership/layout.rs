@@ -53,6 +53,9 @@ pub struct Member {
     /// Its host loses many packets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_lossy: bool,
+    /// Its host's wall clock differs from the cluster's time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_clock_outvoted: bool,
     /// See `merge`.
     #[serde(default)]
     pub(super) proposed_division: u64,

@@ -272,6 +272,7 @@ impl Membership {
         Member {
             is_healthy: health.is_healthy && !is_unfit && !is_slowest,
             is_lossy: health.is_lossy,
+            is_clock_outvoted: self.ownership.0.cluster_clock.is_outvoted(),
             proposed_division: self.databases.division,
             adopted_division,
             homes,
@@ -357,7 +358,7 @@ impl Membership {
             database: self.database,
             holder: &self.candidate.holder,
             has_resigned: self.ownership.has_resigned(),
-            is_clock_checked: self.check_clock(),
+            is_clock_checked: self.check_clock(&observed.layout),
             now: self.now(),
         };
         let is_modified = self.ownership.0.view.send_if_modified(|view| {
@@ -379,9 +380,13 @@ impl Membership {
     }
 
     /// Updates the cluster's time. Returns false while it is open whether this host's clock is wrong.
-    fn check_clock(&self) -> bool {
+    fn check_clock(&self, layout: &Layout) -> bool {
         let clock = &self.ownership.0.cluster_clock;
-        self.expiries.clock_offsets(clock.own_offset()).map(|offsets| clock.vote(offsets)).is_some()
+        let ballot = self.expiries.ballot(&layout.members, &self.candidate.holder, clock.own_offset());
+        if ballot.is_complete || !ballot.votes.is_empty() {
+            clock.vote(&ballot.votes);
+        }
+        ballot.is_complete
     }
 
     fn lease(&self) -> &OwnLease {

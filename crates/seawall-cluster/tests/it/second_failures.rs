@@ -130,3 +130,24 @@ async fn process_that_starts_with_a_wrong_clock_has_the_clusters_time_before_its
     settle(&[&b, &c], is_complete).await;
     assert!(is_right(&b) && is_right(&c), "a tie keeps the time");
 }
+
+#[tokio::test]
+async fn pair_keeps_its_time_when_either_process_starts_and_one_clock_is_wrong() {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    let store = Store::new(None);
+    let [right, wrong] = [(); 2].map(|()| TestClock::new());
+    wrong.advance_wall(24 * HOUR);
+    let is_right = |process: &Process| {
+        Duration::from_millis(process.ownership.clock().wall().0.abs_diff(right.wall().0)) < HOUR
+    };
+
+    let a = store.join_with("a", right.clone()).await;
+    let b = store.join_with("b", wrong).await;
+    eventually("both have the first one's time", async || is_right(&a) && is_right(&b)).await;
+
+    a.ownership.resign().await;
+    settle(&[&b], is_complete).await;
+    let c = store.join_with("c", right.clone()).await;
+    settle(&[&b, &c], is_complete).await;
+    eventually("the outvoted clock still loses", async || is_right(&b) && is_right(&c)).await;
+}
