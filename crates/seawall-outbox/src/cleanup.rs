@@ -1,15 +1,15 @@
 //! Enforces the limits on age and backlog for every destination, known to this process or not, and sets the gauges.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_policy::Wall;
 
-use crate::Table;
 use crate::options::DELAY_MAX;
-use crate::state::{Queue, Shared};
+use crate::state::{Expiries, Queue, Shared};
+use crate::{Counts, Table};
 
 const LOG_TARGET: &str = "seawall_store::outbox::cleanup";
 
@@ -54,12 +54,16 @@ async fn clean<T: Table>(shared: &Shared<T>, queue: &Queue<T>, totals: &mut Tota
     let Shared { options, metrics, .. } = shared;
     let table = &queue.table;
     let now = shared.clock.wall();
+    let uptime = shared.clock.now();
     let ago = |time: Duration| Wall(now.0.saturating_sub(time.as_millis().try_into().unwrap_or(i64::MAX)));
     // Only a clock that was ahead adds a message, or schedules a retry, later than this.
     let wait_max = options.timeout.saturating_add(2 * DELAY_MAX);
     let horizon = Wall(now.0.saturating_add(wait_max.as_millis().try_into().unwrap_or(i64::MAX)));
 
-    for (destination, counts) in table.counts().await? {
+    let backlogs: HashMap<String, Counts> = table.counts().await?.into_iter().collect();
+    queue.expiries().retain(|destination, _| backlogs.contains_key(destination));
+
+    for (destination, counts) in backlogs {
         queue.may_have_rows.store(true, Ordering::Relaxed);
         totals.pending += counts.pending;
         totals.failed += counts.failed;
@@ -69,15 +73,24 @@ async fn clean<T: Table>(shared: &Shared<T>, queue: &Queue<T>, totals: &mut Tota
             metrics.dropped.inc_by(table.keep_newest(&destination, options.backlog_max).await?);
             totals.overflowing.insert(destination.clone());
         }
-        if counts.pending_since.is_some_and(|since| since < ago(options.age_max)) {
-            metrics.failed.inc_by(table.expire(&destination, ago(options.age_max)).await?);
+
+        let (fail_before, delete_before) = {
+            let mut expiries = queue.expiries();
+            let Expiries { pending, failed } = expiries.entry(destination.clone()).or_default();
+            (
+                pending.confirm(counts.pending_since, ago(options.age_max), uptime),
+                failed.confirm(counts.failed_since, ago(options.failed_kept), uptime),
+            )
+        };
+        if let Some(cutoff) = fail_before {
+            metrics.failed.inc_by(table.expire(&destination, cutoff).await?);
         }
         if counts.last_due.is_some_and(|due| due > horizon) {
             table.bring_forward(&destination, horizon).await?;
             queue.rescheduled.notify_one();
         }
-        if counts.failed_since.is_some_and(|since| since < ago(options.failed_kept)) {
-            table.delete_failed(&destination, ago(options.failed_kept)).await?;
+        if let Some(cutoff) = delete_before {
+            table.delete_failed(&destination, cutoff).await?;
         }
     }
     Ok(())

@@ -13,6 +13,7 @@
 mod address;
 mod cleanup;
 mod endpoint;
+mod expiry;
 mod message;
 mod metrics;
 mod options;
@@ -26,6 +27,7 @@ mod worker;
 
 pub use address::is_private_address;
 pub use endpoint::Endpoint;
+pub use expiry::Expiry;
 pub use message::{Attempt, Backlog, Failure, Message, Sender};
 pub use options::Options;
 pub use receiver::{Receiver, http_url};

@@ -43,7 +43,14 @@ impl<T: Table> Relay<T> {
     }
 
     fn add(&self, set: Vec<T>) -> Vec<Arc<Queue<T>>> {
-        let queue = |table| Arc::new(Queue { table, may_have_rows: true.into(), rescheduled: Notify::new() });
+        let queue = |table| {
+            Arc::new(Queue {
+                table,
+                may_have_rows: true.into(),
+                rescheduled: Notify::new(),
+                expiries: Mutex::default(),
+            })
+        };
         let added: Vec<_> = set.into_iter().map(queue).collect();
         let name = added.first().map(|queue| queue.table.set());
 

@@ -1,7 +1,8 @@
 //! What the workers and the cleanup share.
 
+use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
@@ -9,7 +10,7 @@ use tokio::sync::Notify;
 
 use crate::metrics::Metrics;
 use crate::throttle::Throttles;
-use crate::{Options, Sender};
+use crate::{Expiry, Options, Sender};
 
 pub(crate) struct Shared<T> {
     pub(crate) options: Options,
@@ -28,6 +29,21 @@ pub(crate) struct Queue<T> {
     pub(crate) may_have_rows: AtomicBool,
     /// This process has given a message a new due time.
     pub(crate) rescheduled: Notify,
+    /// For each destination that has rows.
+    pub(crate) expiries: Mutex<HashMap<String, Expiries>>,
+}
+
+/// The state of one destination's age limits.
+#[derive(Default)]
+pub(crate) struct Expiries {
+    pub(crate) pending: Expiry,
+    pub(crate) failed: Expiry,
+}
+
+impl<T> Queue<T> {
+    pub(crate) fn expiries(&self) -> MutexGuard<'_, HashMap<String, Expiries>> {
+        self.expiries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl<T> Shared<T> {

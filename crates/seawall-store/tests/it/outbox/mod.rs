@@ -181,13 +181,22 @@ async fn messages_without_a_destination_fail_and_are_deleted(site: &Site) {
     let process = site.process(options(), &[("a", receiver.url(""))]);
     process.send(&["removed"], 0..4).await;
     process.wait_for_metric("pending_messages", 4).await;
+    drop(process);
+
+    // The gauges are set after a cleanup, which must not have gone by the wall clock alone.
     site.clock.advance_wall(options().age_max + HOUR);
+    let process = site.process(options(), &[("a", receiver.url(""))]);
+    process.wait_for_metric("pending_messages", 4).await;
+    process.wait_for("removed", 4, 0).await;
+    site.clock.advance_monotonic(2 * HOUR);
     process.wait_for("removed", 0, 4).await;
     drop(process);
 
+    site.clock.advance_wall(options().failed_kept + HOUR);
     let unconfigured = site.process(options(), &[]);
     unconfigured.wait_for_metric("failed_messages", 4).await;
-    site.clock.advance_wall(options().failed_kept + HOUR);
+    unconfigured.wait_for("removed", 0, 4).await;
+    site.clock.advance_monotonic(2 * HOUR);
     unconfigured.wait_for("removed", 0, 0).await;
     assert_eq!(receiver.requests(), []);
 }
