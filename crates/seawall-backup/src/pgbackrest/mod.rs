@@ -121,11 +121,11 @@ impl PgBackRest {
         tip.admit(state.timeline)?;
 
         let now = self.clock.wall();
-        let kind = if is_full { Kind::Full } else { retention::next_kind(&info.backups, now) };
         let stamp = match info.backups.last() {
             Some(last) => last.stamp.next(now, self.config.snapshot_every),
             None => Stamp::trusting(now),
         };
+        let kind = if is_full { Kind::Full } else { retention::next_kind(&info.backups, now, stamp) };
         let args = [
             format!("--type={}", kind.as_str()),
             "--compress-type=zst".to_owned(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use seawall_policy::Wall;
 
+use super::stamp::Stamp;
 use super::{Backup, Info, Kind};
 use crate::catalog::Hold;
 use crate::config::Keep;
@@ -16,26 +17,33 @@ use crate::time::{before, utc_date};
 
 /// What the clocks of two hosts may differ by without one being wrong.
 const SKEW_MAX: Duration = Duration::from_secs(5);
+/// The trusted time after which a full backup is taken even at an untrusted date: twice the usual week.
+const FULL_GAP_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
 
-pub(super) fn next_kind(backups: &[Backup], now: Wall) -> Kind {
+/// The kind of the backup that starts `now` with `stamp`.
+pub(super) fn next_kind(backups: &[Backup], now: Wall, stamp: Stamp) -> Kind {
     // A label must sort last. It is the date of the full backup and then its own, so after a backup with a wrong date
     // only one kind can succeed.
     let is_ahead = |backup: &Backup| before(backup.started, SKEW_MAX) > now;
-    if backups.iter().rfind(|backup| backup.kind == Kind::Full).is_some_and(is_ahead) {
+    let Some(full) = backups.iter().rfind(|backup| backup.kind == Kind::Full) else { return Kind::Full };
+    if is_ahead(full) {
         return Kind::Diff;
     }
     if backups.last().is_some_and(is_ahead) {
         return Kind::Full;
     }
 
+    // If both dates in a label were ahead, neither kind could follow it. So a full backup waits for a trusted date.
+    let trusted = stamp.discount(now);
+    let may_be_full = trusted == now || full.stamp.discount(full.started) <= before(trusted, FULL_GAP_MAX);
+
     let today = utc_date(now);
     let week =
         |date: jiff::civil::Date| (date.iso_week_date().year(), date.iso_week_date().week(), date.month());
-    let last =
-        |is_base: fn(Kind) -> bool| backups.iter().rfind(|b| is_base(b.kind)).map(|b| utc_date(b.started));
-    if last(|kind| kind == Kind::Full).map(week) != Some(week(today)) {
+    let base = backups.iter().rfind(|backup| backup.kind != Kind::Incr).unwrap_or(full);
+    if may_be_full && week(utc_date(full.started)) != week(today) {
         Kind::Full
-    } else if last(|kind| kind != Kind::Incr) != Some(today) {
+    } else if utc_date(base.started) != today {
         Kind::Diff
     } else {
         Kind::Incr
@@ -101,7 +109,6 @@ pub(super) fn wal_retention(backups: &[Backup], label: &str) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::stamp::Stamp;
     use super::super::wal::tests::backup;
     use super::*;
 
@@ -114,7 +121,7 @@ mod tests {
     fn simulate(days: i64, hold: Option<Hold>) -> Info {
         let mut info = Info::default();
         for now in (0..days * 4).map(|step| Wall(START + step * 6 * HOUR)) {
-            let kind = next_kind(&info.backups, now);
+            let kind = next_kind(&info.backups, now, Stamp::trusting(now));
             let prior = info
                 .backups
                 .iter()
@@ -190,7 +197,29 @@ mod tests {
             assert!(
                 plan.expired.iter().all(|backup| backup.kind == Kind::Incr && backup.time.0 <= now.0 - DAY)
             );
-            assert_eq!(next_kind(&info.backups, now), next);
+            assert_eq!(next_kind(&info.backups, now, Stamp::trusting(now)), next);
+        }
+    }
+
+    #[test]
+    fn full_backup_waits_for_a_trusted_date() {
+        use Kind::{Diff, Full, Incr};
+
+        for (case, hours, expected) in [
+            ("ahead for two backups", [0, 960, 961, 3, 4], [Full, Diff, Incr, Full, Incr]),
+            ("ahead for good", [0, 960, 1056, 1152, 1153], [Full, Diff, Diff, Full, Incr]),
+            ("a pause until Monday", [164, 168, 169, 170, 171], [Full, Diff, Incr, Full, Incr]),
+        ] {
+            let mut backups: Vec<Backup> = Vec::new();
+            let kinds = hours.map(|hour: i64| {
+                let now = Wall(START + hour * HOUR);
+                let last = backups.last().map_or(Stamp::trusting(now), |last| last.stamp);
+                let stamp = last.next(now, Duration::from_secs(3600));
+                let kind = next_kind(&backups, now, stamp);
+                backups.push(Backup { kind, started: now, stamp, ..backup(1, 1) });
+                kind
+            });
+            assert_eq!(kinds, expected, "{case}");
         }
     }
 
