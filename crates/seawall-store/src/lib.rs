@@ -100,6 +100,8 @@ pub const SHARD_FORMAT: u32 = sql::schema::FORMAT;
 pub use seawall_log as log;
 #[doc(inline)]
 pub use seawall_objects as objects;
+#[doc(inline)]
+pub use seawall_outbox::Expiry;
 pub use seawall_policy::placement::{hash::hk, spread::Spread};
 
 #[allow(deprecated, reason = "re-exports the deprecated names")]

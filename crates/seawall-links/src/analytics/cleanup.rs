@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use seawall_policy::Wall;
-use seawall_store::{Freshness, Op, ShardSet, Sql, Value};
+use seawall_store::{Expiry, Freshness, Op, ShardSet, Sql, Value};
 
 use super::day_of;
 use super::journal::SALT_HK;
@@ -11,6 +11,7 @@ use super::report::totals;
 use super::schema::{BUCKETS, bucket_hk, link_hk};
 use super::store::{StoreError, Tables};
 
+const DAY_MS: i64 = 24 * 3600 * 1000;
 /// A salt outlives its day by this long, for processes whose clocks are behind.
 const SALT_GRACE_MS: i64 = 5 * 60 * 1000;
 /// No process is expected to repeat a write after this many days.
@@ -20,9 +21,9 @@ const STEP_ROWS: usize = 1000;
 
 const SALTS: Sql = Sql { name: "delete old salts", text: "DELETE FROM analytics_salts WHERE day < $1" };
 const WRITERS: Sql = Sql { name: "forget old writers", text: "DELETE FROM analytics_writers WHERE day < $1" };
-const HAS_EXPIRED: Sql = Sql {
+const OLDEST_EXPIRED: Sql = Sql {
     name: "look for expired statistics",
-    text: "SELECT day FROM analytics_days WHERE hk = $1 AND day < $2 LIMIT 1",
+    text: "SELECT day FROM analytics_days WHERE hk = $1 AND day < $2 ORDER BY day LIMIT 1",
 };
 const EXPIRE: Sql = Sql {
     name: "delete expired statistics",
@@ -48,7 +49,15 @@ const DELETED: Sql = Sql {
 };
 
 /// A day expires once all of it is older than `retention`, unless that is zero.
-pub(super) async fn expire(tables: &Tables, retention: Duration, now: Wall) -> Result<(), StoreError> {
+pub(super) async fn expire(
+    tables: &Tables,
+    retention: Duration,
+    now: Wall,
+    expiry: &mut Expiry,
+) -> Result<(), StoreError> {
+    // The salts go even if this fails.
+    let first_kept = first_kept_day(tables, retention, now, expiry).await;
+
     let day_before = |ms: i64| i64::from(day_of(Wall(now.0.saturating_sub(ms))));
     tables.write(SALT_HK, vec![Op::any(&SALTS, vec![day_before(SALT_GRACE_MS).into()])]).await?;
     for shard in tables.set.iter() {
@@ -56,9 +65,10 @@ pub(super) async fn expire(tables: &Tables, retention: Duration, now: Wall) -> R
             .write(shard.hk_min(), vec![Op::any(&WRITERS, vec![(day_before(0) - WRITER_DAYS).into()])])
             .await?;
     }
-    let first_kept = day_before(retention.as_millis().try_into().unwrap_or(i64::MAX));
-    for hk in (0..BUCKETS).map(bucket_hk).filter(|_| !retention.is_zero()) {
-        while !tables.read(hk, &HAS_EXPIRED, vec![hk.into(), first_kept.into()]).await?.is_empty() {
+
+    let Some(first_kept) = first_kept? else { return Ok(()) };
+    for hk in (0..BUCKETS).map(bucket_hk) {
+        while !tables.read(hk, &OLDEST_EXPIRED, vec![hk.into(), first_kept.into()]).await?.is_empty() {
             tables
                 .write(
                     hk,
@@ -68,6 +78,31 @@ pub(super) async fn expire(tables: &Tables, retention: Duration, now: Wall) -> R
         }
     }
     Ok(())
+}
+
+/// `None` if no day may be deleted yet.
+async fn first_kept_day(
+    tables: &Tables,
+    retention: Duration,
+    now: Wall,
+    expiry: &mut Expiry,
+) -> Result<Option<i64>, StoreError> {
+    if retention.is_zero() {
+        return Ok(None);
+    }
+    let cutoff = Wall(now.0.saturating_sub(retention.as_millis().try_into().unwrap_or(i64::MAX)));
+
+    let mut oldest = i64::from(day_of(cutoff));
+    for hk in (0..BUCKETS).map(bucket_hk) {
+        let rows = tables.read(hk, &OLDEST_EXPIRED, vec![hk.into(), oldest.into()]).await?;
+        if let Some(row) = rows.first() {
+            oldest = row.int(0)?;
+        }
+    }
+
+    let end_of_oldest = Wall((oldest + 1) * DAY_MS - 1);
+    let confirmed = expiry.confirm(Some(end_of_oldest), cutoff, tables.clock.now());
+    Ok(confirmed.map(|cutoff| i64::from(day_of(cutoff))))
 }
 
 /// Deletes a link's rows, but not its clicks that are still in the journal.

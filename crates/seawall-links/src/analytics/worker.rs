@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use seawall_net::host::{End, Fault, Host};
 use seawall_policy::{Mono, Wall};
-use seawall_store::ShardSet;
+use seawall_store::{Expiry, ShardSet};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -107,6 +107,7 @@ impl Worker {
     async fn keep_folding(&self, failing: &Failing, first_hk: i64) {
         let clock = &self.pipeline.clock;
         let (mut next_idle_round, mut recorded, mut last_cleanup) = (Mono(0), 0, None);
+        let mut expiry = Expiry::default();
         loop {
             let round = async {
                 let has_new_clicks =
@@ -117,7 +118,7 @@ impl Worker {
                         next_idle_round = clock.now() + IDLE_ROUND_INTERVAL;
                     }
                 }
-                self.clean_up(&mut last_cleanup).await
+                self.clean_up(&mut last_cleanup, &mut expiry).await
             };
             let result = round.await;
             self.report(failing, &failing.fold, result);
@@ -145,7 +146,7 @@ impl Worker {
     }
 
     /// `last` is when the last full cleanup began.
-    async fn clean_up(&self, last: &mut Option<Wall>) -> Result<(), StoreError> {
+    async fn clean_up(&self, last: &mut Option<Wall>, expiry: &mut Expiry) -> Result<(), StoreError> {
         let (pipeline, now) = (&self.pipeline, self.pipeline.clock.wall());
         let is_due = last.is_none_or(|last| last.0 / CLEANUP_INTERVAL_MS != now.0 / CLEANUP_INTERVAL_MS);
         if !is_due && pipeline.deleted_since.load(Ordering::Relaxed) == i64::MAX {
@@ -153,7 +154,7 @@ impl Worker {
         }
         let tables = pipeline.store.tables().await?;
         if is_due {
-            cleanup::expire(&tables, self.retention, now).await?;
+            cleanup::expire(&tables, self.retention, now, expiry).await?;
             pipeline.on_delete(last.map_or(now.0 - DELETED_AT_START_MS, |last| last.0 - DELETED_OVERLAP_MS));
             *last = Some(now);
         }

@@ -270,7 +270,10 @@ async fn check_deletion(server: Option<Server>) {
     wait_for_rows([1, 1, 0, 0]).await;
     click(p.addr, kept, FIREFOX).await;
     assert_eq!(stats_with(p.addr, kept, 2).await["visitors"], 2);
+    // The first day is then an hour overdue. It stays until as long has passed on the monotonic clock.
     clock.advance_wall(3 * DAY);
+    wait_for_rows([1, 2, 0, 0]).await;
+    clock.advance(DAY / 12);
     wait_for_rows([1, 1, 0, 0]).await;
     let stats = stats_with(p.addr, kept, 1).await;
     assert_eq!([&stats["total_clicks"], &stats["clicks"]], [2, 1]);
