@@ -13,7 +13,7 @@ const WAIT_MAX: Duration = Duration::from_secs(12 * 3600);
 
 /// Delays one age limit on one group of rows by as long as the oldest is overdue, up to 12 hours.
 #[derive(Debug, Default)]
-pub struct Expiry(Option<Overdue>);
+pub struct ExpiryDelay(Option<Overdue>);
 
 /// When a row was first found to be older than the cutoff.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ struct Overdue {
     found_at: Mono,
 }
 
-impl Expiry {
+impl ExpiryDelay {
     /// The time before which rows may expire now, if any may. Call it at every cleanup, with the time of the oldest row
     /// and the cutoff by the wall clock.
     pub fn confirm(&mut self, oldest: Option<Wall>, cutoff: Wall, now: Mono) -> Option<Wall> {
@@ -55,7 +55,7 @@ mod tests {
             ("ahead twice", [(0, 0, 960), (1, 0, -70), (20, 0, 980)], None),
             ("ahead while rows come and go", [(0, 0, 960), (12, 12, 972), (24, 24, 984)], None),
         ] {
-            let mut expiry = Expiry::default();
+            let mut expiry = ExpiryDelay::default();
             let confirmed = cleanups.map(|(uptime, oldest, cutoff): (u64, i64, i64)| {
                 expiry.confirm(Some(wall(oldest)), wall(cutoff), Mono(0) + Duration::from_secs(uptime * 3600))
             });

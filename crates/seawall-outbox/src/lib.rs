@@ -27,7 +27,7 @@ mod worker;
 
 pub use address::is_private_address;
 pub use endpoint::Endpoint;
-pub use expiry::Expiry;
+pub use expiry::ExpiryDelay;
 pub use message::{Attempt, Backlog, Failure, Message, Sender};
 pub use options::Options;
 pub use receiver::{Receiver, http_url};

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use crate::metrics::Metrics;
 use crate::throttle::Throttles;
-use crate::{Expiry, Options, Sender};
+use crate::{ExpiryDelay, Options, Sender};
 
 pub(crate) struct Shared<T> {
     pub(crate) options: Options,
@@ -36,8 +36,8 @@ pub(crate) struct Queue<T> {
 /// The state of one destination's age limits.
 #[derive(Default)]
 pub(crate) struct Expiries {
-    pub(crate) pending: Expiry,
-    pub(crate) failed: Expiry,
+    pub(crate) pending: ExpiryDelay,
+    pub(crate) failed: ExpiryDelay,
 }
 
 impl<T> Queue<T> {

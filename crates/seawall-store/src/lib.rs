@@ -101,7 +101,7 @@ pub use seawall_log as log;
 #[doc(inline)]
 pub use seawall_objects as objects;
 #[doc(inline)]
-pub use seawall_outbox::Expiry;
+pub use seawall_outbox::ExpiryDelay;
 pub use seawall_policy::placement::{hash::hk, spread::Spread};
 
 #[allow(deprecated, reason = "re-exports the deprecated names")]

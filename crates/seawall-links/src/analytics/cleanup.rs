@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use seawall_policy::Wall;
-use seawall_store::{Expiry, Freshness, Op, ShardSet, Sql, Value};
+use seawall_store::{ExpiryDelay, Freshness, Op, ShardSet, Sql, Value};
 
 use super::day_of;
 use super::journal::SALT_HK;
@@ -53,7 +53,7 @@ pub(super) async fn expire(
     tables: &Tables,
     retention: Duration,
     now: Wall,
-    expiry: &mut Expiry,
+    expiry: &mut ExpiryDelay,
 ) -> Result<(), StoreError> {
     // The salts go even if this fails.
     let first_kept = first_kept_day(tables, retention, now, expiry).await;
@@ -85,7 +85,7 @@ async fn first_kept_day(
     tables: &Tables,
     retention: Duration,
     now: Wall,
-    expiry: &mut Expiry,
+    expiry: &mut ExpiryDelay,
 ) -> Result<Option<i64>, StoreError> {
     if retention.is_zero() {
         return Ok(None);

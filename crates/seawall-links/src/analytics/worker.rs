@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use seawall_net::host::{End, Fault, Host};
 use seawall_policy::{Mono, Wall};
-use seawall_store::{Expiry, ShardSet};
+use seawall_store::{ExpiryDelay, ShardSet};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -107,7 +107,7 @@ impl Worker {
     async fn keep_folding(&self, failing: &Failing, first_hk: i64) {
         let clock = &self.pipeline.clock;
         let (mut next_idle_round, mut recorded, mut last_cleanup) = (Mono(0), 0, None);
-        let mut expiry = Expiry::default();
+        let mut expiry = ExpiryDelay::default();
         loop {
             let round = async {
                 let has_new_clicks =
@@ -146,7 +146,7 @@ impl Worker {
     }
 
     /// `last` is when the last full cleanup began.
-    async fn clean_up(&self, last: &mut Option<Wall>, expiry: &mut Expiry) -> Result<(), StoreError> {
+    async fn clean_up(&self, last: &mut Option<Wall>, expiry: &mut ExpiryDelay) -> Result<(), StoreError> {
         let (pipeline, now) = (&self.pipeline, self.pipeline.clock.wall());
         let is_due = last.is_none_or(|last| last.0 / CLEANUP_INTERVAL_MS != now.0 / CLEANUP_INTERVAL_MS);
         if !is_due && pipeline.deleted_since.load(Ordering::Relaxed) == i64::MAX {
