@@ -37,6 +37,8 @@ const READ_BYTES: usize = 4096;
 const HEADERS_MAX: usize = 48;
 /// A response body up to this size is copied into a buffer, which keeps its size.
 const BODY_BYTES_MAX: usize = 4096;
+/// Holds a small response, so that a new buffer does not grow step by step.
+const OUTPUT_BYTES: usize = 1024;
 
 /// Whether the request is of the kind that this module reads.
 pub(super) fn is_simple<B>(request: &Request<B>) -> bool {
@@ -210,6 +212,8 @@ fn encodable_len(response: &Response<Body>) -> Option<u64> {
 }
 
 fn encode(head: &Parts, body_len: u64, date: &[u8], output: &mut Vec<u8>) {
+    output.reserve(OUTPUT_BYTES);
+
     let (code, reason) = (head.status.as_str(), head.status.canonical_reason().unwrap_or_default());
     extend(output, [b"HTTP/1.1 ", code.as_bytes(), b" ", reason.as_bytes()]);
     for (name, value) in head.headers.iter().filter(|(name, _)| **name != CONTENT_LENGTH) {
