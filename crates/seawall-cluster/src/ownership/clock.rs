@@ -18,6 +18,8 @@ pub(super) struct ClusterClock {
     offset: AtomicI64,
     /// The result of the last vote with others, which outlasts them. It is [`ALONE`] before the first.
     last_agreed: AtomicI64,
+    /// This host's offset in that vote.
+    last_own: AtomicI64,
 }
 
 /// Another process's clock.
@@ -43,7 +45,12 @@ pub(super) fn agree(a: i64, b: i64) -> bool {
 
 impl ClusterClock {
     pub(super) fn new(host: Arc<dyn Clock>) -> ClusterClock {
-        ClusterClock { host, offset: AtomicI64::new(ALONE), last_agreed: AtomicI64::new(ALONE) }
+        ClusterClock {
+            host,
+            offset: AtomicI64::new(ALONE),
+            last_agreed: AtomicI64::new(ALONE),
+            last_own: AtomicI64::new(ALONE),
+        }
     }
 
     pub(super) fn own_offset(&self) -> i64 {
@@ -62,10 +69,16 @@ impl ClusterClock {
     /// Takes the median of this host's offset and the others'. In a tie, the time that the cluster had wins. A process
     /// that has just started learns it from one that was there before.
     pub(super) fn vote(&self, votes: &[Vote]) {
-        if votes.is_empty() {
-            return self.offset.store(ALONE, Ordering::Relaxed);
-        }
         let own = self.own_offset();
+        if votes.is_empty() {
+            // The others' departure does not make an outvoted clock right. Setting it may.
+            let is_still_wrong = self.is_outvoted() && agree(own, self.last_own.load(Ordering::Relaxed));
+            if !is_still_wrong {
+                self.offset.store(ALONE, Ordering::Relaxed);
+            }
+            return;
+        }
+
         let senior = votes.iter().find(|vote| vote.is_senior).map(|vote| vote.offset);
         let previous = self.last_agreed().or(senior).unwrap_or(own);
 
@@ -78,6 +91,7 @@ impl ClusterClock {
         let agreed = if is_lower { lower } else { upper };
         self.offset.store(agreed, Ordering::Relaxed);
         self.last_agreed.store(agreed, Ordering::Relaxed);
+        self.last_own.store(own, Ordering::Relaxed);
     }
 }
 

@@ -147,6 +147,8 @@ async fn pair_keeps_its_time_when_either_process_starts_and_one_clock_is_wrong()
 
     a.ownership.resign().await;
     settle(&[&b], is_complete).await;
+    assert!(is_right(&b), "alone, it keeps the time");
+
     let c = store.join_with("c", right.clone()).await;
     settle(&[&b, &c], is_complete).await;
     eventually("the outvoted clock still loses", async || is_right(&b) && is_right(&c)).await;
