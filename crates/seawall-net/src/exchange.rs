@@ -10,6 +10,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
@@ -186,7 +187,9 @@ pub(crate) fn recycle_headers(mut headers: HeaderMap) {
 
 impl From<InlineResponse> for Response {
     fn from(out: InlineResponse) -> Response {
-        let mut response = Response::new(out.body.into());
+        // Only `Body::empty` needs no allocation.
+        let body = if out.body.is_empty() { Body::empty() } else { Body::from(out.body) };
+        let mut response = Response::new(body);
         *response.status_mut() = out.status;
         *response.headers_mut() = out.headers;
         response

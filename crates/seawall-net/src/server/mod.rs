@@ -11,6 +11,7 @@ mod guard;
 mod handoff;
 mod handshake;
 mod head;
+mod header_name;
 mod metrics;
 mod pace;
 mod parse_errors;

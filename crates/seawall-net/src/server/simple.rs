@@ -19,7 +19,7 @@ use axum::body::{Body, to_bytes};
 use bytes::{Buf, Bytes, BytesMut};
 use http::header::{CONNECTION, CONTENT_LENGTH, DATE, EXPECT, TRANSFER_ENCODING, UPGRADE};
 use http::response::Parts;
-use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use seawall_policy::{Clock, Mono};
@@ -28,7 +28,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Sleep, sleep};
 
 use super::handoff::Socket;
-use super::{Port, Remote, UpgradeSlot, serve_http};
+use super::{Port, Remote, UpgradeSlot, header_name, serve_http};
 use crate::exchange::{Exchange, recycle_headers};
 use crate::transport::Stream;
 
@@ -196,7 +196,7 @@ pub fn parse(input: &Bytes, request: &mut Request<Body>) -> Option<usize> {
     *request.uri_mut() = Uri::from_maybe_shared(input.slice_ref(head.path?.as_bytes())).ok()?;
     let headers = request.headers_mut();
     for header in &*head.headers {
-        let name = HeaderName::from_bytes(header.name.as_bytes()).ok()?;
+        let name = header_name::parse(header.name)?;
         headers.append(name, HeaderValue::from_maybe_shared(input.slice_ref(header.value)).ok()?);
     }
     is_simple(request).then_some(len)
