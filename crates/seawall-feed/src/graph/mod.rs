@@ -311,6 +311,7 @@ impl Graph {
         let failed = |outcome, is_sent| Err(AttemptError { outcome, is_sent, retry_after: None });
         let result = tokio::select! {
             sent = timeout(time_limit, follower.send(class, pipeline)) => match sent {
+                Ok(Ok(response)) if !response.may_have_error() => Ok(response),
                 Ok(Ok(response)) => {
                     find_transient_error(response.values(), pipeline.len(), required).map_or(Ok(response), Err)
                 }

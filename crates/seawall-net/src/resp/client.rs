@@ -39,6 +39,8 @@ const QUEUE_MAX: usize = 1_024;
 /// The writer stops adding queued pipelines to a write once it reaches this size.
 const WRITE_MAX: usize = 64 << 10;
 const READ_CAPACITY: usize = 16 << 10;
+/// Room for about three short commands. Growing to this size from nothing takes five reallocations.
+const PIPELINE_CAPACITY: usize = 256;
 /// Read timeout while a reply is pending. A silent peer is detected after one to two of these periods.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of the replies to one pipeline.
@@ -57,7 +59,7 @@ impl Pipeline {
     /// Creates an empty pipeline.
     #[must_use]
     pub fn new() -> Pipeline {
-        Pipeline::default()
+        Pipeline { bytes: Vec::with_capacity(PIPELINE_CAPACITY), commands: 0 }
     }
 
     /// Starts a command with `arg_count` arguments, including its name. Exactly that many must be appended
@@ -121,6 +123,12 @@ impl PipelineReplies {
     #[must_use]
     pub fn values(&self) -> Replies<'_> {
         Replies::new(&self.0)
+    }
+
+    /// Returns false only if no reply is an error. Much cheaper than parsing the replies.
+    #[must_use]
+    pub fn may_have_error(&self) -> bool {
+        self.0.contains(&b'-')
     }
 }
 
@@ -408,6 +416,15 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+
+    #[test]
+    fn error_in_any_position_is_noticed_without_parsing() {
+        for (replies, expected) in
+            [("+OK\r\n*1\r\n:7\r\n", false), ("-LATE\r\n:7\r\n", true), ("*1\r\n:7\r\n-LOADING\r\n", true)]
+        {
+            assert_eq!(PipelineReplies(Bytes::from(replies)).may_have_error(), expected, "{replies}");
+        }
+    }
 
     #[tokio::test]
     async fn read_timeout_ignores_idle_time_and_detects_silent_peer() {
