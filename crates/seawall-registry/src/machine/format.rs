@@ -9,9 +9,18 @@ pub(crate) const FORMAT: u8 = 2;
 /// The legacy format: the same structures as JSON.
 pub(crate) const FORMAT_JSON: u8 = 1;
 
+/// Space reserved for field names and numbers.
+const FIELDS_BYTES: usize = 64;
+
 #[must_use]
 pub fn encode(command: &Command) -> Bytes {
-    let mut bytes = vec![FORMAT];
+    let payload = match command {
+        Command::Put { key, value, .. } => key.len() + value.len(),
+        _ => 0,
+    };
+    let mut bytes = Vec::with_capacity(FIELDS_BYTES + payload);
+    bytes.push(FORMAT);
+
     // Writing to memory cannot fail, and all our types have a known length.
     rmp_serde::encode::write_named(&mut bytes, command).expect("commands are always serializable");
     bytes.into()

@@ -141,7 +141,7 @@ impl Kv {
             return Reply::Conflict;
         }
         let lock = old.map_or((0, None), |old| (old.lock_index, old.session.clone()));
-        self.store(index, (key, value, flags), lock, effects);
+        self.store(index, (key, value, flags), old.cloned(), lock, effects);
         Reply::Done
     }
 
@@ -160,7 +160,7 @@ impl Kv {
             Some(_) => return Reply::Conflict,
             None => lock_index + 1,
         };
-        self.store(index, (key, value, flags), (lock_index, Some(session.to_owned())), effects);
+        self.store(index, (key, value, flags), old.cloned(), (lock_index, Some(session.to_owned())), effects);
         Reply::Done
     }
 
@@ -174,7 +174,7 @@ impl Kv {
     ) -> Reply {
         let old = self.entries.get(key).filter(|old| old.session.as_deref() == Some(session));
         let Some(lock_index) = old.map(|old| old.lock_index) else { return Reply::Conflict };
-        self.store(index, (key, value, flags), (lock_index, None), effects);
+        self.store(index, (key, value, flags), old.cloned(), (lock_index, None), effects);
         Reply::Done
     }
 
@@ -194,7 +194,8 @@ impl Kv {
         for key in &keys {
             match (behavior, self.entries.get(key).cloned()) {
                 (Behavior::Release, Some(old)) => {
-                    self.store(index, (key, &old.value, old.flags), (old.lock_index, None), effects);
+                    let lock = (old.lock_index, None);
+                    self.store(index, (key, &old.value, old.flags), Some(old.clone()), lock, effects);
                 }
                 _ => drop(self.delete(index, key, None, effects)),
             }
@@ -238,22 +239,24 @@ impl Kv {
         self.entries.insert(key.into(), Shared::new(copy));
     }
 
+    /// `old` is the key's current entry.
     fn store(
         &mut self,
         index: u64,
         (key, value, flags): KeyWrite<'_>,
+        old: Option<Shared<Entry>>,
         (lock_index, session): (u64, Option<String>),
         effects: &mut Effects,
     ) {
-        let old = self.entries.get(key);
+        let old = old.as_deref();
         // An identical write does not change the index or wake watchers.
         let is_same = |old: &Entry| old.flags == flags && old.value == value && old.session == session;
-        if old.is_some_and(|old| is_same(old)) {
+        if old.is_some_and(is_same) {
             return;
         }
         let created = old.map_or(index, |entry| entry.created);
-        if let Some(old) = old.cloned() {
-            self.discount(key, &old);
+        if let Some(old) = old {
+            self.discount(key, old);
         }
         self.tombstones.remove(key);
         self.bytes += (key.len() + value.len()) as u64;
