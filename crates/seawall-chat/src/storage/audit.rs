@@ -121,9 +121,21 @@ impl Storage {
         self.read(sql, hk_guild(guild), args).await?.rows.iter().map(parse).collect()
     }
 
+    /// When the oldest entry expired, if it has at `now`.
+    pub(crate) async fn first_audit_expiry(&self, now: Wall) -> Result<Option<Wall>, StorageError> {
+        let cutoff = Id::at(Wall(now.0 - RETENTION_MS));
+        let rows = self.merged(&EXPIRED, vec![cutoff.into()], 1).await?;
+        let Some(oldest) = rows.first() else { return Ok(None) };
+        Ok(Some(Wall(id(oldest, 0)?.time().0 + RETENTION_MS)))
+    }
+
     /// The writes that delete the `max` oldest expired entries, each with its `hk`.
-    pub(crate) async fn expired_audit_entries(&self, max: usize) -> Result<Vec<(i64, Op)>, StorageError> {
-        let cutoff = Id::at(Wall(self.now().0 - RETENTION_MS));
+    pub(crate) async fn expired_audit_entries(
+        &self,
+        now: Wall,
+        max: usize,
+    ) -> Result<Vec<(i64, Op)>, StorageError> {
+        let cutoff = Id::at(Wall(now.0 - RETENTION_MS));
 
         let mut newest = BTreeMap::new();
         for row in &self.merged(&EXPIRED, vec![cutoff.into()], max).await? {

@@ -19,6 +19,11 @@ const DUE: Sql = Sql {
     text: "SELECT due_at, id, days, version, swept_at FROM chat_retention
            WHERE is_guild = $1 AND due_at <= $2 ORDER BY due_at LIMIT $3",
 };
+const DUE_AFTER: Sql = Sql {
+    name: "the retention policies that are due after a time",
+    text: "SELECT due_at, id, days, version, swept_at FROM chat_retention
+           WHERE is_guild = $1 AND due_at > $2 ORDER BY due_at LIMIT $3",
+};
 const WITH_DAYS: Sql = Sql {
     name: "the accounts with one retention period",
     text: "SELECT due_at, id, days, version, swept_at FROM chat_retention
@@ -63,6 +68,11 @@ impl Retention {
     #[must_use]
     pub fn cutoff(&self, now: Wall) -> Id {
         Id::at(Wall(now.0 - i64::from(self.days) * DAY_MS))
+    }
+
+    /// When the policy was last applied, or else when it was set.
+    pub(crate) fn pending_since(&self) -> Wall {
+        if self.swept_at == Wall(0) { self.version.time() } else { self.swept_at }
     }
 }
 
@@ -109,6 +119,16 @@ impl Storage {
     /// The policies of at most `max` guilds that are due, the longest waiting first.
     pub(crate) async fn guilds_due(&self, max: usize) -> Result<Vec<Retention>, StorageError> {
         self.merged(&DUE, vec![true.into(), self.now().0.into()], max).await?.iter().map(parse).collect()
+    }
+
+    /// At most `max` policies, of guilds or of accounts, that are due after `time`.
+    pub(crate) async fn policies_due_after(
+        &self,
+        is_guild: bool,
+        time: Wall,
+        max: usize,
+    ) -> Result<Vec<Retention>, StorageError> {
+        self.merged(&DUE_AFTER, vec![is_guild.into(), time.0.into()], max).await?.iter().map(parse).collect()
     }
 
     /// If an account's policy is due, those of at most `max` accounts with the same period, which one sweep serves.

@@ -12,6 +12,9 @@ use crate::gateway_support::{ALL_INTENTS, Client, TestUser};
 use crate::rest_support::{Account, Chat, Fixture, fixture, host, no_limits, setup, start, text};
 
 const DAY: Duration = Duration::from_secs(86_400);
+const ALMOST_A_DAY: Duration = Duration::from_secs(86_400 - 1800);
+/// Long enough for a policy to be due again, and too short to be taken for a wrong clock.
+const NEXT_SWEEP: Duration = Duration::from_secs(5400);
 const THUMBS_UP: &str = "%F0%9F%91%8D";
 
 async fn setup_with_clock() -> (Chat, Fixture, Arc<TestClock>) {
@@ -71,7 +74,7 @@ async fn expired_messages_leave_history_pins_replies_search_and_clients() {
     clock.advance_wall(DAY * 2);
     let reply = json!({ "content": "reply", "message_reference": { "message_id": old[0] } });
     let reply = text(&chat.post(&messages, owner, reply).await.ok()["id"]);
-    clock.advance_wall(DAY * 6);
+    clock.advance_wall(DAY * 6 + ALMOST_A_DAY);
 
     let mut client = session(&chat, &f.member).await;
     let policy = format!("/guilds/{}/retention", f.guild);
@@ -92,7 +95,7 @@ async fn expired_messages_leave_history_pins_replies_search_and_clients() {
 
     // The policy stays in force. Setting any other one wakes the job, which would otherwise take a minute.
     chat.send(&f.general, owner, "recent").await;
-    clock.advance_wall(DAY * 2);
+    clock.advance_wall(NEXT_SWEEP);
     set_days(&chat, "/users/@me/retention", &f.outsider, Value::Null).await;
     wait_for_history(&chat, &f.general, &f.owner, &["recent"]).await;
 }
@@ -100,11 +103,11 @@ async fn expired_messages_leave_history_pins_replies_search_and_clients() {
 #[tokio::test]
 async fn shortest_policy_wins_and_an_accounts_follows_it_into_dms_and_former_guilds() {
     let (chat, f, clock) = setup_with_clock().await;
-    for (age, wait) in [("old", 20), ("middle", 9), ("new", 1)] {
+    for (age, wait) in [("old", DAY * 20), ("middle", DAY * 9), ("new", DAY * 4 + ALMOST_A_DAY)] {
         chat.send(&f.general, &f.owner.token, &format!("owner {age}")).await;
         chat.send(&f.general, &f.member.token, &format!("member {age}")).await;
         chat.send(&f.direct, &f.member.token, age).await;
-        clock.advance_wall(DAY * wait);
+        clock.advance_wall(wait);
     }
     chat.delete(&format!("/users/@me/guilds/{}", f.guild), &f.member.token).await.ok();
     let mut client = session(&chat, &f.member).await;
@@ -116,9 +119,49 @@ async fn shortest_policy_wins_and_an_accounts_follows_it_into_dms_and_former_gui
     assert_eq!(client.next_dispatch("MESSAGE_DELETE").await["channel_id"], f.direct);
 
     // A later sweep continues where this one ended.
-    clock.advance_wall(DAY * 5);
+    clock.advance_wall(NEXT_SWEEP);
     set_days(&chat, "/users/@me/retention", &f.outsider, Value::Null).await;
     wait_for_history(&chat, &f.general, &f.owner, &["owner middle", "owner new"]).await;
+}
+
+#[tokio::test]
+async fn policies_wait_while_the_clock_is_ahead_and_apply_after_its_correction() {
+    const OWN_POLICY: &str = "/users/@me/retention";
+    let (chat, f, clock) = setup_with_clock().await;
+    let marker = async || {
+        let body = json!({ "name": "marker" });
+        let guild = text(&chat.post("/guilds", &f.outsider.token, body.clone()).await.ok()["id"]);
+        let path = format!("/guilds/{guild}/channels");
+        let channel = text(&chat.post(&path, &f.outsider.token, body).await.ok()["id"]);
+        chat.send(&channel, &f.outsider.token, "marker").await;
+        (guild, channel)
+    };
+    let (other_guild, guild_marker) = marker().await;
+    let (_, account_marker) = marker().await;
+
+    chat.send(&f.general, &f.owner.token, "young").await;
+    chat.send(&f.direct, &f.member.token, "young").await;
+    clock.advance_wall(ALMOST_A_DAY);
+    set_days(&chat, &format!("/guilds/{}/retention", f.guild), &f.owner, 1.into()).await;
+    set_days(&chat, OWN_POLICY, &f.member, 1.into()).await;
+
+    // A new policy queues behind those that are due, so each job has seen them once its marker is gone.
+    clock.advance_wall(DAY * 46);
+    set_days(&chat, &format!("/guilds/{other_guild}/retention"), &f.outsider, 2.into()).await;
+    wait_for_history(&chat, &guild_marker, &f.outsider, &[]).await;
+    set_days(&chat, OWN_POLICY, &f.outsider, 2.into()).await;
+    wait_for_history(&chat, &account_marker, &f.outsider, &[]).await;
+    for channel in [&f.general, &f.direct] {
+        wait_for_history(&chat, channel, &f.member, &["young"]).await;
+    }
+    let log = chat.get(&format!("/guilds/{}/audit-logs", f.guild), &f.owner.token).await.ok();
+    assert!(!log["audit_log_entries"].as_array().unwrap().is_empty());
+
+    clock.rewind_wall((DAY * 46).saturating_sub(NEXT_SWEEP));
+    set_days(&chat, OWN_POLICY, &f.owner, Value::Null).await;
+    for channel in [&f.general, &f.direct] {
+        wait_for_history(&chat, channel, &f.member, &[]).await;
+    }
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@
 //! Jobs only find what to delete. The actor deletes it, so its state stays current, and clients and the search index
 //! learn of it from the usual events. Every step may be repeated, so a new owner continues from the saved progress.
 
+mod clock_guard;
 mod erasure;
 mod expiry;
 mod history;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use seawall_policy::Mono;
 use seawall_store::Op;
 
+use self::clock_guard::ClockGuard;
 pub(crate) use self::erasure::deletion_json;
 pub(crate) use self::history::HistoryJob;
 pub(super) use self::history::watch_for_tier;
@@ -116,15 +118,16 @@ impl Job {
     async fn run(mut self, kind: JobKind) {
         let (mut wake, mut backoff) = (self.term.cleanup_wake.subscribe(), BACKOFF_MIN);
         let idle = if matches!(kind, JobKind::Leftovers) { leftovers::CHECK_INTERVAL } else { IDLE_INTERVAL };
+        let mut guard = ClockGuard::new(self.term.clock.wall(), self.term.clock.now());
         loop {
             wake.mark_unchanged();
             self.working_since = self.term.clock.now();
             let had_work = match kind {
                 JobKind::Erasure => erasure::run(&mut self).await,
-                JobKind::Expiry => expiry::run(&mut self).await,
+                JobKind::Expiry => expiry::run(&mut self, &mut guard).await,
                 JobKind::Leftovers => leftovers::run(&mut self).await,
-                JobKind::GuildRetention => retention::run_guilds(&mut self).await,
-                JobKind::AccountRetention => retention::run_accounts(&mut self).await,
+                JobKind::GuildRetention => retention::run_guilds(&mut self, &mut guard).await,
+                JobKind::AccountRetention => retention::run_accounts(&mut self, &mut guard).await,
             };
             match had_work {
                 Ok(true) => backoff = BACKOFF_MIN,

@@ -170,7 +170,8 @@ async fn entries_expire_after_45_days_and_own_departures_have_none() {
     chat.delete(&format!("/users/@me/guilds/{}", f.guild), &person.token).await.ok();
     assert_eq!(logged().await, "[25,30,20,10,28]");
 
-    guild.pass(44 * DAY_MINUTES).await;
+    // Entries that are hours overdue would wait for the monotonic clock.
+    guild.pass(43 * DAY_MINUTES + 30).await;
     eventually("the older entries are deleted", async || logged().await == "[25,30]").await;
     assert_eq!(
         chat.get(&format!("{path}?action_type=ban"), &f.owner.token).await.json()["code"],
