@@ -8,7 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use seawall_net::host::Host;
-use seawall_policy::Wall;
+use seawall_policy::{Mono, Wall};
+use seawall_store::ExpiryDelay;
 
 use super::api::AuditEntry;
 use super::directory::{Directory, if_found, replace};
@@ -83,14 +84,15 @@ pub(super) fn tail(dir: &Path, limit: usize) -> io::Result<Vec<AuditEntry>> {
     Ok(entries)
 }
 
-/// Deletes the entries older than `days`, at start and then every hour. With 0 it deletes none.
+/// Deletes the entries older than `days` every hour, after an [`ExpiryDelay`]. With 0 it deletes none.
 pub(super) async fn expire(directory: Directory, days: u32, host: Host) {
     if days == 0 {
         return;
     }
+    let mut delay = ExpiryDelay::default();
     loop {
         let cutoff = Wall(host.clock.wall().0 - i64::from(days) * DAY_MS);
-        if let Err(error) = prune_all(&directory, cutoff).await {
+        if let Err(error) = prune_all(&directory, &mut delay, cutoff, host.clock.now()).await {
             tracing::warn!(error, "cannot delete old entries of the audit log");
         }
         if !host.tasks.sleep(PRUNE_INTERVAL).await {
@@ -99,7 +101,15 @@ pub(super) async fn expire(directory: Directory, days: u32, host: Host) {
     }
 }
 
-async fn prune_all(directory: &Directory, cutoff: Wall) -> Result<(), String> {
+async fn prune_all(
+    directory: &Directory,
+    delay: &mut ExpiryDelay,
+    cutoff: Wall,
+    now: Mono,
+) -> Result<(), String> {
+    let oldest = directory.read(oldest_time).await?;
+    let Some(cutoff) = delay.confirm(oldest, cutoff, now) else { return Ok(()) };
+
     for name in directory.read(files).await? {
         // Look first without the lock, and then take it for one file, so that changes never wait long.
         let seen = name.clone();
@@ -108,6 +118,18 @@ async fn prune_all(directory: &Directory, cutoff: Wall) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// The earliest time of any entry. It need not be the first one's, because the clock may have stepped back.
+fn oldest_time(dir: &Path) -> io::Result<Option<Wall>> {
+    let mut oldest: Option<Wall> = None;
+    for name in files(dir)? {
+        let bytes = if_found(fs::read(dir.join(name)))?.unwrap_or_default();
+        let lines = bytes.split(|byte| *byte == b'\n');
+        let entries = lines.filter_map(|line| serde_json::from_slice::<AuditEntry>(line).ok());
+        oldest = entries.map(|entry| Wall(entry.time_ms)).chain(oldest).min();
+    }
+    Ok(oldest)
 }
 
 /// Removes a file's expired entries atomically. Needs the lock.
@@ -171,11 +193,18 @@ mod tests {
         for (days, size) in [(200, BYTES_MAX), (91, 1), (89, 1), (92, BYTES_MAX), (95, 1), (0, 1)] {
             add(dir, ago(days), size);
         }
+        // With 0 it returns, although the system still runs.
+        expire(directory.clone(), 0, host.clone()).await;
         // A stopping system still makes its first pass.
         host.tasks.stop(Duration::ZERO);
-        expire(directory.clone(), 0, host.clone()).await;
-        assert_eq!(times(dir, 9).len(), 6);
-        expire(directory, 90, host).await;
+        expire(directory.clone(), 90, host).await;
+        assert_eq!(times(dir, 9).len(), 6, "the wall clock alone deletes nothing");
+
+        let mut delay = ExpiryDelay::default();
+        for hours in [0, 12] {
+            let uptime = Mono(0) + Duration::from_secs(hours * 3600);
+            prune_all(&directory, &mut delay, Wall(ago(90)), uptime).await.unwrap();
+        }
         assert_eq!(times(dir, 9), [ago(89), ago(0)]);
         assert_eq!(files(dir).unwrap(), ["audit.2.jsonl", CURRENT]);
     }
