@@ -33,8 +33,9 @@ const LIFETIME: Duration = Duration::from_secs(90);
 /// Lets clients finish the requests that they began with the former CA.
 const DRAIN: Duration = Duration::from_secs(2);
 /// `--force` alone fails no request: each host drains for long enough that the one before it is back.
+/// The pause outlasts both attempts of a client, which a quick restart would serve.
 const STOP_WITHOUT_DRAINING: &str = "mkdir -p /run/systemd/system/seawall.service.d
-    printf '%s\\n' '[Service]' KillSignal=SIGKILL >/run/systemd/system/seawall.service.d/kill.conf
+    printf '%s\\n' '[Service]' KillSignal=SIGKILL 'ExecStartPre=sleep 25' >/run/systemd/system/seawall.service.d/kill.conf
     systemctl daemon-reload";
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
@@ -69,7 +70,13 @@ fn run(ctx: &RunContext) -> Result<Repeat, DrillError> {
         Kind::Action(Action::Rotate(_)) => drains,
         _ => drains && revokes,
     });
-    play(ctx, &SCENARIO, schedule, Lifecycle { drains, revokes, ..Lifecycle::default() })
+
+    let mut ctx = ctx.clone();
+    if !drains {
+        // The other hosts would take a killed one's ranges before any request fails.
+        ctx.options.failpoint = Some("no-takeover".to_owned());
+    }
+    play(&ctx, &SCENARIO, schedule, Lifecycle { drains, revokes, ..Lifecycle::default() })
 }
 
 #[derive(Default)]
