@@ -11,7 +11,7 @@ use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
-use super::fixture::{Fixture, assert_refused, text_of};
+use super::fixture::{DAY_MINUTES, Fixture, assert_refused, text_of};
 use super::items::{FEED_USER, Kind, call, field, ok};
 use crate::compat::log_in;
 use crate::harness::{Site, assert_contains, binary, eventually, http_get, json_of, seawall, stdout_of};
@@ -68,6 +68,11 @@ fn deleted_shard_is_reported_and_a_refused_start_takes_no_backup() {
 fn opened_copy_keeps_expired_messages_and_contacts_nothing() {
     needs!(FAKETIME, REDIS);
     let mut fixture = Fixture::new();
+
+    // The policy is set shortly before the messages expire. After a longer gap, any process would wait before deleting.
+    fixture.stop();
+    fixture.clock_minutes = DAY_MINUTES - 40;
+    fixture.start(&[]);
     let retention = format!("/api/admin/guilds/{}/retention", fixture.author.guild);
     ok(call(fixture.site.chat, "PUT", &retention, "", &json!({"days": 1})));
     let service =
@@ -85,7 +90,7 @@ fn opened_copy_keeps_expired_messages_and_contacts_nothing() {
     let stored = list();
     let requests = fixture.receiver.requests().len();
 
-    fixture.clock_days = 2;
+    fixture.clock_minutes = DAY_MINUTES + 40;
     let mut copy = fixture.open(&[
         &format!("--set=links.redis.url=redis://{links}"),
         &format!("--set=store.url=postgres://seawall@{links}/live"),

@@ -18,7 +18,7 @@ use crate::harness::{
     Site, UpProcess, binary, eventually, http_get, json_of, request, seawall, trimmed_stdout,
 };
 
-pub(super) const DAY_SECONDS: i64 = 86_400;
+pub(super) const DAY_MINUTES: i64 = 24 * 60;
 
 /// The tables that may be empty in a stopped installation. Every other one needs a row from [`Fixture::fill`].
 const TRANSIENT: &[&str] = &[
@@ -69,7 +69,7 @@ pub(super) struct Fixture {
     pub(super) items: Vec<Item>,
     pub(super) model: Model,
     /// How far the clock of the processes that start from now on is ahead.
-    pub(super) clock_days: i64,
+    pub(super) clock_minutes: i64,
 }
 
 impl Fixture {
@@ -99,7 +99,7 @@ impl Fixture {
             author: Author::default(),
             items: Vec::new(),
             model: Model::new(),
-            clock_days: 0,
+            clock_minutes: 0,
         };
         fixture.start(&[]);
         fixture.fill();
@@ -122,7 +122,7 @@ impl Fixture {
         let member =
             field(&chat("POST", "/api/admin/users", "", json!({"username": "member"}))["user"], "id");
         chat("PUT", &format!("/api/admin/guilds/{guild}/members/{member}"), "", json!({}));
-        let tomorrow = Wall(SystemClock::new().wall().0 + DAY_SECONDS * 1000).to_string();
+        let tomorrow = Wall(SystemClock::new().wall().0 + DAY_MINUTES * 60_000).to_string();
         let timeout = json!({"communication_disabled_until": tomorrow});
         chat("PATCH", &format!("/api/v10/guilds/{guild}/members/{member}"), &token, timeout);
         for scope in [guild.as_str(), "@me"] {
@@ -232,11 +232,11 @@ impl Fixture {
         args.extend(NO_SHEDDING.map(|setting| format!("--set={setting}")));
 
         let mut env = Vec::new();
-        if self.clock_days != 0 {
+        if self.clock_minutes != 0 {
             // The program itself would stand between the test and the server's signals.
             let library = needs::command("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
             env.push(("LD_PRELOAD".into(), trimmed_stdout(&library.unwrap()).into()));
-            env.push(("FAKETIME".into(), format!("{:+}d", self.clock_days).into()));
+            env.push(("FAKETIME".into(), format!("{:+}m", self.clock_minutes).into()));
             env.push(("FAKETIME_DONT_FAKE_MONOTONIC".into(), "1".into()));
         }
 
@@ -289,7 +289,7 @@ impl Fixture {
 
     /// Waits until all earlier writes are in the archive.
     pub(super) fn wait_until_archived(&self) {
-        let now = SystemClock::new().wall().0 / 1000 + self.clock_days * DAY_SECONDS;
+        let now = SystemClock::new().wall().0 / 1000 + self.clock_minutes * 60;
         eventually("the archive passes the present", || {
             let page = http_get(self.site.registry, "/metrics");
             let series = "seawall_backup_archived_timestamp_seconds{source=\"data\"} ";

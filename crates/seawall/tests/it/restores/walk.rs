@@ -7,7 +7,7 @@ use seawall_policy::{Clock, Rng};
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::Value;
 
-use super::fixture::{Fixture, Model, assert_refused};
+use super::fixture::{DAY_MINUTES, Fixture, Model, assert_refused};
 use super::items::{Kind, field};
 use crate::harness::{json_of, seawall, stdout_of};
 
@@ -154,7 +154,7 @@ impl Walk {
     fn step_clock(&mut self) {
         for days in [self.pick(&[-400, -1, 1, 40, 400]), 0] {
             self.stop();
-            self.fixture.clock_days = days;
+            self.fixture.clock_minutes = days * DAY_MINUTES;
             self.fixture.start(&[]);
             self.write();
         }
