@@ -43,7 +43,8 @@ impl Player<'_> {
         record: &mut Record,
     ) -> Result<(), DrillError> {
         let script = async {
-            let serving = self.settle(self.now()).await;
+            // An earlier release reports too little for `status` to succeed.
+            let serving = self.settle(self.now(), !self.site.began_with_earlier_release()).await;
             record.load.start = self.now();
             serving?;
             for (index, round) in rounds.iter().enumerate() {
@@ -118,7 +119,7 @@ impl Player<'_> {
                 Err(DrillError::Unexpected("the negative control has missed a target".to_owned()))
             }
             None => tokio::select! {
-                outcome = self.settle(repaired) => outcome,
+                outcome = self.settle(repaired, true) => outcome,
                 never = self.take_over_backups(&events, repaired) => match never {},
             },
         };
@@ -234,12 +235,12 @@ impl Player<'_> {
 
     /// Waits until everything serves and `status` succeeds, so that the next round starts with full redundancy. A
     /// `status` that keeps failing is left to the checkers.
-    async fn settle(&self, repaired: Mono) -> Result<(), DrillError> {
+    async fn settle(&self, repaired: Mono, needs_green: bool) -> Result<(), DrillError> {
         loop {
             let since = self.manual_steps.borrow().last().map_or(repaired, |(at, _)| repaired.max(*at));
             let is_late = self.now() > repaired + WAIT_MAX;
             match self.workload.not_serving(since) {
-                None if is_late || self.observer.is_green_since(since) => return Ok(()),
+                None if is_late || !needs_green || self.observer.is_green_since(since) => return Ok(()),
                 Some(problem) if is_late => {
                     return Err(DrillError::not_serving(format!("{problem}; no recovery"), WAIT_MAX));
                 }

@@ -146,6 +146,10 @@ impl<'a> Site<'a> {
         Ok(self)
     }
 
+    pub(in crate::scenario::chaos) fn began_with_earlier_release(&self) -> bool {
+        self.ctx.options.upgrade_from.is_some()
+    }
+
     /// Makes the changes to a host's files for which `cluster init` has no flag.
     fn adjust(&self, name: &str) -> io::Result<()> {
         if let Some(failpoint) = &self.ctx.options.failpoint {

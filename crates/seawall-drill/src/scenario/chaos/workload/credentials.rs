@@ -162,6 +162,10 @@ async fn revoke(shared: &Shared, site: &Site<'_>, credential: &Credential) -> Re
     let (method, path) = match credential.system {
         System::Links => (Method::DELETE, format!("/api/v1/keys/{id}")),
         System::Chat => (Method::POST, format!("/api/admin/users/{id}/token")),
+        // Release 0.2.0 cannot deactivate a user, and its 404 would pass for a lost one.
+        System::Feed if site.began_with_earlier_release() => {
+            (Method::DELETE, format!("/api/v1/operator/users/{id}"))
+        }
         System::Feed => (Method::POST, format!("/api/v1/operator/users/{id}/deactivate")),
         _ => {
             let mut admin = shared.admin(credential.system);
