@@ -51,13 +51,14 @@ impl Player<'_> {
                 self.log(&format!("round {} of {}", index + 1, rounds.len()));
                 drill.before_round(self, index).await?;
                 self.play_round(drill, round, record).await?;
+                self.workload.end_round(self.site);
                 drill.after_round(self, index).await?;
                 self.workload.start_transactions(self.site).await?;
             }
 
             // A short schedule leaves the clients little time between its faults.
             let deadline = self.now() + WAIT_MAX;
-            while !self.workload.has_enough_operations() && self.now() < deadline {
+            while !self.workload.has_enough_operations(self.site) && self.now() < deadline {
                 sleep(POLL_INTERVAL).await;
             }
             Ok(())

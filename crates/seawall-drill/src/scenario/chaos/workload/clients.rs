@@ -1,6 +1,7 @@
 //! The steady load. Each client does one kind of work through one host, with one request in flight.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_policy::Rng;
@@ -25,7 +26,7 @@ use crate::scenario::chaos::site::Access;
 
 /// Reads after which a reader gives up on a deletion, which a failover may have lost.
 const WATCH_READS_MAX: u32 = 20;
-/// Calls after which the clients contend for another key, because a restore ends a key's history.
+/// Calls after which the clients contend for another key, which bounds the checker's search.
 const CALLS_PER_KEY: usize = 100;
 const DELIVERY_POLL: Duration = Duration::from_millis(20);
 const DENSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -221,7 +222,8 @@ impl Client {
             let is_completed =
                 |call: &&RegistryCall| matches!(call.outcome, linearizable::Outcome::Completed(_));
             let completed = self.shared.history.lock().registry.iter().filter(is_completed).count();
-            let key = format!("drill-contended/{registry}/{}", completed / CALLS_PER_KEY);
+            let restores = self.shared.restores.load(Ordering::Relaxed);
+            let key = format!("drill-contended/{registry}/{restores}-{}", completed / CALLS_PER_KEY);
             let index = match self.call_registry(client, &key, key::Operation::Read).await {
                 linearizable::Outcome::Completed(key::KeyResponse::Value(Some(entry))) => entry.index,
                 _ => 0,

@@ -62,6 +62,8 @@ struct Shared {
     clock: Arc<dyn Clock>,
     access: watch::Receiver<Arc<Access>>,
     has_regions: bool,
+    /// The restores in finished rounds. Each ends the history of the contended keys.
+    restores: AtomicU64,
     clients: Clients,
     /// Whether ordinary clients may try a second host.
     retries: bool,
@@ -130,6 +132,7 @@ impl Workload {
         let shared = Arc::new(Shared {
             clock: ctx.clock.clone(),
             access: site.access(),
+            restores: AtomicU64::new(0),
             has_regions: site.topology.has_regions(),
             clients: schedule.clients,
             retries: !ctx.options.without.contains(&Mechanism::Retry),
@@ -205,10 +208,17 @@ impl Workload {
             && roles.iter().all(|role| role.is_among(&recent))
     }
 
+    /// Moves the clients to a new contended key if the round had a restore.
+    pub(super) fn end_round(&self, site: &Site<'_>) {
+        self.shared.restores.store(site.restores().len() as u64, Ordering::Relaxed);
+    }
+
     /// Whether the checkers have enough operations of every kind.
-    pub(super) fn has_enough_operations(&self) -> bool {
+    pub(super) fn has_enough_operations(&self, site: &Site<'_>) -> bool {
+        let history = self.shared.history.lock();
         let mut findings = Findings::default();
-        checks::require_enough_operations(&self.shared.history.lock(), &mut findings);
+        checks::require_enough_operations(&history, &mut findings);
+        checks::require_enough_writes(&history.registry, &site.restores(), &mut findings);
         findings.unmeasured.is_empty()
     }
 

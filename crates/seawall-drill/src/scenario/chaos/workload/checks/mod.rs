@@ -8,6 +8,7 @@ mod stored;
 mod tests;
 mod transactions;
 
+pub(super) use self::registry::require_enough_writes;
 use super::history::{History, Operation, Outcome, Request, State, Subject, System};
 use crate::scenario::chaos::record::{Check, Findings, Record, Span};
 use crate::scenario::chaos::schedule::{Action, Kind};
