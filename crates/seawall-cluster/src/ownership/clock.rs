@@ -71,9 +71,10 @@ impl ClusterClock {
     pub(super) fn vote(&self, votes: &[Vote]) {
         let own = self.own_offset();
         if votes.is_empty() {
-            // The others' departure does not make an outvoted clock right. Setting it may.
-            let is_still_wrong = self.is_outvoted() && agree(own, self.last_own.load(Ordering::Relaxed));
-            if !is_still_wrong {
+            // The departed ones may have been the wrong ones, so the earlier time stays: it expires nothing too soon.
+            let is_ahead = self.is_outvoted() && self.last_agreed() < Some(own);
+            let was_set = !agree(own, self.last_own.load(Ordering::Relaxed));
+            if was_set || !is_ahead {
                 self.offset.store(ALONE, Ordering::Relaxed);
             }
             return;
@@ -109,5 +110,34 @@ impl Clock for ClusterClock {
         let offset = self.offset.load(Ordering::Relaxed);
         let agreed = offset.saturating_add(millis(self.host.coarse()));
         if offset == ALONE || agree(own.0, agreed) { own } else { Wall(agreed) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use seawall_testkit::clock::TestClock;
+
+    use super::*;
+
+    #[test]
+    fn outvoted_process_that_is_left_alone_keeps_the_earlier_time_until_its_clock_is_set() {
+        const DAY_MS: i64 = 86_400_000;
+        for (peer_days, alone_days) in [(40, 0), (-40, -40)] {
+            let host = TestClock::new();
+            let clock = ClusterClock::new(host.clone());
+            let days_from_host = || (clock.wall().0 - host.wall().0 + DAY_MS / 2).div_euclid(DAY_MS);
+
+            clock.vote(&[Vote { offset: clock.own_offset() + peer_days * DAY_MS, is_senior: true }]);
+            assert_eq!(days_from_host(), peer_days);
+
+            clock.vote(&[]);
+            assert_eq!(days_from_host(), alone_days);
+
+            host.advance_wall(Duration::from_secs(3600));
+            clock.vote(&[]);
+            assert_eq!(days_from_host(), 0);
+        }
     }
 }
