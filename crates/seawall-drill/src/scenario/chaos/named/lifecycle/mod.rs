@@ -75,6 +75,8 @@ fn run(ctx: &RunContext) -> Result<Repeat, DrillError> {
     if !drains {
         // The other hosts would take a killed one's ranges before any request fails.
         ctx.options.failpoint = Some("no-takeover".to_owned());
+        // Release 0.2.0 would refuse that failpoint.
+        ctx.options.upgrade_from = None;
     }
     play(&ctx, &SCENARIO, schedule, Lifecycle { drains, revokes, ..Lifecycle::default() })
 }
