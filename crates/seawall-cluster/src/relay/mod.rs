@@ -1,8 +1,9 @@
 //! Hides from HTTP clients that a system restarts to reopen its shards.
 //!
-//! New connections wait in the kernel's queue, but open ones belong to the old incarnation. Closing them would fail
-//! the requests on their way, and a balancer retries neither a plain POST nor on its only backend. So the old
-//! incarnation keeps them, and passes their requests to its successor within the process:
+//! New connections wait for the successor: in the kernel's queue at first, and then [held](Server::hold). Open ones
+//! belong to the old incarnation. Closing them would fail the requests on their way, and a balancer retries neither a
+//! plain POST nor on its only backend. So the old incarnation keeps them, and passes their requests to its successor
+//! within the process:
 //!
 //! | the request | is |
 //! |---|---|
@@ -28,8 +29,9 @@ use http::header::CONNECTION;
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use seawall_net::exchange::Exchange;
-use seawall_net::host::{Drained, Host};
+use seawall_net::host::{self, Drained, Host};
 use seawall_net::listeners::Bound;
+use seawall_net::ops::Ops;
 use seawall_net::problem::Problem;
 use seawall_net::server::Server;
 use seawall_net::tasks::Tasks;
@@ -37,8 +39,9 @@ use seawall_net::{idempotency, trace};
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Outdated, ShardSet};
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tower::ServiceExt;
 
 use self::recording::Recording;
@@ -49,6 +52,10 @@ use crate::ownership::forward::add_key;
 pub const WAIT_MAX: Duration = Duration::from_secs(3);
 /// The same after a cutover. Every instance reopens then, and one in another region needs dozens of round trips.
 pub const CUTOVER_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Most reopenings are over sooner, and no new probe sees them. A balancer waits 1 s for a handshake or a probe.
+const HOLD_AFTER: Duration = Duration::from_millis(250);
+/// How long new connections are accepted for a successor. Covers a few cutovers in a row, as in a rebalance.
+pub const HOLD_MAX: Duration = Duration::from_secs(15);
 /// Successors tried per request, in case one is outdated as soon as it has started.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -117,17 +124,47 @@ impl Relay {
         Relay { keys: Keys { accepted: |_| true, are_generated: false }, ..self }
     }
 
-    /// Like [`Server::serve`], but once the set is outdated, stops accepting and returns without draining. From then
-    /// on the server's exchange must pass every request to the router.
+    /// Like [`Server::serve`], but once the set is outdated, returns without draining and leaves new connections to the
+    /// successor. From then on the server's exchange must pass every request to the router.
     pub async fn serve<E: Exchange>(&self, mut server: Server<E>, bound: Bound) -> Drained {
         let router = trace::record_routes(server.general, &self.host);
         let serving = self.publish(server.exchange.system(), bound.addr, router);
         server.general = Router::new().fallback(handle).with_state(serving.0.clone());
+        let holder = Server {
+            exchange: server.exchange.clone(),
+            general: Router::new(),
+            admission: server.admission.clone(),
+            limits: server.limits.clone(),
+            ops: server.ops.clone(),
+        };
         tokio::select! {
             biased;
-            _ = self.set.until_outdated() => Drained { left: 0 },
-            drained = server.serve(bound, &self.host) => drained,
+            _ = self.set.until_outdated() => {}
+            drained = server.serve_on(&bound, &self.host) => return drained,
         }
+
+        self.hold(holder, bound, serving.0.port.clone());
+        Drained { left: 0 }
+    }
+
+    /// Holds new connections in the background until the successor serves.
+    fn hold<E: Exchange>(&self, mut server: Server<E>, bound: Bound, port: Arc<Port>) {
+        // Its own tasks and state, because the system's would report a deliberate stop.
+        let host = Host { tasks: Tasks::new(Handle::current()), ..self.host.clone() };
+        let (_, state) = watch::channel(host::State::Starting("reopening the store"));
+        server.ops = server.ops.map(|_| Ops::new(port.system, state, &host));
+
+        host.tasks.clone().connection("relay-hold", async move {
+            let holding = async {
+                sleep(HOLD_AFTER).await;
+                server.hold(&bound, &host).await
+            };
+            tokio::select! {
+                biased;
+                _ = port.successor(HOLD_MAX) => {}
+                never = holding => match never {},
+            }
+        });
     }
 
     fn publish(&self, system: &'static str, addr: SocketAddr, router: Router) -> Serving {
@@ -208,7 +245,13 @@ impl Handler {
         let is_cutover = self.own.set.outdated() == Some(Outdated::Resharded);
         let wait_max = if is_cutover { CUTOVER_WAIT_MAX } else { WAIT_MAX };
         let wait = deadline.map_or(wait_max, |deadline| deadline.remaining(self.clock.now()).min(wait_max));
-        let mut changes = self.port.current.subscribe();
+        self.port.successor(wait).await
+    }
+}
+
+impl Port {
+    async fn successor(&self, wait: Duration) -> Option<Arc<Incarnation>> {
+        let mut changes = self.current.subscribe();
         let started =
             changes.wait_for(|current| current.as_ref().is_some_and(|c| c.set.outdated().is_none()));
         timeout(wait, started).await.ok()?.ok()?.clone()

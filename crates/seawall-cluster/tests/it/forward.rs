@@ -31,7 +31,7 @@ use tokio::net::TcpListener;
 
 use crate::ownership::{Process, Store, bind};
 
-fn bind_on(host: &Host) -> Bound {
+pub(crate) fn bind_on(host: &Host) -> Bound {
     host.listeners.tcp("test", SocketAddr::from(([127, 0, 0, 1], 0)), Purpose::Proxy).unwrap()
 }
 

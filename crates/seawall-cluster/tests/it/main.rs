@@ -6,4 +6,5 @@ mod failover;
 mod forward;
 mod ownership;
 mod registries;
+mod relay;
 mod second_failures;

@@ -99,7 +99,7 @@ impl Store {
         Store { data: tempfile::tempdir().unwrap(), urls, clock: ManualClock::new() }
     }
 
-    fn open(&self, clock: Arc<dyn Clock>) -> ShardSet {
+    pub(crate) fn open(&self, clock: Arc<dyn Clock>) -> ShardSet {
         let options =
             Options { data: self.data.path().to_owned(), clock, seed: 1, plants: Failpoints::default() };
         let servers = Vec::from_iter(self.urls.iter().map(|url| Server::parse(url, None).unwrap()));

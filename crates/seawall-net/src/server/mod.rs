@@ -4,6 +4,7 @@
 //! It applies only the checks that all ports share, in this order and for both the fast path and the router:
 //! limits, authorization, operational endpoints, admission control.
 
+mod accepting;
 mod body;
 mod compat;
 mod connected;
@@ -12,6 +13,7 @@ mod handoff;
 mod handshake;
 mod head;
 mod header_name;
+mod held;
 mod metrics;
 mod pace;
 mod parse_errors;
@@ -21,7 +23,6 @@ mod upgrade;
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::mem;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -42,7 +43,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use seawall_policy::admission::{AdmissionRequest, Rejection};
 use seawall_policy::priority::{self, Priority};
 use seawall_policy::{Clock, Mono};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
@@ -57,7 +57,8 @@ use crate::ops::Ops;
 use crate::problem::Problem;
 use crate::tasks::Tasks;
 use crate::trace::{self, Kind, Span, Tracer};
-use crate::transport::{Connector, Stream};
+use crate::transport::Connector;
+use accepting::accept;
 pub use connected::Connected;
 use connected::Connections;
 use guard::{Guard, Verdict};
@@ -107,8 +108,6 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// After a stop is requested, the port keeps serving normally for this long (at most a quarter of the grace
 /// period), so that load balancers can notice.
 const LAME_DUCK_MAX: Duration = Duration::from_secs(1);
-/// `TCP_USER_TIMEOUT`: disconnects a client that accepts no data for this long.
-const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 const DRAIN_POLL: Duration = Duration::from_millis(10);
 
 /// A request extension: the connection presented a node's certificate. The request may still be a client's that a
@@ -151,30 +150,21 @@ type UpgradeSlot = Mutex<Option<PendingUpgrade>>;
 
 impl<E: Exchange> Server<E> {
     /// Serves until the system is told to stop, then drains within the grace period.
-    pub async fn serve(mut self, bound: Bound, host: &Host) -> Drained {
+    pub async fn serve(self, bound: Bound, host: &Host) -> Drained {
+        self.serve_on(&bound, host).await
+    }
+
+    /// Like [`Server::serve`], for a caller that needs the socket afterwards.
+    pub async fn serve_on(mut self, bound: &Bound, host: &Host) -> Drained {
         self.general = trace::record_routes(self.general, host);
-        let connector = Connector::default().with_trace_context(host.node().tracer.is_some());
-        let port = Arc::new(Port {
-            connections: Connections::new(self.limits.connections_max),
-            metrics: RequestMetrics::new(&host.metrics),
-            server: self,
-            clock: host.clock.clone(),
-            client: Client::with_connector(host.clock.clone(), host.tasks.clone(), connector),
-            node: host.node().clone(),
-            guard: Guard::new(&bound, &host.listeners),
-            handshakes: Pacer::new(host.workers),
-            tasks: host.tasks.clone(),
-            draining: watch::Sender::new(false),
-            is_draining: AtomicBool::new(false),
-        });
-        let accepting = accept(&port, &bound.listener);
+        let port = self.into_port(bound, host);
         let grace = tokio::select! {
-            never = accepting => match never {},
+            never = accept(&port, bound) => match never {},
             grace = host.tasks.stopping() => grace,
         };
         let lame_duck = LAME_DUCK_MAX.min(grace / 4);
         // `accept` never returns, so new and existing clients are served until the timeout.
-        drop(tokio::time::timeout(lame_duck, accept(&port, &bound.listener)).await);
+        drop(tokio::time::timeout(lame_duck, accept(&port, bound)).await);
         port.is_draining.store(true, Ordering::Release);
         port.draining.send_replace(true);
         let drained = async {
@@ -185,62 +175,28 @@ impl<E: Exchange> Server<E> {
         drop(tokio::time::timeout(grace.saturating_sub(lame_duck), drained).await);
         Drained { left: port.connections.open() }
     }
-}
 
-async fn accept<E: Exchange>(port: &Arc<Port<E>>, listener: &tokio::net::TcpListener) -> Infallible {
-    loop {
-        // Acquire the permit before accepting, so that a full server leaves new connections in the kernel's
-        // queue.
-        let permit = port.connections.acquire().await;
-        match listener.accept().await {
-            Ok((stream, peer)) => {
-                let connected = Connected::new(&port.connections, permit);
-                port.tasks.connection("http", connection(port.clone(), stream, peer, connected));
-            }
-            Err(e) => {
-                // Usually out of file descriptors. Retrying immediately would spin.
-                tracing::warn!(error = %e, "cannot accept a connection; backing off");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        }
+    /// Completes TLS handshakes and responds to probes, and keeps every other connection for up to 10 s for this
+    /// process's next server on the address. If they waited in the kernel's queue, a balancer would treat the process as hung.
+    pub async fn hold(self, bound: &Bound, host: &Host) -> Infallible {
+        accepting::hold(&self.into_port(bound, host), bound).await
     }
-}
 
-async fn connection<E: Exchange>(
-    port: Arc<Port<E>>,
-    stream: TcpStream,
-    peer: SocketAddr,
-    connected: Connected,
-) {
-    drop(stream.set_nodelay(true));
-    // Nothing else disconnects a peer that stops reading, whose response would hold buffers and a permit.
-    drop(socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT)));
-    let (stream, is_peer) = match &port.node.tls {
-        None => (Stream::Plain(stream), false),
-        Some(tls) => {
-            // Boxed, so that the task of a connection without TLS stays small.
-            let accepting = Box::pin(handshake::accept(stream, tls, &port.handshakes));
-            let accepted = tokio::time::timeout(port.server.limits.head_timeout, accepting).await;
-            match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                Ok(accepted) => accepted,
-                Err(error) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
-            }
-        }
-    };
-    let (socket, remote) = (Socket { stream, unread: Bytes::new() }, Remote { addr: peer, is_peer });
-    let upgrade = Mutex::new(None);
-    let served = match port.server.exchange.is_mostly_inline() {
-        true => simple::serve(&port, socket, remote, &upgrade).await,
-        false => serve_http(&port, socket, None, remote, &upgrade).await.map(drop).map_err(Into::into),
-    };
-    if let Err(e) = served {
-        tracing::debug!(%peer, error = %e, "connection ended early");
-    }
-    // An upgraded connection may outlive the port and must not keep it alive.
-    drop(port);
-    let upgrade: Option<PendingUpgrade> = upgrade.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if let Some(upgrade) = upgrade {
-        upgrade.finish(peer, connected).await;
+    fn into_port(self, bound: &Bound, host: &Host) -> Arc<Port<E>> {
+        let connector = Connector::default().with_trace_context(host.node().tracer.is_some());
+        Arc::new(Port {
+            connections: Connections::new(self.limits.connections_max),
+            metrics: RequestMetrics::new(&host.metrics),
+            server: self,
+            clock: host.clock.clone(),
+            client: Client::with_connector(host.clock.clone(), host.tasks.clone(), connector),
+            node: host.node().clone(),
+            guard: Guard::new(bound, &host.listeners),
+            handshakes: Pacer::new(host.workers),
+            tasks: host.tasks.clone(),
+            draining: watch::Sender::new(false),
+            is_draining: AtomicBool::new(false),
+        })
     }
 }
 

@@ -63,15 +63,20 @@ impl Reopenings {
         // Without waiting for them, which the next incarnation's clients would feel.
         self.retired.iter_mut().rev().skip(RETIRED_MAX - 1).for_each(|retired| retired.linger = None);
         let (linger, ended) = mpsc::channel();
+        let system = self.system.name();
         let close = move || {
             if let Some(runtime) = relaying {
                 _ = ended.recv_timeout(LINGER);
+                // It still holds connections for a successor that is late.
+                if relay::is_relaying(system) {
+                    _ = ended.recv_timeout(relay::HOLD_MAX.saturating_sub(LINGER));
+                }
                 runtime.shutdown_timeout(SHUTDOWN_MAX);
             }
             drop(set);
         };
         // If no thread can be started, both are dropped here.
-        let thread = thread::Builder::new().name(format!("{}-retired", self.system.name())).spawn(close).ok();
+        let thread = thread::Builder::new().name(format!("{system}-retired")).spawn(close).ok();
         self.retired.push(Retired { linger: Some(linger), thread });
     }
 }

@@ -31,7 +31,7 @@ use tokio::time::{sleep, timeout};
 use crate::config::{Config, definitions};
 use crate::up::{System, uploads};
 
-/// An ordinary open is over sooner, and connections wait for the system in the kernel's queue.
+/// An ordinary open is over sooner, and connections wait for the system.
 const SERVE_AFTER: Duration = Duration::from_secs(2);
 /// How long the stand-in's connections get to finish.
 const GRACE: Duration = Duration::from_millis(200);
