@@ -55,7 +55,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::middleware::{from_fn, from_fn_with_state};
-use seawall_cluster::relay::Relay;
+use seawall_cluster::relay::{self, Relay};
 use seawall_cluster::{Deps, Discovery, Registration, peers};
 use seawall_net::host::{End, Endpoint, Fault, Running, Starting};
 use seawall_net::listeners::Purpose;
@@ -96,7 +96,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     load::watch(&admission, &host);
     let owner = service.owner.clone();
     let accounts = api::accounts::open(&service, &config, bound.addr, &host);
-    let start_path = accounts.start_path().await;
+    // The URL is printed only at the first start, so a reopening skips its queries.
+    let start_path = if relay::is_relaying(NAME) { "/".to_owned() } else { accounts.start_path().await };
     let account_routes = api::accounts::routes(accounts.clone(), service.storage.clone());
     let router = stack::router(&service, accounts, &config, addr, &host).merge(account_routes);
     let router = router.layer(from_fn_with_state(owner.clone(), owner::mark_stale));

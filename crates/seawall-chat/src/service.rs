@@ -3,9 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use seawall_cluster::ownership::Ownership;
 use seawall_media::{Media, Setup};
 use seawall_net::host::{Fault, Host};
+use seawall_store::limits::IDLE_CONNECTIONS_KEPT;
 use seawall_store::{Files, Position};
 
 use crate::config::Config;
@@ -64,14 +66,12 @@ impl Service {
         let setup =
             Setup { system: crate::config::NAME, files: &files, shards: &storage.shards, members, is_leader };
         let media = Media::new(&config.files, setup, host)?;
-        let mut positions: Vec<Position> = Vec::new();
-        for shard in 0..storage.shards() {
-            let position = storage.position(shard).await;
-            positions.push(position.map_err(|e| {
+        let reads = stream::iter(0..storage.shards()).map(|shard| storage.position(shard));
+        let positions: Vec<Position> =
+            reads.buffered(IDLE_CONNECTIONS_KEPT).try_collect().await.map_err(|e| {
                 Fault::because("cannot read the chat database; check whether its file is locked", e)
                     .and_transient()
-            })?);
-        }
+            })?;
         let degradation = shedding.degradation.clone();
         let search = Search::start(storage.clone(), owner.clone(), &data_dir, host);
         host.tasks.critical("chat-lookup-repair", owner::repair_lookups(owner.clone(), data_dir.clone()));

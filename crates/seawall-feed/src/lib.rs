@@ -148,15 +148,16 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         },
         clock.clone(),
     );
-    let discovery = discovery.join(NAME, addr, &storage.shards).await?;
+    // Before the graph's first sync, which then has the locks that another process has just written.
+    let checking = async { Ok(pending_locks::may_exist(&storage).await) };
+    let (discovery, has_pending_locks) =
+        tokio::try_join!(discovery.join(NAME, addr, &storage.shards), checking)?;
     let identity = storage.shards.identity().cloned();
     let trust = identity.zip(installation).map(|(feed, installation)| graph::Trust {
         feed,
         installation,
         discovery: discovery.clone(),
     });
-    // Before the graph's first sync, which then has the locks that another process has just written.
-    let has_pending_locks = pending_locks::may_exist(&storage).await;
     let graph = Graph::new(&discovery, trust, &host);
     if has_pending_locks {
         pending_locks::start(storage.clone(), graph.clone(), &host);
@@ -256,7 +257,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     warming::start(config.warming, service.clone(), admission.clone(), &host);
     let accounts = accounts::open(&service, config.sign_up, bound.addr, &host);
     let is_sign_up_open = config.sign_up == seawall_accounts::SignUp::Open && accounts.has_passwords();
-    let start_path = accounts.start_path().await;
+    // The URL is printed only at the first start, so a reopening skips its queries.
+    let start_path = if relay::is_relaying(NAME) { "/".to_owned() } else { accounts.start_path().await };
     let api = Arc::new(Api {
         accounts,
         is_sign_up_open,

@@ -3,9 +3,11 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use seawall_policy::{Mono, Outcome};
 
 use crate::files::ShardSet;
+use crate::limits;
 use crate::read_request::ReadError;
 use crate::shard::Shard;
 use crate::storage_error::StorageError;
@@ -77,8 +79,11 @@ impl ShardSet {
         args.push((max as i64).into());
 
         let mut all = Rows::new();
-        for shard in self.iter() {
-            all.extend(shard.query(sql, args.clone(), limit).await?);
+        let shards = Vec::from_iter(self.iter());
+        // More at once would need new connections.
+        for shards in shards.chunks(limits::IDLE_CONNECTIONS_KEPT) {
+            let reads = Vec::from_iter(shards.iter().map(|shard| shard.query(sql, args.clone(), limit)));
+            all.extend(try_join_all(reads).await?.into_iter().flatten());
             // The sort is stable, so a shard's rows that are equal in both columns keep their order.
             all.sort_by_key(|row| (row.int(0).ok(), row.int(1).ok()));
             all.truncate(max);

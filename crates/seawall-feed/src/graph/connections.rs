@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use seawall_net::host::{Host, chain};
@@ -41,6 +41,8 @@ pub(crate) struct Connections {
     bulk: [LazyConnection; BULK_CONNECTIONS],
     writes: [LazyConnection; WRITE_CONNECTIONS],
     next_index: AtomicUsize,
+    /// The heartbeat's connection was found closed.
+    was_closed: AtomicBool,
 }
 
 /// One connection, opened on first use and reopened after a failure.
@@ -72,7 +74,13 @@ impl Connections {
             bulk: Default::default(),
             writes: Default::default(),
             next_index: AtomicUsize::new(0),
+            was_closed: AtomicBool::new(false),
         }
+    }
+
+    /// Whether a closed connection of [`RequestClass::Cached`] had to be replaced since the last call.
+    pub(super) fn take_was_closed(&self) -> bool {
+        self.was_closed.swap(false, Ordering::Relaxed)
     }
 
     pub(super) async fn send(
@@ -85,7 +93,10 @@ impl Connections {
             let token = self.host.node().tokens.credential();
             match &*slot {
                 Some(open) if !open.connection.is_closed() && open.token == token => open.connection.clone(),
-                _ => {
+                unusable => {
+                    let is_closed = unusable.as_ref().is_some_and(|open| open.connection.is_closed());
+                    self.was_closed.fetch_or(is_closed && class == RequestClass::Cached, Ordering::Relaxed);
+
                     let tasks = &self.host.tasks;
                     let connector = self.host.node().connector();
                     let opened =

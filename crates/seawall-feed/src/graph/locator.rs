@@ -29,7 +29,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause between two probes of an instance that does not serve.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long instances that reply `LOADING` count as a failover in progress.
+/// How long instances that reply `LOADING`, or let new connections wait, count as about to serve.
 const FAILOVER_MAX: Duration = lease::TTL.saturating_mul(2);
 /// How long an instance that closes its connections counts as reopening its store.
 const REOPEN_MAX: Duration = Duration::from_millis(500);
@@ -90,14 +90,16 @@ impl Locator {
         let this = locator.clone();
         host.tasks.critical("feed-graph-locator", async move {
             let mut previous = None;
+            let mut hung = None;
             loop {
-                let follower = this.search(&mut instances, previous).await;
+                let follower = this.search(&mut instances, previous, hung.take()).await;
                 tracing::info!(follower = %follower.addr, "using a follower of the graph");
                 previous = Some(follower.addr);
                 this.link.send_replace(Link::Up(follower.clone()));
                 this.has_found.send_replace(true);
                 tokio::select! {
-                    reason = this.watch(&follower) => {
+                    ProbeError { cause, reason } = this.watch(&follower) => {
+                        hung = (cause == Cause::Silent).then_some(follower.addr);
                         tracing::warn!(follower = %follower.addr, reason, "lost the graph's follower");
                     }
                     () = this.find_local(&instances), if !this.is_local(follower.addr) => {}
@@ -157,13 +159,18 @@ impl Locator {
         self.has_found.subscribe()
     }
 
-    /// Returns the reason once a heartbeat fails.
-    async fn watch(&self, follower: &Connections) -> String {
+    /// Returns once a heartbeat fails.
+    async fn watch(&self, follower: &Connections) -> ProbeError {
         loop {
             let pause = seawall_net::tick::until_next(HEARTBEAT_INTERVAL);
             let is_suspected = timeout(pause, self.check.notified()).await.is_ok();
-            if let Err(error) = probe(follower, is_suspected).await {
-                return error.reason;
+            let result = probe(follower, is_suspected).await;
+            let was_closed = follower.take_was_closed();
+            match result {
+                Ok(()) => {}
+                // An instance that reopens its store closes its connections, and then lets new ones wait.
+                Err(error) if was_closed => return ProbeError { cause: Cause::Closed, ..error },
+                Err(error) => return error,
             }
         }
     }
@@ -187,10 +194,12 @@ impl Locator {
         }
     }
 
+    /// `hung` is the previous follower if it fell silent with its connections open.
     async fn search(
         &self,
         instances: &mut watch::Receiver<Snapshot>,
         previous: Option<SocketAddr>,
+        hung: Option<SocketAddr>,
     ) -> Arc<Connections> {
         let started_at = self.host.clock.now();
         let mut probes = FuturesUnordered::new();
@@ -210,7 +219,7 @@ impl Locator {
                     None
                 });
             }
-            self.report(&errors, previous, self.host.clock.now().since(started_at));
+            self.report(&errors, hung, self.host.clock.now().since(started_at));
             tokio::select! {
                 Some((instance, result)) = probes.next() => {
                     // Not part of the probe, whose latency must reflect only the distance.
@@ -253,12 +262,12 @@ impl Locator {
     fn report(
         &self,
         errors: &BTreeMap<SocketAddr, Option<ProbeError>>,
-        previous: Option<SocketAddr>,
+        hung: Option<SocketAddr>,
         elapsed: Duration,
     ) {
         let may_serve = |(addr, error): (&SocketAddr, &Option<ProbeError>)| {
-            // A standby that is taking over may be too busy for one probe.
-            let is_busy = |error: &ProbeError| error.cause == Cause::Silent && Some(*addr) != previous;
+            // An instance that is taking over, or reopening its store far from the primary, misses some probes.
+            let is_busy = |error: &ProbeError| error.cause == Cause::Silent && Some(*addr) != hung;
             let is_reopening = |error: &ProbeError| error.cause == Cause::Closed && elapsed < REOPEN_MAX;
             error
                 .as_ref()
@@ -344,4 +353,59 @@ async fn probe(instance: &Connections, checks_writes: bool) -> Result<(), ProbeE
         replies.skip_value();
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_cluster::{Freshness, Instance};
+    use seawall_testkit::clock::ManualClock;
+    use seawall_testkit::wait::{HANG, eventually};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    async fn reply_to_everything(mut stream: TcpStream) {
+        while let Ok(byte) = stream.read_u8().await {
+            if byte == b'*' {
+                drop(stream.write_all(b"+OK\r\n").await);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn silent_follower_is_awaited_only_if_it_closed_its_connections() {
+        for closes in [true, false] {
+            let clock = ManualClock::new();
+            let host = Host { clock: clock.clone(), ..seawall_testkit::host("feed") };
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let addr = listener.local_addr().unwrap();
+            let graph = Instance { id: "graph".into(), addr, weight: 1, tags: vec![], meta: BTreeMap::new() };
+            let listed =
+                watch::Sender::new(Snapshot { instances: [graph].into(), freshness: Freshness::Fresh });
+            let locator = Locator::start(listed.subscribe(), None, &host);
+
+            let mut connections = FuturesUnordered::new();
+            let mut found = locator.has_found();
+            loop {
+                tokio::select! {
+                    accepted = listener.accept() => connections.push(reply_to_everything(accepted.unwrap().0)),
+                    Some(()) = connections.next() => {}
+                    _ = found.wait_for(|found| *found) => break,
+                }
+            }
+
+            if closes {
+                connections.clear();
+                // Each unanswered probe is followed by a new connection.
+                let mut unanswered = Vec::new();
+                while unanswered.len() < 3 {
+                    unanswered.push(timeout(HANG, listener.accept()).await.unwrap());
+                }
+                assert!(matches!(*locator.link.borrow(), Link::Changing));
+                clock.advance(FAILOVER_MAX);
+            }
+            eventually("the graph counts as down", async || locator.problem().is_some()).await;
+        }
+    }
 }

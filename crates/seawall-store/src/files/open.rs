@@ -1,5 +1,7 @@
 //! Opens a set: checks it against the directory's record, finds its shards, and hands out their handles.
 
+use std::ops::Range;
+use std::panic::resume_unwind;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -12,11 +14,11 @@ use crate::installation::{self, Engine, Installation, Opening};
 use crate::layout::located::Located;
 use crate::layout::{Layout, Placement, Storage};
 use crate::outdated::{Outdated, OutdatedFlag};
-use crate::read_only;
 use crate::shard::{RunningShard, Shard};
 use crate::sql::location::ShardLocation;
 use crate::sql::postgres::{self, RemotePools};
 use crate::sql::schema::{Identity, Migration};
+use crate::{limits, read_only};
 
 pub(super) struct OpenSet {
     spread: Spread,
@@ -163,16 +165,50 @@ impl Inner {
     ) -> Result<OpenSet, OpenError> {
         let data = &self.options.data;
         let Located { layout, locations, identity } = located;
-        let (mut open_shards, outdated) = (Vec::new(), OutdatedFlag::default());
-        for (entry, location) in layout.entries.iter().zip(locations) {
-            let running =
-                Arc::new(self.start(set, entry.id.index, entry.parent, &location, &outdated, is_cutover)?);
-            open_shards.push(OpenShard { location, running });
+        let outdated = OutdatedFlag::default();
+        let start = |at: usize| {
+            let entry = &layout.entries[at];
+            self.start(set, entry.id.index, entry.parent, &locations[at], &outdated, is_cutover).map(Arc::new)
+        };
+
+        // Each start takes four round trips, which clients wait for. More at once would need new connections.
+        let is_remote = |location: &ShardLocation| matches!(location, ShardLocation::Schema(schema) if schema.server.is_remote());
+        let overlaps = is_cutover && locations.iter().any(is_remote);
+        let at_once = if overlaps { limits::IDLE_CONNECTIONS_KEPT } else { 1 };
+        let mut started = Vec::new();
+        for first in (0..locations.len()).step_by(at_once) {
+            started.extend(in_parallel(first..locations.len().min(first + at_once), &start)?);
         }
+
+        let open_shards = locations
+            .into_iter()
+            .zip(started)
+            .map(|(location, running)| OpenShard { location, running })
+            .collect();
         // Sync the directory, so that new files survive a power loss.
         sync_dir(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
         Ok(OpenSet { spread, layout, identity, shards: open_shards })
     }
+}
+
+/// Returns the results in order. The calling thread takes the first index, and any for which no thread can be started.
+fn in_parallel<T: Send>(
+    indexes: Range<usize>,
+    work: &(impl Fn(usize) -> Result<T, OpenError> + Sync),
+) -> Result<Vec<T>, OpenError> {
+    thread::scope(|scope| {
+        let spawn = |at| (at, thread::Builder::new().spawn_scoped(scope, move || work(at)));
+        let others = Vec::from_iter(indexes.clone().skip(1).map(spawn));
+
+        let mut results = vec![work(indexes.start)?];
+        for (at, thread) in others {
+            results.push(match thread {
+                Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic))?,
+                Err(_) => work(at)?,
+            });
+        }
+        Ok(results)
+    })
 }
 
 /// The shards of an outdated set. Closing them waits for their threads and for checkpoints, which the clients of

@@ -162,7 +162,11 @@ impl Database {
     ) -> Result<(Lease, bool), CheckoutError> {
         let mut lease = self.pool.checkout((core.set, access), deadline)?;
         let is_new = lease.use_schema(&location.schema);
-        if is_new && core.is_direct_use() {
+        let needs_mark = is_new && core.is_direct_use();
+        // After a cutover every connection is new to the shard, so waiting would double each call's round trips.
+        if needs_mark && self.pool.server.is_remote() {
+            lease.queue_direct_use(&location.schema);
+        } else if needs_mark {
             let locked =
                 lease.mark_direct_use([&*location.schema], core.clock.now() + limits::CONNECT_TIME_MAX);
             locked.map_err(|_| CheckoutError::Server(location.server.no_response()))?;

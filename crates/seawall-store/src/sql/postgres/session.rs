@@ -17,8 +17,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use futures_util::TryStreamExt;
 use futures_util::future::{join, join3};
+use futures_util::{FutureExt, TryStreamExt};
 use seawall_policy::{Clock, Mono};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
@@ -179,18 +179,29 @@ impl Session {
         schemas: impl IntoIterator<Item = &'a str>,
         deadline: Mono,
     ) -> Result<(), TimedOut> {
+        let Some(sql) = self.direct_use_sql(schemas) else { return Ok(()) };
+        // After an error the next statement fails too, and reports it.
+        self.execute_by(&sql, deadline).map(drop)
+    }
+
+    /// Like [`Session::mark_direct_use`], but sent in front of the next statement, in the same round trip.
+    pub(super) fn queue_direct_use(&mut self, schema: &str) {
+        if let Some(sql) = self.direct_use_sql([schema]) {
+            // The first poll queues the request. The driver discards the response of a dropped one.
+            drop(self.client.batch_execute(&sql).now_or_never());
+        }
+    }
+
+    /// The caller must send the result, or close the session.
+    fn direct_use_sql<'a>(&mut self, schemas: impl IntoIterator<Item = &'a str>) -> Option<String> {
         let room = if self.is_direct { limits::SCHEMAS_PER_CONNECTION_MAX - self.marked.len() } else { 0 };
         let new: Vec<&str> = schemas.into_iter().filter(|s| !self.marked.contains(*s)).take(room).collect();
-        if new.is_empty() {
-            return Ok(());
-        }
+        self.marked.extend(new.iter().copied().map(str::to_owned));
+
         // Only a rollback's switchover holds the lock exclusively, and it is then too late to stop it.
         let lock =
             |schema: &&str| format!("SELECT pg_try_advisory_lock_shared({});", direct_use_lock(schema));
-        // After an error the next statement fails too, and reports it.
-        drop(self.execute_by(&new.iter().map(lock).collect::<String>(), deadline)?);
-        self.marked.extend(new.into_iter().map(str::to_owned));
-        Ok(())
+        (!new.is_empty()).then(|| new.iter().map(lock).collect())
     }
 
     /// `begin` followed by the settings that its transaction needs.

@@ -59,9 +59,10 @@ pub(crate) fn open(
     let applicant = saved.as_ref().map_or(Applicant::New, Applicant::Restarted);
     // Clients are waiting if the set is opened again, and a login for each shard would add to their pause.
     let pooled = || {
-        let (database, deadline) =
-            (databases.get(&location.server, set), clock.now() + limits::POLL_TIME_MAX);
-        let mut session = database.checkout_if_watched(set, deadline)?;
+        let database = databases.get(&location.server, set);
+        let mut session = database.checkout_if_watched(set, clock.now() + limits::POLL_TIME_MAX)?;
+        // The checkout may have had to wait or to log in.
+        let deadline = clock.now() + limits::POLL_TIME_MAX;
         session.use_schema(&location.schema);
         let contact = admission::identify(&mut session, contacts, name, deadline).ok()?;
         let admission =
