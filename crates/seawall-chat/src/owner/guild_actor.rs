@@ -129,6 +129,8 @@ impl GuildActor {
             }
             ActorState::Direct(channel) => channel.last_message_id,
         };
+        let deleted = term.storage.last_deleted_id(target.location, target.subject_id).await;
+        let newest = newest.max(deleted.map_err(ApiError::from)?);
         Ok(Some(GuildActor {
             shard: term.storage.shard_of(target.hk),
             term: term.clone(),

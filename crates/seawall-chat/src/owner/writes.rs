@@ -7,7 +7,9 @@ use serde_json::value::RawValue;
 use super::decide::{LookupRow, Plan, RowChange};
 use crate::event::Event;
 use crate::id::Id;
-use crate::storage::{self, ChannelLocation, Subject, files, groups, hk_channel, hk_invite, hk_user, ops};
+use crate::storage::{
+    self, ChannelLocation, Subject, deleted_ids, files, groups, hk_channel, hk_invite, hk_user, ops,
+};
 
 /// Saves a response with the idempotency key, so that a retry gets the same one.
 const SAVE_RESPONSE: Sql = Sql { name: "save a response", text: "SELECT CAST($1 AS TEXT)" };
@@ -40,7 +42,10 @@ pub(super) fn batch(
         RowChange::MessageDeleted(channel, message) => Some((*channel, *message)),
         _ => None,
     });
-    ops.extend(files::release_messages(target.location, &deleted.collect::<Vec<_>>()));
+    let deleted = Vec::from_iter(deleted);
+    ops.extend(files::release_messages(target.location, &deleted));
+    let highest = deleted.iter().map(|(_, message)| *message).max();
+    ops.extend(highest.map(|message| deleted_ids::raise(target.location, target.subject_id, message)));
     if saves_response {
         ops.push(save_response(plan.reply.get()));
     }

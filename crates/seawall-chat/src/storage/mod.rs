@@ -14,6 +14,7 @@ mod cache;
 mod changes;
 mod channel_reader;
 pub(crate) mod credentials;
+pub(crate) mod deleted_ids;
 mod deletions;
 mod directs;
 mod encoded;

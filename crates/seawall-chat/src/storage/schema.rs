@@ -300,6 +300,7 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 24, sql: super::groups::SCHEMA },
     Migration { version: 25, sql: super::tier::SCHEMA },
     Migration { version: 26, sql: super::boundary::SCHEMA },
+    Migration { version: 27, sql: super::deleted_ids::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

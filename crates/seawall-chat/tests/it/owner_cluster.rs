@@ -102,6 +102,25 @@ async fn id_from_the_future_stays_in_its_guild_also_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ids_stay_above_that_of_a_deleted_message_from_the_future() {
+    let data = tempdir().unwrap();
+    let process = Process::start(data.path()).await;
+    let ada = process.user("ada").await;
+    let (_, channel) = process.guild(ada, "affected").await;
+    let older = process.send(ada, channel, "today").await.unwrap();
+    process.clock.advance_wall(DAY);
+    let newest = process.send(ada, channel, "tomorrow").await.unwrap();
+    process.clock.rewind_wall(DAY);
+    for message in [newest, older] {
+        process.ok(ada, Command::DeleteMessage { channel, message }).await;
+    }
+
+    process.client.release().await;
+    let restarted = Process::start(data.path()).await;
+    assert!(restarted.send(ada, channel, "later").await.unwrap() > newest);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn profiles_and_erasures_reach_the_guilds_of_all_owners() {
     let data = tempdir().unwrap();
     let processes @ [a, b, _] = &start(data.path()).await;
