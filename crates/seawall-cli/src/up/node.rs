@@ -97,6 +97,31 @@ pub(super) fn follow_shared_tokens(shared: &Shared) -> Result<(), String> {
 /// Reads the files of the start-up configuration again. What is invalid keeps its last valid contents.
 /// Returns whether all were valid.
 pub(super) fn reload(config: &Config, node: &Node) -> bool {
+    read_files(config, node) == Rejected::default()
+}
+
+/// Which files are not in effect.
+#[derive(Default, PartialEq, Eq)]
+struct Rejected {
+    certificate: bool,
+    tokens: bool,
+}
+
+impl Rejected {
+    /// The cause may have passed without a change of the files, such as a wrong clock or a failing disk.
+    fn retry(&mut self, config: &Config, node: &Node) {
+        if self.certificate && node.tls.as_ref().is_some_and(|tls| tls.reload().is_ok()) {
+            tracing::info!("the rejected certificate is valid now");
+            self.certificate = false;
+        }
+        if self.tokens && load_tokens(config, node).is_ok() {
+            tracing::info!("the rejected tokens are valid now");
+            self.tokens = false;
+        }
+    }
+}
+
+fn read_files(config: &Config, node: &Node) -> Rejected {
     let certificate = node.tls.as_ref().map_or(Ok(()), |tls| tls.reload());
     if let Err(error) = &certificate {
         tracing::error!(%error, "certificate rejected, keeping the last valid one");
@@ -106,19 +131,22 @@ pub(super) fn reload(config: &Config, node: &Node) -> bool {
     if let Err(error) = &tokens {
         tracing::error!(error, "tokens rejected, keeping the last valid ones");
     }
-    certificate.is_ok() && tokens.is_ok()
+    Rejected { certificate: certificate.is_err(), tokens: tokens.is_err() }
 }
 
-/// Calls [`reload`] whenever one of the files has changed.
+/// Reloads whenever one of the files has changed, and until they are accepted.
 pub(super) async fn watch_files(config: Arc<Config>, node: Node) -> Infallible {
     let Config { tls, exposure, discovery, .. } = &*config;
     let files = [&tls.cert_file, &tls.key_file, &tls.ca_file, &exposure.token_file, &discovery.token_file];
     // Starts as "no file exists", so that a change between the first load and now is not missed.
     let mut seen = [None; 5];
+    let mut rejected = Rejected::default();
     loop {
         let current = files.map(|file| version(file));
         if std::mem::replace(&mut seen, current) != current {
-            reload(&config, &node);
+            rejected = read_files(&config, &node);
+        } else {
+            rejected.retry(&config, &node);
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
@@ -127,4 +155,40 @@ pub(super) async fn watch_files(config: Arc<Config>, node: Node) -> Infallible {
 /// Differs after a file was written or replaced.
 fn version(file: &Path) -> Option<(u64, u64, i64, i64)> {
     file.metadata().ok().map(|meta| (meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_testkit::clock::TestClock;
+    use seawall_testkit::tls::Authority;
+    use seawall_testkit::wait::eventually;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn certificate_that_a_wrong_clock_rejected_is_loaded_once_the_clock_is_right() {
+        let ca = Authority::new();
+        let files = seawall_testkit::node::files(&ca);
+        let mut config = Config::default();
+        config.tls.cert_file.clone_from(&files.cert_file);
+
+        let clock = TestClock::new();
+        let tls = NodeTls::load(files, clock.clone()).unwrap();
+        let first = tls.server();
+        let mut node = Node::default();
+        node.tls = Some(tls.clone());
+
+        let offset = Duration::from_millis(clock.wall().0.unsigned_abs());
+        clock.rewind_wall(offset);
+        let correct_clock = async {
+            assert!(Arc::ptr_eq(&tls.server(), &first), "the certificate is not valid in 1970");
+            clock.advance_wall(offset);
+            eventually("the files are loaded", async || !Arc::ptr_eq(&tls.server(), &first)).await;
+        };
+        tokio::select! {
+            biased;
+            never = watch_files(Arc::new(config), node) => match never {},
+            () = correct_clock => {}
+        }
+    }
 }

@@ -118,6 +118,8 @@ struct File {
     tried: Version,
     /// Why that attempt failed.
     problem: Option<String>,
+    /// It failed with an I/O error, which may pass while the file stays the same.
+    is_unreadable: bool,
     /// The size of the version in use, and whether it ended with a line break.
     loaded: (usize, bool),
 }
@@ -125,7 +127,15 @@ struct File {
 impl File {
     fn new(path: &Path) -> File {
         let hosts = Arc::new(ArcSwap::from_pointee(HostSet::new(&[])));
-        File { path: path.to_owned(), hosts, seen: None, tried: None, problem: None, loaded: (0, false) }
+        File {
+            path: path.to_owned(),
+            hosts,
+            seen: None,
+            tried: None,
+            problem: None,
+            is_unreadable: false,
+            loaded: (0, false),
+        }
     }
 
     fn version(&self) -> Version {
@@ -134,17 +144,22 @@ impl File {
 
     fn poll(&mut self) {
         let version = self.version();
-        if std::mem::replace(&mut self.seen, version) == version && version != self.tried {
+        if std::mem::replace(&mut self.seen, version) == version
+            && (version != self.tried || self.is_unreadable)
+        {
             self.load();
         }
     }
 
     fn load(&mut self) {
-        self.tried = self.version();
+        let version = self.version();
+        let is_retry = std::mem::replace(&mut self.tried, version) == version;
+        let previous = self.problem.take();
         self.problem = self.replace_entries().err();
         let (file, entries) = (self.path.display(), self.hosts.load().len());
         match &self.problem {
             None => tracing::info!(%file, entries, "blocklist loaded"),
+            Some(_) if is_retry && self.problem == previous => {}
             Some(problem) => {
                 tracing::error!(%file, entries, problem, "blocklist rejected, keeping the previous entries");
             }
@@ -155,6 +170,7 @@ impl File {
         let mut bytes = Vec::new();
         let file = std::fs::File::open(&self.path);
         let read = file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+        self.is_unreadable = read.is_err();
         if read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
             return Err(format!("it has more than {} MiB", FILE_BYTES_MAX >> 20));
         }
