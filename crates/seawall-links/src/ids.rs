@@ -11,8 +11,11 @@
 //!
 //! Restores use up nothing: the ids last until 2163, however many there are. The hosts' clocks must differ by less
 //! than the time between a loss and the next start.
+//!
+//! A clock that was once ahead leaves the counter in the future, and waiting for it could take years. Until then,
+//! blocks are drawn at random from the upper half of the ids, which timed ids reach in 2094.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use seawall_policy::deadline::Deadline;
@@ -20,7 +23,7 @@ use seawall_policy::{Clock, Wall};
 use seawall_store::{ShardSet, Spread};
 
 use crate::allocator::{Block, Layout};
-use crate::codes::Codes;
+use crate::codes::{Codes, LONG_LEN};
 use crate::config::Config;
 use crate::storage::{Storage, StorageError};
 
@@ -45,6 +48,7 @@ pub struct IdSource {
     block_size: u32,
     /// When the store was opened, if ids are timed.
     timed_from: Option<Wall>,
+    clock_warning: Once,
 }
 
 impl IdSource {
@@ -60,6 +64,7 @@ impl IdSource {
             layout: Layout { shards: set.len(), counters, draws },
             block_size: config.block_size.max(draws),
             timed_from: is_timed.then(|| clock.wall()),
+            clock_warning: Once::new(),
             storage,
             clock,
         }
@@ -79,13 +84,30 @@ impl IdSource {
     /// Leases a block of a counter, `skip` blocks further on. Timed ids never run into taken codes, and skip none.
     pub async fn lease(&self, counter: u32, skip: u32, deadline: Deadline) -> Result<Block, StorageError> {
         let (size, end) = match self.timed_from {
-            Some(opened_at) => self.lease_timed(counter, opened_at, deadline).await?,
+            Some(opened_at) => match self.lease_timed(counter, opened_at, deadline).await {
+                Err(StorageError::ClockBehind) => (self.block_size, self.random_end()?),
+                leased => leased?,
+            },
             None => {
                 let with_skipped = self.block_size.saturating_mul(skip.saturating_add(1));
                 (self.block_size, self.storage.lease(counter, with_skipped, deadline).await?)
             }
         };
         Ok(Block { counter, next: end - u64::from(size), end })
+    }
+
+    /// The end of a random block. If it has taken codes, their inserts conflict and another block is drawn.
+    fn random_end(&self) -> Result<u64, StorageError> {
+        self.clock_warning.call_once(|| {
+            tracing::warn!(
+                "a clock is or was wrong; drawing codes at random until it reaches the store's counter"
+            );
+        });
+        let random = seawall_net::random::bytes().map_err(|_| StorageError::ClockBehind)?;
+
+        let half = 62_u64.pow(LONG_LEN as u32) / u64::from(self.layout.counters) / 2;
+        let size = u64::from(self.block_size);
+        Ok(half + size + u64::from_ne_bytes(random) % (half - size))
     }
 
     /// Returns the block's size and end, once all of its instants have passed.
@@ -96,7 +118,7 @@ impl IdSource {
         deadline: Deadline,
     ) -> Result<(u32, u64), StorageError> {
         let now = self.clock.wall();
-        if opened_at.0.min(now.0) < EPOCH.0 {
+        if opened_at.0.min(now.0) < EPOCH.0 || opened_at.0 >= now.0 + AHEAD_MS_MAX {
             return Err(StorageError::ClockBehind);
         }
         let per_ms = IDS_PER_MS / u64::from(self.layout.counters);

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use seawall_links::Config;
 use seawall_links::service::{LinkError, Service, ShortenRequest};
-use seawall_links::storage::StorageError;
 use seawall_net::host::Host;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Batch, Expect, Op, Sql, WriteOutcome};
@@ -69,15 +68,34 @@ async fn lost_codes_are_not_issued_again_however_often_one_backup_is_restored() 
 }
 
 #[tokio::test]
-async fn clock_behind_the_store_stops_generated_codes_until_it_is_corrected() {
-    let (data, clock) = (tempdir().unwrap(), TestClock::new());
-    restore(open(1, data.path(), &clock).await, 1).await;
-    clock.advance_wall(2 * DAY);
-    shorten(&*open(1, data.path(), &clock).await, None, None).await.unwrap();
-    clock.rewind_wall(DAY);
-    let service = open(1, data.path(), &clock).await;
-    assert_eq!(shorten(&service, None, None).await, Err(LinkError::Store(StorageError::ClockBehind)));
-    assert_eq!(shorten(&service, Some("launch"), None).await.unwrap(), "launch");
-    clock.advance_wall(DAY);
-    shorten(&service, None, None).await.unwrap();
+async fn codes_are_generated_and_stay_distinct_after_a_clock_was_ahead() {
+    for shards in [1, 3] {
+        let data = tempdir().unwrap();
+        let clock = TestClock::new();
+        restore(open(shards, data.path(), &clock).await, 1).await;
+        let mut issued = HashSet::new();
+        // Several blocks each time.
+        let mut create = async |service: &Service| {
+            for _ in 0..70 {
+                let code = shorten(service, None, None).await.unwrap();
+                assert!(code.len() == 8 && issued.insert(code));
+            }
+        };
+
+        clock.advance_wall(40 * DAY);
+        let started_ahead = open(shards, data.path(), &clock).await;
+        create(&started_ahead).await;
+        clock.rewind_wall(40 * DAY);
+        create(&started_ahead).await;
+
+        let restarted = open(shards, data.path(), &clock).await;
+        create(&restarted).await;
+        assert_eq!(shorten(&restarted, Some("launch"), None).await.unwrap(), "launch");
+        clock.advance_wall(40 * DAY);
+        create(&restarted).await;
+        clock.rewind_wall(40 * DAY);
+
+        restore(restarted, 2).await;
+        create(&*open(shards, data.path(), &clock).await).await;
+    }
 }
