@@ -91,7 +91,7 @@ impl Service {
             return Ok(Page { links: Vec::new(), next: None });
         }
 
-        let text = filter.text.to_lowercase();
+        let text = fold_sigma(filter.text.to_lowercase());
         let tag = filter.tag.as_deref().map(|tag| tag.trim().to_lowercase());
         let now = self.clock.wall();
         let matches = |link: &StoredLink| {
@@ -186,6 +186,11 @@ fn contains_words(link: &StoredLink, words: &str) -> bool {
         return true;
     }
 
-    let text = link.searched_text();
+    let text = fold_sigma(link.searched_text());
     words.split_whitespace().all(|word| text.contains(word))
+}
+
+/// A search may end where the word in the link does not, and `Σ` has another lower case at the end of a word.
+fn fold_sigma(text: String) -> String {
+    if text.contains('ς') { text.replace('ς', "σ") } else { text }
 }

@@ -51,7 +51,8 @@ impl Term {
     /// The distinct trigrams of a search in lower case. The last come first, because URLs differ at their ends.
     pub(crate) fn of_search(text: &str) -> Vec<Term> {
         let mut seen = HashSet::new();
-        trigrams(text).rev().filter(|term| seen.insert(*term)).collect()
+        // The lower case of `Σ` depends on whether the word goes on, so the link may have the other form.
+        text.split(['σ', 'ς']).flat_map(trigrams).rev().filter(|term| seen.insert(*term)).collect()
     }
 
     /// With repetitions.

@@ -33,7 +33,7 @@ async fn filters_find_links_newest_first(site: Site) {
     let links = [
         json!({"code": "Alpha", "url": "https://example.org/Spring-Sale", "properties": {"tags": ["News Letter"]}}),
         json!({"code": "beta", "url": URL, "properties": {"title": "MÜNCHEN 100% \"Sale\"", "tags": ["news"]}}),
-        json!({"code": "gamma", "url": "https://bäckerei.example/Frühstück", "domain": "go.example", "properties": {"title": "東京", "disabled": true}}),
+        json!({"code": "gamma", "url": "https://bäckerei.example/Frühstück", "domain": "go.example", "properties": {"title": "東京 ΑΣΟΣ", "disabled": true}}),
         json!({"code": "delta", "url": URL, "properties": {"title": "sale"}}),
     ];
     let dated = (1..).zip(links).map(|(ms, mut link)| {
@@ -48,6 +48,9 @@ async fn filters_find_links_newest_first(site: Site) {
         ("q=sale+alph", "Alpha"),
         ("q=m%C3%BCnchen", "beta"),
         ("q=%E6%9D%B1", "gamma"),
+        // "ΑΣ", which lower-cases to a final sigma, and "οσ", which has none.
+        ("q=%CE%91%CE%A3", "gamma"),
+        ("q=%CE%BF%CF%83", "gamma"),
         ("q=b%C3%A4ckerei", "gamma"),
         ("q=FR%C3%9CHST%C3%9CCK", "gamma"),
         ("q=https://b%C3%A4ckerei.example/fr%C3%BChst%C3%BCck", "gamma"),
