@@ -45,7 +45,7 @@ groups:
           min by (job, instance) ({__name__=~"seawall_.+_certificate_expiry_timestamp_seconds"} > 0)
       - record: shard:seawall_store_readers_busy:ratio
         expr: |
-          rate(seawall_store_readers_busy_seconds_total[5m]) / seawall_store_readers
+          rate(seawall_store_readers_busy_seconds_total[5m]) / (seawall_store_readers > 0)
       - record: instance:seawall_requests:total
         expr: |
           sum by (job, instance, system) (label_replace(

@@ -147,6 +147,9 @@ tests:
       - {series: 'seawall_store_readers{instance="c", shard="links-0"}', values: '4x40'}
       - {series: 'seawall_store_readers_busy_seconds_total{instance="c", shard="links-1"}', values: '0x40'}
       - {series: 'seawall_store_readers{instance="c", shard="links-1"}', values: '4x40'}
+      # A shard that a rollback has just closed.
+      - {series: 'seawall_store_readers_busy_seconds_total{instance="a", shard="links-1"}', values: '0+10x27 270x12'}
+      - {series: 'seawall_store_readers{instance="a", shard="links-1"}', values: '4x26 0x13'}
     promql_expr_test:
       - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 30m

@@ -29,9 +29,9 @@ fn built_in(subject: &str, metric: &str, window: &str) -> Option<String> {
     let rate = |name| format!("rate({name}_seconds_total{window})");
     Some(match (subject, metric) {
         ("database", "connection_usage") => {
-            format!("{} / seawall_store_readers", rate("seawall_store_readers_busy"))
+            format!("{} / (seawall_store_readers > 0)", rate("seawall_store_readers_busy"))
         }
-        ("redis", "memory") => "redis_memory_used_bytes / redis_memory_max_bytes".to_owned(),
+        ("redis", "memory") => "redis_memory_used_bytes / (redis_memory_max_bytes > 0)".to_owned(),
         ("redis", "cpu") => format!("{} + {}", rate("redis_cpu_user"), rate("redis_cpu_sys")),
         ("registry", "watches") => "seawall_registry_watchers".to_owned(),
         ("registry", _) => return queries::of_system(subject, metric, window, None),
