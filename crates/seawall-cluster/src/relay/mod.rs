@@ -132,7 +132,7 @@ impl Relay {
         server.general = Router::new().fallback(handle).with_state(serving.0.clone());
         let holder = Server {
             exchange: server.exchange.clone(),
-            general: Router::new(),
+            general: Router::new().fallback(async || restarting()),
             admission: server.admission.clone(),
             limits: server.limits.clone(),
             ops: server.ops.clone(),

@@ -24,7 +24,7 @@ use crate::transport::Stream;
 /// `TCP_USER_TIMEOUT`: disconnects a client that accepts no data for this long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A held connection is then closed, so that its request is not applied long after its client has given up.
+/// The holder then refuses the request, so that it is not applied long after its client has given up.
 const HELD_MAX: Duration = Duration::from_secs(10);
 /// Well within a probe's usual timeout of 1 s. If the next server starts meanwhile, the instance never counts as down.
 const PROBE_HELD_MAX: Duration = Duration::from_millis(400);
@@ -113,11 +113,10 @@ async fn hold_connection<E: Exchange>(
     socket.unread = input.freeze();
 
     let is_probe = PROBES.iter().any(|probe| socket.unread.starts_with(probe));
+    let time = if is_probe { PROBE_HELD_MAX } else { HELD_MAX };
     let held = HeldConnection { socket, remote };
-    if !is_probe {
-        drop(held.offer(addr, HELD_MAX).await);
-    } else if let Some(probe) = held.offer(addr, PROBE_HELD_MAX).await {
-        drop(serve_http(&port, probe.socket, None, remote, &Mutex::new(None)).await);
+    if let Some(expired) = held.offer(addr, time).await {
+        drop(serve_http(&port, expired.socket, None, remote, &Mutex::new(None)).await);
     }
 }
 
@@ -125,7 +124,7 @@ async fn connection<E: Exchange>(port: Arc<Port<E>>, arrival: Arrival, connected
     let established = match arrival {
         Arrival::New(stream, peer) => establish(&port, stream, peer).await,
         Arrival::Held(held) => {
-            held.adopt().inspect_err(|error| tracing::warn!(%error, "cannot take over a connection")).ok()
+            held.adopt().inspect_err(|error| tracing::debug!(%error, "cannot take over a connection")).ok()
         }
     };
     let Some((socket, remote)) = established else { return };

@@ -117,9 +117,16 @@ impl AsyncRead for HandoffStream {
         }
         let Socket { stream, unread } = &mut self.socket;
         if unread.is_empty() {
-            return Pin::new(stream).poll_read(cx, buf);
+            ready!(Pin::new(&mut *stream).poll_read(cx, buf))?;
+        } else {
+            buf.put_slice(&unread.split_to(unread.len().min(buf.remaining())));
         }
-        buf.put_slice(&unread.split_to(unread.len().min(buf.remaining())));
+
+        // Linux still delivers what arrived before a reset. A process that was frozen would apply a write that the
+        // balancer has since sent elsewhere, after the client's later ones.
+        if stream.is_reset() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
         Poll::Ready(Ok(()))
     }
 }

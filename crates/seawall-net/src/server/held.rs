@@ -53,12 +53,16 @@ impl HeldConnection {
         }
     }
 
-    /// Registers the connection with the caller's runtime.
+    /// Registers the connection with the caller's runtime. Fails if the client has reset it meanwhile.
     pub(super) fn adopt(mut self) -> io::Result<(Socket, Remote)> {
         let tcp = match &mut self.socket.stream {
             Stream::Plain(tcp) => tcp,
             Stream::Tls(tls) => tls.get_mut().0,
         };
+        if let Some(error) = tcp.take_error()? {
+            return Err(error);
+        }
+
         // A duplicate, because a TLS stream cannot be taken apart and put together again.
         *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
         Ok((self.socket, self.remote))

@@ -177,7 +177,8 @@ impl<E: Exchange> Server<E> {
     }
 
     /// Completes TLS handshakes and responds to probes, and keeps every other connection for up to 10 s for this
-    /// process's next server on the address. If they waited in the kernel's queue, a balancer would treat the process as hung.
+    /// process's next server on the address; after that this server's router gets its request. If they waited in the
+    /// kernel's queue, a balancer would treat the process as hung.
     pub async fn hold(self, bound: &Bound, host: &Host) -> Infallible {
         accepting::hold(&self.into_port(bound, host), bound).await
     }

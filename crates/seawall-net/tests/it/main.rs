@@ -76,7 +76,7 @@ pub(crate) struct TestServer {
     pub(crate) addr: SocketAddr,
     pub(crate) host: Host,
     admission: Arc<Admission>,
-    /// Each permit lets one request for `/held` finish.
+    /// Each permit lets one request for `/held` finish. A POST to `/release` adds one.
     release: Arc<Semaphore>,
 }
 
@@ -113,7 +113,9 @@ impl TestServer {
             released.acquire().await.unwrap().forget();
             "held"
         };
+        let permits = release.clone();
         let general = Router::new()
+            .route("/release", post(async move || permits.add_permits(1)))
             .route("/held", get(held))
             .route("/slow", get(slow))
             .route("/panic", get(async || -> &'static str { panic!("injected panic") }))

@@ -1,3 +1,4 @@
+use std::io::Write;
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -56,6 +57,21 @@ async fn oversized_head_gets_a_json_431() {
 async fn half_closed_client_still_gets_its_response() {
     // `send_raw` shuts down the sending side before the slow response is ready.
     assert!(start_server().get("/slow").await.ends_with("slow"));
+}
+
+#[tokio::test]
+async fn write_on_a_connection_that_was_reset_is_not_started() {
+    let server = start_server();
+    // The server shares this thread, so it is frozen until the first `await`.
+    for linger in [Some(Duration::ZERO), None] {
+        let mut client = std::net::TcpStream::connect(server.addr).unwrap();
+        client.write_all(b"POST /release HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        socket2::SockRef::from(&client).set_linger(linger).unwrap();
+    }
+
+    eventually("the second write is applied", async || server.release.available_permits() > 0).await;
+    assert!(server.get("/slow").await.ends_with("slow"));
+    assert_eq!(server.release.available_permits(), 1);
 }
 
 #[tokio::test]
