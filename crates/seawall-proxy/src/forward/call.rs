@@ -295,6 +295,18 @@ impl<A: AsRef<Target>> Call<A> {
         self.active_at
     }
 
+    /// Call it before giving up on an attempt that has no response. After an orderly close the kernel keeps sending for
+    /// minutes, so a write would reach a silent backend when it returns, and undo what the client has written since.
+    #[cold]
+    pub(super) fn withdraw(&self, request: &Request) {
+        if let Some(upstream) = &self.upstream
+            && self.held.is_none()
+            && !request.method.is_safe()
+        {
+            upstream.reset_on_close();
+        }
+    }
+
     /// Returns the backend connection to the pool or pins it, if the exchange left it clean.
     pub(super) fn release(&mut self, worker: &Worker, downstream: &mut dyn Downstream, now: Mono) {
         let Some(upstream) = self.upstream.take().filter(|_| self.pump == Pump::Done) else { return };

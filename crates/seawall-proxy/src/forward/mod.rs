@@ -16,6 +16,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use http::StatusCode;
 use seawall_policy::Mono;
@@ -25,12 +26,15 @@ pub(crate) use self::local::reply;
 use self::upload::Upload;
 use crate::body::{Sink, Source};
 use crate::fields::Fields;
-use crate::handler::{Client, Decision, End, Error, Handler, Limits, Session};
+use crate::handler::{Client, Decision, End, Error, Handler, Limits, Session, Target};
 use crate::listener::Port;
 use crate::message::{Reply, Request, Response};
 use crate::timer::Timer;
 use crate::upstream::pinned::Pinned;
 use crate::worker::Worker;
+
+/// A client that leaves sooner has not given up on its write; it only wants no response, like a beacon.
+const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 
 /// The client's side of one request.
 pub(crate) trait Downstream {
@@ -134,17 +138,23 @@ pub(crate) async fn serve<H: Handler>(
         let mut calls = vec![exchange.start_call(first, now)];
         match poll_fn(exchange.race(&mut calls, now)).await {
             Ok(Some((mut call, response))) => {
-                drop(calls);
+                withdraw_all(calls, exchange.request);
                 let end = exchange.relay(&mut call, response).await;
                 call.release(worker, exchange.downstream, exchange.now);
                 exchange.session.on_end(Some(call.attempt), end, exchange.now);
                 return end;
             }
             Ok(None) => {
-                exchange.session.on_end(None, End::Abandoned, worker.clock.now());
+                let now = worker.clock.now();
+                calls.retain(|call| now >= call.active_at() + CLIENT_TIMEOUT_MIN);
+                withdraw_all(calls, exchange.request);
+                exchange.session.on_end(None, End::Abandoned, now);
                 return End::Abandoned;
             }
-            Err(error) => break give_up(exchange.session, &error, worker),
+            Err(error) => {
+                withdraw_all(calls, exchange.request);
+                break give_up(exchange.session, &error, worker);
+            }
         }
     };
     Box::pin(reply(worker, request, local, downstream, timer)).await
@@ -166,6 +176,13 @@ fn decide<H: Handler>(
         *state = None;
     }
     decision
+}
+
+#[inline]
+fn withdraw_all<A: AsRef<Target>>(calls: Vec<Call<A>>, request: &Request) {
+    for call in &calls {
+        call.withdraw(request);
+    }
 }
 
 #[cold]

@@ -158,6 +158,7 @@ impl<'a, S: Session> Exchange<'a, S> {
             Event::Failed(failure) => failure,
             Event::BadBody(error) => return Some(body_error(&error).map_or(Ok(None), Err)),
         };
+        call.withdraw(self.request);
         match self.session.on_failure(&mut call.attempt, &failure, replayable, now) {
             Some(retry) => *call = self.restart(retry, now),
             None if has_rival => drop(calls.remove(index)),

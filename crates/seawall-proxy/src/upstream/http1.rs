@@ -156,6 +156,10 @@ impl Upstream for Client {
         self.responses > 0 && !self.has_received
     }
 
+    fn reset_on_close(&self) {
+        self.connection.stream.reset_on_close();
+    }
+
     fn reads_after_response(&self) -> bool {
         true
     }

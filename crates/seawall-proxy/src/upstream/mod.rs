@@ -52,6 +52,9 @@ pub(crate) trait Upstream {
     /// Whether `error` may only mean that the backend had closed a pooled connection.
     fn may_be_stale(&self, error: &io::Error) -> bool;
 
+    /// Makes dropping it discard what the backend has not received. HTTP/2 cannot, because it shares its connection.
+    fn reset_on_close(&self) {}
+
     /// Whether the backend may still want the request body after its response has ended.
     fn reads_after_response(&self) -> bool;
 

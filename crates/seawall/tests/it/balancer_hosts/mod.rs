@@ -82,6 +82,62 @@ fn silence_a_backend_under_traffic(protocol: &str) {
 }
 
 #[test]
+fn write_that_was_given_up_is_not_delivered_when_its_backend_returns() {
+    needs!(CURL, HOSTS, NGINX);
+    let [client, edge, silent, steady] = &network(["client", "edge", "silent", "steady"]);
+    let deployment = Deployment::new();
+    let pool = |keys: &str| {
+        format!(
+            "{{ backends = ['{}:443', '{}:443'], tls.ca_file = '{}', algorithm = 'round-robin', \
+             probe.kind = 'none', {keys} backend_keepalive = '1h' }}",
+            silent.ip(),
+            steady.ip(),
+            deployment.ca_file()
+        )
+    };
+    let config = format!(
+        "pool.retried = {}
+        pool.hedged = {}
+        pool.expired = {}
+        pool.abandoned = {}
+        route = [
+            {{ path = '/retried', pool = 'retried' }},
+            {{ path = '/hedged', pool = 'hedged' }},
+            {{ path = '/expired', pool = 'expired', deadline = '2s' }},
+            {{ path = '/abandoned', pool = 'abandoned' }},
+        ]",
+        pool("try_timeout = '2s',"),
+        pool("hedge = { after = '2s' },"),
+        pool(""),
+        pool(""),
+    );
+    let _servers =
+        [deployment.backend(silent), deployment.backend(steady), deployment.balancer(edge, &config)];
+    let sockets = |state: &str| {
+        let destination = silent.ip().to_string();
+        let listed = edge.command("ss").args(["-Htn", "state", state, "dst", &destination]).output().unwrap();
+        assert!(listed.status.success());
+        String::from_utf8(listed.stdout).unwrap().lines().count()
+    };
+
+    for path in ["/retried", "/hedged", "/expired", "/abandoned"] {
+        eventually("the pool has a connection to the backend", || {
+            deployment.get(client, edge, path).is_ok_and(|body| body.contains(silent.name()))
+        });
+        let open = sockets("established");
+
+        silent.silence().unwrap();
+        let url = format!("https://{}{path}", edge.ip());
+        eventually("a write has used that connection", || {
+            drop(curl(client, &["--cacert", deployment.ca_file(), "--max-time", "4", "-X", "DELETE", &url]));
+            sockets("established") < open
+        });
+        assert_eq!(sockets("fin-wait-1"), 0, "the kernel is still sending {path}");
+        silent.restore().unwrap();
+    }
+}
+
+#[test]
 fn idle_connections_to_a_silent_backend_end_whatever_the_idle_timeout() {
     needs!(CURL, HOSTS, NGINX, OPENSSL);
     let [client, edge, silent, steady] = &network(["client", "edge", "silent", "steady"]);
