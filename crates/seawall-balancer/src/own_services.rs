@@ -53,8 +53,17 @@ fn service_name(pool: &Pool) -> Option<&str> {
 /// Whether a request changes the registry. Consul's API uses PUT for writes that are not idempotent: a second attempt
 /// could create another session, undo a later write, or fail a condition that the first has met.
 pub(crate) fn is_registry_write(pool: &Pool, request: &Request) -> bool {
-    !request.method.is_safe()
-        && service_name(pool) == Some("registry")
+    !request.method.is_safe() && is_pool_of(pool, &systems::REGISTRY)
+}
+
+/// Whether a request is one to chat that an `Idempotency-Key` cannot make safe to repeat. Discord's API has no such
+/// header, so a second attempt would post a second message.
+pub(crate) fn ignores_key(pool: &Pool, request: &Request) -> bool {
+    !request.method.is_idempotent() && is_pool_of(pool, &systems::CHAT)
+}
+
+fn is_pool_of(pool: &Pool, system: &systems::Descriptor) -> bool {
+    service_name(pool) == Some(system.name)
         && (pool.settings.has_own_instances || pool.settings.probe.asks_readiness())
 }
 

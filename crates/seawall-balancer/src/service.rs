@@ -133,6 +133,8 @@ impl Service {
             };
             let retries = if crate::own_services::is_registry_write(pool, &request) {
                 "a write to the registry is retried only after a connection failure or a 503".to_owned()
+            } else if crate::own_services::ignores_key(pool, &request) {
+                "this write to chat is retried only after a connection failure".to_owned()
             } else {
                 describe_retries(&pool.settings, is_idempotent(&request))
             };

@@ -131,11 +131,12 @@ impl Routed<'_> {
 
         let attempt = self.context.attempt;
         let is_registry_write = crate::own_services::is_registry_write(pool, request);
+        let is_repeatable = !is_registry_write && !crate::own_services::ignores_key(pool, request);
         let mut start = Start {
             route_index,
             pool_index,
             affinity: context::affinity(pool, request, self.origin.ip),
-            idempotent: context::is_idempotent(request) && !is_registry_write,
+            idempotent: context::is_idempotent(request) && is_repeatable,
             is_registry_write,
             deadline,
             attempt,

@@ -211,6 +211,26 @@ fn write_to_the_registry_is_repeated_only_if_it_had_no_effect() {
 }
 
 #[test]
+fn idempotency_key_does_not_make_a_post_to_chat_repeatable() {
+    use Scripted::{Broken, Refused, Status};
+
+    for (pool, method, first, attempts) in [
+        ("chat", Method::POST, Broken, 1),
+        ("chat", Method::POST, Refused, 2),
+        ("chat", Method::PUT, Broken, 2),
+        ("feed", Method::POST, Broken, 2),
+    ] {
+        let config = format!(
+            "route = [{{ pool = '{pool}' }}]\n[pool.{pool}]\nprobe = {{ path = '/-/ready' }}\n\
+             backends = ['127.0.0.1:1', '127.0.0.1:2']"
+        );
+        let router = Router::new(fixture::balancer(&config).0, 7);
+        let (_, tried) = TestRequest::keyed(method.clone()).run(&router, &[first, Status(200)]);
+        assert_eq!(tried.len(), attempts, "{method} to {pool}");
+    }
+}
+
+#[test]
 fn response_and_attempt_count_by_failure_sequence() {
     use Received::{Problem, Status};
     use Scripted::{Broken, ConnectTimeout, Refused, TimedOut, WithHeader};
