@@ -40,9 +40,9 @@ pub const SCHEMA: &str = "
 
 /// How long an upload waits to be claimed, in milliseconds.
 const UNCLAIMED_MS: i64 = 3_600_000;
-const TIMEOUT: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Outlasts both steps of a switchover, so that the client need not send its file again.
-const INSERT_TIMEOUT: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const INSERT: Sql = Sql {
     name: "add a file",
@@ -187,12 +187,8 @@ impl Table {
 
     /// Commits statements on the shard of `hk`. Returns false if one conflicts.
     pub async fn write(&self, hk: i64, ops: Vec<Op>) -> Result<bool, Error> {
-        self.write_within(TIMEOUT, hk, ops).await
-    }
-
-    async fn write_within(&self, timeout: Duration, hk: i64, ops: Vec<Op>) -> Result<bool, Error> {
         let shard = self.shards.of(hk);
-        let deadline = self.clock.now() + shard.time_limit(timeout);
+        let deadline = self.clock.now() + shard.time_limit(WRITE_TIMEOUT);
         match shard.commit(Batch::new(hk, ops), deadline).await {
             Ok(_) => Ok(true),
             Err(StorageError::Conflict { .. }) => Ok(false),
@@ -205,13 +201,12 @@ impl Table {
         let file = serde_json::to_string(file).map_err(|error| Error::Storage(error.to_string()))?;
         let due_at = self.clock.wall().0 + UNCLAIMED_MS;
         let args = vec![key.hk.into(), key.id.as_str().into(), owner.id.into(), due_at.into(), file.into()];
-        let is_added = self.write_within(INSERT_TIMEOUT, key.hk, vec![Op::any(&INSERT, args)]).await?;
-        is_added.then_some(()).ok_or(Error::Busy)
+        self.write(key.hk, vec![Op::any(&INSERT, args)]).await?.then_some(()).ok_or(Error::Busy)
     }
 }
 
 pub(crate) async fn read(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Result<Rows, Error> {
-    Ok(shard.query(sql, args, TIMEOUT).await?)
+    Ok(shard.query(sql, args, READ_TIMEOUT).await?)
 }
 
 /// Parses the first column.
