@@ -85,7 +85,6 @@ impl<'a> Situation<'a> {
             (uses_database && self.has_database_lost_quorum(), "the database has no quorum"),
             (uses_database && self.is_database_failing_over(), "the database is failing over"),
             (uses_database && self.is_switching_over(), "the primary is being moved"),
-            (self.is_clock_behind_links(), "a clock is behind the newest short code"),
         ];
         rules.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
@@ -213,11 +212,5 @@ impl<'a> Situation<'a> {
 
     fn primaries(&self) -> impl DoubleEndedIterator<Item = &Leadership> {
         self.record.samples.leaderships.iter().filter(|leader| leader.group == Group::Database)
-    }
-
-    fn is_clock_behind_links(&self) -> bool {
-        let mut kinds = self.events.iter().map(|played| played.event.kind);
-        self.request.error.as_ref().is_some_and(|error| error.contains("clock_behind"))
-            && kinds.any(|kind| matches!(kind, Kind::Fault(Fault::ClockOffset(_) | Fault::ClockStep(_))))
     }
 }
