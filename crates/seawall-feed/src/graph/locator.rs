@@ -202,6 +202,7 @@ impl Locator {
         hung: Option<SocketAddr>,
     ) -> Arc<Connections> {
         let started_at = self.host.clock.now();
+        let mut first_closed_at = None;
         let mut probes = FuturesUnordered::new();
         // The addresses being probed, each with its last error.
         let mut errors: BTreeMap<SocketAddr, Option<ProbeError>> = BTreeMap::new();
@@ -225,11 +226,17 @@ impl Locator {
                     // Not part of the probe, whose latency must reflect only the distance.
                     let result = if result.is_ok() { self.identify(&instance).await } else { result };
                     let result = if result.is_ok() { sync(&instance).await } else { result };
-                    let (addr, Err(error)) = (instance.addr, result) else { return instance };
+                    let (addr, Err(mut error)) = (instance.addr, result) else { return instance };
                     if !wanted.contains(&addr) {
                         errors.remove(&addr);
                         continue;
                     }
+                    // Judged here, because the next probe of a reopening instance can stay unanswered for longer.
+                    let now = self.host.clock.now();
+                    if error.cause == Cause::Closed && now.since(*first_closed_at.get_or_insert(now)) >= REOPEN_MAX {
+                        error.cause = Cause::Refused;
+                    }
+
                     // A new connection presents the current token.
                     let instance = if error.cause == Cause::Standby { instance } else { self.connections(addr) };
                     probes.push(probe_after(PROBE_INTERVAL, instance));
@@ -266,12 +273,12 @@ impl Locator {
         elapsed: Duration,
     ) {
         let may_serve = |(addr, error): (&SocketAddr, &Option<ProbeError>)| {
-            // An instance that is taking over, or reopening its store far from the primary, misses some probes.
-            let is_busy = |error: &ProbeError| error.cause == Cause::Silent && Some(*addr) != hung;
-            let is_reopening = |error: &ProbeError| error.cause == Cause::Closed && elapsed < REOPEN_MAX;
-            error
-                .as_ref()
-                .is_none_or(|error| error.cause == Cause::Standby || is_busy(error) || is_reopening(error))
+            match error.as_ref().map(|error| &error.cause) {
+                None | Some(Cause::Standby | Cause::Closed) => true,
+                // An instance that is taking over, or reopening its store far from the primary, misses some probes.
+                Some(Cause::Silent) => Some(*addr) != hung,
+                Some(Cause::Refused) => false,
+            }
         };
         let is_changing = matches!(*self.link.borrow(), Link::Changing);
         if is_changing && elapsed < FAILOVER_MAX && errors.iter().any(may_serve) {
@@ -397,10 +404,15 @@ mod tests {
 
             if closes {
                 connections.clear();
-                // Each unanswered probe is followed by a new connection.
+                // Each failed probe is followed by a new connection.
+                for _ in 0..2 {
+                    drop(timeout(HANG, listener.accept()).await.unwrap());
+                }
                 let mut unanswered = Vec::new();
                 while unanswered.len() < 3 {
                     unanswered.push(timeout(HANG, listener.accept()).await.unwrap());
+                    clock.advance(REOPEN_MAX);
+                    listed.send_modify(|_| {});
                 }
                 assert!(matches!(*locator.link.borrow(), Link::Changing));
                 clock.advance(FAILOVER_MAX);
