@@ -80,8 +80,13 @@ async fn next_client(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     }
 }
 
-/// Sets the socket's options and completes the TLS handshake. `None` if that fails.
+/// Sets the socket's options and completes the TLS handshake. `None` if that fails, or the client has reset the connection.
 async fn establish<E>(port: &Port<E>, stream: TcpStream, peer: SocketAddr) -> Option<(Socket, Remote)> {
+    // The first read does not wait for the event loop, which would report a reset in the listen queue.
+    if !matches!(stream.take_error(), Ok(None)) {
+        return None;
+    }
+
     drop(stream.set_nodelay(true));
     // Nothing else disconnects a peer that stops reading, whose response would hold buffers and a permit.
     drop(socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT)));
