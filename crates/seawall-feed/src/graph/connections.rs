@@ -1,5 +1,6 @@
 //! The connections to one instance of the graph.
 
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -104,7 +105,7 @@ impl Connections {
                             .await;
                     let opened = opened.map_err(|error| SendError {
                         is_sent: false,
-                        was_connected: false,
+                        was_connected: matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe),
                         reason: chain(&error),
                     })?;
                     self.check_identity(&opened).await?;
