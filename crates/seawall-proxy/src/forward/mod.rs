@@ -146,7 +146,9 @@ pub(crate) async fn serve<H: Handler>(
             }
             Ok(None) => {
                 let now = worker.clock.now();
-                calls.retain(|call| now >= call.active_at() + CLIENT_TIMEOUT_MIN);
+                calls.retain(|call| {
+                    call.attempt.as_ref().number.is_retry() || now >= call.active_at() + CLIENT_TIMEOUT_MIN
+                });
                 withdraw_all(calls, exchange.request);
                 exchange.session.on_end(None, End::Abandoned, now);
                 return End::Abandoned;
