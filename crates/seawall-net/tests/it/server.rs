@@ -62,14 +62,22 @@ async fn half_closed_client_still_gets_its_response() {
 #[tokio::test]
 async fn write_on_a_connection_that_was_reset_is_not_started() {
     let server = start_server();
-    // The server shares this thread, so it is frozen until the first `await`.
-    for linger in [Some(Duration::ZERO), None] {
-        let mut client = std::net::TcpStream::connect(server.addr).unwrap();
+    let mut used = TcpStream::connect(server.addr).await.unwrap();
+    used.write_all(b"GET /slow HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+    let mut response = Vec::new();
+    while !response.ends_with(b"slow") {
+        response.push(timeout(HANG, used.read_u8()).await.unwrap().unwrap());
+    }
+
+    // The server shares this thread, so it is frozen until the next `await`.
+    let connect = || std::net::TcpStream::connect(server.addr).unwrap();
+    let reset = Some(Duration::ZERO);
+    for (mut client, linger) in [(used.into_std().unwrap(), reset), (connect(), reset), (connect(), None)] {
         client.write_all(b"POST /release HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
         socket2::SockRef::from(&client).set_linger(linger).unwrap();
     }
 
-    eventually("the second write is applied", async || server.release.available_permits() > 0).await;
+    eventually("the last write is applied", async || server.release.available_permits() > 0).await;
     assert!(server.get("/slow").await.ends_with("slow"));
     assert_eq!(server.release.available_permits(), 1);
 }
