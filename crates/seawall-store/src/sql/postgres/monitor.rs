@@ -1,7 +1,7 @@
 //! One thread and one connection per database that report other processes' commits to all its shards.
 //!
-//! Each round is one transaction that reads every shard's position. It doubles as the heartbeat: a round
-//! without a response makes the pool probe the connections that have had none either. Rounds are at least
+//! Each round is one transaction that reads the position of every shard that is not outdated. It doubles as the heartbeat:
+//! a round without a response makes the pool probe the connections that have had none either. Rounds are at least
 //! [`limits::WATCH_EVERY`] apart, with one exception (see `poll_pace`), and one runs
 //!
 //! - when another process sends a notification, which it does after committing events;
@@ -30,7 +30,7 @@ use seawall_policy::Mono;
 use tokio::sync::Notify;
 
 use super::driver::TimedOut;
-use super::failure::{Failure, is_lock_timeout};
+use super::failure::{Failure, is_inactive, is_lock_timeout};
 use super::fast_poll::FastPoll;
 use super::history::{self, Source, Stamp};
 use super::poll_pace::PollPace;
@@ -315,16 +315,27 @@ impl Poller {
         };
         let time_max = time_after_login(self.pool.clock.now().since(begun));
         let deadline = || self.pool.clock.now() + time_max;
-        let is_followed_here = |shard: &&Arc<Watched>| shard.core.is_direct_use() && shard.core.is_watched();
+        // An outdated set stays open for seconds, and each poll of a replaced shard would fail.
+        let (outdated, shards): (Vec<&Watched>, Vec<&Watched>) =
+            shards.iter().map(|shard| &**shard).partition(|shard| shard.core.is_outdated());
+        outdated.iter().for_each(|shard| shard.core.tail.record_failure());
+        if shards.is_empty() {
+            // The round is still the heartbeat.
+            let text = format!("{BEGIN}; {}", end_sql(announce));
+            session.execute_by(&text, deadline()).map_err(no_response)?.map_err(|error| chain(&error))?;
+            return Ok(false);
+        }
+
+        let is_followed_here = |shard: &&&Watched| shard.core.is_direct_use() && shard.core.is_watched();
         let named = shards.iter().filter(is_followed_here).map(|shard| &*shard.schema);
         session.mark_direct_use(named, deadline()).map_err(no_response)?;
         let (isolated, healthy): (Vec<&Watched>, Vec<&Watched>) =
-            shards.iter().map(|shard| &**shard).partition(|shard| shard.is_isolated.load(Ordering::Relaxed));
+            shards.into_iter().partition(|shard| shard.is_isolated.load(Ordering::Relaxed));
         let (mut has_new_events, mut unadmitted) = (false, Vec::new());
         let now = self.pool.clock.now();
         let is_renewal_due = self.renew_at.is_none_or(|at| now >= at);
         for shards in healthy.chunks(SHARDS_PER_QUERY).chain(isolated.chunks(1)) {
-            let end = if announce { format!("{NOTIFY}; {COMMIT}") } else { COMMIT.to_owned() };
+            let end = end_sql(announce);
             let started = self.pool.clock.now();
             let requests =
                 Vec::from_iter(shards.iter().map(|shard| EventRequest::new(&shard.core, &self.pool)));
@@ -334,7 +345,9 @@ impl Poller {
                 Ok(rows) => rows,
                 Err(Failure::Engine(error)) if session.is_lost() => return Err(chain(&error)),
                 Err(failure) => {
-                    isolate(shards, &failure);
+                    if isolate(shards, &failure) {
+                        self.monitor.raise(&self.monitor.is_poll_due);
+                    }
                     session
                         .execute_by("ROLLBACK", deadline())
                         .map_err(no_response)?
@@ -394,6 +407,10 @@ fn connect(pool: &Pool, pace: &mut PollPace) -> Result<Session, String> {
 /// they timed out on a server that was slow to log in, the monitor would log in again and again.
 fn time_after_login(login: Duration) -> Duration {
     login.clamp(limits::POLL_TIME_MAX, limits::STATEMENT_TIME_MAX)
+}
+
+fn end_sql(announce: bool) -> String {
+    if announce { format!("{NOTIFY}; {COMMIT}") } else { COMMIT.to_owned() }
 }
 
 fn no_response(_: TimedOut) -> String {
@@ -484,21 +501,28 @@ fn update_registrations(session: &mut Session, statements: &[String], deadline: 
     Ok(())
 }
 
-fn isolate(shards: &[&Watched], failure: &Failure) {
+/// Isolates the shard that has failed a poll, or all of them if the error names none. Returns whether any were spared.
+fn isolate(shards: &[&Watched], failure: &Failure) -> bool {
     // Debug level only: reads report a failing shard.
     tracing::debug!(?failure, "cannot poll for changes");
+    let inactive = match failure {
+        Failure::Engine(error) if is_inactive(error) => {
+            let message = chain(error);
+            shards.iter().find(|shard| message.contains(&format!("{}.sw_shard", shard.schema)))
+        }
+        _ => None,
+    };
+    inactive.iter().for_each(|shard| shard.core.record_inactive_schema());
+
+    // Polled one by one, the shards of every system would each take two round trips.
+    let suspects = inactive.map_or(shards, std::slice::from_ref);
     // A lock is usually brief. What is known of the shards stays valid until it expires.
     let is_locked = matches!(failure, Failure::Engine(error) if is_lock_timeout(error));
-    for shard in shards {
-        let names_it =
-            |error: &tokio_postgres::Error| chain(error).contains(&format!("{}.sw_shard", shard.schema));
-        if matches!(failure, Failure::Engine(error) if super::failure::is_inactive(error) && names_it(error))
-        {
-            shard.core.record_inactive_schema();
-        }
+    for shard in suspects {
         shard.is_isolated.store(true, Ordering::Relaxed);
         if !is_locked {
             shard.core.tail.record_failure();
         }
     }
+    suspects.len() < shards.len()
 }

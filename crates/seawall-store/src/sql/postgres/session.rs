@@ -246,20 +246,12 @@ impl Session {
     ) -> Result<Result<Rows, Failure>, TimedOut> {
         let Session { client, driver, prepares, last_query, .. } = self;
         let work = async {
-            if *prepares && last_query.as_ref().is_none_or(|(last, _)| last != text) {
-                // Parsing takes locks, so it needs the transaction's lock timeout.
-                let (begun, statement, ended) = join3(
-                    client.batch_execute(begin),
-                    client.prepare(text),
-                    client.batch_execute("ROLLBACK"),
-                )
-                .await;
-                begun?;
-                *last_query = Some((text.to_owned(), statement?));
-                ended?;
-            }
-            let query =
-                run_statement(client, text, last_query.as_ref().map(|(_, statement)| statement), args);
+            let method = match &*last_query {
+                Some((last, statement)) if last == text => Method::Prepared(statement.clone()),
+                _ => Method::Unnamed { prepare: *prepares },
+            };
+            let keep = |statement| *last_query = Some((text.to_owned(), statement));
+            let query = method.run(client, text, args, keep);
             let (begun, result, ended) =
                 join3(client.batch_execute(begin), query, client.batch_execute(end)).await;
             begun?;
