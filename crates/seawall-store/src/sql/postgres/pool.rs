@@ -10,9 +10,13 @@
 //! During a switchover a checkout waits for the new primary instead of failing. The shards' queues bound the number
 //! of calls that wait behind it.
 
+mod race;
+
+use std::collections::VecDeque;
 use std::io;
 use std::ops::{Deref, DerefMut};
 use std::pin::pin;
+use std::sync::mpsc::TryRecvError;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -21,6 +25,7 @@ use futures_util::future::{OptionFuture, join, select};
 use seawall_policy::{Clock, Mono};
 use tokio::sync::oneshot;
 
+use self::race::{Login, Winner};
 use super::budget::{Access, Budget, Class};
 use super::server::{Lag, Server, ServerError, ServerErrorKind};
 use super::session::{Probe, ProbeState, Session};
@@ -67,6 +72,10 @@ struct State {
     /// Raised when the server is lost. Connections from earlier generations are not reused.
     generation: u64,
     logins: usize,
+    /// Logins to another region whose checkouts have taken a returned connection instead, oldest first.
+    background_logins: VecDeque<Login>,
+    /// Checkouts that wait for such a login or a returned connection.
+    racers: usize,
     /// Raised when a login gets no response. The checkouts that waited behind it fail with it.
     unanswered_logins: u64,
     /// Dropping it ends the thread that watches the standbys.
@@ -74,7 +83,8 @@ struct State {
 }
 
 impl State {
-    fn check_probes(&mut self, now: Mono) {
+    /// Makes the connections idle whose probe or background login has ended well.
+    fn collect(&mut self, now: Mono) {
         for probe in std::mem::take(&mut self.probes) {
             match probe.check(now) {
                 ProbeState::Waiting(probe) => self.probes.push(probe),
@@ -82,6 +92,25 @@ impl State {
                 ProbeState::Failed => {}
             }
         }
+
+        // A checkout that needs a connection logs in again, and reports the error.
+        self.background_logins.retain(|login| match login.result() {
+            Ok(Ok(mut session)) => {
+                session.driver.catch_up();
+                self.idle.push((session, now));
+                false
+            }
+            Ok(Err(_)) => false,
+            Err(error) => error == TryRecvError::Empty,
+        });
+    }
+
+    /// Starts a new generation, and returns the idle connections of the old one.
+    fn discard_all(&mut self) -> Vec<(Session, Mono)> {
+        self.generation += 1;
+        self.probes.clear();
+        self.background_logins.clear();
+        std::mem::take(&mut self.idle)
     }
 }
 
@@ -106,6 +135,8 @@ impl Pool {
             probes: Vec::new(),
             generation: 0,
             logins: 0,
+            background_logins: VecDeque::new(),
+            racers: 0,
             unanswered_logins: 0,
             watcher: None,
         };
@@ -146,9 +177,32 @@ impl Pool {
             let mut state = self.wait_for_turn(deadline)?;
             lease.generation = state.generation;
             let Some((mut session, used_at)) = state.idle.pop() else {
-                let room = state.budget.free();
+                let races = self.server.is_remote() && self.hold_left().is_zero();
+                let inherited = if races { state.background_logins.pop_front() } else { None };
+                let room = state.budget.free().saturating_sub(state.background_logins.len());
                 state.probes.truncate(room);
-                state.logins += 1;
+                if !races {
+                    state.logins += 1;
+                    break;
+                }
+
+                drop(state);
+                let is_inherited = inherited.is_some();
+                match self.race(inherited, lease.generation) {
+                    Some(Winner::Idle) => continue,
+                    // It may have begun before the server came back.
+                    Some(Winner::Login(result))
+                        if result.is_err() && is_inherited && self.clock.now() < deadline =>
+                    {
+                        continue;
+                    }
+                    // After a failure that has started a hold, the checkout waits for the new primary.
+                    Some(Winner::Login(result)) if result.is_ok() || self.hold_left().is_zero() => {
+                        lease.session = Some((*result).map_err(CheckoutError::Server)?);
+                        return Ok(lease);
+                    }
+                    _ => self.lock().logins += 1,
+                }
                 break;
             };
             drop(state);
@@ -172,7 +226,7 @@ impl Pool {
         let mut state = self.lock();
         let unanswered = state.unanswered_logins;
         if state.idle.is_empty() {
-            state.check_probes(self.clock.now());
+            state.collect(self.clock.now());
         }
         while state.idle.is_empty() && state.logins >= LOGINS_MAX && !self.server.is_remote() {
             if state.unanswered_logins != unanswered {
@@ -183,7 +237,7 @@ impl Pool {
             }
             let woken = self.turn.wait_timeout(state, DEADLINE_CHECK_INTERVAL);
             state = woken.unwrap_or_else(PoisonError::into_inner).0;
-            state.check_probes(self.clock.now());
+            state.collect(self.clock.now());
         }
         Ok(state)
     }
@@ -228,7 +282,7 @@ impl Pool {
 
         // A connection that a whole login has overtaken is stuck, or leads to another server.
         let mut state = self.lock();
-        state.check_probes(self.clock.now());
+        state.collect(self.clock.now());
         state.probes.retain(|probe| probe.sent_at > started);
         Ok(session)
     }
@@ -284,7 +338,9 @@ impl Pool {
         thread::scope(|scope| {
             let spawn = |_| thread::Builder::new().spawn_scoped(scope, checkout).ok();
             let threads = Vec::from_iter((0..limits::IDLE_CONNECTIONS_KEPT).filter_map(spawn));
-            threads.into_iter().filter_map(|thread| thread.join().ok()?).for_each(Lease::release);
+            // All are held until the last is open, or a checkout would take another's connection.
+            let leases = Vec::from_iter(threads.into_iter().filter_map(|thread| thread.join().ok()?));
+            leases.into_iter().for_each(Lease::release);
         });
     }
 
@@ -293,7 +349,7 @@ impl Pool {
     pub(super) fn close_idle(&self) {
         let now = self.clock.now();
         let mut state = self.lock();
-        state.check_probes(now);
+        state.collect(now);
 
         let surplus = state.idle.len().saturating_sub(limits::IDLE_CONNECTIONS_KEPT);
         let is_remote = self.server.is_remote();
@@ -311,9 +367,7 @@ impl Pool {
     /// Closes the idle connections now, and the others when they are returned.
     pub(super) fn discard_all(&self) {
         let mut state = self.lock();
-        state.generation += 1;
-        state.probes.clear();
-        let _closed = std::mem::take(&mut state.idle);
+        let _closed = state.discard_all();
         drop(state);
     }
 
@@ -324,7 +378,7 @@ impl Pool {
         let is_quiet = |session: &Session| now.since(session.driver.link.responded_at) > RECENT_RESPONSE;
         let quiet: Vec<_> = state.idle.extract_if(.., |(session, _)| is_quiet(session)).collect();
         state.probes.extend(quiet.into_iter().map(|(session, _)| Probe::new(session, now)));
-        state.check_probes(now);
+        state.collect(now);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -360,7 +414,7 @@ impl Lease {
         let mut state = self.pool.lock();
         if state.generation == self.generation {
             state.probes.push(Probe::new(session, now));
-            state.check_probes(now);
+            state.collect(now);
         }
     }
 }
@@ -377,15 +431,13 @@ impl Drop for Lease {
         let is_current = state.generation == self.generation;
         if let Some(session) = session.take_if(|_| is_current) {
             state.idle.push((session, self.pool.clock.now()));
-            if state.logins >= LOGINS_MAX {
+            if state.logins >= LOGINS_MAX || state.racers > 0 {
                 self.pool.turn.notify_one();
             }
         }
         drop(session);
         if is_lost && is_current {
-            state.generation += 1;
-            state.idle.clear();
-            state.probes.clear();
+            state.discard_all();
         }
         state.budget.give_back(self.class, |thread| thread.unpark());
     }
