@@ -171,9 +171,8 @@ impl Inner {
             self.start(set, entry.id.index, entry.parent, &locations[at], &outdated, is_cutover).map(Arc::new)
         };
 
-        // Each start takes four round trips, which clients wait for. More at once would need new connections.
-        let is_remote = |location: &ShardLocation| matches!(location, ShardLocation::Schema(schema) if schema.server.is_remote());
-        let overlaps = is_cutover && locations.iter().any(is_remote);
+        // Each start takes three round trips, which clients wait for. More at once would need new connections.
+        let overlaps = is_cutover && locations.iter().any(ShardLocation::is_remote);
         let at_once = if overlaps { limits::IDLE_CONNECTIONS_KEPT } else { 1 };
         let mut started = Vec::new();
         for first in (0..locations.len()).step_by(at_once) {

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use seawall_policy::Clock;
 
@@ -17,6 +18,12 @@ use crate::sql::postgres::{self, RemotePools, SchemaLocation, Server};
 use crate::sql::schema::{self, FileKind, PENDING, RETIRED, ShardMeta};
 use crate::sql::sqlite;
 use crate::sql::sqlite::locked::retry_while_locked;
+
+/// Further surveys by which a process in another region waits for a cutover to end, before it finishes that itself.
+/// Together they take about as long as the login for doing so.
+const REMOTE_WAITS_MAX: u32 = 5;
+/// Through a pooler, a survey takes a round trip for each shard.
+const REMOTE_WAIT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Where a set's shards are.
 #[derive(Clone, Copy)]
@@ -137,8 +144,14 @@ impl Survey {
         pools: Option<RemotePools<'_>>,
     ) -> Result<Survey, OpenError> {
         let mut place = String::new();
+        let mut waits_left = if pools.is_some() { REMOTE_WAITS_MAX } else { 0 };
+        let waits_end = clock.now() + REMOTE_WAIT_TIME_MAX;
         for _ in 0..limits::SURVEYS_MAX {
-            let survey = Survey::take_with(storage, set, clock, pools)?;
+            let mut survey = Survey::take_with(storage, set, clock, pools)?;
+            while waits_left > 0 && clock.now() < waits_end && survey.has_inactive_remote_shard() {
+                waits_left -= 1;
+                survey = Survey::take_with(storage, set, clock, pools)?;
+            }
             match survey.repair(clock)? {
                 None => return Ok(survey),
                 Some(unsettled) => place = unsettled,
@@ -194,6 +207,13 @@ impl Survey {
                 database: holder.location.to_string(),
             })
         })
+    }
+
+    /// Whether the layout has a shard in another region that its cutover has yet to activate.
+    fn has_inactive_remote_shard(&self) -> bool {
+        let entries = self.layout().into_iter().flat_map(|layout| &layout.entries);
+        let mut shards = entries.flat_map(|entry| self.all(entry.id));
+        shards.any(|shard| shard.location.is_remote() && !shard.is_active() && !shard.has_moved())
     }
 
     /// Returns a shard that was not in the state that the layout requires, if there was one.

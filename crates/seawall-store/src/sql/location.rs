@@ -11,6 +11,13 @@ pub(crate) enum ShardLocation {
     Schema(SchemaLocation),
 }
 
+impl ShardLocation {
+    /// Whether the shard's primary is in another region.
+    pub(crate) fn is_remote(&self) -> bool {
+        matches!(self, ShardLocation::Schema(location) if location.server.is_remote())
+    }
+}
+
 impl std::fmt::Display for ShardLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

@@ -7,8 +7,8 @@ use super::identity::{Contact, Contacts, Identity};
 use super::record::{COMMITS, FORKS, LINEAGE, Lineage, Mark, PROCESS, Record, SCHEMA};
 use super::verdict::{Candidate, Saved, Seen, Verdict, decide, decide_after_restart};
 use super::witness::{ADMISSION_STAMP, Admitted, Stamp};
-use crate::sql::postgres::session::{Call, CommitOutcome, Session, call, call_no_args};
-use crate::sql::postgres::transaction::{Abort, BEGIN, ROLLBACK};
+use crate::sql::postgres::session::{Call, Session, call, call_no_args};
+use crate::sql::postgres::transaction::{Abort, BEGIN, COMMIT, ROLLBACK};
 use crate::sql::schema::ShardMeta;
 use crate::sql::statements::{READ_META, SET_META};
 use crate::types::{Position, Sql};
@@ -101,15 +101,12 @@ pub(super) fn attempt(
 ) -> Result<Option<Admission>, Abort> {
     match transact(session, contact, shard, applicant, deadline) {
         Ok(None) | Err(Abort::Locked) => session.run_all(&[call_no_args(&ROLLBACK)], deadline).map(|_| None),
-        Ok(Some(admission)) => match session.commit(deadline) {
-            CommitOutcome::Durable => Ok(admission),
-            CommitOutcome::Unknown(_) => Err(Abort::TimedOut),
-        },
+        Ok(Some(admission)) => Ok(admission),
         Err(abort) => Err(abort),
     }
 }
 
-/// Runs the transaction up to COMMIT. The outer `None` means that there is nothing to commit.
+/// Runs the transaction. The outer `None` means that there was nothing to commit, and that it is still open.
 fn transact(
     session: &mut Session,
     contact: &Contact,
@@ -152,7 +149,7 @@ fn transact(
         Verdict::Wait => return Ok(None),
         Verdict::Vouch => {
             calls.extend([set(&own_entry, format!("{} {lineage}", primary.now)), call_no_args(&NOTIFY)]);
-            return session.run_all(&calls, deadline).map(|_| Some(None));
+            return commit(session, calls, deadline).map(|()| Some(None));
         }
         Verdict::Confirmed => {}
         Verdict::Continue => {
@@ -188,7 +185,7 @@ fn transact(
     if matches!(applicant, Applicant::New | Applicant::Restarted(_) | Applicant::Running(_)) {
         calls.push(set(&own_entry, primary.now.to_string()));
     }
-    session.run_all(&calls, deadline)?;
+    commit(session, calls, deadline)?;
     let synchronous = stamp.synchronous.unwrap_or_default().to_owned();
     let seen = Seen {
         history: record.history,
@@ -199,6 +196,12 @@ fn transact(
     };
     let admitted = Admitted { source: stamp.source, process: contact.process, seen, is_closed: false };
     Ok(Some(Some(Admission { admitted, has_started_history: matches!(verdict, Verdict::NewHistory(_)) })))
+}
+
+/// Runs `calls` and commits, in one round trip. The commit waits for no standby, so its response is reliable.
+fn commit(session: &mut Session, mut calls: Vec<Call<'static>>, deadline: Mono) -> Result<(), Abort> {
+    calls.push(call_no_args(&COMMIT));
+    session.run_all(&calls, deadline).map(drop)
 }
 
 fn set(name: &str, value: String) -> Call<'static> {
