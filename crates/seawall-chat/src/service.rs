@@ -48,17 +48,24 @@ impl Service {
         let data_dir = files.data_dir().to_owned();
         let storage = Storage::start(files.clone(), config, host).await?;
         storage.set_files_origin(config.files_origin(listen_addr, host.node()));
-        // Loaded now, so that history does not depend on the key's shard later. After an error, its first use loads it.
-        drop(storage.existing_signer().await);
-        let owner = owner::join(
+        let joining = owner::join(
             ownership.clone(),
             storage.clone(),
             Limits::default(),
             host,
             listen_addr,
             config.follower_only,
-        )
-        .await?;
+        );
+        let reads = stream::iter(0..storage.shards()).map(|shard| storage.position(shard));
+        let positions = reads.buffered(IDLE_CONNECTIONS_KEPT).try_collect::<Vec<Position>>();
+        // The key is loaded now, so that history does not depend on its shard later. After an error, its first use loads it.
+        let (owner, positions, _) = tokio::join!(joining, positions, storage.existing_signer());
+        let owner = owner?;
+        let positions = positions.map_err(|e| {
+            Fault::because("cannot read the chat database; check whether its file is locked", e)
+                .and_transient()
+        })?;
+
         let members =
             Box::new(move || ownership.view().members().iter().filter_map(|member| member.addr(0)).collect());
         let client = owner.clone();
@@ -66,12 +73,6 @@ impl Service {
         let setup =
             Setup { system: crate::config::NAME, files: &files, shards: &storage.shards, members, is_leader };
         let media = Media::new(&config.files, setup, host)?;
-        let reads = stream::iter(0..storage.shards()).map(|shard| storage.position(shard));
-        let positions: Vec<Position> =
-            reads.buffered(IDLE_CONNECTIONS_KEPT).try_collect().await.map_err(|e| {
-                Fault::because("cannot read the chat database; check whether its file is locked", e)
-                    .and_transient()
-            })?;
         let degradation = shedding.degradation.clone();
         let search = Search::start(storage.clone(), owner.clone(), &data_dir, host);
         host.tasks.critical("chat-lookup-repair", owner::repair_lookups(owner.clone(), data_dir.clone()));

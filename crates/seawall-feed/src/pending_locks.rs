@@ -24,8 +24,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// True also if the store cannot be read.
 pub(crate) async fn may_exist(storage: &Storage) -> bool {
-    !storage.pending_locks(1).await.is_ok_and(|users| users.is_empty())
-        || !storage.pending_removals(1).await.is_ok_and(|removals| removals.is_empty())
+    let found = tokio::try_join!(storage.pending_locks(1), storage.pending_removals(1));
+    !found.is_ok_and(|(users, removals)| users.is_empty() && removals.is_empty())
 }
 
 /// Call it before anything reads from `graph`. It retries until the process stops.

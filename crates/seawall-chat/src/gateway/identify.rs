@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::try_join;
 use parking_lot::Mutex;
 use seawall_net::host::chain;
 use seawall_policy::Mono;
@@ -119,12 +120,16 @@ impl IdentifyHandler {
         let watch = self.views.watch(user.id);
         let guilds =
             self.views.load_guilds(user.id, request.client_shard).await.map_err(storage_unavailable)?;
-        let mut directs = Vec::new();
-        if request.client_shard.is_first() && !user.bot {
-            directs = self.env.storage.directs_of(user.id).await.map_err(storage_unavailable)?;
-        }
-        // Boxed, so that this rare path does not enlarge the task of every connection.
-        let mut catch_up = Box::pin(CatchUp::load(&self.adopter, token_hash, &request)).await?.map(Box::new);
+        let directs = async {
+            if !request.client_shard.is_first() || user.bot {
+                return Ok(Vec::new());
+            }
+            self.env.storage.directs_of(user.id).await.map_err(storage_unavailable)
+        };
+        let catch_up =
+            async { CatchUp::load(&self.adopter, token_hash, &request).await.map(|c| c.map(Box::new)) };
+        // Boxed, so that the rare catch-up does not enlarge the task of every connection.
+        let (directs, mut catch_up) = Box::pin(try_join(directs, catch_up)).await?;
         let (session, missed) =
             self.create_session(conn, &request, user.id, token_hash, &guilds, catch_up.as_deref_mut())?;
         let ready_seq = session.lock().cursor.seq - missed.len() as u64;

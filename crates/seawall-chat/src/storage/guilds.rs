@@ -73,32 +73,38 @@ impl Storage {
     /// Loads a whole guild, and a position up to which it contains every commit. It may also contain parts of
     /// later commits; applying the events after that position makes it consistent.
     pub async fn guild(&self, guild: Id) -> Result<Option<(GuildState, Position)>, StorageError> {
-        let found = match self.shared_guild(guild).await? {
-            None => self.guild_without_channels(guild).await?,
-            found => found,
+        let hk = hk_guild(guild);
+        let channels =
+            || self.read_all_pages(&CHANNELS, hk, guild, move |row| parse_channel(row, guild), |c| c.id);
+        let (mut state, at, channels) = if let Some((state, at)) = self.shared_guild(guild).await? {
+            (state, at, channels().await?)
+        } else {
+            // Read first, so that its position is the oldest of all.
+            let settings = self.read(&GUILD, hk, vec![guild.into()]).await?;
+            let Some(row) = settings.rows.first() else { return Ok(None) };
+            let state = Box::pin(self.guild_without_channels(parse_guild(row)?, settings.at));
+            let (state, channels) = tokio::try_join!(state, channels())?;
+            (state, settings.at, channels)
         };
-        let Some((mut state, at)) = found else { return Ok(None) };
-        let channels = self
-            .read_all_pages(&CHANNELS, hk_guild(guild), guild, |row| parse_channel(row, guild), |c| c.id)
-            .await?;
+
         state.channels = channels.into_iter().map(|c| (c.id, c)).collect();
         state.threads = self.threads(&state).await?;
         drop_deleted_roles(&mut state);
         Ok(Some((state, at)))
     }
 
+    /// Adds the roles and members to the settings that were read at `at`.
     async fn guild_without_channels(
         &self,
-        guild: Id,
-    ) -> Result<Option<(GuildState, Position)>, StorageError> {
+        settings: Guild,
+        at: Position,
+    ) -> Result<GuildState, StorageError> {
+        let guild = settings.id;
         let hk = hk_guild(guild);
-        // Read first, so that its position is the oldest of all.
-        let settings = self.read(&GUILD, hk, vec![guild.into()]).await?;
-        let Some(row) = settings.rows.first() else { return Ok(None) };
-        let at = settings.at;
-        let settings = parse_guild(row)?;
-        let roles = self.read_all_pages(&ROLES, hk, guild, parse_role, |r| r.id).await?;
-        let members = self.read_all_pages(&MEMBERS, hk, guild, parse_member, |m| m.user.id).await?;
+        let (roles, members) = tokio::try_join!(
+            self.read_all_pages(&ROLES, hk, guild, parse_role, |r| r.id),
+            self.read_all_pages(&MEMBERS, hk, guild, parse_member, |m| m.user.id),
+        )?;
         let state = GuildState {
             guild: settings,
             roles: roles.into_iter().map(|r| (r.id, r)).collect::<BTreeMap<_, _>>(),
@@ -107,7 +113,7 @@ impl Storage {
             members: members.into_iter().map(|m| (m.user.id, m)).collect::<HashMap<_, _>>(),
         };
         self.share_guild(&state, at).await;
-        Ok(Some((state, at)))
+        Ok(state)
     }
 
     /// A page of at most `max` (`hk`, guild id) pairs of a shard, sorted, starting after `after`.
