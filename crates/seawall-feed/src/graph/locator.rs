@@ -18,6 +18,7 @@ use seawall_cluster::{Snapshot, lease};
 use seawall_net::host::{Host, chain};
 use seawall_net::resp::Value;
 use seawall_net::resp::client::{Pipeline, PipelineReplies};
+use seawall_policy::Mono;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -202,7 +203,8 @@ impl Locator {
         hung: Option<SocketAddr>,
     ) -> Arc<Connections> {
         let started_at = self.host.clock.now();
-        let mut first_closed_at = None;
+        // For each instance, because after a split they all reopen, at different times.
+        let mut first_closed_at: BTreeMap<SocketAddr, Mono> = BTreeMap::new();
         let mut probes = FuturesUnordered::new();
         // The addresses being probed, each with its last error.
         let mut errors: BTreeMap<SocketAddr, Option<ProbeError>> = BTreeMap::new();
@@ -229,11 +231,14 @@ impl Locator {
                     let (addr, Err(mut error)) = (instance.addr, result) else { return instance };
                     if !wanted.contains(&addr) {
                         errors.remove(&addr);
+                        first_closed_at.remove(&addr);
                         continue;
                     }
                     // Judged here, because the next probe of a reopening instance can stay unanswered for longer.
                     let now = self.host.clock.now();
-                    if error.cause == Cause::Closed && now.since(*first_closed_at.get_or_insert(now)) >= REOPEN_MAX {
+                    if error.cause == Cause::Closed
+                        && now.since(*first_closed_at.entry(addr).or_insert(now)) >= REOPEN_MAX
+                    {
                         error.cause = Cause::Refused;
                     }
 
@@ -418,6 +423,55 @@ mod tests {
                 clock.advance(FAILOVER_MAX);
             }
             eventually("the graph counts as down", async || locator.problem().is_some()).await;
+        }
+    }
+
+    fn snapshot(listeners: &[&TcpListener]) -> Snapshot {
+        let instance = |listener: &&TcpListener| {
+            let addr = listener.local_addr().unwrap();
+            Instance { id: addr.to_string(), addr, weight: 1, tags: vec![], meta: BTreeMap::new() }
+        };
+        Snapshot { instances: listeners.iter().map(instance).collect(), freshness: Freshness::Fresh }
+    }
+
+    /// A probe starts only after the previous one was judged, so on return the locator has seen a closed connection.
+    async fn close_probes(listener: &TcpListener) {
+        for _ in 0..3 {
+            drop(timeout(HANG, listener.accept()).await.unwrap());
+        }
+    }
+
+    #[tokio::test]
+    async fn each_instance_gets_its_own_time_to_reopen() {
+        let clock = ManualClock::new();
+        let locator = Locator {
+            link: watch::Sender::new(Link::Changing),
+            has_found: watch::Sender::new(true),
+            check: Notify::new(),
+            trust: None,
+            host: Host { clock: clock.clone(), ..seawall_testkit::host("feed") },
+        };
+        let first = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let second = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (listed, mut instances) = watch::channel(snapshot(&[&first]));
+
+        let reopen_in_turn = async {
+            close_probes(&first).await;
+            clock.advance(REOPEN_MAX);
+            listed.send_replace(snapshot(&[&first, &second]));
+            tokio::join!(close_probes(&first), close_probes(&second));
+            assert_eq!(locator.problem(), None);
+
+            clock.advance(REOPEN_MAX);
+            let is_down = async || {
+                tokio::join!(close_probes(&first), close_probes(&second));
+                locator.problem().is_some()
+            };
+            eventually("the graph counts as down", is_down).await;
+        };
+        tokio::select! {
+            found = locator.search(&mut instances, None, None) => panic!("{} does not serve", found.addr),
+            () = reopen_in_turn => {}
         }
     }
 }
