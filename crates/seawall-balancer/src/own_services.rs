@@ -53,18 +53,27 @@ fn service_name(pool: &Pool) -> Option<&str> {
 /// Whether a request changes the registry. Consul's API uses PUT for writes that are not idempotent: a second attempt
 /// could create another session, undo a later write, or fail a condition that the first has met.
 pub(crate) fn is_registry_write(pool: &Pool, request: &Request) -> bool {
-    !request.method.is_safe() && is_pool_of(pool, &systems::REGISTRY)
+    !request.method.is_safe() && system_of(pool).is_some_and(|system| system.name == systems::REGISTRY.name)
 }
 
-/// Whether a request is one to chat that an `Idempotency-Key` cannot make safe to repeat. Discord's API has no such
-/// header, so a second attempt would post a second message.
+/// Whether an `Idempotency-Key` cannot make a request safe to repeat. `request` must have the path that the backend gets.
 pub(crate) fn ignores_key(pool: &Pool, request: &Request) -> bool {
-    !request.method.is_idempotent() && is_pool_of(pool, &systems::CHAT)
+    !request.method.is_idempotent()
+        && system_of(pool).is_some_and(|system| !system.accepts_key(request.path()))
 }
 
-fn is_pool_of(pool: &Pool, system: &systems::Descriptor) -> bool {
-    service_name(pool) == Some(system.name)
-        && (pool.settings.has_own_instances || pool.settings.probe.asks_readiness())
+/// The system that the pool's backends run, if it is one of Seawall's own.
+pub(crate) fn system_of(pool: &Pool) -> Option<&'static systems::Descriptor> {
+    let name = service_name(pool)?;
+    if !pool.settings.has_own_instances && !pool.settings.probe.asks_readiness() {
+        return None;
+    }
+
+    if name == systems::REGISTRY.name || name == systems::OPERATOR.name {
+        systems::of_section(name)
+    } else {
+        systems::of_service(name)
+    }
 }
 
 /// Whether `pool` is the operators', as `cluster init` writes it. No client depends on them, so all may leave the registry.

@@ -10,6 +10,7 @@ use seawall_proxy::Request;
 use crate::api::{Backend, Backends, ExcludedBackend, Explanation, Pool, Route, Routes};
 use crate::config::{Algorithm, DEFAULT_LISTENER, Listener, ListenerProtocol};
 use crate::exchange::{Balancer, is_idempotent, normalize};
+use crate::own_services;
 use crate::pick::{Mode, PoolHealth, exclusion_reason};
 use crate::pool::{self, Member, Settings, WEIGHT_UNIT};
 use crate::table::{RouteEntry, Table};
@@ -131,10 +132,13 @@ impl Service {
             } else {
                 String::new()
             };
-            let retries = if crate::own_services::is_registry_write(pool, &request) {
+            let needs_key = !request.method.is_idempotent();
+            let retries = if own_services::is_registry_write(pool, &request) {
                 "a write to the registry is retried only after a connection failure or a 503".to_owned()
-            } else if crate::own_services::ignores_key(pool, &request) {
-                "this write to chat is retried only after a connection failure".to_owned()
+            } else if needs_key && entry.config.rewrites_path() && own_services::system_of(pool).is_some() {
+                "whether an Idempotency-Key allows retries depends on the rewritten path".to_owned()
+            } else if own_services::ignores_key(pool, &request) {
+                "only connection failures are retried, even with an Idempotency-Key".to_owned()
             } else {
                 describe_retries(&pool.settings, is_idempotent(&request))
             };

@@ -309,9 +309,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     Ok(Running::new(vec![endpoint], state, &host.tasks))
 }
 
-/// Whether a write to `path` may be repeated with the same idempotency key. Tokens and models would be added twice.
+/// Whether a write to `path` may be repeated with the same idempotency key.
 fn accepts_key(path: &str) -> bool {
-    !path.ends_with("/token") && !seawall_accounts::is_page(path) && !path.starts_with("/api/v1/operator/")
+    seawall_net::systems::FEED.accepts_key(path)
 }
 
 /// Watches the active ranking model until the system stops.

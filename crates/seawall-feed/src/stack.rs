@@ -131,6 +131,7 @@ struct Stack {
 
 async fn enter(State(stack): State<Arc<Stack>>, mut request: Request) -> Response {
     cluster::route::mark_routed(request.headers_mut());
+    cluster::route::remove_ignored_key(&mut request);
     // The refusal of a forwarded request is for the process that sent it, which needs its headers.
     let is_page = !cluster::route::is_forwarded(request.headers())
         && page::is_page_request(request.headers(), request.uri().path());

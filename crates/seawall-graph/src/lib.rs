@@ -107,7 +107,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
     let http_server = stack::http(&service, &config, &admission, &degradation, state.clone(), &host);
-    let relay = Relay::new(service.upstream().shard_set(), &host).with_client_keys();
+    let relay = Relay::new(service.upstream().shard_set(), &host).with_client_keys_on(stack::accepts_key);
     let resp_server = api::resp::server(service, admission, &config);
     let server_host = host.clone();
     host.tasks.critical("graph-serve", async move {

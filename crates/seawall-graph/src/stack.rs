@@ -90,7 +90,7 @@ pub(crate) fn http(
         let is_cascade = || request.uri().query().is_some_and(|query| query.contains("cascade=true"));
         (upstream.has_single_leader() && !is_cascade()).then_some(Range::FIRST)
     });
-    let forwarder = Forwarder::new(ownership.clone(), range_of, host).with_generated_keys(|_| true);
+    let forwarder = Forwarder::new(ownership.clone(), range_of, host).with_generated_keys(accepts_key);
     let report = move || {
         let report = ownership.view().report();
         async { Json(report) }
@@ -106,6 +106,11 @@ pub(crate) fn http(
         limits: config.listener.limits(),
         ops: Some(Ops::new(NAME, state, host).with_check(move || condition(&checked))),
     }
+}
+
+/// Whether a write to `path` may be repeated with the same idempotency key.
+pub(crate) fn accepts_key(path: &str) -> bool {
+    seawall_net::systems::GRAPH.accepts_key(path)
 }
 
 fn condition(service: &Service) -> Option<Condition> {

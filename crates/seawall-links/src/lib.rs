@@ -55,6 +55,7 @@ pub mod visitor;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use seawall_cluster::relay::Relay;
 use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::host::{End, Endpoint, Fault, Host, Running, Starting};
@@ -62,8 +63,10 @@ use seawall_net::listeners::Purpose;
 use seawall_net::load;
 use seawall_net::ops::{Condition, Ops};
 use seawall_net::server::Server;
+use seawall_net::systems::LINKS;
 use seawall_policy::deadline::Deadline;
 use seawall_store::cache::{Cache, Settings};
+use seawall_store::limits::IDLE_CONNECTIONS_KEPT;
 use seawall_store::{Files, ShardSet};
 use siphasher::sip;
 
@@ -122,7 +125,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         limits: config.listener.limits(),
         ops: Some(Ops::new(NAME, state.clone(), &host).with_check(cut_off)),
     };
-    let (relay, tasks) = (Relay::new(service.storage.shards(), &host).with_client_keys(), host.tasks.clone());
+    let relay =
+        Relay::new(service.storage.shards(), &host).with_client_keys_on(|path| LINKS.accepts_key(path));
+    let tasks = host.tasks.clone();
     if !config.redirect_only && !host.node().is_isolated {
         host.tasks.critical("links-abuse", abuse::sweep::run(service.clone(), host.tasks.clone()));
         host.tasks.critical("links-search", service.storage.clone().keep_indexing(host.tasks.clone()));
@@ -166,8 +171,10 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
     let cache = Cache::open(cache_settings(config, &secret), storage.shards(), host);
     let cache = cache.map_err(|e| Fault::because("cannot open the link cache", e))?;
     cache.observe_redis(degradation.redis_observer());
-    for shard in storage.shards().iter() {
-        let from = storage.position(shard.index()).await.map_err(|e| storage_fault(&e))?;
+    let reads = stream::iter(0..storage.shards().len()).map(|shard| storage.position(shard));
+    let positions: Vec<_> =
+        reads.buffered(IDLE_CONNECTIONS_KEPT).try_collect().await.map_err(|e| storage_fault(&e))?;
+    for (shard, from) in storage.shards().iter().zip(positions) {
         let (degradation, index) = (degradation.clone(), shard.index());
         cache.follow(shard, from, move |connected| match connected {
             true => degradation.mark_restored(Capability::ChangeStream, index),

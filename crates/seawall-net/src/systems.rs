@@ -41,6 +41,9 @@ pub struct Descriptor {
     pub url_keys: &'static [&'static str],
     /// The keys that put a part of its data into a shared store, which any host may back up.
     pub shared_data_keys: &'static [&'static str],
+    /// The routes on which a POST or PATCH with an `Idempotency-Key` may be repeated, in the router's syntax. Their
+    /// handlers deduplicate by the key, or only read, or set a state as a PUT does.
+    pub repeatable_routes: &'static [&'static str],
 }
 
 /// The service registry.
@@ -89,6 +92,17 @@ pub const LINKS: Descriptor = Descriptor {
     other_sets: &["analytics"],
     per_host_keys: &["redirect_only"],
     url_keys: &["redis.url", "analytics.database"],
+    repeatable_routes: &[
+        // Deduplicated by the key.
+        "/api/v1/links",
+        "/api/v1/bulk",
+        "/rest/v{version}/short-urls",
+        "/yourls-api.php",
+        // Idempotent without it.
+        "/api/v1/links/{code}",
+        "/api/v1/links/{code}/restore",
+        "/api/v1/import",
+    ],
     ..Descriptor::new("links", "URL shortener", 7010)
 };
 
@@ -112,6 +126,18 @@ pub const GRAPH: Descriptor = Descriptor {
     is_backend: true,
     host_scope: Some("graph:admin"),
     file_keys: &["schema"],
+    repeatable_routes: &[
+        // Deduplicated by the key.
+        "/v1/objects",
+        "/v1/objects/{id}",
+        "/v1/assocs/{id1}/{type}/{id2}/retype",
+        "/v1/transactions",
+        // Idempotent without it.
+        "/v1/objects/get",
+        "/v1/objects/find",
+        "/v1/assocs/counts",
+        "/v1/import",
+    ],
     ..Descriptor::new("graph", "Graph store of objects and associations, over RESP and HTTP", 7030)
 };
 
@@ -125,6 +151,27 @@ pub const FEED: Descriptor = Descriptor {
     host_scope: Some("feed:admin"),
     per_host_keys: &["role"],
     shared_data_keys: &["files.url"],
+    repeatable_routes: &[
+        // Deduplicated by the key.
+        "/api/v1/posts",
+        "/api/v1/posts/{id}/comments",
+        "/api/v1/users",
+        "/api/v1/operator/users",
+        "/post",
+        "/signup",
+        // Each action is deduplicated by the key, or idempotent without it.
+        "/post/{id}/{action}",
+        "/@{user}/{action}",
+        // Idempotent without it.
+        "/api/v1/login",
+        "/api/v1/posts/{id}",
+        "/api/v1/users/{who}",
+        "/api/v1/users/me/export",
+        "/api/v1/moderation/reports/{report}/dismiss",
+        "/me",
+        "/me/export",
+        "/moderation/{action}",
+    ],
     ..Descriptor::new("feed", "Social feed with posts, follows and a ranked home feed", 7040)
 };
 
@@ -177,6 +224,7 @@ impl Descriptor {
             directory_keys: &[],
             url_keys: &[],
             shared_data_keys: &[],
+            repeatable_routes: &[],
         }
     }
 
@@ -184,6 +232,44 @@ impl Descriptor {
     pub fn sets(&self) -> impl Iterator<Item = &'static str> {
         std::iter::once(self.name).chain(self.other_sets.iter().copied())
     }
+
+    /// Whether a POST or PATCH to `path` may be repeated if it has an `Idempotency-Key`.
+    #[must_use]
+    pub fn accepts_key(&self, path: &str) -> bool {
+        self.repeatable_routes.iter().any(|route| matches_route(route, path))
+    }
+
+    /// The paths with a POST or PATCH in an OpenAPI document that are not repeatable routes, sorted. For tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unrepeatable_routes(&self, document: &str) -> Vec<String> {
+        let document: serde_json::Value = serde_json::from_str(document).unwrap_or_default();
+        let mut routes = Vec::new();
+        for (path, operations) in document["paths"].as_object().into_iter().flatten() {
+            let needs_key = operations["post"].is_object() || operations["patch"].is_object();
+            if needs_key && !self.repeatable_routes.contains(&path.as_str()) {
+                routes.push(path.clone());
+            }
+        }
+        routes.sort();
+        routes
+    }
+}
+
+/// A `{parameter}` in `route` matches the rest of its segment, which must not be empty.
+fn matches_route(route: &str, path: &str) -> bool {
+    let mut segments = path.split('/');
+    for pattern in route.split('/') {
+        let Some(segment) = segments.next() else { return false };
+        let is_match = match pattern.split_once('{') {
+            Some((prefix, _)) => segment.len() > prefix.len() && segment.starts_with(prefix),
+            None => segment == pattern,
+        };
+        if !is_match {
+            return false;
+        }
+    }
+    segments.next().is_none()
 }
 
 /// All systems, sharded or not.
@@ -269,6 +355,23 @@ mod tests {
         for (index, system) in SHARDED.iter().enumerate() {
             let Some(needed) = system.needs else { continue };
             assert!(SHARDED[..index].iter().any(|other| other.name == needed && other.is_backend));
+        }
+    }
+
+    #[test]
+    fn route_matches_whole_segments() {
+        for (route, path, is_match) in [
+            ("/a/b", "/a/b", true),
+            ("/a/b", "/a", false),
+            ("/a/b", "/a/bc", false),
+            ("/a/b", "/a/b/", false),
+            ("/a/{id}", "/a/1", true),
+            ("/a/{id}", "/a/", false),
+            ("/a/{id}", "/a/1/token", false),
+            ("/@{user}/b", "/@ada/b", true),
+            ("/@{user}/b", "/invite/b", false),
+        ] {
+            assert_eq!(matches_route(route, path), is_match, "{route} {path}");
         }
     }
 

@@ -131,12 +131,11 @@ impl Routed<'_> {
 
         let attempt = self.context.attempt;
         let is_registry_write = crate::own_services::is_registry_write(pool, request);
-        let is_repeatable = !is_registry_write && !crate::own_services::ignores_key(pool, request);
         let mut start = Start {
             route_index,
             pool_index,
             affinity: context::affinity(pool, request, self.origin.ip),
-            idempotent: context::is_idempotent(request) && is_repeatable,
+            idempotent: context::is_idempotent(request) && !is_registry_write,
             is_registry_write,
             deadline,
             attempt,
@@ -151,6 +150,9 @@ impl Routed<'_> {
             accepted: Accepted::default(),
         };
         self.prepare(request, &mut start, priority, records)?;
+        // After `prepare`, because the route may rewrite the path or remove the key.
+        start.idempotent &=
+            context::is_idempotent(request) && !crate::own_services::ignores_key(pool, request);
         Ok(RequestSession::begin(view.clone(), start, admitted, rng, std::mem::take(records)))
     }
 

@@ -65,6 +65,7 @@ impl From<Reply> for Received {
 struct TestRequest {
     method: Method,
     host: &'static str,
+    path: &'static str,
     header: &'static str,
     replayable: bool,
 }
@@ -90,7 +91,7 @@ enum Step {
 
 impl TestRequest {
     fn new(method: Method) -> TestRequest {
-        TestRequest { method, host: "one.test", header: "", replayable: true }
+        TestRequest { method, host: "one.test", path: "/x", header: "", replayable: true }
     }
 
     fn get() -> TestRequest {
@@ -107,7 +108,7 @@ impl TestRequest {
     }
 
     fn begin(&self, b: &Router) -> Result<Forwarded, Reply> {
-        let mut request = request(&format!("{} {}/x\n{}", self.method, self.host, self.header));
+        let mut request = request(&format!("{} {}{}\n{}", self.method, self.host, self.path, self.header));
         match b.on_request(&mut request, &client("127.0.0.1"), false, NOW) {
             Decision::Forward(session, attempt) => Ok(Forwarded(session, attempt)),
             Decision::Reply(reply) => Err(reply),
@@ -211,22 +212,41 @@ fn write_to_the_registry_is_repeated_only_if_it_had_no_effect() {
 }
 
 #[test]
-fn idempotency_key_does_not_make_a_post_to_chat_repeatable() {
+fn keyed_write_is_repeated_only_where_the_backend_applies_it_once() {
     use Scripted::{Broken, Refused, Status};
 
-    for (pool, method, first, attempts) in [
-        ("chat", Method::POST, Broken, 1),
-        ("chat", Method::POST, Refused, 2),
-        ("chat", Method::PUT, Broken, 2),
-        ("feed", Method::POST, Broken, 2),
+    for (pool, method, path, first, attempts) in [
+        ("shop", Method::POST, "/api/v1/keys", Broken, 2),
+        ("shop", Method::POST, "/without-key", Broken, 1),
+        ("chat", Method::POST, "/api/v10/channels/1/messages", Broken, 1),
+        ("chat", Method::POST, "/api/v10/channels/1/messages", Refused, 2),
+        ("chat", Method::PUT, "/api/v10/channels/1/pins/2", Broken, 2),
+        ("links", Method::POST, "/api/v1/links", Broken, 2),
+        ("links", Method::PATCH, "/api/v1/links/a?domain=b", Broken, 2),
+        ("links", Method::POST, "/rest/v3/short-urls", Broken, 2),
+        ("links", Method::POST, "/api/v1/keys", Broken, 1),
+        ("links", Method::POST, "/stripped/api/v1/links", Broken, 2),
+        ("links", Method::POST, "/stripped/api/v1/keys", Broken, 1),
+        ("links-edge", Method::POST, "/code", Broken, 1),
+        ("feed", Method::POST, "/api/v1/posts", Broken, 2),
+        ("feed", Method::POST, "/api/v1/users", Broken, 2),
+        ("feed", Method::POST, "/api/v1/users/me/token", Broken, 1),
+        ("feed", Method::POST, "/api/v1/pictures", Status(503), 1),
+        ("graph", Method::POST, "/v1/objects", Broken, 2),
+        ("graph", Method::PATCH, "/v1/objects/1", Broken, 2),
+        ("graph", Method::POST, "/v1/transactions", Broken, 2),
+        ("operator", Method::POST, "/v1/alerts/silences", Broken, 1),
     ] {
         let config = format!(
-            "route = [{{ pool = '{pool}' }}]\n[pool.{pool}]\nprobe = {{ path = '/-/ready' }}\n\
-             backends = ['127.0.0.1:1', '127.0.0.1:2']"
+            "[[route]]\npath_prefix = '/stripped'\nstrip_prefix = true\npool = '{pool}'\n\
+             [[route]]\npath = '/without-key'\nrequest_headers.remove = ['idempotency-key']\npool = '{pool}'\n\
+             [[route]]\npool = '{pool}'\n\
+             [pool.{pool}]\nprobe.path = '/-/ready'\nbackends = ['127.0.0.1:1', '127.0.0.1:2']"
         );
         let router = Router::new(fixture::balancer(&config).0, 7);
-        let (_, tried) = TestRequest::keyed(method.clone()).run(&router, &[first, Status(200)]);
-        assert_eq!(tried.len(), attempts, "{method} to {pool}");
+        let request = TestRequest { path, ..TestRequest::keyed(method.clone()) };
+        let (_, tried) = request.run(&router, &[first, Status(200)]);
+        assert_eq!(tried.len(), attempts, "{method} {path} to {pool}");
     }
 }
 

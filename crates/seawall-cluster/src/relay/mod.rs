@@ -121,7 +121,13 @@ impl Relay {
     /// Declares that the system applies a request with a client's idempotency key only once, on every path.
     #[must_use]
     pub fn with_client_keys(self) -> Relay {
-        Relay { keys: Keys { accepted: |_| true, are_generated: false }, ..self }
+        self.with_client_keys_on(|_| true)
+    }
+
+    /// Like [`Relay::with_client_keys`], but only on the paths for which `accepts_key` is true.
+    #[must_use]
+    pub fn with_client_keys_on(self, accepts_key: fn(&str) -> bool) -> Relay {
+        Relay { keys: Keys { accepted: accepts_key, are_generated: false }, ..self }
     }
 
     /// Like [`Server::serve`], but once the set is outdated, returns without draining and leaves new connections to the

@@ -320,4 +320,24 @@ mod tests {
         let routes = routes(users::sign_up);
         assert_eq!(routes.mismatches(routes.document()), [] as [&str; 0]);
     }
+
+    /// A new POST or PATCH belongs in the descriptor if it is safe to repeat with a key, and otherwise here.
+    #[test]
+    fn descriptor_lists_the_repeatable_routes() {
+        let routes = routes(users::sign_up);
+        let unrepeatable = [
+            "/api/v1/operator/invites",
+            "/api/v1/operator/models",
+            "/api/v1/operator/reports/{report}/dismiss",
+            "/api/v1/operator/users/{who}/deactivate",
+            "/api/v1/operator/users/{who}/password-reset",
+            "/api/v1/operator/users/{who}/reactivate",
+            "/api/v1/pictures",
+            "/api/v1/posts/{id}/comments/{comment}/report",
+            "/api/v1/posts/{id}/report",
+            "/api/v1/users/me/token",
+            "/api/v1/users/{who}/report",
+        ];
+        assert_eq!(seawall_net::systems::FEED.unrepeatable_routes(routes.document()), unrepeatable);
+    }
 }

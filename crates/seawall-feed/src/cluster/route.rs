@@ -12,6 +12,7 @@ use seawall_cluster::ownership::forward::Forwarder;
 use seawall_cluster::ownership::{Ownership, Range};
 use seawall_net::access::ClientAddr;
 use seawall_net::host::Host;
+use seawall_net::idempotency;
 
 use super::range_of;
 use crate::storage::token_user;
@@ -30,6 +31,13 @@ pub(crate) fn is_forwarded(headers: &HeaderMap) -> bool {
 pub(crate) fn mark_routed(headers: &mut HeaderMap) {
     if headers.insert(ROUTED, HeaderValue::from_static("true")).is_none() {
         headers.remove(FORWARDED);
+    }
+}
+
+/// Removes an idempotency key that the handler would ignore, because the forwarder repeats any write that has one.
+pub(crate) fn remove_ignored_key(request: &mut Request) {
+    if !request.method().is_idempotent() && !accepts_key(request.uri().path()) {
+        request.headers_mut().remove(idempotency::KEY);
     }
 }
 
@@ -69,4 +77,27 @@ fn address_range(ip: IpAddr) -> Range {
         IpAddr::V4(ip) => seawall_store::hk(&ip.octets()),
         IpAddr::V6(ip) => seawall_store::hk(&ip.octets()[..8]),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+
+    use super::*;
+
+    #[test]
+    fn key_is_removed_from_writes_that_must_not_be_repeated() {
+        for (method, path, is_kept) in [
+            ("POST", "/api/v1/posts", true),
+            ("POST", "/post/1/comment", true),
+            ("PUT", "/api/v1/users/ada/follow", true),
+            ("POST", "/api/v1/users/me/token", false),
+            ("POST", "/invite/code", false),
+        ] {
+            let builder = http::Request::builder().method(method).uri(path).header(idempotency::KEY, "k");
+            let mut request = builder.body(Body::empty()).unwrap();
+            remove_ignored_key(&mut request);
+            assert_eq!(request.headers().contains_key(idempotency::KEY), is_kept, "{method} {path}");
+        }
+    }
 }

@@ -166,4 +166,18 @@ mod tests {
             routes(&RateLimitLayer::new("creates", &Default::default(), &seawall_testkit::host("links")));
         assert_eq!(routes.mismatches(routes.document()), [""; 0]);
     }
+
+    /// A new POST or PATCH belongs in the descriptor if it is safe to repeat with a key, and otherwise here.
+    #[tokio::test]
+    async fn descriptor_lists_the_repeatable_routes() {
+        let routes =
+            routes(&RateLimitLayer::new("creates", &Default::default(), &seawall_testkit::host("links")));
+        let unrepeatable = [
+            "/api/v1/keys",
+            "/api/v1/keys/{id}/rotate",
+            "/api/v1/webhooks/discard",
+            "/api/v1/webhooks/retry",
+        ];
+        assert_eq!(seawall_net::systems::LINKS.unrepeatable_routes(routes.document()), unrepeatable);
+    }
 }

@@ -189,4 +189,10 @@ mod tests {
         let routes = routes();
         assert_eq!(routes.mismatches(routes.document()), [] as [&str; 0]);
     }
+
+    /// A new POST or PATCH belongs in the descriptor if it is safe to repeat with a key, and otherwise here.
+    #[test]
+    fn descriptor_lists_the_repeatable_routes() {
+        assert_eq!(seawall_net::systems::GRAPH.unrepeatable_routes(routes().document()), [] as [&str; 0]);
+    }
 }
