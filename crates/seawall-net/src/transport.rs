@@ -101,15 +101,20 @@ pub fn detect_silence(socket: &impl std::os::fd::AsFd) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(PEER_SILENCE_MAX))
 }
 
+/// Whether the event loop has seen the peer reset the connection. Costs no system call.
+#[must_use]
+pub fn is_reset(tcp: &TcpStream) -> bool {
+    let ready = pin!(tcp.ready(Interest::WRITABLE)).poll(&mut Context::from_waker(Waker::noop()));
+    matches!(ready, Poll::Ready(Ok(ready)) if ready.is_write_closed())
+}
+
 impl Stream {
-    /// Whether the event loop has seen the peer reset the connection. Costs no system call.
+    /// See [`is_reset`].
     pub(crate) fn is_reset(&self) -> bool {
-        let tcp = match self {
-            Stream::Plain(tcp) => tcp,
-            Stream::Tls(tls) => tls.get_ref().0,
-        };
-        let ready = pin!(tcp.ready(Interest::WRITABLE)).poll(&mut Context::from_waker(Waker::noop()));
-        matches!(ready, Poll::Ready(Ok(ready)) if ready.is_write_closed())
+        match self {
+            Stream::Plain(tcp) => is_reset(tcp),
+            Stream::Tls(tls) => is_reset(tls.get_ref().0),
+        }
     }
 }
 

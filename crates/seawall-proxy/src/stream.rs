@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustix::io::Errno;
 use rustix::net::{SendFlags, send};
+use seawall_net::transport;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
@@ -38,6 +39,20 @@ impl Stream {
             Stream::Unix(_) => {}
             Stream::Tls(tls) => tls.get_ref().0.reset_on_close(),
             Stream::Prefixed(prefixed) => prefixed.1.reset_on_close(),
+        }
+    }
+
+    /// Whether the peer has reset the connection. Costs a system call.
+    pub(crate) fn is_reset(&self) -> bool {
+        match self {
+            // A new connection is read before the event loop reports on it, and a TLS read may consume the error.
+            Stream::Tcp(tcp) => {
+                transport::is_reset(tcp)
+                    || matches!(tcp.take_error(), Ok(Some(error)) if error.kind() == io::ErrorKind::ConnectionReset)
+            }
+            Stream::Unix(_) => false,
+            Stream::Tls(tls) => tls.get_ref().0.is_reset(),
+            Stream::Prefixed(prefixed) => prefixed.1.is_reset(),
         }
     }
 }

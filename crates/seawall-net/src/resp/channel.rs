@@ -70,6 +70,11 @@ impl Channel {
         self.stream.flush()
     }
 
+    #[inline]
+    pub(super) fn is_reset(&self) -> bool {
+        self.stream.is_reset()
+    }
+
     pub(super) fn has_no_input(&self) -> bool {
         !self.tls.as_ref().is_some_and(TlsSession::has_input) && self.stream.has_no_input()
     }

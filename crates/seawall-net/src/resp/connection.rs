@@ -181,6 +181,12 @@ impl<C: Commands> Connection<C> {
 
     /// Makes as much progress as possible without waiting.
     fn poll_turn(&mut self, cx: &mut Context<'_>, buffers: &mut Buffers) -> Poll<io::Result<Turn<C::Later>>> {
+        // Linux still delivers what arrived before a reset. A process that was frozen would apply a write that the
+        // client has given up, after the client's later ones.
+        if self.stream.is_reset() {
+            return Poll::Ready(Ok(Turn::Closed));
+        }
+
         let Buffers { input, output } = buffers;
         // Another connection may have closed or panicked with replies still in the buffer.
         output.clear();

@@ -31,6 +31,7 @@ enum Readiness {
 pub(super) struct Socket {
     tcp: TcpStream,
     readiness: Cell<Readiness>,
+    is_reset: Cell<bool>,
     /// Read from the kernel, not yet consumed by the connection.
     read_buffer: RefCell<Vec<u8>>,
     /// Written by the connection, not yet sent to the kernel. Never grows beyond its initial capacity.
@@ -69,6 +70,7 @@ impl Socket {
         Socket {
             tcp,
             readiness: Cell::new(Readiness::Empty),
+            is_reset: Cell::new(false),
             read_buffer: RefCell::default(),
             write_buffer: RefCell::default(),
         }
@@ -78,6 +80,7 @@ impl Socket {
     pub(super) fn on_event(&self, event: &Event) {
         if event.is_read_closed() || event.is_error() {
             self.readiness.set(Readiness::Closed);
+            self.is_reset.set(event.is_write_closed());
         } else if event.is_readable() {
             self.readiness.set(Readiness::Readable);
         }
@@ -170,6 +173,12 @@ impl Stream {
             _ if buffered > 0 => Poll::Ready(Ok(buffered)),
             read => read,
         }
+    }
+
+    /// Whether the event loop has seen the peer reset the connection. Costs no system call.
+    #[inline]
+    pub(super) fn is_reset(&self) -> bool {
+        self.0.is_reset.get()
     }
 
     /// Whether no input is pending, including input whose event the loop has not seen yet.

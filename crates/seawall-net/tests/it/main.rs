@@ -6,6 +6,7 @@ mod admission;
 mod client;
 mod forward;
 mod frames;
+mod held;
 mod host;
 mod listeners;
 mod node;

@@ -47,6 +47,8 @@ pub(super) enum Event {
     Failed(Failure),
     /// The request body is at fault, not the backend.
     BadBody(io::Error),
+    /// The client gave up on its write before this attempt sent it.
+    ClientReset,
 }
 
 pub(super) struct Call<A> {
@@ -195,6 +197,12 @@ impl<A: AsRef<Target>> Call<A> {
             }
         }
         if matches!(self.link, Link::Ready) {
+            // Linux still delivers what arrived before a reset. A proxy that was frozen would forward a write that
+            // its client has since sent elsewhere, after the client's later ones.
+            if !request.method.is_safe() && downstream.is_reset(cx) {
+                return Poll::Ready(Event::ClientReset);
+            }
+
             self.link = Link::Sent;
             let Target { number, traceparent, .. } = *self.attempt.as_ref();
             let context = CallContext { number, traceparent, deadline: limits.deadline, now };

@@ -55,6 +55,9 @@ pub(crate) trait Downstream {
     /// Ready when the client has gone.
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 
+    /// Whether the client has reset its connection or stream. May cost a system call.
+    fn is_reset(&mut self, cx: &mut Context<'_>) -> bool;
+
     /// Drops as much of the request body as has arrived, which may allow the connection to stay open.
     fn discard_body(&mut self, cx: &mut Context<'_>);
 }

@@ -156,6 +156,7 @@ impl<'a, S: Session> Exchange<'a, S> {
                 return Some(Ok(Some((calls.swap_remove(index), response))));
             }
             Event::Failed(failure) => failure,
+            Event::ClientReset => return Some(Ok(None)),
             Event::BadBody(error) => return Some(body_error(&error).map_or(Ok(None), Err)),
         };
         call.withdraw(self.request);

@@ -336,6 +336,10 @@ impl<H> Downstream for Responder<'_, H> {
         Poll::Pending
     }
 
+    fn is_reset(&mut self, _: &mut Context<'_>) -> bool {
+        self.connection.stream.is_reset()
+    }
+
     fn discard_body(&mut self, cx: &mut Context<'_>) {
         if self.connection.decoder != Decoder::Done {
             while let Poll::Ready(Ok(Frame { is_last: false, .. })) = self.connection.poll_frame(cx) {}

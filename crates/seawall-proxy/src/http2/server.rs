@@ -275,6 +275,10 @@ impl Downstream for Responder {
         }
     }
 
+    fn is_reset(&mut self, cx: &mut Context<'_>) -> bool {
+        self.poll_closed(cx).is_ready()
+    }
+
     /// `serve_stream` does that after the response.
     fn discard_body(&mut self, _: &mut Context<'_>) {}
 }

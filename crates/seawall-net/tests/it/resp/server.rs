@@ -1,5 +1,6 @@
 //! The RESP server over real sockets.
 
+use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,6 +72,23 @@ async fn ready_replies_are_sent_before_deferred_ones() {
     peer.expect_bytes("$1\r\na\r\n").await;
     server.release.add_permits(64);
     peer.expect_bytes("$1\r\nb\r\n".repeat(64)).await;
+}
+
+#[tokio::test]
+async fn command_on_a_connection_that_was_reset_is_not_run() {
+    let server = TestServer::start(Limits::default()).await;
+    server.release.add_permits(2);
+
+    // The server accepts on this thread, so it reads nothing until the next `await`.
+    for linger in [Some(Duration::ZERO), None] {
+        let mut client = std::net::TcpStream::connect(server.addr).unwrap();
+        client.write_all(&command(&["shelf.put", "x"])).unwrap();
+        socket2::SockRef::from(&client).set_linger(linger).unwrap();
+    }
+
+    wait_for_metric(&server, "seawall_test_resp_connections_total 2").await;
+    wait_for_metric(&server, "seawall_test_resp_open 0").await;
+    assert_eq!(server.release.available_permits(), 1, "each write takes a permit");
 }
 
 #[tokio::test]

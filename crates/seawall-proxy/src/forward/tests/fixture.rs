@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -38,6 +38,7 @@ pub(super) struct Fixture {
     addr: SocketAddr,
     backend: TcpListener,
     events: Mutex<UnboundedReceiver<Event>>,
+    freeze: Arc<Barrier>,
     _listener: Listener,
 }
 
@@ -56,7 +57,9 @@ impl Fixture {
             client: None,
         };
         let (sender, events) = unbounded_channel();
-        let script = Script { target, parts, events: sender, path: String::new(), sent: 0 };
+        let freeze = Arc::new(Barrier::new(2));
+        let script =
+            Script { target, parts, events: sender, freeze: freeze.clone(), path: String::new(), sent: 0 };
         let engine =
             Engine::start(&seawall_testkit::host("proxy"), 1, 100, move |_| script.clone()).await.unwrap();
         engine.set_pipes_max(4);
@@ -77,7 +80,7 @@ impl Fixture {
             idle_timeout: TIMEOUT,
         };
         let listener = engine.listen(vec![Socket::Tcp(socket)], frontend).await;
-        Fixture { engine, addr, backend, events: Mutex::new(events), _listener: listener }
+        Fixture { engine, addr, backend, events: Mutex::new(events), freeze, _listener: listener }
     }
 
     pub(super) async fn event(&self) -> Event {
@@ -91,6 +94,24 @@ impl Fixture {
         stream.set_nodelay(true).unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         stream
+    }
+
+    /// Runs `action` while the engine's only worker is blocked.
+    pub(super) async fn while_frozen(&self, action: impl Future<Output = ()>) {
+        let _client = self.send("GET /freeze HTTP/1.1\r\nHost: a\r\n\r\n").await;
+        self.freeze.wait();
+        action.await;
+        self.freeze.wait();
+    }
+
+    /// Leaves a backend connection in the pool, for `/idempotent` to reuse. Returns the client and the backend.
+    pub(super) async fn fill_pool(&self) -> (TcpStream, TcpStream) {
+        let mut client = self.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+        let mut backend = self.accept().await;
+        backend.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+        read_until(&mut client, "\r\n\r\n").await;
+        assert_eq!(self.event().await, Event::Ended(End::Complete, 0));
+        (client, backend)
     }
 
     /// The backend's next connection, after its request head.
@@ -183,6 +204,7 @@ struct Script {
     target: Target,
     parts: Vec<Part>,
     events: UnboundedSender<Event>,
+    freeze: Arc<Barrier>,
     path: String,
     sent: u64,
 }
@@ -212,6 +234,12 @@ impl Handler for Script {
                 idle_timeout: TIMEOUT,
                 on_end: Some(Box::new(move |end, sent, _| script.report(Event::Ended(end, sent)))),
             }));
+        }
+        if script.path == "/freeze" {
+            // The first wait tells the test that the worker is blocked, and the second blocks it.
+            self.freeze.wait();
+            self.freeze.wait();
+            return Decision::Reply(Error::Deadline.problem().into());
         }
         if script.path == "/fetch" {
             return Decision::Await(Box::pin(async move {
@@ -261,7 +289,7 @@ impl Session for Script {
         Limits {
             idle_timeout: TIMEOUT,
             deadline: None,
-            idempotent: false,
+            idempotent: self.path == "/idempotent",
             body_max: None,
             reads_response: false,
             hold_response: false,

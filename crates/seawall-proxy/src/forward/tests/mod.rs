@@ -150,6 +150,52 @@ async fn queued_request_starts_expires_or_is_abandoned() {
 }
 
 #[tokio::test]
+async fn write_on_a_connection_that_was_reset_is_not_forwarded() {
+    for is_new in [false, true] {
+        let fixture = Fixture::start(Vec::new()).await;
+        let (used, mut backend) = fixture.fill_pool().await;
+        let write_and_reset = async {
+            let mut client = if is_new { fixture.send("").await } else { used };
+            client.write_all(b"DELETE /idempotent HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+            socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
+        };
+        fixture.while_frozen(write_and_reset).await;
+        assert_eq!(fixture.event().await, Event::Ended(End::Abandoned, 0));
+
+        let first_byte = in_time(backend.read_u8()).await;
+        assert!(first_byte.is_err(), "the write was forwarded; is_new: {is_new}");
+    }
+}
+
+#[tokio::test]
+async fn write_that_arrives_with_its_rst_stream_is_not_forwarded() {
+    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+        let mut frame = vec![0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, stream];
+        frame.extend_from_slice(payload);
+        frame
+    }
+
+    let fixture = Fixture::start(Vec::new()).await;
+    let (_used, mut backend) = fixture.fill_pool().await;
+    let input = [
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+        // SETTINGS.
+        frame(4, 0, 0, b""),
+        // HEADERS of a POST with a Content-Length of 1, DATA, and RST_STREAM with CANCEL.
+        frame(1, 4, 1, b"\x83\x86\x04\x0b/idempotent\x01\x01a\x0f\x0d\x011"),
+        frame(0, 1, 1, b"x"),
+        frame(3, 0, 1, &[0, 0, 0, 8]),
+        // HEADERS of a GET.
+        frame(1, 5, 3, b"\x82\x86\x04\x0b/idempotent\x01\x01a"),
+    ];
+    let mut client = fixture.send("").await;
+    client.write_all(&input.concat()).await.unwrap();
+
+    let head = read_until(&mut backend, "\r\n\r\n").await;
+    assert!(head.starts_with("GET "), "{head}");
+}
+
+#[tokio::test]
 async fn tunnel_starts_after_the_request_body() {
     let fixture = Fixture::start(Vec::new()).await;
     for (framing, sent, forwarded) in [
