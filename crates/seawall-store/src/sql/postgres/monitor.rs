@@ -1,7 +1,7 @@
 //! One thread and one connection per database that report other processes' commits to all its shards.
 //!
-//! Each round is one transaction that reads the position of every shard that is not outdated. It doubles as the heartbeat:
-//! a round without a response makes the pool probe the connections that have had none either. Rounds are at least
+//! Each round is one transaction that reads every shard's position. It doubles as the heartbeat: a round
+//! without a response makes the pool probe the connections that have had none either. Rounds are at least
 //! [`limits::WATCH_EVERY`] apart, with one exception (see `poll_pace`), and one runs
 //!
 //! - when another process sends a notification, which it does after committing events;
@@ -57,6 +57,10 @@ const COMMIT: &str = "SET LOCAL synchronous_commit = off; COMMIT";
 /// Shards per query. Each takes six entries in the server's lock table, which has 6,400 by default.
 const SHARDS_PER_QUERY: usize = 256;
 
+/// How long a replaced shard is left out of the rounds. Each poll of it fails and delays the next round, and its set
+/// stays open for several seconds.
+const REPLACED_POLL_PAUSE: Duration = Duration::from_secs(10);
+
 /// The handle of a monitor thread.
 #[derive(Default)]
 pub(super) struct Monitor {
@@ -77,6 +81,18 @@ struct Watched {
     schema: String,
     /// Its last poll failed, so it is polled alone, where it cannot fail the others.
     is_isolated: AtomicBool,
+    /// When a poll last failed because the shard is inactive.
+    inactive_at: Mutex<Option<Mono>>,
+}
+
+impl Watched {
+    fn inactive_at(&self) -> MutexGuard<'_, Option<Mono>> {
+        self.inactive_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_paused(&self, now: Mono) -> bool {
+        self.core.is_outdated() && self.inactive_at().is_some_and(|at| now.since(at) < REPLACED_POLL_PAUSE)
+    }
 }
 
 /// What one poll reads of a shard's new events.
@@ -157,7 +173,12 @@ impl Monitor {
 
     pub(super) fn watch(self: &Arc<Monitor>, core: &Arc<Core>, schema: &str) -> Watch {
         let is_isolated = AtomicBool::new(false);
-        let shard = Arc::new(Watched { core: core.clone(), schema: schema.to_owned(), is_isolated });
+        let shard = Arc::new(Watched {
+            core: core.clone(),
+            schema: schema.to_owned(),
+            is_isolated,
+            inactive_at: Mutex::default(),
+        });
         self.shards().push(shard.clone());
         Watch { monitor: self.clone(), shard }
     }
@@ -315,10 +336,8 @@ impl Poller {
         };
         let time_max = time_after_login(self.pool.clock.now().since(begun));
         let deadline = || self.pool.clock.now() + time_max;
-        // An outdated set stays open for seconds, and each poll of a replaced shard would fail.
-        let (outdated, shards): (Vec<&Watched>, Vec<&Watched>) =
-            shards.iter().map(|shard| &**shard).partition(|shard| shard.core.is_outdated());
-        outdated.iter().for_each(|shard| shard.core.tail.record_failure());
+        let shards =
+            Vec::from_iter(shards.iter().map(|shard| &**shard).filter(|shard| !shard.is_paused(begun)));
         if shards.is_empty() {
             // The round is still the heartbeat.
             let text = format!("{BEGIN}; {}", end_sql(announce));
@@ -512,7 +531,10 @@ fn isolate(shards: &[&Watched], failure: &Failure) -> bool {
         }
         _ => None,
     };
-    inactive.iter().for_each(|shard| shard.core.record_inactive_schema());
+    if let Some(shard) = inactive {
+        shard.core.record_inactive_schema();
+        *shard.inactive_at() = Some(shard.core.clock.now());
+    }
 
     // Polled one by one, the shards of every system would each take two round trips.
     let suspects = inactive.map_or(shards, std::slice::from_ref);

@@ -96,7 +96,7 @@ fn replaced_shard_fails_only_one_poll() {
     needs!(POSTGRES);
     let primary = block_on(Cluster::start_new(&["logging_collector=on"])).unwrap();
     let site = Site::new(&[&primary.url()], 1);
-    let west = remote_process(&site, &primary, site.clock.clone());
+    let west = remote_process(&site, &primary, TestClock::with_speed(0));
     let (set, other) = (site.open_in(&west).unwrap(), west.open("other", 1, TABLES).unwrap());
     let (_watched, position) = (set.get(0).changed(), other.get(0).changed());
     site.job(SPLIT).run(keep_going).unwrap();
