@@ -87,10 +87,11 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let degradation = Degradation::new(config.degradation.clone(), host.clock.now(), &host.metrics);
     let states = degradation.state();
     let shedding = ShedContext { admission: admission.clone(), degradation: degradation.clone() };
-    let service = Service::open(&config, &host, deps.files, addr, shedding).await?;
-
     let discovery = Discovery::start(deps.discovery, &host);
-    let (discovery, states) = discovery.for_store(NAME, addr, &service.storage.shards, states).await?;
+    let service = Service::open(&config, &host, deps.files, discovery, addr, shedding).await?;
+
+    let discovery = service.discovery.clone();
+    let states = discovery.gate(states);
 
     service.hub.watch_for_cut_off(service.owner.clone(), discovery.watch(NAME), addr, &host);
     load::watch(&admission, &host);

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use seawall_cluster::Discovery;
 use seawall_cluster::ownership::Ownership;
 use seawall_media::{Media, Setup};
 use seawall_net::host::{Fault, Host};
@@ -30,6 +31,8 @@ pub(crate) struct Service {
     pub(crate) media: Arc<Media>,
     pub(crate) push: Arc<Push>,
     pub(crate) degradation: Degradation,
+    /// Withholds registrations while the other instances use a different store.
+    pub(crate) discovery: Discovery,
 }
 
 impl Service {
@@ -38,6 +41,7 @@ impl Service {
         config: &Config,
         host: &Host,
         files: Files,
+        discovery: Discovery,
         listen_addr: SocketAddr,
         shedding: ShedContext,
     ) -> Result<Service, Fault> {
@@ -58,13 +62,19 @@ impl Service {
         );
         let reads = stream::iter(0..storage.shards()).map(|shard| storage.position(shard));
         let positions = reads.buffered(IDLE_CONNECTIONS_KEPT).try_collect::<Vec<Position>>();
-        // The key is loaded now, so that history does not depend on its shard later. After an error, its first use loads it.
-        let (owner, positions, _) = tokio::join!(joining, positions, storage.existing_signer());
+        // In sequence, because the owner's join takes longer still, and more at once would need new connections.
+        let other_reads = async {
+            // The key is loaded now, so that history does not depend on its shard later. After an error, its first use loads it.
+            drop(storage.existing_signer().await);
+            discovery.join(crate::config::NAME, listen_addr, &storage.shards).await
+        };
+        let (owner, positions, discovery) = tokio::join!(joining, positions, other_reads);
         let owner = owner?;
         let positions = positions.map_err(|e| {
             Fault::because("cannot read the chat database; check whether its file is locked", e)
                 .and_transient()
         })?;
+        let discovery = discovery?;
 
         let members =
             Box::new(move || ownership.view().members().iter().filter_map(|member| member.addr(0)).collect());
@@ -90,6 +100,7 @@ impl Service {
         let push_config = config.push.with_contact(&config.gateway_url);
         let push =
             Push::start(&push_config, &storage, owner.ownership(), &hub, &degradation, &media, host).await?;
-        Ok(Service { media, push, storage, owner, replica: hub.replica.clone(), search, degradation, hub })
+        let replica = hub.replica.clone();
+        Ok(Service { media, push, storage, owner, replica, search, degradation, hub, discovery })
     }
 }
