@@ -83,7 +83,8 @@ impl Adopter {
         let journal = self.journal_cache.get(&self.env, &record.gateway)?;
         if journal.is_in_database() {
             ensure_connected(conn).await?;
-            let fenced = self.env.storage.journal_fence(&record.gateway, &record.id, record.generation).await;
+            let fence = self.env.storage.journal_fence(&record.gateway, &record.id, record.generation);
+            let (fenced, ()) = tokio::join!(fence, journal.find_segment(&self.env));
             fenced.map_err(storage_unavailable)?;
         }
         let mut to_record = None;

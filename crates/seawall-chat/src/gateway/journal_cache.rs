@@ -90,6 +90,19 @@ impl CachedJournal {
         timeout(QUEUE_TIMEOUT, self.gap.lock()).await.map_err(|_| busy())
     }
 
+    /// Finds where the first [`CachedJournal::read`] of a journal in the database starts. It loads no entries, so it
+    /// may run before a fence has committed. If it fails, that read tries again and reports the error.
+    pub(super) async fn find_segment(&self, env: &Env) {
+        // A caller that holds the lock finds the segment itself.
+        let Ok(mut state) = self.state.try_lock() else { return };
+        let (source, _) = &mut *state;
+        if matches!(source, Source::Unread)
+            && let Ok(reader) = database::Reader::open(&env.storage, &self.gateway).await
+        {
+            *source = Source::Database(reader);
+        }
+    }
+
     /// Calls `replay` with contents that are no older than this call, and that reach back as far as a client of
     /// `session` at `seq` needs, if the journal does.
     pub(super) async fn read<T>(

@@ -114,15 +114,19 @@ impl ResumeHandler {
         let (Ok(id), Some(seq)) = (request.session.parse::<SessionId>(), request.seq) else {
             return Err(unknown);
         };
-        let record = match hint {
-            None => self.env.storage.session(&request.session).await.map_err(storage_unavailable)?,
-            hint => hint,
+        let record = async {
+            match hint {
+                None => self.env.storage.session(&request.session).await,
+                hint => Ok(hint),
+            }
         };
+        let (record, user) = tokio::join!(record, self.env.storage.user_of_token(&request.token));
+        let record = record.map_err(storage_unavailable)?;
         let token_hash = storage::token_hash(&request.token);
         let Some(record) = record.filter(|record| record.token_hash == token_hash) else {
             return Err(unknown);
         };
-        if self.env.storage.user_of_token(&request.token).await.map_err(storage_unavailable)?.is_none() {
+        if user.map_err(storage_unavailable)?.is_none() {
             return Err(CloseReason::AuthenticationFailed.into());
         }
         let resumed = self.resume_or_adopt(conn, id, seq, &record).await;
