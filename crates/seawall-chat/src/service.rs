@@ -66,6 +66,8 @@ impl Service {
         let other_reads = async {
             // The key is loaded now, so that history does not depend on its shard later. After an error, its first use loads it.
             drop(storage.existing_signer().await);
+            // After a new history, every RESUME needs them.
+            drop(storage.forks().await);
             discovery.join(crate::config::NAME, listen_addr, &storage.shards).await
         };
         let (owner, positions, discovery) = tokio::join!(joining, positions, other_reads);

@@ -28,7 +28,7 @@ use super::cursor::SessionCursor;
 use super::entry::{Checkpoint, SessionId};
 use super::env::Env;
 use super::gap::{self, Present};
-use super::interrupted::interrupted;
+use super::interrupted::{interrupted, may_catch_up};
 use super::journal::Contents;
 use super::journal_cache::{CachedJournal, JournalCache};
 use super::log::Log;
@@ -93,7 +93,9 @@ impl Adopter {
             self.replay_journal(contents, (id, seq), record, &journal)
         };
         let replayed = journal.read(&self.env, (id, seq), replay).await;
-        if let Some(session) = to_record {
+        if let Some(session) = to_record
+            && may_catch_up(&self.env).await
+        {
             self.env.storage.interrupted_put(&session).await.map_err(storage_unavailable)?;
         }
         let (mut replay, received) = replayed?;

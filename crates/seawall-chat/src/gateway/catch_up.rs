@@ -84,7 +84,7 @@ async fn replay(adopter: &Adopter, session: &InterruptedSession) -> Result<Repla
     let replay_journal = |contents: &Contents| {
         let topology = env.storage.topology();
         let carry_over = |positions| {
-            topology.carry_over_forks(positions, &contents.histories, &forks).ok_or_else(uncertain)
+            topology.carry_over_forks(positions, &contents.histories, forks).ok_or_else(uncertain)
         };
         let (mut replay, checkpoint) = Replay::of_journal(contents, id, session.seq)?;
         let received = adopt::received(contents, checkpoint, carry_over)?;

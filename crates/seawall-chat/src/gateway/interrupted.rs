@@ -25,3 +25,14 @@ pub(super) fn interrupted(
         InterruptedSession { client, id: record.id.clone(), gateway: record.gateway.clone(), seq }
     })
 }
+
+/// False if a history is new but no shard knows where it left the previous one, as after the rollback of a split.
+/// A catch-up then has no position to start from, so an interrupted session is not worth a write.
+pub(super) async fn may_catch_up(env: &Env) -> bool {
+    if env.storage.topology().history() == 0 {
+        // The journal is newer than this gateway's shards.
+        return true;
+    }
+    let has_no_fork = env.storage.forks().await.is_ok_and(|forks| forks.iter().all(Option::is_none));
+    !has_no_fork
+}

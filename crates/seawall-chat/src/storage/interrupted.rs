@@ -1,7 +1,9 @@
 //! Sessions that could not resume after lost commits, kept for the session that their client opens next.
 //! `hk` is the shard-key hash.
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use seawall_policy::Wall;
+use seawall_store::limits::IDLE_CONNECTIONS_KEPT;
 use seawall_store::{Batch, Fork, Op, Sql};
 
 use super::{Storage, StorageError, hk_session};
@@ -81,12 +83,14 @@ impl Storage {
         self.write_resolved(Batch::new(hk, vec![Op::any(&DELETE, args)])).await.map(drop)
     }
 
-    /// Where each shard's history left the previous one.
-    pub(crate) async fn forks(&self) -> Result<Vec<Option<Fork>>, StorageError> {
-        let mut forks = Vec::new();
-        for shard in self.shards.iter() {
-            forks.push(shard.fork().await?);
+    /// Where each shard's history left the previous one. Once they are read, they stay in memory.
+    pub(crate) async fn forks(&self) -> Result<&[Option<Fork>], StorageError> {
+        if let Some(forks) = self.forks.get() {
+            return Ok(forks.as_slice());
         }
-        Ok(forks)
+
+        let reads = stream::iter(0..self.shards()).map(|shard| self.shards.get(shard).fork());
+        let forks = reads.buffered(IDLE_CONNECTIONS_KEPT).try_collect::<Vec<Option<Fork>>>().await?;
+        Ok(self.forks.get_or_init(|| forks).as_slice())
     }
 }

@@ -61,8 +61,8 @@ use quick_cache::sync::Cache;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Wall};
 use seawall_store::{
-    Batch, Epoch, Freshness, Position, ReadError, ReadResponse, RejectReason, Rows, Shard, ShardSet, Sql,
-    Topology, Value, WriteOutcome,
+    Batch, Epoch, Fork, Freshness, Position, ReadError, ReadResponse, RejectReason, Rows, Shard, ShardSet,
+    Sql, Topology, Value, WriteOutcome,
 };
 use tokio::sync::watch;
 
@@ -126,6 +126,8 @@ pub struct Storage {
     lookups: Lookups,
     files_origin: OnceLock<String>,
     signer: OnceLock<Signer>,
+    /// Never invalidated, because a new history makes the shards outdated.
+    forks: OnceLock<Vec<Option<Fork>>>,
     tier: tier::TierState,
 }
 
@@ -143,6 +145,7 @@ impl Storage {
             lookups: Lookups::default(),
             files_origin: OnceLock::new(),
             signer: OnceLock::new(),
+            forks: OnceLock::new(),
             tier: tier::TierState::default(),
         }
     }

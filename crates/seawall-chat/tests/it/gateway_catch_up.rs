@@ -1,18 +1,21 @@
 //! Tests that a client which must identify again after lost commits gets the messages that survived.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use seawall_chat::storage::SET;
+use seawall_chat::storage::{SCHEMA, SET};
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
 use seawall_store::Server;
+use seawall_store::moving::{Plan, Reshard};
 use seawall_testkit::needs;
+use seawall_testkit::round_trips::RoundTrips;
 use seawall_testkit::wait::eventually;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use crate::gateway_journal::{Listener, Site, resume, send};
-use crate::gateway_support::{Process, TestGuild, TestUser};
+use crate::gateway_support::{Process, TestGuild, TestUser, config};
 use crate::rest_support::text;
 
 async fn refuse(listener: Listener, process: &Process, user: &TestUser) {
@@ -30,6 +33,24 @@ async fn lose_events_after(site: &Site, position: &str) {
     let server = Server::parse(&site.postgres.url(), None).unwrap();
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     spawn_blocking(move || seawall_store::adopt(&server, &[SET], &clock)).await.unwrap().unwrap();
+}
+
+async fn split_and_roll_back(site: &Site) {
+    let data = tempfile::tempdir().unwrap();
+    let split = Reshard {
+        data: data.path().to_owned(),
+        databases: vec![Server::parse(&site.postgres.url(), None).unwrap()],
+        sets: vec![(SET, SCHEMA)],
+        plan: Plan::Split { shard: Some(0), to: None },
+        clock: Arc::new(SystemClock::new()),
+        seed: 1,
+        failpoints: Default::default(),
+    };
+    let run = move || {
+        split.run(|_| ControlFlow::Continue(())).unwrap();
+        split.roll_back(|_| ControlFlow::Continue(())).unwrap();
+    };
+    spawn_blocking(run).await.unwrap();
 }
 
 fn position(site: &Site) -> String {
@@ -113,4 +134,37 @@ async fn later_messages_are_sent_although_those_before_the_outage_have_left_the_
     let id = send(&b, &guild, &ann, 1).await;
     refuse(listener, &b, &ben).await;
     Listener::new(&b, &ben, true).await.expect(&[id]).await;
+}
+
+/// The session's record beside the token, the fence, the journal, and the record again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resume_after_the_rollback_of_a_split_is_refused_within_four_round_trips() {
+    needs!(POSTGRES);
+    let site = Site::new().await;
+    let a = site.start().await;
+    let (ann, ben, guild) = a.seed().await;
+    let mut client = Some(Listener::new(&a, &ben, true).await.client);
+    a.kill();
+    split_and_roll_back(&site).await;
+
+    let relay = RoundTrips::start(site.postgres.address()).await.unwrap();
+    let url = site.postgres.url().replace(&site.postgres.address().to_string(), &relay.address().to_string());
+    let data = tempfile::tempdir().unwrap();
+    let b = Process::start_on(data.path(), config(), Some(&url)).await;
+    let attempt = async || {
+        let (refused, reply) = resume(client.take().unwrap(), &b, &ben).await;
+        assert_eq!((&reply["op"], &reply["d"]), (&json!(9), &json!(false)));
+        client = Some(refused);
+    };
+    relay.assert_at_most(4, "a refused RESUME", attempt).await;
+
+    let count = |table: &str| {
+        let query = format!("SELECT count(*) FROM chat_0.{table};");
+        site.postgres.psql(query.as_bytes()).unwrap().trim().to_owned()
+    };
+    assert_ne!(count("chat_journal_fences"), "0");
+    assert_eq!(count("chat_interrupted"), "0");
+
+    let mut listener = Listener::new(&b, &ben, true).await;
+    listener.expect(&[send(&b, &guild, &ann, 0).await]).await;
 }
