@@ -20,6 +20,8 @@ bootstrap:
         wal_keep_size: 4GB
         max_connections: {connections}
         password_encryption: scram-sha-256
+        # A server that stops waits this long for a client that was lost while it logged in.
+        authentication_timeout: 10s
         # Commits wait this long for a silent synchronous standby before Patroni replaces it.
         wal_sender_timeout: 10s
         wal_receiver_timeout: 10s

@@ -6,7 +6,7 @@ which it neither renews its lease nor stops its primary. Log lines keep the wall
 A primary that has lost the registry stops, which takes long if the WAL archive is away too. If it
 reaches the standbys meanwhile, it claims in failsafe mode that it still leads, and they hold no
 election for another lease period. If it reaches the registry, it renews its lease until it has
-stopped, started and been promoted again.
+stopped, started and been promoted again. Until then nobody writes.
 
 Standbys honour a claim in failsafe mode for a lease period, even if its sender has stepped down
 since. A switchover soon after an outage of the registry would leave no primary for that long.
@@ -31,26 +31,34 @@ def _time() -> float:
     return _wall()
 
 
-def _hand_over_when_shut_down(ha_class: Any) -> None:
+def _stop_waiting_when_shut_down(ha_class: Any) -> None:
     original = getattr(ha_class, "handle_long_action_in_progress", None)
     if original is None:
         return
 
     def handle_long_action(ha: Any) -> Any:
         postgres = ha.state_handler
-        if (
-            "DCS is not accessible" in (ha._async_executor.scheduled_action or "")
+        # Taken first, so that it cannot be the server that Patroni starts next.
+        postmaster = postgres.state == "stopping" and postgres.is_running()
+        if not (
+            postmaster
+            and "DCS is not accessible" in (ha._async_executor.scheduled_action or "")
             and ha.has_lock(False)
-            # A standby has every acknowledged commit, and is in the same region.
-            and ha.is_synchronous_mode()
-            and ha.is_failsafe_mode()
             and postgres.controldata().get("Database cluster state") == "shut down"
             and postgres.state == "stopping"
         ):
-            # Only the archiver still works. Patroni does the same in a switchover.
+            return original(ha)
+
+        # No commit can follow. The server waits for its archiver, or for lost clients.
+        if ha.is_synchronous_mode() and ha.is_failsafe_mode():
+            # A standby has every acknowledged commit, and is in the same region.
+            # Patroni does the same in a switchover.
             postgres.set_role("demoted")
             ha.release_leader_key_voluntarily()
             return "released the leader lock because PostgreSQL has shut down"
+
+        # This server leads again, and then archives the rest.
+        postmaster.signal_kill()
         return original(ha)
 
     ha_class.handle_long_action_in_progress = handle_long_action
@@ -80,7 +88,7 @@ class _HaLoader(SourceFileLoader):
         if not import_module("patroni.version").__version__.startswith("3.0."):
             return
 
-        _hand_over_when_shut_down(module.Ha)
+        _stop_waiting_when_shut_down(module.Ha)
         _ignore_claim_of_former_primary(getattr(module, "Failsafe", None))
         original = getattr(module.Ha, "_handle_dcs_error", None)
         if original is None:

@@ -255,22 +255,28 @@ for state in ['running', 'stopping']:
 }
 
 #[test]
-fn a_demoted_primary_releases_its_lease_once_no_commit_can_be_lost() {
+fn a_demoted_primary_hands_over_or_starts_again_once_no_commit_can_be_lost() {
     seawall_testkit::needs!(PATRONI);
     let script = "
 import sys
 from unittest.mock import Mock
 exec(sys.argv[1], {})
 from patroni.ha import Ha
-for state, is_synchronous in [('shut down', True), ('in production', True), ('shut down', False)]:
-    ha = Mock(is_synchronous_mode=lambda: is_synchronous)
+for state, is_synchronous, has_lock in [
+    ('shut down', True, True), ('in production', True, True),
+    ('shut down', False, True), ('in production', False, True), ('shut down', False, False),
+]:
+    ha = Mock(is_synchronous_mode=lambda: is_synchronous, has_lock=lambda *_: has_lock)
     ha._async_executor.scheduled_action = 'demoting self because DCS is not accessible and I was a leader'
     ha.state_handler = Mock(state='stopping', controldata=lambda: {'Database cluster state': state})
     Ha.handle_long_action_in_progress(ha)
-    print(ha.release_leader_key_voluntarily.called)";
+    print(ha.release_leader_key_voluntarily.called, ha.state_handler.is_running().signal_kill.called)";
     let mut python = seawall_testkit::needs::command("/usr/bin/python3");
     let output = python.args(["-c", script, include_str!("sitecustomize.py")]).output().unwrap();
-    assert_eq!(output.stdout, b"True\nFalse\nFalse\n", "{output:?}");
+    assert_eq!(
+        output.stdout, b"True False\nFalse False\nFalse True\nFalse False\nFalse False\n",
+        "{output:?}"
+    );
 }
 
 #[test]
