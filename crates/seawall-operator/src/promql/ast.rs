@@ -3,6 +3,7 @@
 use regex::Regex;
 
 use super::functions::Function;
+use super::name_cache::NameCache;
 use crate::tsdb::{Labels, NAME};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,6 +88,8 @@ pub(super) struct Selector {
     /// Numbers the expression's selectors from 0.
     pub id: usize,
     pub matchers: Vec<Matcher>,
+    /// The results of the matchers on the metric name.
+    pub names: NameCache,
     /// Milliseconds, like `offset`.
     pub range: Option<i64>,
     pub offset: i64,

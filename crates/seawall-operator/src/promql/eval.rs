@@ -90,10 +90,11 @@ pub(super) fn select<'a>(store: &'a Store, selector: &Selector) -> Vec<View<'a>>
     let (mut selected, mut name, mut name_matches) = (Vec::new(), None, false);
     store.visit(exact, &mut |series| {
         let labels = series.labels();
-        // A metric's series are adjacent, so a pattern runs once for all of them.
+        // A metric's series are adjacent, so one look-up serves all of them.
         if name != labels.name() {
             name = labels.name();
-            name_matches = on_name.iter().all(|matcher| matcher.matches(name));
+            let matches = || on_name.iter().all(|matcher| matcher.matches(name));
+            name_matches = selector.names.get_or_match(name.unwrap_or_default(), matches);
         }
         if name_matches && others.iter().all(|matcher| matcher.matches(labels.get(&matcher.key))) {
             selected.push(series);

@@ -7,6 +7,7 @@ mod ast;
 mod binary;
 mod eval;
 mod functions;
+mod name_cache;
 mod parser;
 mod range;
 mod scanner;

@@ -6,6 +6,7 @@ use super::ast::{
     is_set_operator,
 };
 use super::functions::FUNCTIONS;
+use super::name_cache::NameCache;
 use super::scanner::{Parsed, Scanner};
 use crate::tsdb::NAME;
 use crate::tsdb::labels::is_label_name;
@@ -304,7 +305,8 @@ impl Parser<'_> {
         }
         let offset = if self.input.eat("offset") { self.input.duration()? } else { 0 };
         self.selectors += 1;
-        Ok(Node::Select(Selector { id: self.selectors - 1, matchers, range, offset }))
+        let names = NameCache::default();
+        Ok(Node::Select(Selector { id: self.selectors - 1, matchers, names, range, offset }))
     }
 
     fn matcher(&mut self) -> Parsed<Matcher> {

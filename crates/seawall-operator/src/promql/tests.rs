@@ -71,6 +71,17 @@ fn label_values_come_from_the_selected_series() {
 }
 
 #[test]
+fn reused_name_pattern_finds_a_new_metric() {
+    let tsdb = Tsdb::default();
+    let expr: Expr = "sum({__name__=~'a.+', __name__!='ax'})".parse().unwrap();
+    tsdb.record(&Labels::default(), Wall(0), Some("ab 1\nax 2\nb 4\n"));
+    assert_eq!(tsdb.query(&expr, Wall(0)).unwrap()[0].value, 1.0);
+
+    tsdb.record(&Labels::default(), Wall(1000), Some("ab 1\nac 8\nax 2\nb 4\n"));
+    assert_eq!(tsdb.query(&expr, Wall(1000)).unwrap()[0].value, 9.0);
+}
+
+#[test]
 fn subquery_adds_to_the_history_that_an_expression_needs() {
     let expr: Expr = "max_over_time(rate(a[1m])[1h:] offset 1s)".parse().unwrap();
     assert_eq!(expr.inputs(), [(Some("a"), Duration::from_secs(3661))]);
