@@ -8,7 +8,7 @@ use super::entry_host;
 use crate::scenario::chaos::observe::{Group, Leadership};
 use crate::scenario::chaos::record::{Outcome, PlayedEvent, RECOVERY_MAX, Record, Span};
 use crate::scenario::chaos::schedule::{Action, Database, Fault, Kind, Regions, Topology};
-use crate::scenario::chaos::site::{DATABASE, STORAGE, WITNESS};
+use crate::scenario::chaos::site::{DATABASE, REDIS, STORAGE, WITNESS};
 use crate::scenario::chaos::workload::{Operation, Request, System};
 
 /// Until balancers avoid a lost host and the others have its ranges.
@@ -34,12 +34,17 @@ pub(in crate::scenario::chaos) fn explain(record: &Record, request: &Request) ->
         let mut events = Vec::from_iter(&round.events);
         events.retain(|event| event.span.start <= span.end && !matches!(event.outcome, Outcome::Skipped(_)));
 
-        // An action that waits for the cluster must not extend the time that a repaired host has to come back.
+        // Neither an action that waits for the cluster nor the loss of Redis or S3 extends the time that a
+        // repaired host has to come back.
         let is_fault = |played: &PlayedEvent| matches!(played.event.kind, Kind::Fault(_));
+        let is_over = |played: &PlayedEvent| is_fault(played) && played.span.end + RECOVERY_MAX < span.start;
+        let is_on_service = |played: &PlayedEvent| {
+            played.hosts.iter().chain(&played.peers).any(|host| [REDIS, STORAGE].contains(&host.as_str()))
+        };
         let is_due =
-            events.iter().all(|played| !is_fault(played) || played.span.end + RECOVERY_MAX < span.start);
+            events.iter().all(|played| !is_fault(played) || is_on_service(played) || is_over(played));
         if is_due && span.start < round.repaired && round.runbook.is_empty() {
-            events.retain(|played| !is_fault(played));
+            events.retain(|played| !is_over(played));
         }
         let mut damage = Vec::from_iter(events.iter().flat_map(|event| Damage::of(event)));
         if record.database != Database::Members {

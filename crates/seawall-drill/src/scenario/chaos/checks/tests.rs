@@ -171,6 +171,9 @@ fn a_fault_explains_only_what_it_touches_and_only_for_the_promised_time() {
              {{ at = '{at}s', fault = 'silence', on = {{ host = 1 }}, for = '80s' }}"
         )
     };
+    let brief_and = |other: &str| {
+        format!("{{ fault = 'silence', on = {{ host = 1 }}, for = '10s' }}, {}", fault("'silence'", other))
+    };
     for (topology, events, system, via, explained_seconds) in [
         ("three-hosts", KILL.to_owned(), System::Chat, "node1", 80),
         ("three-hosts", KILL.to_owned(), System::Chat, "node3", 10),
@@ -191,6 +194,9 @@ fn a_fault_explains_only_what_it_touches_and_only_for_the_promised_time() {
         ("one-machine", fault("'disk-full'", "{ host = 1 }"), System::Registry, "node1", 0),
         ("one-machine", fault("{ clock-step = 600 }", "{ host = 1 }"), System::Chat, "node1", 0),
         ("two-regions", fault("'silence'", "'witness'"), System::Chat, "east1", 0),
+        ("two-regions", brief_and("'s3'"), System::Chat, "west1", 70),
+        ("two-regions", brief_and("'s3'"), System::Files, "west1", 80),
+        ("two-regions", brief_and("'witness'"), System::Chat, "west1", 80),
         ("two-sites", primary.clone(), System::Chat, "west1", 80),
         ("two-sites", primary.clone(), System::Registry, "west1", 0),
     ] {
