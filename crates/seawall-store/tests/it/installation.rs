@@ -172,6 +172,33 @@ fn released_directory_keeps_the_id_of_its_backups() {
 }
 
 #[test]
+fn record_that_cannot_be_written_stops_a_first_opening_but_none_after_a_split() {
+    needs!(POSTGRES);
+    let server = fast_server();
+    let url = &server.url();
+    let directory = Directory::new();
+    let split_into = || directory.installation().record().unwrap().sets["test"].split_into;
+    directory.installation().record().unwrap();
+    let obstacle = directory.file("installation.tmp");
+
+    fs::create_dir(&obstacle).unwrap();
+    directory.assert_refused(Some(url), "installation.json");
+    fs::remove_dir(&obstacle).unwrap();
+    directory.identity(Some(url));
+
+    fs::create_dir(&obstacle).unwrap();
+    Reshard { databases: vec![Server::parse(url, None).unwrap()], ..directory.split() }
+        .run(keep_going)
+        .unwrap();
+    assert_eq!(directory.open(Some(url)).unwrap().iter().count(), 3);
+    assert_eq!(split_into(), None);
+
+    fs::remove_dir(&obstacle).unwrap();
+    directory.identity(Some(url));
+    assert_eq!(split_into(), Some(3));
+}
+
+#[test]
 fn identity_survives_splits_moves_and_their_rollbacks() {
     needs!(POSTGRES);
     let server = fast_server();
