@@ -254,6 +254,7 @@ impl Supervisor {
                 End::Failed(fault) => format!("failed: {}", chain(&fault)),
                 End::Panicked { task, message } => format!("panicked in {task}: {message}"),
             };
+            reopenings.stop_lingering();
             let pause = restart.ended(self.shared.clock.now());
             self.history.record_restart(why.clone());
             if let Some(operator) = self.operator() {

@@ -57,6 +57,11 @@ impl Reopenings {
         pause
     }
 
+    /// Closes the connections that wait for a successor, because it has failed. Their clients then try another instance.
+    pub(super) fn stop_lingering(&mut self) {
+        self.retired.iter_mut().for_each(|retired| retired.linger = None);
+    }
+
     /// Closes `set` in the background, after shutting down `relaying` once its clients have left.
     pub(super) fn retire(&mut self, relaying: Option<Runtime>, set: Option<ShardSet>) {
         self.retired.retain(|retired| !retired.is_closed());
