@@ -31,6 +31,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use seawall_policy::{Clock, Wall};
 use serde::Deserialize;
@@ -54,6 +55,9 @@ use self::wal::Archive;
 use crate::catalog::Hold;
 use crate::config::Config;
 use crate::revocations::Credentials;
+
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(3600);
+const LOCK_PAUSE: Duration = Duration::from_secs(2);
 
 /// The backups of one PostgreSQL server and its standbys.
 #[derive(Clone)]
@@ -100,6 +104,31 @@ impl PgBackRest {
     #[must_use]
     pub fn keeping_revocations(self, credentials: &'static [Credentials]) -> PgBackRest {
         PgBackRest { credentials, ..self }
+    }
+
+    /// Repeats `operation` while another has the repository's lock, such as the scheduler's backup. Calls `on_wait`
+    /// before the first pause, and gives up after an hour.
+    pub fn in_turn<T>(
+        &self,
+        on_wait: impl FnOnce(),
+        operation: impl Fn(&PgBackRest) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let deadline = self.clock.now() + LOCK_WAIT_MAX;
+        let mut on_wait = Some(on_wait);
+        loop {
+            match operation(self) {
+                Err(Error::Failed { message, .. })
+                    if message.contains("unable to acquire lock")
+                        && message.contains("another pgBackRest process")
+                        && self.clock.now() < deadline => {}
+                result => return result,
+            }
+            if let Some(on_wait) = on_wait.take() {
+                on_wait();
+            }
+            // The next attempt notices a stop.
+            std::thread::sleep(LOCK_PAUSE);
+        }
     }
 
     /// Lists the backups.

@@ -1,10 +1,11 @@
 //! `seawall backup` and `seawall restore` on PostgreSQL, with pgBackRest.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use seawall_rig::hosts::LocalPostgres;
 use seawall_testkit::needs;
@@ -168,6 +169,31 @@ impl Fixture {
             .unwrap();
         stdout_of(&found).lines().find(|path| path.contains(part)).map(PathBuf::from)
     }
+}
+
+#[test]
+fn a_backup_waits_for_the_one_that_is_running() {
+    needs!(PGBACKREST);
+    let mut fixture = Fixture::new();
+    fixture.set_up();
+    // The name depends on pgBackRest's release.
+    let locks = ["seawall-backup.lock", "seawall-backup-1.lock"].map(|name| {
+        let lock = fs::File::create(fixture.postgres.dir().join("work/lock").join(name)).unwrap();
+        lock.set_permissions(fs::Permissions::from_mode(0o666)).unwrap();
+        lock.lock().unwrap();
+        lock
+    });
+
+    let mut command = Command::new(binary());
+    command.current_dir(&fixture.site.dir).args(fixture.args(&["backup", "run", "--only", "postgres"]));
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut notice = String::new();
+    BufReader::new(child.stderr.as_mut().unwrap()).read_line(&mut notice).unwrap();
+    drop(locks);
+
+    let output = child.wait_with_output().unwrap();
+    assert_contains(&notice, &["Another PostgreSQL backup"]);
+    assert_contains(&stdout_of(&output), &["(full)"]);
 }
 
 #[test]

@@ -144,9 +144,15 @@ fn describe(backup: &Backup) -> Value {
     })
 }
 
+fn announce_wait() {
+    eprintln!("Another PostgreSQL backup or clean-up is running. Waiting for up to an hour.");
+}
+
 pub(super) fn back_up(config: &Config, is_full: bool, json: bool) -> Result<(), Failure> {
     let backups = open(config)?;
-    let backup = with_spinner("backing up PostgreSQL", |_| backups.backup(is_full))?;
+    let backup = with_spinner("backing up PostgreSQL", |_| {
+        backups.in_turn(announce_wait, |backups| backups.backup(is_full))
+    })?;
     let (bytes, stored) = (HumanBytes(backup.database_bytes), HumanBytes(backup.stored_bytes));
     let line =
         format!("PostgreSQL backup {} ({}): {bytes}, stored as {stored}", backup.label, backup.kind.as_str());
@@ -221,8 +227,8 @@ pub(super) fn verify(
 }
 
 pub(super) fn prune(config: &Config, dry_run: bool, json: bool) -> Result<(), Failure> {
-    let labels: Vec<String> =
-        open(config)?.prune(dry_run).map_err(failed)?.into_iter().map(|b| b.label).collect();
+    let deleted = open(config)?.in_turn(announce_wait, |backups| backups.prune(dry_run)).map_err(failed)?;
+    let labels: Vec<String> = deleted.into_iter().map(|b| b.label).collect();
     let verb = if dry_run { "would delete" } else { "deleted" };
     let total = format!("{verb} {} PostgreSQL backups", labels.len());
     show(
@@ -233,12 +239,12 @@ pub(super) fn prune(config: &Config, dry_run: bool, json: bool) -> Result<(), Fa
 }
 
 pub(super) fn hold(config: &Config, name: &str, hold: &Hold, json: bool) -> Result<(), Failure> {
-    open(config)?.hold(name, hold).map_err(failed)?;
+    open(config)?.in_turn(announce_wait, |backups| backups.hold(name, hold)).map_err(failed)?;
     show(json, json!(hold), [format!("hold {name} on PostgreSQL: {}", describe_hold(hold))])
 }
 
 pub(super) fn release(config: &Config, name: &str, json: bool) -> Result<(), Failure> {
-    if !open(config)?.release(name).map_err(failed)? {
+    if !open(config)?.in_turn(announce_wait, |backups| backups.release(name)).map_err(failed)? {
         return Err(Failure::Failed(format!(
             "there is no hold {name} on PostgreSQL; see `seawall backup list`"
         )));
