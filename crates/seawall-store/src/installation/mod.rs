@@ -12,6 +12,7 @@ mod error;
 mod identity;
 mod opening;
 mod record;
+mod recording;
 pub(crate) mod stamp;
 
 use std::collections::BTreeSet;
@@ -32,6 +33,7 @@ pub use identity::{
 pub(crate) use opening::Opening;
 use record::RecordLock;
 pub use record::{DatabaseAccess, Engine, Pin, Record, SetRecord};
+use recording::Unrecorded;
 pub use stamp::restored_shard_sql;
 
 /// Where 0.2.0 keeps the id that its backups carry.
@@ -45,6 +47,7 @@ pub struct Installation {
     data: PathBuf,
     clock: Arc<dyn Clock>,
     is_isolated: bool,
+    unrecorded: Unrecorded,
 }
 
 impl Installation {
@@ -59,7 +62,12 @@ impl Installation {
         new_id: Option<InstallationId>,
         clock: Arc<dyn Clock>,
     ) -> Result<Installation, InstallationError> {
-        let installation = Installation { data: data.to_owned(), clock, is_isolated: false };
+        let installation = Installation {
+            data: data.to_owned(),
+            clock,
+            is_isolated: false,
+            unrecorded: Unrecorded::default(),
+        };
         if Record::read(data)?.is_none() {
             create_dir_durably(data).map_err(InstallationError::file(data))?;
             let lock = RecordLock::acquire(data)?;

@@ -3,9 +3,8 @@
 //! Opening creates what is missing, so without the record a lost file or a wrong `store.url` looks like a first start.
 //! A set is recorded only once all its shards exist, which lets a first start be interrupted at any point.
 
-use seawall_net::host::chain;
-
 use super::access::names;
+use super::recording::OpenedSet;
 use super::{
     Engine, GenerationId, Identity, Installation, InstallationError, Refusal, SetRecord, identity, stamp,
 };
@@ -77,22 +76,9 @@ impl<'a> Opening<'a> {
             Some(identity) => identity.clone(),
             None => self.stamp(shards)?,
         };
-        let recorded =
-            self.installation.update(|record| record.insert(self.set, self.engine, layout, &identity));
-        match recorded {
-            // A split must not stop a host whose disk is full. The next opening records the count.
-            Err(error @ InstallationError::File { .. }) if self.is_recorded_as(&identity)? => {
-                tracing::warn!(set = self.set, error = %chain(&error), "cannot record the new number of shards");
-            }
-            recorded => recorded?,
-        }
+        let opened = OpenedSet { engine: self.engine, layout: layout.clone(), identity: identity.clone() };
+        self.installation.record_set(self.set, opened)?;
         Ok(identity)
-    }
-
-    /// Whether the record has all that a later opening is checked against.
-    fn is_recorded_as(&self, identity: &Identity) -> Result<bool, InstallationError> {
-        let recorded = self.installation.record()?.sets.remove(self.set);
-        Ok(recorded.is_some_and(|set| set.engine == self.engine && set.identity == *identity))
     }
 
     fn check_files(&self, files: &Survey) -> Result<(), InstallationError> {

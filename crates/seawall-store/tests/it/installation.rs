@@ -12,6 +12,7 @@ use seawall_store::moving::{Move, Plan, Reshard};
 use seawall_store::{Files, OpenError, Server, ShardSet};
 use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
+use seawall_testkit::wait::eventually_blocking;
 use tempfile::TempDir;
 
 use crate::moving::keep_going;
@@ -190,12 +191,12 @@ fn record_that_cannot_be_written_stops_a_first_opening_but_none_after_a_split() 
     Reshard { databases: vec![Server::parse(url, None).unwrap()], ..directory.split() }
         .run(keep_going)
         .unwrap();
-    assert_eq!(directory.open(Some(url)).unwrap().iter().count(), 3);
+    let files = directory.released(Some(url)).with_installation(directory.installation());
+    assert_eq!(files.open("test", 2, TABLES).unwrap().iter().count(), 3);
     assert_eq!(split_into(), None);
 
     fs::remove_dir(&obstacle).unwrap();
-    directory.identity(Some(url));
-    assert_eq!(split_into(), Some(3));
+    eventually_blocking("the count is recorded", || split_into() == Some(3));
 }
 
 #[test]
