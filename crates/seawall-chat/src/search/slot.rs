@@ -29,7 +29,11 @@ impl Slot {
         }
         dirs.sort_by_key(|dir| members.contains(&user(dir)));
         let slot = dirs.into_iter().find_map(|dir| Slot::lock(dir).transpose()).transpose()?;
-        slot.map(|slot| std::fs::write(slot.dir.join("lock"), own).map(|()| slot)).transpose()
+        // A needless write would fail on a full disk.
+        if let Some(slot) = slot.as_ref().filter(|slot| user(&slot.dir) != own) {
+            std::fs::write(slot.dir.join("lock"), own)?;
+        }
+        Ok(slot)
     }
 
     fn lock(dir: PathBuf) -> io::Result<Option<Slot>> {
