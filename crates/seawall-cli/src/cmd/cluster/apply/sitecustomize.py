@@ -57,9 +57,11 @@ def _stop_waiting_when_shut_down(ha_class: Any) -> None:
             ha.release_leader_key_voluntarily()
             return "released the leader lock because PostgreSQL has shut down"
 
-        # This server leads again, and then archives the rest.
-        postmaster.signal_kill()
-        return original(ha)
+        result: str = original(ha)
+        if result.startswith("updated leader lock"):
+            # With the lease renewed, it is promoted next, and then archives the rest.
+            postmaster.signal_kill()
+        return result
 
     ha_class.handle_long_action_in_progress = handle_long_action
 
