@@ -71,9 +71,15 @@ fn missed_failure<'a>(record: &Record, status: &Status, client: &[&'a Request]) 
     // Or it was served again. Then one more request failed as the system recovered, or an action that had waited for
     // the recovery stopped the primary.
     let was_served = client.iter().any(|request| request.error.is_none() && pause.contains(request.start));
-    let mut primaries = record.samples.leaderships.iter().filter(|leader| leader.group == Group::Database);
-    let has_lost_primary = primaries.any(|primary| pause.contains(primary.last.start));
-    let has_ended = was_served && (has_lost_primary || after.start == outage[outage.len() - 1].start);
-    (!is_new_outage && !has_ended && outage[0].start + UNNOTICED_MAX <= status.span.start)
+    let loses_primary = |span: Span| {
+        let mut primaries =
+            record.samples.leaderships.iter().filter(|leader| leader.group == Group::Database);
+        primaries.any(|primary| span.contains(primary.last.start))
+    };
+    let has_ended = was_served && (loses_primary(pause) || after.start == outage[outage.len() - 1].start);
+
+    // Or the primary stopped after `status` began and before the client's next request, whose failure then shows nothing.
+    let is_too_late = loses_primary(Span { start: status.span.start, end: after.start });
+    (!is_new_outage && !has_ended && !is_too_late && outage[0].start + UNNOTICED_MAX <= status.span.start)
         .then_some(outage[0])
 }

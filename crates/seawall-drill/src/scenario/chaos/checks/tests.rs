@@ -117,10 +117,18 @@ fn status_must_fail_in_an_outage_and_show_full_redundancy_at_the_end() {
     };
     assert_eq!(missed(served_until_the_next_fault), []);
 
-    for (later, switchover, expected) in
-        [(93..94, 50, vec![]), (93..95, 50, vec![Check::StatusTruth]), (93..95, 92, vec![])]
-    {
+    for (later, switchover, is_served_between, expected) in [
+        (93..94, 50, true, vec![]),
+        (93..95, 50, true, vec![Check::StatusTruth]),
+        (93..95, 92, true, vec![]),
+        (93..95, 92, false, vec![]),
+        (93..95, 89, false, vec![Check::StatusTruth]),
+    ] {
         let fails_again = |record: &mut Record| {
+            record
+                .history
+                .requests
+                .retain(|request| is_served_between || !(at(90)..at(93)).contains(&request.start));
             let leaderships = &mut record.samples.leaderships;
             leaderships.retain(|leadership| leadership.group != Group::Database);
             leaderships.push(leader(Group::Database, "node1", 0, switchover));
