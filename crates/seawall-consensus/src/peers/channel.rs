@@ -105,7 +105,11 @@ impl Channel {
         let length = handshake.write_message(&[], &mut message)?;
         stream.write_all(&[&ENCRYPTED_MAGIC[..], &message[..length]].concat()).await?;
         let read = stream.read_exact(&mut message[..HANDSHAKE_BYTES]).await;
-        read.map_err(|_| ConnectionError::Authentication)?;
+        // A peer with another key closes the connection.
+        read.map_err(|error| match error.kind() {
+            io::ErrorKind::TimedOut => ConnectionError::Timeout,
+            _ => ConnectionError::Authentication,
+        })?;
         handshake.read_message(&message[..HANDSHAKE_BYTES], &mut [])?;
         Ok(Channel::new(stream, Some(Cipher::new(handshake, secret, key)?)))
     }
