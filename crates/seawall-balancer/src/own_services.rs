@@ -12,10 +12,12 @@ use seawall_cluster::{Freshness, Instance};
 use seawall_net::access::SYSTEMS;
 use seawall_net::systems;
 use seawall_policy::retry::{Class, hedge};
-use seawall_proxy::Request;
+use seawall_proxy::{BodyLength, Request};
 
 use crate::config::{Config, ProbeKind, Route};
+use crate::exchange::has_idempotency_key;
 use crate::pool::{Pool, PoolId, Settings};
+use crate::table::parameter;
 
 /// Upgrades without TLS that count as one with it.
 const PLAIN_UPGRADES: u32 = 4;
@@ -60,6 +62,40 @@ pub(crate) fn is_registry_write(pool: &Pool, request: &Request) -> bool {
 pub(crate) fn ignores_key(pool: &Pool, request: &Request) -> bool {
     !request.method.is_idempotent()
         && system_of(pool).is_some_and(|system| !system.accepts_key(request.path()))
+}
+
+/// Whether a GET makes a write that must not be repeated. HEAD counts too, because it runs the same handler. `request`
+/// must have the path that the backend gets.
+///
+/// A visit of a link with a visit limit is such a write as well, but looks like any other redirect here.
+pub(crate) fn is_unrepeatable_get(pool: &Pool, request: &Request) -> bool {
+    if !request.method.is_safe() {
+        return false;
+    }
+    if completes_sign_in(request) {
+        return system_of(pool).is_some();
+    }
+
+    creates_link(request)
+        && !has_idempotency_key(request)
+        && system_of(pool).is_some_and(|system| system.name == systems::LINKS.name)
+}
+
+/// The callback of any system's single sign-on. The identity provider accepts its code once.
+fn completes_sign_in(request: &Request) -> bool {
+    request.path().ends_with("/login/sso") && parameter(request, "code").is_some()
+}
+
+/// Shlink's and YOURLS's calls that create a link by GET.
+fn creates_link(request: &Request) -> bool {
+    let path = request.path();
+    if !path.ends_with("/yourls-api.php") {
+        return path.ends_with("/short-urls/shorten");
+    }
+
+    // Links trims the action, and prefers one in the body.
+    let action = parameter(request, "action").unwrap_or_default();
+    String::from_utf8_lossy(&action).trim() == "shorturl" || request.body != BodyLength::None
 }
 
 /// The system that the pool's backends run, if it is one of Seawall's own.

@@ -135,6 +135,8 @@ impl Service {
             let needs_key = !request.method.is_idempotent();
             let retries = if own_services::is_registry_write(pool, &request) {
                 "a write to the registry is retried only after a connection failure or a 503".to_owned()
+            } else if own_services::is_unrepeatable_get(pool, &request) {
+                "this request writes, so only connection failures are retried".to_owned()
             } else if needs_key && entry.config.rewrites_path() && own_services::system_of(pool).is_some() {
                 "whether an Idempotency-Key allows retries depends on the rewritten path".to_owned()
             } else if own_services::ignores_key(pool, &request) {

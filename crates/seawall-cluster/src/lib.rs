@@ -34,6 +34,8 @@ pub use discovery::{Discovery, Freshness, Instance, Registration, Settings, Snap
 
 /// The header that marks a response that may not reflect the latest writes.
 pub const STALE: http::HeaderName = http::HeaderName::from_static("seawall-stale");
+/// The header that marks a failure after which neither a balancer nor a [`relay`] may repeat the request.
+pub const NO_RETRY: &str = "x-seawall-no-retry";
 
 /// The dependencies of a system, created at each start.
 pub struct Deps<C> {

@@ -93,11 +93,13 @@ pub(super) fn count_hop(request: &mut Request) -> Result<(), Refusal> {
 pub(crate) fn is_idempotent(request: &Request) -> bool {
     match request.method {
         Method::GET | Method::HEAD | Method::OPTIONS | Method::PUT | Method::DELETE => true,
-        Method::POST | Method::PATCH => {
-            request.fields.get(IDEMPOTENCY_KEY).is_some_and(|key| !key.is_empty())
-        }
+        Method::POST | Method::PATCH => has_idempotency_key(request),
         _ => false,
     }
+}
+
+pub(crate) fn has_idempotency_key(request: &Request) -> bool {
+    request.fields.get(IDEMPOTENCY_KEY).is_some_and(|key| !key.is_empty())
 }
 
 /// The name of the cookie that keeps the request's client on its backend. A gateway's REST API needs none.

@@ -48,7 +48,7 @@ use seawall_proxy::handler::{Client, Decision, Target};
 use seawall_proxy::{Handler, Reply, Request, l4};
 
 use self::context::RequestContext;
-pub(crate) use self::context::{is_idempotent, normalize};
+pub(crate) use self::context::{has_idempotency_key, is_idempotent, normalize};
 pub use self::flow::FlowSession;
 use self::forwarded::Origin;
 use self::outcome::Refusal;

@@ -2,9 +2,10 @@
 //!
 //! A retry goes to a different backend, without backoff, since that backend has not failed. GET, HEAD,
 //! OPTIONS, PUT and DELETE are idempotent; POST and PATCH are if they carry an `Idempotency-Key`, except on
-//! the routes of Seawall's own services that ignore it. A request that never reached a backend had no effect,
-//! so it is retried whatever its method. Once all eligible backends have been tried, such a request gets one
-//! last attempt at any backend that is not down, after a backoff if that backend was tried before.
+//! the routes of Seawall's own services that ignore it. A GET of those services that creates a link or completes
+//! a sign-in is not idempotent. A request that never reached a backend had no effect, so it is retried whatever
+//! its method. Once all eligible backends have been tried, such a request gets one last attempt at any backend
+//! that is not down, after a backoff if that backend was tried before.
 //!
 //! Each kind of failure has its own policy and counter. By default a connection failure is retried up to
 //! three times, a timeout once with 1.5 times the timeout, and a 502, 503 or 504 twice. All kinds share the

@@ -151,8 +151,9 @@ impl Routed<'_> {
         };
         self.prepare(request, &mut start, priority, records)?;
         // After `prepare`, because the route may rewrite the path or remove the key.
-        start.idempotent &=
-            context::is_idempotent(request) && !crate::own_services::ignores_key(pool, request);
+        start.idempotent &= context::is_idempotent(request)
+            && !crate::own_services::ignores_key(pool, request)
+            && !crate::own_services::is_unrepeatable_get(pool, request);
         Ok(RequestSession::begin(view.clone(), start, admitted, rng, std::mem::take(records)))
     }
 

@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http::StatusCode;
+use seawall_cluster::NO_RETRY;
 use seawall_cluster::ownership::OWNER_HINT;
 use seawall_net::admission::AdmissionPermit;
 use seawall_net::trace::{Kind, Span};
@@ -41,8 +42,6 @@ use crate::stale::StaleRequest;
 use crate::table::RouteEntry;
 use crate::upgrade_window::{HOLD_MAX, Permit, Waiter};
 
-/// A response with this header is never retried.
-const NO_RETRY: &str = "x-seawall-no-retry";
 /// How much of one response `buffer_response` holds: a quarter of what all responses may use.
 const BUFFER_BYTES_MAX: u64 = 256 << 20;
 /// How long an upgrade that found no gateway at its turn waits before it queues again.

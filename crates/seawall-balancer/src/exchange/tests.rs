@@ -251,6 +251,55 @@ fn keyed_write_is_repeated_only_where_the_backend_applies_it_once() {
 }
 
 #[test]
+fn get_that_writes_is_not_hedged_and_is_retried_only_if_unsent() {
+    use Scripted::{Broken, Refused, Status, TimedOut};
+    const KEY: &str = "idempotency-key: k";
+    const SHORTEN: &str = "/rest/v3/short-urls/shorten?longUrl=https://example.org/";
+
+    for (pool, method, path, header, is_repeated) in [
+        ("links", Method::GET, SHORTEN, "", false),
+        ("links", Method::HEAD, SHORTEN, "", false),
+        ("links", Method::GET, SHORTEN, KEY, true),
+        ("shop", Method::GET, SHORTEN, "", true),
+        ("links", Method::GET, "/rewritten/shorten", "", false),
+        ("links", Method::GET, "/rest/v3/short-urls/spring", "", true),
+        ("links", Method::GET, "/yourls-api.php?format=json&action=shorturl", "", false),
+        ("links", Method::GET, "/yourls-api.php?%61ction=+short%75rl", "", false),
+        ("links", Method::GET, "/yourls-api.php?action=shorturl", KEY, true),
+        ("links", Method::GET, "/yourls-api.php?action=expand&shorturl=spring", "", true),
+        ("links", Method::GET, "/spring", "", true),
+        ("links", Method::GET, "/admin/login/sso?state=s&code=c", "", false),
+        ("links", Method::GET, "/admin/login/sso?state=s&code=c", KEY, false),
+        ("links", Method::GET, "/admin/login/sso?next=/admin", "", true),
+        ("chat", Method::GET, "/login/sso?state=s&code=c", "", false),
+        ("feed", Method::GET, "/login/sso?state=s&code=c", "", false),
+        ("operator", Method::GET, "/console/login/sso?state=s&code=c", "", false),
+        ("shop", Method::GET, "/login/sso?state=s&code=c", "", true),
+    ] {
+        let config = format!(
+            "[[route]]\npath_prefix = '/rewritten'\nreplace_prefix = '/rest/v3/short-urls'\npool = '{pool}'\n\
+             [[route]]\npool = '{pool}'\n\
+             [pool.{pool}]\nprobe.path = '/-/ready'\nhedge.after = '250ms'\n\
+             backends = ['127.0.0.1:1', '127.0.0.1:2']"
+        );
+        let router = || Router::new(fixture::balancer(&config).0, 7);
+        let case = format!("{method} {path} to {pool} with {header:?}");
+        let request = TestRequest { path, header, ..TestRequest::new(method) };
+
+        let hedge_at = request.forward(&router()).0.hedge_at();
+        assert_eq!(hedge_at, is_repeated.then_some(after(250)), "{case}");
+
+        let if_sent = if is_repeated { 2 } else { 1 };
+        for (first, attempts) in
+            [(Refused, 2), (Broken, if_sent), (TimedOut, if_sent), (Status(503), if_sent)]
+        {
+            let (_, tried) = request.run(&router(), &[first, Status(200)]);
+            assert_eq!(tried.len(), attempts, "{case} after {first:?}");
+        }
+    }
+}
+
+#[test]
 fn response_and_attempt_count_by_failure_sequence() {
     use Received::{Problem, Status};
     use Scripted::{Broken, ConnectTimeout, Refused, TimedOut, WithHeader};

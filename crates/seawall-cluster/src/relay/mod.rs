@@ -9,7 +9,7 @@
 //! |---|---|
 //! | arrives after the set became outdated | served by the successor |
 //! | failed, and is idempotent or was not applied | served again by the successor |
-//! | failed otherwise | given that failure as its response |
+//! | failed otherwise, or with [`NO_RETRY`] | given that failure as its response |
 //!
 //! Each such response closes its connection. The supervisor keeps the old runtime for a few seconds if
 //! [`is_relaying`], so a system that uses a [`Relay`] must hold nothing that its successor needs once it has ended.
@@ -45,6 +45,7 @@ use tokio::time::{sleep, timeout};
 use tower::ServiceExt;
 
 use self::recording::Recording;
+use crate::NO_RETRY;
 use crate::ownership::forward::add_key;
 
 /// How long a request waits for the successor, unless its deadline is sooner. One that takes longer to start is
@@ -293,6 +294,10 @@ fn restarting() -> Response {
 }
 
 fn may_repeat(head: &Parts, response: &Response, accepts_key: fn(&str) -> bool) -> bool {
+    if response.headers().contains_key(NO_RETRY) {
+        return false;
+    }
+
     let has_key = head.headers.contains_key(idempotency::KEY) && accepts_key(head.uri.path());
     let is_idempotent = head.method.is_idempotent() || has_key;
     response.status().is_server_error() && is_idempotent || is_refusal(response)
@@ -331,5 +336,15 @@ mod tests {
             assert_eq!(may_repeat(&head, &response, |_| true), is_repeated, "{case}");
             assert_eq!(may_repeat(&head, &response, |_| false), is_repeated && !has_key, "{case}");
         }
+    }
+
+    #[test]
+    fn get_is_not_repeated_if_its_response_forbids_it() {
+        let head = Request::builder().method("GET").body(()).unwrap().into_parts().0;
+        let mut response = Problem::outcome_unknown("").into_response();
+        assert!(may_repeat(&head, &response, |_| true));
+
+        response.headers_mut().insert(NO_RETRY, HeaderValue::from_static("true"));
+        assert!(!may_repeat(&head, &response, |_| true));
     }
 }

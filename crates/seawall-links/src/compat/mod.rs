@@ -14,6 +14,7 @@ use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, header};
+use seawall_cluster::NO_RETRY;
 use seawall_net::access::Level;
 use seawall_net::idempotency;
 use seawall_net::layer::rate::RateLimitLayer;
@@ -40,7 +41,20 @@ pub(crate) fn serves(path: &str) -> bool {
 }
 
 pub(crate) fn router(api: Arc<Api>, creates: &RateLimitLayer) -> Router {
-    shlink::routes(creates).merge(yourls::routes(creates)).layer(from_fn(add_headers)).with_state(api)
+    let routes = shlink::routes(creates).merge(yourls::routes(creates));
+    routes.layer(from_fn(forbid_unsafe_retry)).layer(from_fn(add_headers)).with_state(api)
+}
+
+/// The relay repeats a failed GET after the store is reopened, which could create a second link.
+async fn forbid_unsafe_retry(request: Request, next: Next) -> Response {
+    let has_key = request.headers().contains_key(idempotency::KEY);
+    let mut response = next.run(request).await;
+
+    let code = response.extensions().get::<Problem>().map(|problem| problem.code);
+    if code == Some("outcome_unknown") && !has_key {
+        response.headers_mut().insert(NO_RETRY, HeaderValue::from_static("true"));
+    }
+    response
 }
 
 /// Web clients run on other origins. Any may call, because neither a cookie nor an address grants anything here.

@@ -18,7 +18,7 @@ use axum::response::Response;
 use http::header::{CACHE_CONTROL, HOST};
 use http::request::Parts;
 use http::uri::Authority;
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderName, HeaderValue, Method, StatusCode};
 use seawall_net::access::{ClientAddr, Requirement};
 use seawall_net::body;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
@@ -320,6 +320,10 @@ pub(crate) async fn slow_path(
         }
         Err(error) => (Err(api::problem(error)), None, false),
     };
+    // A repeat could use up a second visit.
+    if decision.as_ref().is_err_and(|problem| problem.code == "outcome_unknown") {
+        out.header(HeaderName::from_static(seawall_cluster::NO_RETRY), HeaderValue::from_static("true"));
+    }
     let found = if is_stale { RedirectOutcome::Stale } else { RedirectOutcome::Found };
     match decision.transpose() {
         Some(decision) => redirects.respond(decision, &visit, &head.method, tier, found, &mut out),

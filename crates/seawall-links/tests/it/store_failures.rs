@@ -10,10 +10,11 @@ use seawall_links::{Config, storage};
 use seawall_store::cache::Tier;
 use seawall_store::{Batch, Epoch, Expect, Op, Position, Scope, Shard, Sql, WriteOutcome};
 use seawall_testkit::wait::eventually;
+use serde_json::json;
 use tempfile::tempdir;
 
 use crate::client::{call, create_code, get, shorten};
-use crate::keys::start_on;
+use crate::keys::{Client, start_on};
 use crate::support::{config, files, host, host_with_stopped_clock, open_service, start, start_fresh};
 
 const BODY: &str = r#"{"url":"https://example.org/"}"#;
@@ -83,6 +84,39 @@ async fn unresolved_write_returns_outcome_unknown() {
     }
     assert_eq!(shorten(p.addr, BODY).await.error_code(), "store_unavailable");
     p.stop().await;
+}
+
+#[tokio::test]
+async fn get_that_may_have_written_forbids_a_retry() {
+    // These writes now fail in the middle of their transactions.
+    const NO_CREATES: Sql = Sql {
+        name: "break creates",
+        text: "CREATE TRIGGER no_creates BEFORE INSERT ON links BEGIN DELETE FROM missing; END",
+    };
+    const NO_VISITS: Sql = Sql {
+        name: "break visits",
+        text: "CREATE TRIGGER no_visits BEFORE UPDATE OF visits ON links BEGIN DELETE FROM missing; END",
+    };
+    const SHLINK: &str = "/rest/v3/short-urls/shorten?longUrl=https://example.com/&apiKey=";
+    const YOURLS: &str = "/yourls-api.php?action=shorturl&url=https://example.com/&signature=";
+
+    for (fault, path, headers, expected) in [
+        (&NO_CREATES, SHLINK, "", Some("true")),
+        (&NO_CREATES, YOURLS, "", Some("true")),
+        (&NO_CREATES, SHLINK, "Idempotency-Key: k\r\n", None),
+        (&NO_VISITS, "/once?", "User-Agent: curl/8.5.0\r\n", Some("true")),
+    ] {
+        let (data, p) = start_fresh(config()).await;
+        let (_, key) = Client::new(p.addr, "").issue(json!({"name": "app", "level": "write"})).await;
+        let limited = r#"{"url":"https://example.org/","alias":"once","max_visits":1}"#;
+        assert_eq!(shorten(p.addr, limited).await.status, 201);
+        inject_fault(&shard(data.path()), fault).await;
+
+        let response = call(p.addr, "GET", &format!("{path}{key}"), headers, "").await;
+        assert_eq!(response.status, 503, "{path}: {response:?}");
+        assert_eq!(response.header("x-seawall-no-retry"), expected, "{path}: {response:?}");
+        p.stop().await;
+    }
 }
 
 #[tokio::test]
