@@ -137,7 +137,7 @@ impl HealthMonitor {
         let mut link = self.graph.subscribe();
         loop {
             tokio::select! {
-                is_running = tasks.sleep(INTERVAL) => if !is_running { return },
+                is_running = tasks.tick(INTERVAL) => if !is_running { return },
                 // Writes are refused until the next step.
                 Ok(_) = link.wait_for(|link| matches!(link, Link::Up(_))), if self.is_gone => {}
             }

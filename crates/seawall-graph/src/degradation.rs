@@ -338,7 +338,7 @@ impl Degradation {
 
     /// Evaluates the policies periodically until shutdown.
     pub async fn run(self, tasks: Tasks) {
-        while tasks.sleep(STEP_INTERVAL).await {
+        while tasks.tick(STEP_INTERVAL).await {
             self.step(self.0.clock.now());
         }
     }

@@ -145,7 +145,7 @@ impl Cleanup {
                     self.media.report("open", &error);
                 }
             } else {
-                tokio::time::sleep(BUSY_INTERVAL).await;
+                seawall_net::tick::next(BUSY_INTERVAL).await;
             }
         }
     }

@@ -101,7 +101,8 @@ impl Synchronizer {
                 services.push(self.sync(service, &table, verifies).await);
             }
             self.publish(Status { services });
-            if !self.host.tasks.sleep(if self.entries.is_empty() { IDLE_TICK } else { TICK }).await {
+            let pause = if self.entries.is_empty() { seawall_net::tick::until_next(IDLE_TICK) } else { TICK };
+            if !self.host.tasks.sleep(pause).await {
                 return;
             }
         }

@@ -12,7 +12,6 @@ use std::time::Duration;
 use seawall_cluster::ownership::Range;
 use seawall_policy::Mono;
 use seawall_store::Position;
-use tokio::time::sleep;
 
 use super::Follower;
 use crate::call::GraphError;
@@ -22,7 +21,7 @@ use crate::storage::ChangeBatch;
 const CURSOR: &str = "follower-local";
 /// With the store's poll every 500 ms, this leaves 300 ms of the staleness bound. Also the delay after a failure.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
-/// Minimum time between cursor saves.
+/// How often the cursor is saved while it advances.
 const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Tail {
@@ -124,7 +123,7 @@ impl Follower {
     async fn keep_saving_cursor(&self, shard: u32) {
         let mut saved = None;
         loop {
-            sleep(CURSOR_SAVE_INTERVAL).await;
+            seawall_net::tick::next(CURSOR_SAVE_INTERVAL).await;
             let at = self.applied(shard);
             let is_due = saved < Some(at) && self.upstream.ownership().view().term(Range::FIRST).is_some();
             if is_due && self.upstream.save_cursor(shard, CURSOR, at).await.is_ok() {

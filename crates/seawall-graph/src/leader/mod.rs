@@ -185,7 +185,7 @@ impl Leader {
 
     /// Probes a degraded shard so that its recovery is detected.
     async fn probe(self: Arc<Leader>, shard: u32, tasks: Tasks) {
-        while tasks.sleep(STEP_INTERVAL).await {
+        while tasks.tick(STEP_INTERVAL).await {
             for _ in 0..self.degradation.probes_needed(shard) {
                 // `read_store` reports the outcome to the degradation policy.
                 drop(self.read_store(shard, self.storage.position(shard)).await);

@@ -53,7 +53,7 @@ pub(super) fn follow(config: &Config, context: &Context) -> Result<watch::Receiv
 }
 
 async fn reload(file: PathBuf, tasks: Tasks, adopt: impl Fn(&KeyRing)) {
-    while tasks.sleep(RELOAD_INTERVAL).await {
+    while tasks.tick(RELOAD_INTERVAL).await {
         let file = file.clone();
         // The registry reports a file that has become unreadable.
         if let Ok(Ok(ring)) = tasks.blocking(move || KeyRing::read(&file)).await {
