@@ -1,9 +1,11 @@
 //! The thread that keeps the databases' WALs short, whatever the sinks do.
+//!
+//! It sets no timer while there is no database to follow, as on a host whose systems all use PostgreSQL.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -22,7 +24,8 @@ const IDLE_PERIOD: Duration = Duration::from_millis(100);
 /// Dropping it ends the thread.
 pub(super) struct Background {
     shared: Arc<Shared>,
-    thread: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
+    /// A message wakes the thread, and dropping the sender ends it.
+    thread: Option<(SyncSender<()>, JoinHandle<()>)>,
 }
 
 struct Shared {
@@ -66,16 +69,20 @@ impl Background {
         let databases = Mutex::new(Databases { followers: BTreeMap::new(), directory, is_locked: false });
         let (queue, outgoing) = Default::default();
         let shared = Arc::new(Shared { data: data.to_owned(), limits, queue, databases, outgoing });
-        let ((stop, stopped), work) = (mpsc::channel(), shared.clone());
-        let run = move || {
-            let mut period = BUSY_PERIOD;
-            while stopped.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
-                period = if work.step() { BUSY_PERIOD } else { IDLE_PERIOD };
-            }
-        };
+        let (wake, woken) = mpsc::sync_channel(1);
+        let work = shared.clone();
+        let run = move || run_steps(&woken, || work.step());
         let thread =
             thread::Builder::new().name("backup-wal".into()).spawn(run).map_err(CaptureError::Thread)?;
-        Ok(Background { shared, thread: Some((stop, thread)) })
+        Ok(Background { shared, thread: Some((wake, thread)) })
+    }
+
+    /// Call it after adding a follower.
+    pub(super) fn wake(&self) {
+        if let Some((wake, _)) = &self.thread {
+            // A full channel already has a wake-up, and `has_failed` reports a closed one.
+            _ = wake.try_send(());
+        }
     }
 
     /// Whether the thread has panicked. The capture must then end, because nothing moves its pins.
@@ -105,8 +112,8 @@ impl Background {
 
 impl Drop for Background {
     fn drop(&mut self) {
-        if let Some((stop, thread)) = self.thread.take() {
-            drop(stop);
+        if let Some((wake, thread)) = self.thread.take() {
+            drop(wake);
             drop(thread.join());
         }
     }
@@ -118,8 +125,8 @@ impl Shared {
         self.databases.lock()
     }
 
-    /// Returns whether anything is being written or sent.
-    fn step(&self) -> bool {
+    /// Returns the time until the next step, or `None` if none is needed until a follower is added.
+    fn step(&self) -> Option<Duration> {
         let outgoing = {
             let mut all = self.outgoing.lock();
             all.retain(|outgoing| outgoing.strong_count() > 0);
@@ -130,6 +137,61 @@ impl Shared {
         }
         let names: Vec<String> = self.databases().followers.keys().cloned().collect();
         let active = names.iter().filter(|name| self.databases().maintain(name)).count();
-        active + outgoing.len() > 0
+        if active + outgoing.len() > 0 {
+            return Some(BUSY_PERIOD);
+        }
+
+        // Read again, after the followers: the last one may have left pages behind since the start of this step.
+        let has_work = !names.is_empty() || !self.outgoing.lock().is_empty();
+        has_work.then_some(IDLE_PERIOD)
+    }
+}
+
+/// Runs `step` after each wake-up, and again for as long as it returns a pause. Ends when the sender is dropped.
+fn run_steps(woken: &Receiver<()>, mut step: impl FnMut() -> Option<Duration>) {
+    let mut pause = None;
+    loop {
+        let received = match pause {
+            Some(pause) => woken.recv_timeout(pause),
+            None => woken.recv().map_err(RecvTimeoutError::from),
+        };
+        pause = match received {
+            Ok(()) => Some(BUSY_PERIOD),
+            Err(RecvTimeoutError::Timeout) => step(),
+            Err(RecvTimeoutError::Disconnected) => return,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_without_databases_needs_no_further_step() {
+        let data = tempfile::tempdir().unwrap();
+        let background = Background::start(data.path(), Limits::default()).unwrap();
+        assert_eq!(background.shared.step(), None);
+    }
+
+    #[test]
+    fn each_wake_up_resumes_the_steps_until_one_needs_no_successor() {
+        let (wake, woken) = mpsc::sync_channel(1);
+        let (stepped, steps) = mpsc::channel();
+        let thread = thread::spawn(move || {
+            let mut pauses = [Some(Duration::ZERO), None].into_iter().cycle();
+            run_steps(&woken, || {
+                stepped.send(()).unwrap();
+                pauses.next().flatten()
+            });
+        });
+
+        for _ in 0..2 {
+            wake.send(()).unwrap();
+            assert_eq!(steps.iter().take(2).count(), 2);
+        }
+        drop(wake);
+        thread.join().unwrap();
+        assert_eq!(steps.try_iter().count(), 0);
     }
 }

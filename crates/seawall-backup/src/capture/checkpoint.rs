@@ -122,7 +122,7 @@ impl Checkpoints {
             databases.maintain(&name);
         }
         let listing = self.lister.list(&self.data)?;
-        self.follow(&listing, &mut databases)?;
+        self.follow(&listing, background, &mut databases)?;
         let followers = &mut databases.followers;
         let plains = self.open_plain_files(&listing, followers, wants_all)?;
         let mut has_changes = wants_all
@@ -175,7 +175,12 @@ impl Checkpoints {
     }
 
     /// Makes the followers match the databases in `listing`.
-    fn follow(&self, listing: &Listing, databases: &mut Databases) -> Result<(), CaptureError> {
+    fn follow(
+        &self,
+        listing: &Listing,
+        background: &Background,
+        databases: &mut Databases,
+    ) -> Result<(), CaptureError> {
         databases
             .followers
             .retain(|name, (stamp, _)| listing.get(name).is_some_and(|now| now.is_same_file(stamp)));
@@ -183,6 +188,7 @@ impl Checkpoints {
             if !databases.followers.contains_key(name) && self.is_live_database(name)? {
                 let follower = self.at(name, Follower::open(&self.data.join(name), stamp.id))?;
                 databases.followers.insert(name.clone(), (*stamp, follower));
+                background.wake();
                 databases.maintain(name);
             }
         }
