@@ -4,6 +4,7 @@
 //! if the configuration binds the registry to all interfaces, as one from `seawall cluster init` does, every registry's
 //! host is expected to run each system that is bound in that way.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
@@ -96,7 +97,8 @@ impl Layout {
             let lookups: Vec<_> = hosts.iter().map(|host| client.resolve(host)).collect();
             resolved.extend(hosts.iter().copied().zip(join_all(lookups).await));
         }
-        let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+        // Listing them takes several sockets, and most clusters have no address that needs it.
+        let interfaces = LazyCell::new(|| if_addrs::get_if_addrs().unwrap_or_default());
 
         let mut targets: Vec<Target> = Vec::new();
         for (index, &Mention { system, ref host, port, is_required }) in mentions.iter().enumerate() {
