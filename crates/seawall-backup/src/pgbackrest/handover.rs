@@ -90,7 +90,7 @@ impl PgBackRest {
     }
 
     /// Empty for timeline 1.
-    fn own_history(&self, timeline: u32) -> String {
+    pub(super) fn own_history(&self, timeline: u32) -> String {
         let file = self.config.postgres.data_dir.join(format!("pg_wal/{timeline:08X}.history"));
         fs::read_to_string(file).unwrap_or_default()
     }

@@ -12,7 +12,7 @@ use super::Error;
 use super::process::summary;
 use super::stamp::Stamp;
 use super::tip::{TakeOver, Tip};
-use super::wal::{Segment, parse_lsn};
+use super::wal::{Archive, Segment, parse_lsn};
 use crate::catalog::Hold;
 
 /// Followed by the name of a legal hold; its period in JSON. A backup that carries one never expires.
@@ -98,6 +98,11 @@ impl Info {
     #[must_use]
     pub fn continuous(&self) -> &[Backup] {
         &self.backups[self.backups.iter().rposition(|backup| backup.is_wal_start).unwrap_or(0)..]
+    }
+
+    /// The backup from which on all WAL that leads to `timeline` is kept. `archive` lists the archive directory `id`.
+    pub(super) fn first_leading_to(&self, id: &str, archive: &Archive, timeline: u32) -> Option<&Backup> {
+        self.continuous().iter().find(|backup| backup.archive == id && archive.leads_to(backup, timeline))
     }
 
     /// When a verification last passed.

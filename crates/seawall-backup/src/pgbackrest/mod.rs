@@ -1,14 +1,15 @@
 //! Backs up and restores PostgreSQL by configuring and driving pgBackRest.
 //!
 //! The server archives its write-ahead log (WAL) by itself, once [`PgBackRest::setup`] has told it where. Seawall
-//! decides when to take which kind of backup and what expires (`retention`, `schedule`), finds gaps in the WAL (`wal`),
-//! keeps a restored copy from displacing the original (`handover`, `tip`), and recovers a restored directory in a
-//! private server (`restore`, `verify`).
+//! decides when to take which kind of backup and what expires (`retention`, `schedule`), finds and fills gaps in the WAL
+//! (`wal`, `gaps`), keeps a restored copy from displacing the original (`handover`, `tip`), and recovers a restored
+//! directory in a private server (`restore`, `verify`).
 //!
 //! Every method blocks, and runs its programs as the database's user (`process`).
 
 mod config;
 mod error;
+mod gaps;
 mod handover;
 mod info;
 mod listing;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use seawall_net::host::chain;
 use seawall_policy::{Clock, Wall};
 use serde::Deserialize;
 use serde_json::json;
@@ -148,6 +150,8 @@ impl PgBackRest {
         let info = self.info()?;
         let tip = info.tip();
         tip.admit(state.timeline)?;
+        // First, because nothing after a gap can be restored until the backup ends. A failure does not hold it up.
+        let filled = self.fill_gaps(&info, &state);
 
         let now = self.clock.wall();
         let stamp = match info.backups.last() {
@@ -169,6 +173,9 @@ impl PgBackRest {
             Ok(_) => {
                 let mut info = self.info()?;
                 self.record(Outcome::Archiving, Some(&info));
+                if let Err(error) = filled.or_else(|_| self.fill_gaps(&info, &state)) {
+                    tracing::warn!(error = chain(&error), "cannot archive the WAL of an earlier primary");
+                }
                 info.backups.pop().ok_or(Error::NoBackup)
             }
         }

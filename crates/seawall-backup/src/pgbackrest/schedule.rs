@@ -178,18 +178,19 @@ impl Context {
             let Some(state) = state.ok().filter(|state| !state.is_standby) else { continue };
 
             // `monitor` renews the listing.
-            let has_work =
-                |info: Info| self.is_backup_due(&info) || self.is_verification_due(&info, &verifications);
+            let has_work = |info: Info| {
+                self.is_backup_due(&info, &state) || self.is_verification_due(&info, &state, &verifications)
+            };
             if self.listing.last(state.timeline).or_else(|| backups.info().ok()).is_none_or(has_work) {
-                self.round(&backups, &mut verifications);
+                self.round(&backups, &state, &mut verifications);
                 self.listing.forget();
             }
         }
     }
 
-    fn round(&self, backups: &PgBackRest, verifications: &mut Verifications) {
+    fn round(&self, backups: &PgBackRest, state: &State, verifications: &mut Verifications) {
         let metrics = self.metrics.of(SOURCE);
-        match self.back_up_if_due(backups) {
+        match self.back_up_if_due(backups, state) {
             Err(error) => report(&error, &metrics.snapshot_failures, "cannot back up PostgreSQL"),
             // Ages count from the newest backup, so only a new one makes others expire.
             Ok(true) if self.config.prune => match backups.prune(false) {
@@ -199,7 +200,7 @@ impl Context {
             },
             Ok(_) => {}
         }
-        if !backups.info().is_ok_and(|info| self.is_verification_due(&info, verifications)) {
+        if !backups.info().is_ok_and(|info| self.is_verification_due(&info, state, verifications)) {
             return;
         }
         let verified = backups.verify(&Target::Latest, Extent::Target, self.sets, &|_| ()).and_then(
@@ -215,7 +216,7 @@ impl Context {
         }
     }
 
-    fn is_verification_due(&self, info: &Info, verifications: &Verifications) -> bool {
+    fn is_verification_due(&self, info: &Info, state: &State, verifications: &Verifications) -> bool {
         let every = self.config.verify_every;
         let has_recent_success =
             info.verified().is_some_and(|time| is_within(time, self.clock.wall(), every));
@@ -224,7 +225,7 @@ impl Context {
             && verifications.is_due(has_recent_success, self.clock.now())
     }
 
-    fn is_backup_due(&self, info: &Info) -> bool {
+    fn is_backup_due(&self, info: &Info, state: &State) -> bool {
         let tip = info.tip();
         let now = self.clock.wall();
         // A failover may have lost WAL that the old primary had not archived, and only a new backup gets past that.
@@ -232,11 +233,13 @@ impl Context {
             is_within(last.started, now, self.config.snapshot_every)
                 && (last.timeline() == tip.timeline || last.found == tip)
         };
-        !info.backups.last().is_some_and(is_current)
+        // The repository shows a promotion only after `archive_timeout`.
+        let is_promoted = state.timeline > tip.timeline && tip.admit(state.timeline).is_ok();
+        is_promoted || !info.backups.last().is_some_and(is_current)
     }
 
-    fn back_up_if_due(&self, backups: &PgBackRest) -> Result<bool, Error> {
-        if !self.is_backup_due(&backups.info()?) {
+    fn back_up_if_due(&self, backups: &PgBackRest, state: &State) -> Result<bool, Error> {
+        if !self.is_backup_due(&backups.info()?, state) {
             return Ok(false);
         }
         let backup = backups.backup(false)?;

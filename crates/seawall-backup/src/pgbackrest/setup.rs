@@ -31,6 +31,8 @@ pub(super) struct State {
     pub(super) is_standby: bool,
     /// 0 on a standby.
     pub(super) timeline: u32,
+    /// How far the WAL is on disk. Empty on a standby.
+    pub(super) position: String,
     mode: String,
     command: String,
     library: String,
@@ -45,6 +47,7 @@ impl State {
             coalesce(current_setting('archive_library', true), '') AS library,
             CASE WHEN pg_is_in_recovery() THEN 0
                 ELSE ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint END AS timeline,
+            CASE WHEN pg_is_in_recovery() THEN '' ELSE pg_current_wal_flush_lsn()::text END AS position,
             (SELECT setting FROM pg_settings WHERE name = 'archive_timeout') AS timeout";
         let row = server.query("postgres", sql)?.pop();
         row.ok_or(Error::Output { command: "psql", reason: "no row".to_owned() })

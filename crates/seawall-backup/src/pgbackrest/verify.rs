@@ -76,8 +76,7 @@ impl PgBackRest {
             let last = &backups[backups.len() - 1];
             let timeline =
                 if Some(last) == info.backups.last() { info.tip().timeline } else { last.timeline() };
-            let mut continuous = info.continuous().iter();
-            let first = continuous.find(|b| b.archive == backups[0].archive && archive.leads_to(b, timeline));
+            let first = info.first_leading_to(&backups[0].archive, &archive, timeline);
             if let Some(Err(missing)) = first.map(|first| archive.end(first, timeline)) {
                 problems.push(format!(
                     "WAL segment {missing} is missing; times from there to the next backup are lost"

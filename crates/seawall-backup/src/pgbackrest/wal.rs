@@ -87,6 +87,15 @@ impl Archive {
         self.ancestors(timeline) != parse_history(history)
     }
 
+    pub(super) fn has_timeline(&self, timeline: u32) -> bool {
+        self.timelines.contains_key(&timeline)
+    }
+
+    /// The ancestors of `timeline` whose history file is missing. Timeline 1 has none.
+    pub(super) fn ancestors_without_history(&self, timeline: u32) -> impl Iterator<Item = u32> {
+        self.ancestors(timeline).iter().map(|(id, _)| *id).filter(|id| *id > 1 && !self.has_timeline(*id))
+    }
+
     pub(super) fn last_of(&self, timeline: u32) -> Option<Segment> {
         self.segments.iter().rfind(|segment| segment.timeline == timeline).copied()
     }
@@ -134,6 +143,20 @@ impl Archive {
     pub(super) fn missing_for(&self, backup: &Backup) -> Option<Segment> {
         let numbers = self.number(backup.wal.0)..=self.number(backup.wal.1);
         numbers.map(|number| self.segment(backup.wal.0.timeline, number)).find(|s| !self.segments.contains(s))
+    }
+
+    /// Whether `segment` is missing, ends by `position`, and is read by a recovery of `backup` along `timeline`.
+    pub(super) fn lacks(&self, segment: Segment, backup: &Backup, timeline: u32, position: u64) -> bool {
+        let number = self.number(segment);
+        (self.number(backup.wal.0)..position >> self.shift).contains(&number)
+            && self.on_path(timeline, number) == segment
+            && !self.segments.contains(&segment)
+    }
+
+    /// A recycled file has the name of `segment` and an older one's contents. Bytes 8 to 16 are its position.
+    pub(super) fn is_contents_of(&self, segment: Segment, contents: &[u8]) -> bool {
+        contents.len() == 1 << self.shift
+            && contents[8..16] == (self.number(segment) << self.shift).to_ne_bytes()
     }
 
     fn ancestors(&self, timeline: u32) -> &[(u32, u64)] {
@@ -202,6 +225,28 @@ pub(super) mod tests {
         assert_eq!(end(&[(1, 3), (1, 255), (1, 256), (1, 257)]), Ok("000000010000000100000001".to_owned()));
         assert_eq!(end(&[(1, 255), (1, 257)]), Err("000000010000000100000000".to_owned()));
         assert_eq!(end(&[]), Err("0000000100000000000000FF".to_owned()));
+    }
+
+    #[test]
+    fn only_whole_segments_on_the_way_from_the_backup_are_lacking() {
+        let mut archive = archive(&[(1, 2), (3, 7)]);
+        archive.add_timeline(3, Wall(100), "1\t0/4000100\tfailover\n2\t0/6000100\tfailover\n");
+        let all = (1..=3).flat_map(|timeline| (1..=10).map(move |number| (timeline, number)));
+        let is_lacking = |&(timeline, number): &(u32, u64)| {
+            archive.lacks(archive.segment(timeline, number), &backup(1, 2), 3, 0x900_0100)
+        };
+        assert_eq!(Vec::from_iter(all.filter(is_lacking)), [(1, 3), (2, 4), (2, 5), (3, 6), (3, 8)]);
+        assert_eq!(Vec::from_iter(archive.ancestors_without_history(3)), [2]);
+    }
+
+    #[test]
+    fn recycled_or_short_file_is_not_taken_for_its_segment() {
+        let archive = archive(&[]);
+        let mut contents = vec![0; 1 << 24];
+        contents[8..16].copy_from_slice(&(5_u64 << 24).to_ne_bytes());
+        assert!(archive.is_contents_of(archive.segment(1, 5), &contents));
+        assert!(!archive.is_contents_of(archive.segment(1, 9), &contents));
+        assert!(!archive.is_contents_of(archive.segment(1, 5), &contents[..8192]));
     }
 
     #[test]

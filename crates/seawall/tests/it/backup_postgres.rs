@@ -247,6 +247,40 @@ fn restores_reach_their_time_across_timelines_and_are_accepted() {
 }
 
 #[test]
+fn a_backup_archives_the_wal_that_an_earlier_primary_did_not() {
+    needs!(PGBACKREST);
+    let mut fixture = Fixture::new();
+    fixture.sql("ALTER SYSTEM SET wal_keep_size = '1GB'");
+    fixture.set_up();
+    let up = fixture.up();
+    fixture.shorten("first");
+    drop(up);
+    fixture.json(&["run"]);
+    let command = fixture.sql("SHOW archive_command");
+    let fail_over = |fixture: &mut Fixture, command: &str| {
+        fixture.sql(&format!("ALTER SYSTEM SET archive_command = '{command}'"));
+        fs::write(fixture.postgres.data().join("standby.signal"), "").unwrap();
+        fixture.restart();
+        assert_eq!(fixture.sql("SELECT pg_promote()"), "t");
+    };
+
+    // As on a standby, the files of timeline 2 are marked as archived, but are not.
+    fail_over(&mut fixture, "true");
+    fixture.sql("CREATE TABLE writes AS SELECT 'in the gap' AS name");
+    let in_the_gap = fixture.mark();
+    let lost = fixture.archive();
+    fail_over(&mut fixture, &command);
+    fixture.sql("UPDATE writes SET name = 'later'");
+    fixture.archive();
+    let restore = fixture.restore(&fixture.postgres.dir().join("other"), &[]);
+    assert_exit(&restore, 1, &[&format!("WAL segment {lost} is missing")]);
+
+    fixture.json(&["run"]);
+    assert_eq!(fixture.json(&["verify"])["problems"], json!([]));
+    assert_eq!(fixture.copy(&["--until", &in_the_gap]).sql("SELECT name FROM writes"), "in the gap");
+}
+
+#[test]
 fn later_revocations_survive_a_restore_or_it_warns() {
     needs!(PGBACKREST);
     let mut fixture = Fixture::new();
