@@ -91,6 +91,16 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether another process on this host has a lock that the operation needs.
+    pub(super) fn is_locked(&self) -> bool {
+        match self {
+            Error::Failed { message, .. } => {
+                message.contains("unable to acquire lock") && message.contains("another pgBackRest process")
+            }
+            other => matches!(other, Error::Busy(_)),
+        }
+    }
+
     pub(super) fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
         move |source| Error::Io { operation, path: path.to_owned(), source }
     }

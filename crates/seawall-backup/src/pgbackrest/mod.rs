@@ -108,8 +108,8 @@ impl PgBackRest {
         PgBackRest { credentials, ..self }
     }
 
-    /// Repeats `operation` while another has the repository's lock, such as the scheduler's backup. Calls `on_wait`
-    /// before the first pause, and gives up after an hour.
+    /// Repeats `operation` while another has a lock that it needs, such as the scheduler's backup or verification.
+    /// Calls `on_wait` before the first pause, and gives up after an hour.
     pub fn in_turn<T>(
         &self,
         on_wait: impl FnOnce(),
@@ -119,10 +119,7 @@ impl PgBackRest {
         let mut on_wait = Some(on_wait);
         loop {
             match operation(self) {
-                Err(Error::Failed { message, .. })
-                    if message.contains("unable to acquire lock")
-                        && message.contains("another pgBackRest process")
-                        && self.clock.now() < deadline => {}
+                Err(error) if error.is_locked() && self.clock.now() < deadline => {}
                 result => return result,
             }
             if let Some(on_wait) = on_wait.take() {
@@ -164,6 +161,8 @@ impl PgBackRest {
             "--compress-type=zst".to_owned(),
             format!("--annotation={}={}", info::STAMP, json!(stamp)),
             format!("--annotation={}={}", info::FOUND, json!(tip)),
+            // A resumed backup keeps its label, which a wrong clock may have dated. `next_kind` guards only a full one.
+            if kind == Kind::Full { "--resume" } else { "--no-resume" }.to_owned(),
         ];
         match self.run_on(&server, "backup", &args) {
             Err(Error::Failed { message, .. }) if message.contains("not later than latest backup") => {

@@ -191,6 +191,8 @@ impl Context {
     fn round(&self, backups: &PgBackRest, state: &State, verifications: &mut Verifications) {
         let metrics = self.metrics.of(SOURCE);
         match self.back_up_if_due(backups, state) {
+            // The next round looks again.
+            Err(error) if error.is_locked() => return,
             Err(error) => report(&error, &metrics.snapshot_failures, "cannot back up PostgreSQL"),
             // Ages count from the newest backup, so only a new one makes others expire.
             Ok(true) if self.config.prune => match backups.prune(false) {
@@ -209,6 +211,9 @@ impl Context {
                 false => Err(Error::Repository(result.problems.join("; "))),
             },
         );
+        if verified.as_ref().is_err_and(Error::is_locked) {
+            return;
+        }
         verifications.record(verified.is_err(), self.clock.now(), self.config.verify_every);
         match verified {
             Ok(rows) => tracing::info!(rows, "PostgreSQL backup verified"),
@@ -218,8 +223,9 @@ impl Context {
 
     fn is_verification_due(&self, info: &Info, state: &State, verifications: &Verifications) -> bool {
         let every = self.config.verify_every;
-        let has_recent_success =
-            info.verified().is_some_and(|time| is_within(time, self.clock.wall(), every));
+        // The failure may be that of a command, or of an earlier primary's scheduler.
+        let has_recent_success = !state.has_verify_failed
+            && info.verified().is_some_and(|time| is_within(time, self.clock.wall(), every));
         !every.is_zero()
             && !info.backups.is_empty()
             && verifications.is_due(has_recent_success, self.clock.now())

@@ -33,6 +33,8 @@ pub(super) struct State {
     pub(super) timeline: u32,
     /// How far the WAL is on disk. Empty on a standby.
     pub(super) position: String,
+    /// As [`super::record`] stores it.
+    pub(super) has_verify_failed: bool,
     mode: String,
     command: String,
     library: String,
@@ -48,6 +50,8 @@ impl State {
             CASE WHEN pg_is_in_recovery() THEN 0
                 ELSE ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint END AS timeline,
             CASE WHEN pg_is_in_recovery() THEN '' ELSE pg_current_wal_flush_lsn()::text END AS position,
+            EXISTS (SELECT FROM pg_roles WHERE rolname = 'seawall_backup_status'
+                AND shobj_description(oid, 'pg_authid') LIKE '%has_verify_failed\": true%') AS has_verify_failed,
             (SELECT setting FROM pg_settings WHERE name = 'archive_timeout') AS timeout";
         let row = server.query("postgres", sql)?.pop();
         row.ok_or(Error::Output { command: "psql", reason: "no row".to_owned() })

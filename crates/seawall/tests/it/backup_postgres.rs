@@ -172,28 +172,38 @@ impl Fixture {
 }
 
 #[test]
-fn a_backup_waits_for_the_one_that_is_running() {
+fn commands_wait_for_the_backup_or_verification_that_is_running() {
     needs!(PGBACKREST);
     let mut fixture = Fixture::new();
     fixture.set_up();
-    // The name depends on pgBackRest's release.
-    let locks = ["seawall-backup.lock", "seawall-backup-1.lock"].map(|name| {
-        let lock = fs::File::create(fixture.postgres.dir().join("work/lock").join(name)).unwrap();
-        lock.set_permissions(fs::Permissions::from_mode(0o666)).unwrap();
-        lock.lock().unwrap();
-        lock
-    });
+    drop(fixture.up());
+    let work_dir = fixture.postgres.dir().join("work");
 
-    let mut command = Command::new(binary());
-    command.current_dir(&fixture.site.dir).args(fixture.args(&["backup", "run", "--only", "postgres"]));
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut notice = String::new();
-    BufReader::new(child.stderr.as_mut().unwrap()).read_line(&mut notice).unwrap();
-    drop(locks);
+    for (args, expected) in [
+        (&["backup", "run", "--only", "postgres"][..], "(full)"),
+        (&["backup", "setup", "--take-over"], "archives its WAL"),
+        (&["backup", "verify", "--quick", "--only", "postgres"], "test restore"),
+    ] {
+        // The name depends on pgBackRest's release.
+        let of_backups = ["seawall-backup.lock", "seawall-backup-1.lock"].map(|name| {
+            let lock = fs::File::create(work_dir.join("lock").join(name)).unwrap();
+            lock.set_permissions(fs::Permissions::from_mode(0o666)).unwrap();
+            lock
+        });
+        let locks = Vec::from_iter(of_backups.into_iter().chain([fs::File::open(&work_dir).unwrap()]));
+        locks.iter().for_each(|lock| lock.lock().unwrap());
 
-    let output = child.wait_with_output().unwrap();
-    assert_contains(&notice, &["Another PostgreSQL backup"]);
-    assert_contains(&stdout_of(&output), &["(full)"]);
+        let mut command = Command::new(binary());
+        command.current_dir(&fixture.site.dir).args(fixture.args(args));
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut notice = String::new();
+        BufReader::new(child.stderr.as_mut().unwrap()).read_line(&mut notice).unwrap();
+        drop(locks);
+
+        let output = child.wait_with_output().unwrap();
+        assert_contains(&notice, &["Another PostgreSQL backup"]);
+        assert_contains(&stdout_of(&output), &[expected]);
+    }
 }
 
 #[test]
@@ -434,6 +444,30 @@ fn damage_is_reported_by_verify_and_refused_by_restore() {
     fixture.sql("CREATE TABLE unarchived ()");
     fixture.sql("SELECT pg_switch_wal()");
     fixture.wait_for_finding(Some("failed to archive its WAL"));
+}
+
+#[test]
+fn scheduler_repeats_a_failed_verification_despite_a_recent_success() {
+    needs!(PGBACKREST);
+    let mut fixture = Fixture::new();
+    fixture.set_up();
+    drop(fixture.up());
+    let label = fixture.json(&["run"])["id"].as_str().unwrap().to_owned();
+    fixture.json(&["verify", "--quick"]);
+
+    let (file, aside) =
+        (fixture.stored(&format!("{label}/bundle/1")).unwrap(), fixture.postgres.dir().join("aside"));
+    fs::rename(&file, &aside).unwrap();
+    assert_exit(&fixture.backup(&["verify", "--quick"]), 1, &[]);
+    fs::rename(&aside, &file).unwrap();
+    fixture.wait_for_finding(Some("failed its last test restore"));
+
+    fixture.settings.push("backup.snapshot_every=2s".to_owned());
+    let _up = fixture.up();
+    let record = "SELECT shobj_description(to_regrole('seawall_backup_status'), 'pg_authid')::jsonb";
+    eventually("the failure is cleared", || {
+        fixture.sql(&format!("{record} -> 'has_verify_failed'")) == "false"
+    });
 }
 
 #[test]

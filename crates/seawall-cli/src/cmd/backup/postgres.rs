@@ -105,7 +105,9 @@ pub(super) fn not_included(coverage: &Coverage, json: bool) -> Result<(), Failur
 
 pub(super) fn setup(config: &Config, take_over: bool, json: bool) -> Result<ExitCode, Failure> {
     let backups = open(config)?;
-    let outcome = with_spinner("testing the archive", |report| backups.setup(take_over, report))?;
+    let outcome = with_spinner("testing the archive", |report| {
+        backups.in_turn(announce_wait, |backups| backups.setup(take_over, report))
+    })?;
     let (state, text) = match outcome {
         Setup::Archiving => {
             ("archiving", "PostgreSQL archives its WAL. `seawall backup run --only postgres` takes a backup.")
@@ -145,7 +147,7 @@ fn describe(backup: &Backup) -> Value {
 }
 
 fn announce_wait() {
-    eprintln!("Another PostgreSQL backup or clean-up is running. Waiting for up to an hour.");
+    eprintln!("Another PostgreSQL backup, verification or clean-up is running. Waiting for up to an hour.");
 }
 
 pub(super) fn back_up(config: &Config, is_full: bool, json: bool) -> Result<(), Failure> {
@@ -210,8 +212,9 @@ pub(super) fn verify(
     let (target, backups) = (target(wanted)?, open(config)?);
     left_out::require_all()?;
     let extent = if quick { Extent::Target } else { Extent::All };
-    let result =
-        with_spinner("verifying PostgreSQL", |report| backups.verify(&target, extent, &SETS, report))?;
+    let result = with_spinner("verifying PostgreSQL", |report| {
+        backups.in_turn(announce_wait, |backups| backups.verify(&target, extent, &SETS, report))
+    })?;
     coverage.restored = result.problems.is_empty().then(|| result.shards.clone());
 
     let restored = result
