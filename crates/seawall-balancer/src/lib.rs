@@ -46,6 +46,7 @@ pub mod pick;
 pub mod pool;
 mod probe_connection;
 mod queue;
+mod random_id;
 mod resolver;
 mod resumption;
 mod service;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_cluster::discovery::PEER_TLS_KEY;
-use seawall_cluster::{Freshness, Instance};
+use seawall_cluster::{Freshness, Instance, VISIT_ID};
 use seawall_net::access::SYSTEMS;
 use seawall_net::systems;
 use seawall_policy::retry::{Class, hedge};
@@ -17,6 +17,7 @@ use seawall_proxy::{BodyLength, Request};
 use crate::config::{Config, ProbeKind, Route};
 use crate::exchange::has_idempotency_key;
 use crate::pool::{Pool, PoolId, Settings};
+use crate::random_id;
 use crate::table::parameter;
 
 /// Upgrades without TLS that count as one with it.
@@ -66,8 +67,6 @@ pub(crate) fn ignores_key(pool: &Pool, request: &Request) -> bool {
 
 /// Whether a GET makes a write that must not be repeated. HEAD counts too, because it runs the same handler. `request`
 /// must have the path that the backend gets.
-///
-/// A visit of a link with a visit limit is such a write as well, but looks like any other redirect here.
 pub(crate) fn is_unrepeatable_get(pool: &Pool, request: &Request) -> bool {
     if !request.method.is_safe() {
         return false;
@@ -76,9 +75,19 @@ pub(crate) fn is_unrepeatable_get(pool: &Pool, request: &Request) -> bool {
         return system_of(pool).is_some();
     }
 
-    creates_link(request)
-        && !has_idempotency_key(request)
-        && system_of(pool).is_some_and(|system| system.name == systems::LINKS.name)
+    creates_link(request) && !has_idempotency_key(request) && is_links(pool)
+}
+
+/// Lets links count all attempts of a request as one visit. Every request gets an id, because a link with a visit limit
+/// looks like any other here. A client's own value is replaced, or several visitors could share one visit.
+pub(crate) fn set_visit_id(pool: &Pool, request: &mut Request) {
+    if is_links(pool) {
+        request.fields.set(VISIT_ID, random_id::generate());
+    }
+}
+
+fn is_links(pool: &Pool) -> bool {
+    system_of(pool).is_some_and(|system| system.name == systems::LINKS.name)
 }
 
 /// The callback of any system's single sign-on. The identity provider accepts its code once.

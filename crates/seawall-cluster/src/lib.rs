@@ -36,6 +36,9 @@ pub use discovery::{Discovery, Freshness, Instance, Registration, Settings, Snap
 pub const STALE: http::HeaderName = http::HeaderName::from_static("seawall-stale");
 /// The header that marks a failure after which neither a balancer nor a [`relay`] may repeat the request.
 pub const NO_RETRY: &str = "x-seawall-no-retry";
+/// The request header by which links recognises the attempts of one client request: 32 random hexadecimal digits,
+/// set by the balancer.
+pub const VISIT_ID: &str = "x-seawall-visit-id";
 
 /// The dependencies of a system, created at each start.
 pub struct Deps<C> {

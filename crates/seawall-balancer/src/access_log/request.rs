@@ -1,7 +1,5 @@
 //! What the log keeps of a request, and the request id.
 
-use std::cell::Cell;
-use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -14,6 +12,7 @@ use seawall_proxy::handler::Client;
 
 use super::line::truncate;
 use crate::config::{Config, LogFormat};
+use crate::random_id;
 use crate::table::RouteEntry;
 
 const REQUEST_ID: &str = "x-request-id";
@@ -96,7 +95,7 @@ fn basic_user(request: &Request) -> Option<String> {
 pub(super) fn assign_id(config: &Config, request: &mut Request, client: &Client) {
     let is_trusted = config.trusted_proxies.iter().any(|network| network.contains(client.peer.ip()));
     let received = request.fields.get_str(REQUEST_ID).filter(|id| is_trusted && is_valid_id(id));
-    let id = received.map_or_else(new_id, str::to_owned);
+    let id = received.map_or_else(|| random_id::generate().to_vec(), |id| id.as_bytes().to_vec());
 
     request.fields.retain(|name| !is_look_alike(name, REQUEST_ID));
     request.fields.push(REQUEST_ID, id);
@@ -104,15 +103,4 @@ pub(super) fn assign_id(config: &Config, request: &mut Request, client: &Client)
 
 fn is_valid_id(id: &str) -> bool {
     (1..=NAME_MAX).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic())
-}
-
-/// 32 hexadecimal digits, like nginx's `$request_id`. A counter hashed with a random key needs no system call.
-fn new_id() -> String {
-    thread_local! {
-        static KEY: RandomState = RandomState::new();
-        static COUNTER: Cell<u64> = const { Cell::new(0) };
-    }
-
-    let count = COUNTER.replace(COUNTER.get() + 2);
-    KEY.with(|key| format!("{:016x}{:016x}", key.hash_one(count), key.hash_one(count + 1)))
 }

@@ -150,7 +150,8 @@ impl Routed<'_> {
             accepted: Accepted::default(),
         };
         self.prepare(request, &mut start, priority, records)?;
-        // After `prepare`, because the route may rewrite the path or remove the key.
+        // After `prepare`, because the route may rewrite the path and the headers.
+        crate::own_services::set_visit_id(pool, request);
         start.idempotent &= context::is_idempotent(request)
             && !crate::own_services::ignores_key(pool, request)
             && !crate::own_services::is_unrepeatable_get(pool, request);

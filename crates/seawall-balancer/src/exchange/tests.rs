@@ -300,6 +300,32 @@ fn get_that_writes_is_not_hedged_and_is_retried_only_if_unsent() {
 }
 
 #[test]
+fn each_request_to_links_gets_a_new_visit_id_in_place_of_the_clients() {
+    const SENT: &str = "0123456789abcdef0123456789abcdef";
+    let forwarded_ids = |pool: &str| -> Vec<String> {
+        let config = format!(
+            "[[route]]\npool = '{pool}'\n[pool.{pool}]\nprobe.path = '/-/ready'\nbackends = ['127.0.0.1:1']"
+        );
+        let router = Router::new(fixture::balancer(&config).0, 7);
+        let mut request =
+            request(&format!("GET one.test/once\nx-seawall-visit-id: {SENT}\nX-Seawall-Visit-Id: {SENT}"));
+
+        let decision = router.on_request(&mut request, &client("127.0.0.1"), false, NOW);
+        assert!(matches!(decision, Decision::Forward(..)));
+        request.fields.get_all("x-seawall-visit-id").map(|id| id.escape_ascii().to_string()).collect()
+    };
+
+    let ids = [forwarded_ids("links"), forwarded_ids("links")].concat();
+    assert_eq!(ids.len(), 2, "{ids:?}");
+    assert_ne!(ids[0], ids[1]);
+    for id in ids {
+        assert_ne!(id, SENT);
+        assert!(id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()), "{id}");
+    }
+    assert_eq!(forwarded_ids("shop"), [SENT, SENT]);
+}
+
+#[test]
 fn response_and_attempt_count_by_failure_sequence() {
     use Received::{Problem, Status};
     use Scripted::{Broken, ConnectTimeout, Refused, TimedOut, WithHeader};

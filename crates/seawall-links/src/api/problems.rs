@@ -120,6 +120,15 @@ pub(crate) fn link_not_found() -> Problem {
     Problem::new(StatusCode::NOT_FOUND, "link_not_found", "there is no such link")
 }
 
+pub(crate) fn link_expired() -> Problem {
+    Problem::new(StatusCode::GONE, "link_expired", "this link has expired")
+}
+
+/// Whether a write may have been applied although the request failed.
+pub(crate) fn may_have_written(problem: &Problem) -> bool {
+    matches!(problem.code, "outcome_unknown" | "deadline_exceeded")
+}
+
 pub(crate) fn link_deleted() -> Problem {
     Problem::new(StatusCode::GONE, "link_deleted", "this link was deleted")
 }

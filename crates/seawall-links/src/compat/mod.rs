@@ -23,7 +23,7 @@ use seawall_net::problem::Problem;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 
-use crate::api::{Api, CreateLink, problem};
+use crate::api::{Api, CreateLink, problem, problems};
 use crate::caller::{self, Caller};
 use crate::keys;
 use crate::link::{LinkId, LinkState, StoredLink};
@@ -50,8 +50,7 @@ async fn forbid_unsafe_retry(request: Request, next: Next) -> Response {
     let has_key = request.headers().contains_key(idempotency::KEY);
     let mut response = next.run(request).await;
 
-    let code = response.extensions().get::<Problem>().map(|problem| problem.code);
-    if code == Some("outcome_unknown") && !has_key {
+    if !has_key && response.extensions().get::<Problem>().is_some_and(problems::may_have_written) {
         response.headers_mut().insert(NO_RETRY, HeaderValue::from_static("true"));
     }
     response

@@ -130,6 +130,9 @@ impl Redirects {
             }
             decision => decision?,
         };
+        // First, so that a used-up link shows neither a preview nor a password form.
+        restricted::check_exhausted(&target, visit, &self.service).await?;
+
         let is_form = target.has_password && head.method == Method::POST;
         let keeps_method =
             matches!(target.status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
@@ -164,6 +167,7 @@ impl Redirects {
         found: RedirectOutcome,
         out: &mut InlineResponse,
     ) {
+        let is_replay = decision.as_ref().is_ok_and(|target| target.is_replay);
         let written = decision.and_then(|mut target| {
             let domain = target.domain.take();
             write_redirect(target, &self.caching, out).map(|()| domain)
@@ -193,7 +197,9 @@ impl Redirects {
         };
         let previous_count = service.metrics.record_redirect(RedirectLabels { outcome, tier });
         if let Ok(domain) = written {
-            service.analytics.record(visit, domain.as_deref());
+            if !is_replay {
+                service.analytics.record(visit, domain.as_deref());
+            }
             if tier == Some(Tier::App) && previous_count.is_multiple_of(HOT_SAMPLE_INTERVAL) {
                 service.cache.record_access(visit.code);
             }
@@ -320,8 +326,8 @@ pub(crate) async fn slow_path(
         }
         Err(error) => (Err(api::problem(error)), None, false),
     };
-    // A repeat could use up a second visit.
-    if decision.as_ref().is_err_and(|problem| problem.code == "outcome_unknown") {
+    // Without an id, a repeat could use up a second visit.
+    if decision.as_ref().is_err_and(problems::may_have_written) && visit.id().is_none() {
         out.header(HeaderName::from_static(seawall_cluster::NO_RETRY), HeaderValue::from_static("true"));
     }
     let found = if is_stale { RedirectOutcome::Stale } else { RedirectOutcome::Found };

@@ -29,6 +29,10 @@ pub(super) struct Target {
     pub(super) valid_for: Duration,
     pub(super) has_password: bool,
     pub(super) max_visits: Option<u32>,
+    /// No visit is left, so only a request that has used one already may pass.
+    pub(super) is_exhausted: bool,
+    /// Another attempt of this request has used the visit, and counts the click.
+    pub(super) is_replay: bool,
 }
 
 impl Target {
@@ -53,6 +57,8 @@ pub(super) fn decide(
             valid_for: Duration::MAX,
             has_password: false,
             max_visits: None,
+            is_exhausted: false,
+            is_replay: false,
         },
         Resolution::Variants(json) => from_variants(&json, visit, service)?,
         Resolution::Deleted => return Err(problems::link_deleted()),
@@ -82,7 +88,14 @@ fn from_variants(json: &[u8], visit: &Visit<'_>, service: &Service) -> Result<Ta
     let Variant { domain, url, state, version, settings } =
         on_host.max_by_key(|link| link.domain.is_some()).ok_or_else(problems::link_not_found)?;
     let now = service.clock.wall();
-    check_state(settings.state_at(state, now))?;
+    // The stored state is `Expired` only if no visit is left. Another attempt of this request may have used the last.
+    let is_exhausted = state == LinkState::Expired
+        && settings.state_at(LinkState::Active, now) == LinkState::Active
+        && visit.id().is_some()
+        && !service.storage.shards().get(0).is_read_only();
+    if !is_exhausted {
+        check_state(settings.state_at(state, now))?;
+    }
     // One listed target stops the link for every visitor.
     if settings
         .rules
@@ -109,7 +122,17 @@ fn from_variants(json: &[u8], visit: &Visit<'_>, service: &Service) -> Result<Ta
     };
     let status =
         settings.redirect_status.and_then(|status| status.try_into().ok()).unwrap_or(StatusCode::FOUND);
-    Ok(Target { location: location.into(), status, domain, version, valid_for, has_password, max_visits })
+    Ok(Target {
+        location: location.into(),
+        status,
+        domain,
+        version,
+        valid_for,
+        has_password,
+        max_visits,
+        is_exhausted,
+        is_replay: false,
+    })
 }
 
 fn check_state(state: LinkState) -> Result<(), Problem> {
@@ -118,7 +141,7 @@ fn check_state(state: LinkState) -> Result<(), Problem> {
         LinkState::Scheduled => {
             Problem::new(StatusCode::NOT_FOUND, "link_not_active", "this link is not active yet")
         }
-        LinkState::Expired => Problem::new(StatusCode::GONE, "link_expired", "this link has expired"),
+        LinkState::Expired => problems::link_expired(),
         LinkState::Disabled => Problem::new(StatusCode::GONE, "link_disabled", "this link is disabled"),
         LinkState::Held => {
             Problem::new(StatusCode::FORBIDDEN, "link_held", "this link is waiting for a review")

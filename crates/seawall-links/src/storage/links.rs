@@ -6,6 +6,7 @@
 //! Every edit and every new alias writes a change event; an alias may have been cached as "not found"
 //! before it existed. A generated code cannot have been requested before, so a plain create writes no event.
 
+use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
 use seawall_store::limits::STANDBY_TIME_MAX;
@@ -61,6 +62,10 @@ const COUNT_VISIT: Sql = Sql {
     name: "count a visit against its limit",
     text: "UPDATE links SET visits = visits + 1 WHERE hk = $1 AND code = $2 AND version = $3 AND visits < $4",
 };
+/// Reads the store's own table. The store offers only a repeated write, which would cost a transaction for every visit
+/// of a link that has none left.
+const FIND_VISIT: Sql =
+    Sql { name: "find when a visit was counted", text: "SELECT at FROM sw_idem WHERE hk = $1 AND key = $2" };
 
 /// Topic of the change events; the event key is the code.
 const CHANGE_TOPIC: &str = "link";
@@ -139,7 +144,8 @@ impl Storage {
         Written::parse(self.write_with_retry(self.shards.of(hk), &update, deadline).await.0?)
     }
 
-    /// Uses up one visit. Never retried, so an unknown outcome can cost a visit but never adds one.
+    /// Uses up one visit and returns `true`, or returns `false` if `key` has used one already, whatever the link's
+    /// version is now. Never retried, so an unknown outcome can cost a visit but never adds one.
     ///
     /// # Errors
     /// [`StorageError::Conflict`] if none is left, or the link no longer has this version.
@@ -148,12 +154,22 @@ impl Storage {
         id: &LinkId,
         version: u32,
         max: u32,
+        key: Option<IdempotencyKey>,
         deadline: Deadline,
-    ) -> Result<(), StorageError> {
+    ) -> Result<bool, StorageError> {
         let hk = self.hk(&id.code);
         let args = vec![hk.into(), id.to_string().into(), i64::from(version).into(), i64::from(max).into()];
-        let count = Batch::new(hk, vec![Op { sql: &COUNT_VISIT, args, expect: Expect::Rows(1) }]);
-        self.write(self.shards.of(hk), &count, deadline).await.map(drop)
+        let ops = vec![Op { sql: &COUNT_VISIT, args, expect: Expect::Rows(1) }];
+        let count = Batch { key, ..Batch::new(hk, ops) };
+        Ok(!self.write(self.shards.of(hk), &count, deadline).await?.replayed)
+    }
+
+    /// When a visit was counted with `key`, if one was. Reads the primary.
+    pub(crate) async fn visit_counted_at(&self, key: &IdempotencyKey) -> Result<Option<Wall>, StorageError> {
+        let args = vec![key.hk.into(), key.key.into()];
+        let found = self.read(Priority::P0, self.shards.of(key.hk), &FIND_VISIT, args).await?;
+        let Some(row) = found.rows.first() else { return Ok(None) };
+        Ok(Some(Wall(row.int(0)?)))
     }
 
     /// Inserts links of one shard in one transaction, leaving taken codes as they are. Returns the position and, for

@@ -12,6 +12,8 @@ use http::{HeaderMap, HeaderValue};
 pub use device::{Device, Platform};
 pub use geo::{Country, Geo, GeoConfig};
 
+const ID_LEN: usize = 32;
+
 /// One request for a short link.
 #[derive(Debug, Clone, Copy)]
 pub struct Visit<'a> {
@@ -28,6 +30,12 @@ impl<'a> Visit<'a> {
     #[must_use]
     pub fn user_agent(&self) -> &'a [u8] {
         self.headers.get(USER_AGENT).map_or(&[], HeaderValue::as_bytes)
+    }
+
+    /// The id that all attempts of one client request share. A malformed one is ignored.
+    pub(crate) fn id(&self) -> Option<&'a str> {
+        let id = self.headers.get(seawall_cluster::VISIT_ID)?.to_str().ok()?;
+        (id.len() == ID_LEN && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(id)
     }
 
     /// The language that the visitor prefers most.

@@ -88,14 +88,14 @@ async fn unresolved_write_returns_outcome_unknown() {
 
 #[tokio::test]
 async fn get_that_may_have_written_forbids_a_retry() {
-    // These writes now fail in the middle of their transactions.
+    // These writes now abort their whole transactions. A statement that merely fails has a known outcome.
     const NO_CREATES: Sql = Sql {
         name: "break creates",
-        text: "CREATE TRIGGER no_creates BEFORE INSERT ON links BEGIN DELETE FROM missing; END",
+        text: "CREATE TRIGGER no_creates BEFORE INSERT ON links BEGIN SELECT RAISE(ROLLBACK, 'broken'); END",
     };
     const NO_VISITS: Sql = Sql {
         name: "break visits",
-        text: "CREATE TRIGGER no_visits BEFORE UPDATE OF visits ON links BEGIN DELETE FROM missing; END",
+        text: "CREATE TRIGGER no_visits BEFORE UPDATE OF visits ON links BEGIN SELECT RAISE(ROLLBACK, 'broken'); END",
     };
     const SHLINK: &str = "/rest/v3/short-urls/shorten?longUrl=https://example.com/&apiKey=";
     const YOURLS: &str = "/yourls-api.php?action=shorturl&url=https://example.com/&signature=";
@@ -105,6 +105,7 @@ async fn get_that_may_have_written_forbids_a_retry() {
         (&NO_CREATES, YOURLS, "", Some("true")),
         (&NO_CREATES, SHLINK, "Idempotency-Key: k\r\n", None),
         (&NO_VISITS, "/once?", "User-Agent: curl/8.5.0\r\n", Some("true")),
+        (&NO_VISITS, "/once?", "X-Seawall-Visit-Id: 0123456789abcdef0123456789abcdef\r\n", None),
     ] {
         let (data, p) = start_fresh(config()).await;
         let (_, key) = Client::new(p.addr, "").issue(json!({"name": "app", "level": "write"})).await;

@@ -9,6 +9,7 @@ use seawall_testkit::needs;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 
+use crate::analytics::{FIREFOX, stats_with};
 use crate::client::{call, get, shorten};
 use crate::site::{Site, URL, outcome};
 use crate::support::{config, start_fresh};
@@ -59,6 +60,96 @@ async fn visit_limit_holds_across_processes_on_sqlite() {
 async fn visit_limit_holds_across_processes_on_postgres() {
     needs!(POSTGRES);
     visit_limit_holds_across_processes(Site::postgres().await).await;
+}
+
+/// The headers of a browser's request, as a balancer forwards it.
+fn with_id(id: u32) -> String {
+    format!("{FIREFOX}X-Seawall-Visit-Id: {id:032x}\r\n")
+}
+
+async fn attempts_of_one_request_use_one_visit(site: Site) {
+    site.create("twice", json!({"max_visits": 2})).await;
+    let visit = async |addr, id: u32| outcome(&call(addr, "GET", "/twice", &with_id(id), "").await);
+
+    for (id, left) in [(1, 1), (2, 0)] {
+        assert_eq!(tokio::join!(visit(site.a, id), visit(site.b, id)), (FOUND.to_owned(), FOUND.to_owned()));
+        assert_eq!(site.show("twice").await["visits_left"], left);
+    }
+
+    // After the refusal, the process has cached that no visit is left.
+    for addr in [site.a, site.b] {
+        assert_eq!(visit(addr, 3).await, "410 link_expired");
+        assert_eq!(visit(addr, 2).await, FOUND);
+        assert_eq!(visit(addr, 3).await, "410 link_expired");
+        assert_eq!(call(addr, "HEAD", "/twice", &with_id(3), "").await.status, 410);
+        assert_eq!(get(addr, "/twice").await.status, 410);
+    }
+}
+
+#[tokio::test]
+async fn attempts_of_one_request_use_one_visit_on_sqlite() {
+    attempts_of_one_request_use_one_visit(Site::sqlite().await).await;
+}
+
+#[tokio::test]
+async fn attempts_of_one_request_use_one_visit_on_postgres() {
+    needs!(POSTGRES);
+    attempts_of_one_request_use_one_visit(Site::postgres().await).await;
+}
+
+#[tokio::test]
+async fn replayed_visit_obeys_later_changes_of_the_link() {
+    let site = Site::sqlite().await;
+    for (code, method, suffix, body, expected) in [
+        ("blocked", "PUT", "/review", json!({"verdict": "blocked"}), "410 link_blocked"),
+        ("deleted", "DELETE", "", Value::Null, "410 link_deleted"),
+        ("disabled", "PATCH", "", json!({"disabled": true}), "410 link_disabled"),
+        ("locked", "PATCH", "", json!({"password": "secret"}), "403 password_required"),
+    ] {
+        site.create(code, json!({"max_visits": 1})).await;
+        assert_eq!(site.visit(&format!("/{code}"), &with_id(1)).await, FOUND);
+
+        let changed = site.api(method, &format!("links/{code}{suffix}"), body).await;
+        assert!(changed.status < 300, "{changed:?}");
+        assert_eq!(site.visit(&format!("/{code}"), &with_id(1)).await, expected);
+    }
+
+    // The link expires within the replay window.
+    let expires_at = Wall(site.clock.wall().0 + 30_000).to_string();
+    site.create("ending", json!({"max_visits": 1, "expires_at": expires_at})).await;
+    assert_eq!(site.visit("/ending", &with_id(1)).await, FOUND);
+    site.clock.advance_wall(Duration::from_secs(31));
+    assert_eq!(site.visit("/ending", &with_id(1)).await, "410 link_expired");
+}
+
+#[tokio::test]
+async fn old_or_malformed_visit_id_counts_as_a_new_visit() {
+    let site = Site::sqlite().await;
+    for (code, id, pause) in
+        [("old", "a".repeat(32), 61), ("long", "a".repeat(33), 0), ("odd", "z".repeat(32), 0)]
+    {
+        site.create(code, json!({"max_visits": 2})).await;
+        let headers = format!("X-Seawall-Visit-Id: {id}\r\n");
+        for expected in [FOUND, FOUND, "410 link_expired"] {
+            assert_eq!(site.visit(&format!("/{code}"), &headers).await, expected, "{code}");
+            site.clock.advance_wall(Duration::from_secs(pause));
+        }
+    }
+}
+
+#[tokio::test]
+async fn replayed_visit_counts_no_second_click() {
+    let (_data, links) = start_fresh(config()).await;
+    let link = json!({"url": URL, "alias": "five", "max_visits": 5});
+    assert_eq!(shorten(links.addr, &link.to_string()).await.status, 201);
+
+    // The last visit counts as a bot's. Once it shows, so do the others.
+    for headers in [with_id(1), with_id(1), "User-Agent: curl/8.5.0\r\n".to_owned()] {
+        assert_eq!(outcome(&call(links.addr, "GET", "/five", &headers, "").await), FOUND);
+    }
+    eventually("the last visit is counted", async || stats_with(links.addr, "five", 2).await["bots"] == 1)
+        .await;
+    assert_eq!(stats_with(links.addr, "five", 2).await["clicks"], 1);
 }
 
 #[tokio::test]
