@@ -67,6 +67,14 @@ pub struct IdempotencyKey {
     pub fingerprint: u64,
 }
 
+impl IdempotencyKey {
+    /// Reads when the batch with an `hk` and a `key` was committed, in milliseconds since 1970. No row if it was not.
+    pub const COMMITTED_AT: Sql = Sql {
+        name: "find when a key was committed",
+        text: "SELECT at FROM sw_idem WHERE hk = $1 AND key = $2",
+    };
+}
+
 /// A fencing token: the batch commits only while `scope` is held at `epoch`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerEpoch {

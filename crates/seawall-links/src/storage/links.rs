@@ -62,10 +62,6 @@ const COUNT_VISIT: Sql = Sql {
     name: "count a visit against its limit",
     text: "UPDATE links SET visits = visits + 1 WHERE hk = $1 AND code = $2 AND version = $3 AND visits < $4",
 };
-/// Reads the store's own table. The store offers only a repeated write, which would cost a transaction for every visit
-/// of a link that has none left.
-const FIND_VISIT: Sql =
-    Sql { name: "find when a visit was counted", text: "SELECT at FROM sw_idem WHERE hk = $1 AND key = $2" };
 
 /// Topic of the change events; the event key is the code.
 const CHANGE_TOPIC: &str = "link";
@@ -167,7 +163,8 @@ impl Storage {
     /// When a visit was counted with `key`, if one was. Reads the primary.
     pub(crate) async fn visit_counted_at(&self, key: &IdempotencyKey) -> Result<Option<Wall>, StorageError> {
         let args = vec![key.hk.into(), key.key.into()];
-        let found = self.read(Priority::P0, self.shards.of(key.hk), &FIND_VISIT, args).await?;
+        let found =
+            self.read(Priority::P0, self.shards.of(key.hk), &IdempotencyKey::COMMITTED_AT, args).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
         Ok(Some(Wall(row.int(0)?)))
     }

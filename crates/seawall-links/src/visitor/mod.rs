@@ -38,6 +38,11 @@ impl<'a> Visit<'a> {
         (id.len() == ID_LEN && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(id)
     }
 
+    /// Whether a balancer has sent an earlier attempt of the request.
+    pub(crate) fn is_retry(&self) -> bool {
+        self.headers.get(seawall_policy::retry::HEADER).is_some_and(|number| number != "1")
+    }
+
     /// The language that the visitor prefers most.
     #[must_use]
     pub fn language(&self) -> Option<&'a str> {

@@ -62,9 +62,9 @@ async fn visit_limit_holds_across_processes_on_postgres() {
     visit_limit_holds_across_processes(Site::postgres().await).await;
 }
 
-/// The headers of a browser's request, as a balancer forwards it.
+/// The headers of a browser's request, as a balancer repeats it.
 fn with_id(id: u32) -> String {
-    format!("{FIREFOX}X-Seawall-Visit-Id: {id:032x}\r\n")
+    format!("{FIREFOX}X-Seawall-Visit-Id: {id:032x}\r\nX-Seawall-Attempt: 2\r\n")
 }
 
 async fn attempts_of_one_request_use_one_visit(site: Site) {
@@ -83,6 +83,8 @@ async fn attempts_of_one_request_use_one_visit(site: Site) {
         assert_eq!(visit(addr, 3).await, "410 link_expired");
         assert_eq!(call(addr, "HEAD", "/twice", &with_id(3), "").await.status, 410);
         assert_eq!(get(addr, "/twice").await.status, 410);
+        let first_attempt = with_id(2).replace("Attempt: 2", "Attempt: 1");
+        assert_eq!(call(addr, "GET", "/twice", &first_attempt, "").await.status, 410);
     }
 }
 
