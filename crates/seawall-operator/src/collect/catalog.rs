@@ -125,7 +125,7 @@ impl Catalog {
 }
 
 /// The host and port of `HOST:PORT`.
-pub(super) fn split(address: &str) -> Option<(&str, u16)> {
+pub(crate) fn split(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }

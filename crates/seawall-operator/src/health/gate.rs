@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::database::{Database, Server};
+use super::patroni::{Member, SynchronousCluster};
 use super::{Observation, assess, checks};
 use crate::collect::{Instance, registers};
 
@@ -34,6 +35,14 @@ pub fn objections(seen: &Observation, question: Question, host: &str) -> Vec<Str
     };
     for database in databases {
         reasons.extend(of_database(database, question, host));
+        if question == Question::MayStop
+            && seen.patroni.iter().any(|cluster| lacks_successor(database, cluster, host))
+        {
+            let name = &database.name;
+            reasons.push(format!(
+                "{host} is the primary of the database {name}, and Patroni has no synchronous standby to promote"
+            ));
+        }
     }
     reasons
 }
@@ -109,6 +118,24 @@ fn of_database(database: &Database, question: Question, host: &str) -> Vec<Strin
     let reasons = faults(&others);
     let has_enough = others.len() - reasons.len() >= SERVERS_MIN;
     if has_enough || is_unused(database, &own) { Vec::new() } else { reasons }
+}
+
+/// Whether the primary of `cluster` is on `host`, and Patroni would promote none of the standbys that it could name.
+fn lacks_successor(database: &Database, cluster: &SynchronousCluster, host: &str) -> bool {
+    let server_of =
+        |member: &Member| database.servers.iter().find(|server| server.address() == member.address);
+    let (own, others): (Vec<&Member>, Vec<&Member>) = cluster
+        .members
+        .iter()
+        .partition(|member| server_of(member).is_some_and(|server| server.host == host));
+    let has_primary = own.into_iter().filter_map(server_of).any(Server::is_primary);
+    if !has_primary || others.iter().all(|member| member.is_excluded) {
+        return false;
+    }
+
+    let is_receiving = |server: &Server| server.reading().is_some_and(|reading| reading.is_receiving);
+    // For a standby that the configuration does not list, Patroni's word must do.
+    !others.iter().any(|member| member.is_synchronous && server_of(member).is_none_or(is_receiving))
 }
 
 /// Whether none of `servers` is the primary or replicates, even out of the observer's sight.

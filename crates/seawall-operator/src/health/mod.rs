@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`facts`], [`signals`], [`services`], [`history`], [`database`] | read a process's facts, its metrics, and each PostgreSQL server |
+//! | [`patroni`] | reads which standbys Patroni would promote |
 //! | `assess` | turns an [`Observation`] into findings, without I/O |
 //! | [`checks`] | the code and the remedy of each kind of finding |
 //! | [`gate`] | whether a host may stop, and whether it is back |
@@ -17,6 +18,7 @@ pub mod gate;
 pub mod history;
 pub(crate) mod monitor;
 mod observation;
+pub mod patroni;
 pub mod services;
 pub mod signals;
 #[cfg(test)]

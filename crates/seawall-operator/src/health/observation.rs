@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::database::Database;
 use super::facts::{HostFacts, Process};
+use super::patroni::SynchronousCluster;
 use super::services::Kind;
 use super::signals::Signals;
 use crate::backups::Backups;
@@ -27,6 +28,8 @@ pub struct Observation {
     /// By the instance's address. Absent if its metrics cannot be read.
     pub signals: BTreeMap<String, Signals>,
     pub databases: Vec<Database>,
+    /// Read only to decide whether a primary may stop.
+    pub patroni: Vec<SynchronousCluster>,
 }
 
 /// How far a clock is ahead of another.

@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use seawall_net::tls::Validity;
@@ -9,7 +9,7 @@ use super::database::{Database, Reading, Server};
 use super::facts::{Disk, HostFacts, Process, TOO_OLD};
 use super::gate::{Question, objections};
 use super::signals::Signals;
-use super::{Observation, Offset, Verdict, assess, checks};
+use super::{Observation, Offset, Verdict, assess, checks, patroni};
 use crate::collect::{Cluster, Health, Instance, Member};
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
@@ -143,6 +143,34 @@ impl Fixture {
     fn stop_host(&mut self, host: usize) {
         self.hide_host(host);
         self.cluster().members[host].alive = false;
+    }
+
+    /// Gives each server a member's key, and then sets `changes`, by their names within the cluster.
+    fn patroni(&mut self, standbys: Option<&str>, changes: &[(&str, Value)]) {
+        let key = |name: &str| format!("patroni/db/{name}");
+        let mut keys = BTreeMap::from([
+            (key("config"), json!({ "synchronous_mode": true })),
+            (key("sync"), json!({ "leader": "a", "sync_standby": standbys })),
+        ]);
+        for server in &self.0.databases[0].servers {
+            let member = json!({ "conn_url": format!("postgres://{}/postgres", server.address()) });
+            keys.insert(key(&format!("members/{}", server.host)), member);
+        }
+        for (name, value) in changes {
+            keys.insert(key(name), value.clone());
+        }
+        self.0.patroni = patroni::parse(&keys);
+    }
+
+    fn keep_servers(&mut self, count: usize) {
+        self.0.databases[0].servers.truncate(count);
+        self.postgres(0).senders = count - 1;
+    }
+
+    /// A fourth server replicates, so two others remain although `b` has stopped.
+    fn stop_one_of_three_standbys(&mut self) {
+        self.0.databases[0].servers.push(server("d"));
+        self.hide_postgres(1);
     }
 
     fn start_new_primary(&mut self) {
@@ -364,4 +392,47 @@ fn gate_keeps_a_quorum_each_system_and_two_database_servers() {
             "case {index}"
         );
     }
+}
+
+#[test]
+fn primary_may_stop_only_if_patroni_would_promote_a_standby() {
+    // The hosts that may stop.
+    #[rustfmt::skip]
+    let cases: &[(Fault, &str)] = &[
+        (|f| f.patroni(Some("b"), &[]), "abc"),
+        (|f| f.patroni(Some("b,c"), &[]), "abc"),
+        (|f| f.patroni(None, &[]), "bc"),
+        (|f| { f.postgres(0).synchronous_names = "*".into(); f.patroni(None, &[]) }, "bc"),
+        (|f| f.patroni(Some("departed"), &[]), "bc"),
+        (|f| { f.stop_one_of_three_standbys(); f.patroni(Some("b"), &[]) }, "bc"),
+        (|f| { f.stop_one_of_three_standbys(); f.patroni(Some("b,d"), &[]) }, "abc"),
+        (|f| { f.keep_servers(2); f.patroni(None, &[]) }, "bc"),
+        (|f| { f.keep_servers(2); f.patroni(Some("b"), &[]) }, "abc"),
+        (|f| f.patroni(Some("d"), &[("members/d", json!({"conn_url": "postgres://d:5432/postgres"}))]), "abc"),
+
+        // In these, `sync` will never name a standby.
+        (|f| f.postgres(0).synchronous_names = "*".into(), "abc"),
+        (|f| f.patroni(None, &[("config", json!({"synchronous_mode": false}))]), "abc"),
+        (|f| f.patroni(None, &[("config", json!({"synchronous_mode": true, "standby_cluster": {"host": "x"}}))]), "abc"),
+        (|f| { f.keep_servers(1); f.patroni(None, &[]) }, "abc"),
+        (|f| { f.keep_servers(2); f.patroni(None, &[("members/b", json!({"tags": {"nosync": true}}))]) }, "abc"),
+        // The keys are those of another database on the same host.
+        (|f| f.patroni(None, &[("members/a", json!({"conn_url": "postgres://a:5433/postgres"}))]), "abc"),
+    ];
+    for (index, (fault, expected)) in cases.iter().enumerate() {
+        let seen = Fixture::with(*fault);
+        let may_stop: String =
+            HOSTS.into_iter().filter(|host| objections(&seen, Question::MayStop, host).is_empty()).collect();
+        assert_eq!(may_stop, *expected, "case {index}");
+    }
+}
+
+#[test]
+fn primary_without_a_successor_is_back_and_says_why_it_may_not_stop() {
+    let seen = Fixture::with(|f| f.patroni(None, &[]));
+    assert_eq!(objections(&seen, Question::IsBack, "a"), Vec::<String>::new());
+    assert_eq!(
+        objections(&seen, Question::MayStop, "a"),
+        ["a is the primary of the database db, and Patroni has no synchronous standby to promote"]
+    );
 }

@@ -14,7 +14,7 @@ mod holds;
 mod metrics;
 mod name_servers;
 mod observation;
-mod patroni;
+pub(crate) mod patroni;
 mod probe;
 mod record;
 mod registries;

@@ -127,10 +127,7 @@ impl ClusterState {
     }
 
     pub(super) fn is_on(&self, setting: &str) -> bool {
-        let value = &self.config[setting];
-        *value == true
-            || *value == 1
-            || value.as_str().is_some_and(|text| ["on", "true", "yes", "1"].contains(&text))
+        is_on(&self.config[setting])
     }
 
     /// The holder of the leader key, if its server runs.
@@ -185,4 +182,11 @@ impl ClusterState {
         let is_pending = self.candidate.as_ref().is_some_and(|host| self.servers.contains_key(host));
         (!is_pending).then(|| self.write(cluster, "failover", Some(request), "change the leader"))
     }
+}
+
+/// Whether Patroni reads `value` as true.
+pub(crate) fn is_on(value: &Value) -> bool {
+    *value == true
+        || *value == 1
+        || value.as_str().is_some_and(|text| ["on", "true", "yes", "1"].contains(&text))
 }

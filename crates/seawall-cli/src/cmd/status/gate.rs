@@ -40,13 +40,23 @@ pub(super) fn objections(
 
     let ask = async |client: &PeerClient| {
         let mut seen = Observation::default();
+        let observer = Observer::new(client, config, &systems, false);
         if only != Some(Part::Database) {
-            let observer = Observer::new(client, config, &systems, false);
             seen.cluster = observer.probe().await.cluster;
             let balancers = seen.cluster.instances_of("balancer").filter(|balancer| balancer.is_on(host));
             seen.signals = observer.read_signals(&Vec::from_iter(balancers.cloned())).await;
         }
         seen.databases = database::survey(&databases, &SystemClock::new()).await;
+
+        // After the survey: Patroni empties `sync` before it promotes, so an earlier read could miss that.
+        let has_primary = seen
+            .databases
+            .iter()
+            .flat_map(|database| &database.servers)
+            .any(|server| server.host == host && server.is_primary());
+        if question == Question::MayStop && has_primary {
+            seen.patroni = observer.read_patroni(host).await;
+        }
         gate::objections(&seen, question, host)
     };
     poll(config, timeout, ask, Vec::is_empty)

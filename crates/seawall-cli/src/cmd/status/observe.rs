@@ -10,8 +10,10 @@ use http::{HeaderValue, Method};
 use seawall_net::clock::SystemClock;
 use seawall_operator::collect::{Catalog, Cluster, Instance, Layout, Readiness, Target};
 use seawall_operator::health::facts::Reader;
+use seawall_operator::health::patroni::{self, SynchronousCluster};
 use seawall_operator::health::signals::Signals;
 use seawall_operator::health::{Observation, assess, database};
+use seawall_operator::regions::topology::{Dcs, Topology};
 use seawall_policy::Clock;
 
 use super::node_names;
@@ -87,6 +89,7 @@ impl<'a> Observer<'a> {
             facts,
             signals,
             databases,
+            patroni: Vec::new(),
         };
         if !self.are_named && !self.layout.are_hosts_alike {
             advice.extend(omit_never_started(&mut rows, &mut seen));
@@ -151,9 +154,26 @@ impl<'a> Observer<'a> {
         stream::iter(reads).buffered(CONCURRENT_REQUESTS_MAX).filter_map(std::future::ready).collect().await
     }
 
+    /// From the registry that the Patroni on `host` uses.
+    pub(super) async fn read_patroni(&self, host: &str) -> Vec<SynchronousCluster> {
+        let regional = registry_of_patroni(self.config, host);
+        patroni::read(self.client, regional.as_ref().unwrap_or(&self.layout.registries), self.token()).await
+    }
+
     fn token(&self) -> Option<&HeaderValue> {
         self.token.as_ref().ok()?.as_ref()
     }
+}
+
+/// The servers of the global registry, or else of the host's region. `None` without regions.
+fn registry_of_patroni(config: &Config, host: &str) -> Option<Vec<String>> {
+    let topology = Topology::read(&config.operator.regions_file).ok()?;
+    let dcs = if topology.has_global_registry() {
+        Dcs::Global
+    } else {
+        Dcs::Region(topology.region_of(host)?.name.clone())
+    };
+    Some(topology.registry_addresses(&dcs))
 }
 
 /// Leaves out the systems that `seawall up` was not asked to run. Returns a line that names them.
