@@ -1,6 +1,7 @@
 //! Takes a host out of the running cluster.
 //!
-//! A live host first hands over what it leads and stops, so that no request fails. Only then is it locked out.
+//! A live host first hands over what it leads and stops, so that no request fails. It is locked out only once no
+//! database relies on it, so that until then it can be started again.
 
 use std::collections::BTreeSet;
 
@@ -46,8 +47,9 @@ pub(super) fn run(change: &Change<'_>, registries: &[Registry], host: &str) -> R
         if departures.iter().any(|departure| departure.is_alive)
             && let Err(error) = apply::stop_host(change.dir, host)
         {
-            eprintln!("seawall: warning: cannot stop {host}; the cluster refuses it from now on: {error}");
+            eprintln!("seawall: warning: cannot stop {host}: {error}");
         }
+        departures.iter().try_for_each(Departure::wait_for_release)?;
         departures.iter().try_for_each(Departure::lock_out)
     };
     execute().map_err(|error| {
@@ -56,7 +58,7 @@ pub(super) fn run(change: &Change<'_>, registries: &[Registry], host: &str) -> R
 }
 
 impl<'a> Departure<'a> {
-    /// Changes nothing. Fails if the registry or a database cannot do without the host.
+    /// Makes no lasting change. Fails if the registry or a database cannot do without the host.
     fn prepare(
         change: &'a Change<'a>,
         registry: &'a Registry,
@@ -79,6 +81,9 @@ impl<'a> Departure<'a> {
 
         // No such key exists. This fails, before the host is stopped, if the token could not write its tombstone.
         registry.delete_key(&removed::server_key("none"))?;
+        for cluster in &clusters {
+            patroni_state::confirm_primary(registry, cluster, host)?;
+        }
         Ok(Departure { change, registry, host, peer_address, addresses, clusters, is_alive })
     }
 
@@ -90,6 +95,13 @@ impl<'a> Departure<'a> {
         }
         // The old majority may need the host for this. It goes on serving as a learner.
         if self.is_alive { self.remove_vote() } else { Ok(()) }
+    }
+
+    fn wait_for_release(&self) -> Result<(), Failure> {
+        for cluster in &self.clusters {
+            patroni_state::wait_for_release(self.registry, cluster, self.host)?;
+        }
+        Ok(())
     }
 
     fn lock_out(&self) -> Result<(), Failure> {

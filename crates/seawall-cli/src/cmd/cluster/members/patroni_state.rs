@@ -1,6 +1,9 @@
 //! Prepares a running Patroni cluster for a change of members, through its keys in the registry.
 
-use seawall_cluster::registry::{KeyPath, KeyValue};
+#[cfg(test)]
+mod tests;
+
+use seawall_cluster::registry::{KeyPath, KeyValue, Request};
 use seawall_deploy::regions;
 use seawall_operator::regions::topology::Cluster;
 use serde_json::{Value, json};
@@ -12,6 +15,16 @@ use crate::exit::Failure;
 
 /// Where the operator keeps `synchronous_node_count` during a region's switchover, to put it back afterwards.
 const SAVED_COUNT: &str = "seawall_synchronous_node_count";
+/// A field that is added to a member's key. Patroni ignores it, and drops it in its next loop.
+const PROBE: &str = "seawall_probe";
+
+/// What the keys show of the primary since an earlier read.
+enum Liveness {
+    Confirmed,
+    /// An idle primary changes no key. After this write, a live one does.
+    NeedsProbe(Request),
+    Unknown,
+}
 
 pub(super) struct PatroniState<'a> {
     /// With the members that it has after the change.
@@ -75,15 +88,61 @@ impl<'a> PatroniState<'a> {
         Err(Failure::Failed(format!("the Patroni cluster {scope} {problem}; see `patronictl list`")))
     }
 
+    /// Refuses while `host` may be the only running server with every acknowledged commit. Only a live primary changes `sync`.
+    fn check_released(&self, host: &str) -> Result<(), Failure> {
+        let is_named = self.is_synchronous(host) || self.json("sync")["leader"] == host;
+        // In a standby cluster, the key is left from its last primary.
+        if !is_named || !self.takes_writes() {
+            return Ok(());
+        }
+
+        let advice = if self.is_running(host) && self.leader().is_some_and(|leader| leader != host) {
+            format!("stop Patroni on {host}, or switch the machine off")
+        } else {
+            format!(
+                "it may have commits that the others lack, so keep its data; if `patronictl list` shows no primary, \
+                 start the former one, or start seawall-relay and Patroni on {host}"
+            )
+        };
+        let scope = &self.cluster.scope;
+        Err(Failure::Failed(format!("the Patroni cluster {scope} still relies on {host}; {advice}")))
+    }
+
+    fn is_synchronous(&self, host: &str) -> bool {
+        let sync = self.json("sync");
+        sync["sync_standby"].as_str().unwrap_or_default().split(',').any(|name| name.trim() == host)
+    }
+
+    /// The registry's index of the last change of any key.
+    fn index(&self) -> u64 {
+        self.keys.iter().map(|entry| entry.modify_index).max().unwrap_or(0)
+    }
+
+    /// Whether a running primary has written its member's key after the index `since`.
+    fn liveness(&self, since: u64) -> Liveness {
+        let Some(leader) = self.leader() else { return Liveness::Unknown };
+        let name = format!("members/{leader}");
+        let Some(entry) = self.key(&name) else { return Liveness::Unknown };
+        let mut member = self.json(&name);
+        if !self.is_running(leader) || self.role(leader) != Role::Primary || member[PROBE] == true {
+            return Liveness::Unknown;
+        }
+        if entry.modify_index > since {
+            return Liveness::Confirmed;
+        }
+
+        // The key keeps its session, and the compare-and-set does not bring an expired key back.
+        member[PROBE] = Value::Bool(true);
+        Liveness::NeedsProbe(KeyPath::new(&entry.key).put(member.to_string()).cas(entry.modify_index))
+    }
+
     fn role(&self, host: &str) -> Role {
         // A server holds the leader key a moment before it is promoted.
         let is_promoted =
             matches!(self.json(&format!("members/{host}"))["role"].as_str(), Some("master" | "primary"));
-        let sync = self.json("sync");
         if is_promoted && self.leader() == Some(host) {
             Role::Primary
-        } else if sync["sync_standby"].as_str().unwrap_or_default().split(',').any(|name| name.trim() == host)
-        {
+        } else if self.is_synchronous(host) {
             Role::SynchronousStandby
         } else {
             Role::Standby
@@ -114,6 +173,32 @@ impl Patroni for PatroniKeys<'_> {
         }
         Ok(())
     }
+}
+
+/// Waits for a sign of life from the primary, and then checks the departure of `host` again.
+///
+/// A dead primary's keys look like a live one's until its lease ends. Stopping the synchronous standby in that time would
+/// leave no server to promote.
+pub(super) fn confirm_primary(registry: &Registry, cluster: &Cluster, host: &str) -> Result<(), Failure> {
+    let first = PatroniState::read(registry, cluster)?;
+    if !first.takes_writes() {
+        return Ok(());
+    }
+
+    let goal = format!("the primary of {} responds; see `patronictl list`, and start it", cluster.scope);
+    repeat_until(&goal, || match PatroniState::read(registry, cluster)?.liveness(first.index()) {
+        Liveness::Confirmed => Ok(true),
+        Liveness::NeedsProbe(request) => registry.write(&request).map(|_| false),
+        Liveness::Unknown => Ok(false),
+    })?;
+    PatroniState::read(registry, cluster)?.check_departure(host)
+}
+
+/// Returns once the key `sync` no longer names `host`.
+pub(super) fn wait_for_release(registry: &Registry, cluster: &Cluster, host: &str) -> Result<(), Failure> {
+    repeat_until(&format!("the database can do without {host}"), || {
+        PatroniState::read(registry, cluster)?.check_released(host).map(|()| true)
+    })
 }
 
 /// Returns once another server than `host`, which is in `region`, is the primary.
