@@ -9,6 +9,7 @@ use crate::scenario::DrillError;
 const AS_SEAWALL: &str = "runuser -u seawall -- seawall";
 const AS_POSTGRES: &str = "runuser -u postgres -- seawall";
 const CONFIG: &str = "--config /etc/seawall/seawall.toml";
+const PATRONICTL: &str = "patronictl -c /etc/patroni/config.yml";
 const DATA: &str = "/var/lib/seawall";
 /// How long clients write to new shards before the change is completed or rolled back.
 const TRIAL: Step = Step::Pause(Duration::from_secs(4));
@@ -73,12 +74,21 @@ fn restart(host: &str) -> [Step; 2] {
 
 /// Without the orderly stop, the new disk's backups would wait ten minutes for the old one.
 fn reinstall(host: &str) -> Vec<Step> {
+    let may_stop = ["seawall", "database"].map(|part| doctor("--may-stop", host, part)).join("; ");
     vec![
-        on(host, ["seawall", "database"].map(|part| doctor("--may-stop", host, part)).join("; ")),
+        on(host, may_stop.clone()),
+        on(host, switch_over_from(host)),
+        on(host, may_stop),
         on(host, "systemctl stop patroni; systemctl stop seawall".to_owned()),
         Step::Provision(host.to_owned()),
         Step::Apply(&[]),
     ]
+}
+
+/// A script that moves the primary if `host` has it. `patronictl` exits 0 also if Patroni refuses.
+fn switch_over_from(host: &str) -> String {
+    let primary = format!(r#""$({PATRONICTL} list --format tsv | awk '$4 == "Leader" {{ print $2 }}')""#);
+    format!("if [ {primary} = {host} ]; then {PATRONICTL} switchover --force; [ {primary} != {host} ]; fi")
 }
 
 pub(super) async fn take_over(site: &Site<'_>, host: &str) -> Result<(), DrillError> {
