@@ -300,6 +300,14 @@ for name, role in [('b', 'replica'), ('a', 'master'), ('a', 'demoted'), ('a', 'r
 }
 
 #[test]
+fn patroni_recovers_from_interrupted_work() {
+    seawall_testkit::needs!(PATRONI);
+    let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cmd/cluster/apply/tests/patroni_fixes.py");
+    let output = seawall_testkit::needs::command("/usr/bin/python3").args(["-B", tests]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
 fn a_file_affects_only_the_keys_with_its_whole_name() {
     let cluster = Cluster::with_backups();
     cluster.write("s3-ca.pem", "");

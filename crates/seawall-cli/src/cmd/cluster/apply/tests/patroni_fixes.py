@@ -1,0 +1,159 @@
+"""Tests sitecustomize.py against Patroni's own classes, with a stub for pg_basebackup."""
+
+import os
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+from unittest.mock import MagicMock, Mock, patch
+
+# Its functions need their globals, which `runpy` would clear.
+exec((Path(__file__).parents[1] / "sitecustomize.py").read_text(), {})  # noqa: S102
+
+STAGING = "seawall-unfinished"
+COMPLETE = ["PG_VERSION", "base/1", "global/pg_control"]
+BASEBACKUP = """#!/bin/sh
+set -e
+cd "${1#*=}"
+[ -z "$(ls -A)" ]
+mkdir base global
+touch base/1 global/pg_control PG_VERSION
+"""
+
+
+class PowerCut(BaseException):
+    pass
+
+
+class Server(unittest.TestCase):
+    def setUp(self):
+        # Only now, because the module acts when Patroni is imported.
+        from patroni.ha import Ha
+        from patroni.postgresql import Bootstrap, CancellableSubprocess, Postgresql
+
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        self.root = Path(directory.name)
+        self.data = self.root / "data"
+        self.program = self.root / "pg_basebackup"
+        self.program.write_text(BASEBACKUP)
+        self.program.chmod(0o755)
+
+        postgres = self.postgres = Postgresql.__new__(Postgresql)
+        postgres._data_dir = str(self.data)
+        postgres._bin_dir = str(self.root)
+        postgres._pg_control = str(self.data / "global/pg_control")
+        postgres._state_lock = postgres._role_lock = MagicMock()
+        postgres._state = "stopped"
+        postgres.cancellable = CancellableSubprocess()
+        postgres.config = Mock()
+        self.copy = lambda: Bootstrap(postgres).basebackup("", None, [])
+
+        self.ha = Mock(state_handler=postgres)
+        self.ha._async_executor.busy = False
+        # Ends Patroni's own part of the loop at once.
+        self.ha.load_cluster_from_dcs.side_effect = sys.modules["patroni.ha"].DCSError(
+            ""
+        )
+        postgres.reset_cluster_info_state = Mock()
+        self.loop = lambda: Ha._run_cycle(self.ha)
+
+    def write(self, names):
+        for name in names:
+            (self.data / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.data / name).touch()
+
+    def files(self):
+        found = (
+            it for it in self.data.rglob("*") if it.is_file() or it.name == STAGING
+        )
+        return sorted(str(it.relative_to(self.data)) for it in found)
+
+
+class Copy(Server):
+    def interrupt(self, action, step):
+        """Ends `action` before a change to the directory. Returns False if it has fewer steps."""
+        steps = iter(range(step))
+
+        def counted(function):
+            def call(*arguments, **options):
+                if next(steps, None) is None:
+                    raise PowerCut
+                return function(*arguments, **options)
+
+            return call
+
+        names = ["mkdir", "rename", "rmdir", "unlink"]
+        with patch.multiple(os, **{it: counted(getattr(os, it)) for it in names}):
+            try:
+                action()
+            except PowerCut:
+                return True
+        return False
+
+    def test_an_interrupted_copy_or_removal_leaves_all_or_nothing(self):
+        remove = self.postgres.remove_data_directory
+        for before, action, after in [
+            ([], self.copy, COMPLETE),
+            (COMPLETE, remove, []),
+        ]:
+            for step in range(100):
+                remove()
+                self.write(before)
+                is_interrupted = self.interrupt(action, step)
+                self.loop()
+                self.assertIn(self.files(), [[], COMPLETE], step)
+                if not is_interrupted:
+                    break
+            self.assertGreater(step, 3)
+            self.assertEqual(self.files(), after)
+
+    def test_a_mount_point_stays(self):
+        self.write(["lost+found/1", f"{STAGING}/global/pg_control"])
+        inode = self.data.stat().st_ino
+        self.loop()
+        self.assertEqual(self.copy(), 0)
+        self.assertEqual(self.files(), [*COMPLETE, "lost+found/1"])
+
+        self.postgres.remove_data_directory()
+        self.assertEqual(self.files(), ["lost+found/1"])
+        self.assertEqual(self.data.stat().st_ino, inode)
+
+    def test_the_clone_script_copies_into_the_subdirectory(self):
+        script = f'[ "${{1##*/}}" = {STAGING} ] && {self.program} "$1"'
+        command = [
+            "sh",
+            "-c",
+            script,
+            "/etc/patroni/clone.sh",
+            f"--datadir={self.data}",
+        ]
+        self.assertEqual(self.postgres.cancellable.call(command), 0)
+        self.assertEqual(self.files(), COMPLETE)
+
+    def test_other_data_is_kept(self):
+        damaged = ["base/1"]
+        for names, marker in [(damaged, []), (COMPLETE, [f"{STAGING}/1"])]:
+            self.write(names + marker)
+            self.loop()
+            self.assertEqual(self.files(), names)
+
+    def test_a_running_copy_is_killed_only_if_it_is_from_an_earlier_patroni(self):
+        self.write([f"{STAGING}/1"])
+        command = ["sh", "-c", "echo; read _", f"--pgdata={self.data / STAGING}"]
+        pipe = subprocess.PIPE
+        with subprocess.Popen(command, stdin=pipe, stdout=pipe) as copy:
+            copy.stdout.readline()
+            self.ha._async_executor.busy = True
+            self.loop()
+            self.assertIsNone(copy.poll())
+
+            self.ha._async_executor.busy = False
+            self.loop()
+            self.assertEqual(copy.poll(), -9)
+        self.assertEqual(self.files(), [])
+
+
+if __name__ == "__main__":
+    unittest.main()
