@@ -15,6 +15,9 @@ A copy of the primary, or a removal of the data directory, that is interrupted l
 Patroni neither starts nor replaces. Both therefore keep the subdirectory `_UNFINISHED` in the data
 directory while they run, and the control file is there only while the data is complete. A marker
 outside the directory could outlive its contents; this one makes initdb and a restore refuse it.
+
+Patroni never repeats a failed pg_rewind. Its `remove_data_directory_on_rewind_failure` is no
+remedy: a standby cluster would delete its data because its home was created anew, empty.
 """
 
 import logging
@@ -230,6 +233,57 @@ def _discard_unfinished_in_each_loop(ha_class: Any) -> None:
     ha_class._run_cycle = run_cycle
 
 
+def _is_superseded(rewind: Any, leader: Any, control: "dict[str, str]") -> bool:
+    """Whether `leader` is now a primary of the same database, on a later timeline than `control`."""
+    connect = import_module("patroni.postgresql.connection").get_connection_cursor
+    try:
+        login = rewind._conn_kwargs(
+            leader, rewind._postgresql.config.rewind_credentials
+        )
+        with connect(
+            connect_timeout=3, options="-c statement_timeout=2000", **login
+        ) as cursor:
+            cursor.execute(
+                "SELECT pg_is_in_recovery(), system_identifier, timeline_id"
+                " FROM pg_control_system(), pg_control_checkpoint()"
+            )
+            is_standby, system, timeline = cursor.fetchone()
+
+        own_timeline = max(
+            int(control["Latest checkpoint's TimeLineID"]),
+            int(control["Min recovery ending loc's timeline"]),
+        )
+        # SQL shows the identifier with a sign.
+        is_same = system % 2**64 == int(control["Database system identifier"])
+        return bool(is_same and not is_standby and timeline > own_timeline)
+    except Exception:
+        _logger.exception("cannot compare this server with %s", leader.name)
+        return False
+
+
+def _copy_after_failed_rewind(rewind_class: Any) -> None:
+    original = rewind_class.execute
+
+    def execute(rewind: Any, leader: Any) -> Any:
+        # Read first, because pg_rewind can damage the control file.
+        control = rewind._postgresql.controldata()
+        result = original(rewind, leader)
+        if not rewind.failed:
+            return result
+
+        if _is_superseded(rewind, leader, control):
+            _logger.warning("pg_rewind failed; replacing the data with a new copy")
+            rewind._postgresql.remove_data_directory()
+            rewind.reset_state()
+        else:
+            _logger.error(
+                "pg_rewind failed; keeping the data, which the leader may lack"
+            )
+        return result
+
+    rewind_class.execute = execute
+
+
 class _HaLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
@@ -244,6 +298,7 @@ class _HaLoader(SourceFileLoader):
         _copy_into_subdirectory(postgresql.CancellableSubprocess)
         postgresql.Postgresql.remove_data_directory = _remove_data_directory
         _discard_unfinished_in_each_loop(module.Ha)
+        _copy_after_failed_rewind(module.Rewind)
 
         original = getattr(module.Ha, "_handle_dcs_error", None)
         if original is None:

@@ -155,5 +155,40 @@ class Copy(Server):
         self.assertEqual(self.files(), [])
 
 
+class FailedRewind(Server):
+    def test_data_is_removed_only_if_a_later_primary_has_the_same_database(self):
+        from patroni.postgresql.rewind import Rewind
+
+        self.postgres.is_running = lambda: False
+        self.postgres.controldata = lambda: {
+            "Database system identifier": "7",
+            "Latest checkpoint's TimeLineID": "1",
+            "Min recovery ending loc's timeline": "2",
+        }
+        for is_rewound, response, is_removed in [
+            (False, (False, 7, 3), True),
+            (True, (False, 7, 3), False),
+            (False, (False, 8, 3), False),
+            (False, (False, 7, 2), False),
+            (False, (True, 7, 3), False),
+            (False, OSError("unreachable"), False),
+        ]:
+            self.write(COMPLETE)
+            self.postgres.config.get.return_value = None
+            rewind = Rewind(self.postgres)
+            rewind._archive_ready_wals = rewind._maybe_clean_pg_replslot = Mock()
+            rewind._conn_kwargs = Mock(return_value={})
+            rewind.check_leader_has_run_checkpoint = Mock(return_value=None)
+            rewind.check_leader_is_not_in_recovery = Mock(return_value=True)
+            rewind.pg_rewind = Mock(return_value=is_rewound)
+
+            connect = MagicMock()
+            connect().cursor().__enter__().fetchone.side_effect = [response]
+            with patch("patroni.psycopg.connect", connect):
+                rewind.execute(Mock())
+            self.assertEqual(self.files(), [] if is_removed else COMPLETE, response)
+            self.assertEqual(rewind.failed, not (is_rewound or is_removed), response)
+
+
 if __name__ == "__main__":
     unittest.main()
