@@ -18,6 +18,8 @@ outside the directory could outlive its contents; this one makes initdb and a re
 
 Patroni never repeats a failed pg_rewind. Its `remove_data_directory_on_rewind_failure` is no
 remedy: a standby cluster would delete its data because its home was created anew, empty.
+
+A reload does not reach pg_hba.conf while PostgreSQL starts, and is dropped if it has just died.
 """
 
 import logging
@@ -284,6 +286,43 @@ def _copy_after_failed_rewind(rewind_class: Any) -> None:
     rewind_class.execute = execute
 
 
+def _repeat_incomplete_reload(postgres_class: Any, ha_class: Any) -> None:
+    original_reload = postgres_class.reload_config
+    original_cycle = ha_class._run_cycle
+    postgres_class.is_reload_pending = False
+
+    def reload_config(postgres: Any, config: Any, sighup: bool = False) -> None:
+        is_running = postgres.state == "running"
+        try:
+            if is_running and postgres.is_reload_pending:
+                # Patroni may have stored the new rules, and then sees no difference.
+                postgres.config.replace_pg_hba()
+                postgres.config.replace_pg_ident()
+                sighup = True
+            original_reload(postgres, config, sighup)
+            postgres.is_reload_pending = not is_running
+        except Exception:
+            # Not raised, so that Patroni goes on to load the registry's token.
+            _logger.exception("cannot reload PostgreSQL's configuration")
+            postgres.is_reload_pending = True
+
+    def run_cycle(ha: Any) -> Any:
+        result = original_cycle(ha)
+        postgres = ha.state_handler
+        if (
+            postgres.is_reload_pending
+            and postgres.state == "running"
+            and not ha._async_executor.busy
+            and postgres.pg_isready() == "running"
+        ):
+            _logger.info("repeating a reload that PostgreSQL was not ready for")
+            ha.patroni.sighup_handler()
+        return result
+
+    postgres_class.reload_config = reload_config
+    ha_class._run_cycle = run_cycle
+
+
 class _HaLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
@@ -299,6 +338,7 @@ class _HaLoader(SourceFileLoader):
         postgresql.Postgresql.remove_data_directory = _remove_data_directory
         _discard_unfinished_in_each_loop(module.Ha)
         _copy_after_failed_rewind(module.Rewind)
+        _repeat_incomplete_reload(postgresql.Postgresql, module.Ha)
 
         original = getattr(module.Ha, "_handle_dcs_error", None)
         if original is None:

@@ -190,5 +190,30 @@ class FailedRewind(Server):
             self.assertEqual(rewind.failed, not (is_rewound or is_removed), response)
 
 
+class Reload(Server):
+    def test_a_reload_is_repeated_once_the_server_is_ready(self):
+        postgres = self.postgres
+        postgres.retry = postgres._is_leader_retry = Mock()
+        config = {"retry_timeout": 6}
+        for state, error in [("starting", None), ("running", OSError("it has died"))]:
+            hang_up = self.ha.patroni.sighup_handler = Mock()
+            postgres.config = Mock()
+            postgres.config.reload_config.side_effect = [error, None]
+            postgres.pg_isready = lambda: "not responding"
+            postgres.set_state(state)
+            postgres.reload_config(config, True)
+            self.loop()
+            hang_up.assert_not_called()
+
+            postgres.pg_isready = lambda: "running"
+            postgres.set_state("running")
+            self.loop()
+            postgres.reload_config(config)
+            postgres.config.replace_pg_hba.assert_called_once()
+            postgres.config.reload_config.assert_called_with(config, True)
+            self.loop()
+            hang_up.assert_called_once()
+
+
 if __name__ == "__main__":
     unittest.main()
