@@ -20,6 +20,7 @@ use crate::config::{self, Config};
 use crate::exit::Failure;
 
 const RESTART: &str = include_str!("restart.conf");
+const EARLY_RELOAD: &str = include_str!("early-reload.conf");
 const APPLICATIONS: &str = include_str!("applications.conf");
 const CLOCK: &str = include_str!("sitecustomize.py");
 const CLOCK_DROP_IN: &str = include_str!("clock.conf");
@@ -129,6 +130,9 @@ impl<'a> Draft<'a> {
             self.role.files.insert(format!("{}.d/{RESTART_DROP_IN}", unit.name), RESTART.into());
             self.role.files.insert(format!("{}.d/00-clock.conf", unit.name), CLOCK_DROP_IN.into());
             self.role.files.insert(CLOCK_MODULE.into(), CLOCK.into());
+        }
+        for unit in self.role.units.iter().filter(|unit| matches!(unit.purpose, Purpose::Seawall)) {
+            self.role.files.insert(format!("{}.d/{RESTART_DROP_IN}", unit.name), EARLY_RELOAD.into());
         }
 
         let kind = self.role.kind;

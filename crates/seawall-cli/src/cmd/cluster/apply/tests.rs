@@ -308,6 +308,19 @@ fn patroni_recovers_from_interrupted_work() {
 }
 
 #[test]
+fn a_unit_that_an_early_reload_ends_starts_again() {
+    let host = Cluster::with_backups().first_host();
+    for (role, unit) in host.roles.iter().zip(["seawall", "patroni"]) {
+        let path = format!("/etc/systemd/system/{unit}.service.d/00-restart.conf");
+        assert!(str::from_utf8(&role.files[&path]).unwrap().contains("\nRestartForceExitStatus=SIGHUP\n"));
+
+        let mut found = installed(&host);
+        found.digests.remove(&path);
+        assert_eq!(actions(&host, &found), "", "the drop-in needs no restart");
+    }
+}
+
+#[test]
 fn a_file_affects_only_the_keys_with_its_whole_name() {
     let cluster = Cluster::with_backups();
     cluster.write("s3-ca.pem", "");
