@@ -144,7 +144,7 @@ impl Servers {
             locations.push(location);
         }
         if let Some((map, later)) = known.as_ref().filter(|(_, known)| known.generation > layout.generation) {
-            self.accept_lost_cutover(options, set, (map, later), (survey, layout))?;
+            self.accept_lost_cutover(options, set, (map, later), (survey, layout), &shards)?;
         }
         let (text, previous) = (layout.to_string(), stored.and_then(|map| map.resharded));
         let revision = previous.map_or(1, |previous| previous.revision + u32::from(previous.layout != text));
@@ -156,32 +156,44 @@ impl Servers {
 
     /// The map knows a cutover that no shard does. If the databases that it names are configured, a failover or a
     /// restore has lost that cutover, and the shards from before it continue in a new history. Otherwise the
-    /// configuration leads to an old copy.
+    /// configuration leads to an old copy. `current` has an entry for each shard of `layout`.
+    ///
+    /// Each region has its own map, so a former home may get here long after another region has started that history.
     fn accept_lost_cutover(
         &self,
         options: &Options,
         set: &str,
         (map, later): (&ShardMap, &Layout),
         (survey, layout): (&Survey, &Layout),
+        current: &[Entry],
     ) -> Result<(), OpenError> {
-        for (entry, Entry { database, .. }) in later.entries.iter().zip(&map.shards) {
-            if layout.get(entry.id).is_none()
-                && !self.all.iter().any(|server| server.to_string() == *database)
-            {
+        let mut lost_epoch = Epoch(0);
+        for (entry, Entry { database, epoch }) in later.entries.iter().zip(&map.shards) {
+            if layout.get(entry.id).is_some() {
+                continue;
+            }
+            if !self.all.iter().any(|server| server.to_string() == *database) {
                 return Err(OpenError::Missing {
                     shard: entry.id.schema_name(set),
                     database: database.clone(),
                 });
             }
+            lost_epoch = lost_epoch.max(*epoch);
         }
         tracing::warn!(
             target: "seawall_store::shard_map",
             set,
             "the database has lost the last cutover and the commits after it"
         );
-        // Unique, and the same for every process that gets here.
+
+        // Unique, because a switchover's number is at least its time, and the same for every process that gets here.
         let history = later.entries.iter().map(|entry| entry.switch).fold(1, i64::max).to_string();
-        for entry in layout.entries.iter().filter(|entry| later.get(entry.id).is_none()) {
+        for (entry, shard) in layout.entries.iter().zip(current) {
+            // Successors start at no less than their source's epoch, so a higher one is that of a history that began
+            // after the loss. Replacing it would restart the systems that use it, and invalidate its fork entry.
+            if later.get(entry.id).is_some() || shard.epoch > lost_epoch {
+                continue;
+            }
             survey
                 .get(entry.id)?
                 .location

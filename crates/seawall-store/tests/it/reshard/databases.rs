@@ -1,6 +1,7 @@
 //! Resharding across PostgreSQL databases, and through failovers.
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use seawall_store::moving::ShardState::Active;
 use seawall_store::moving::{MoveError, Plan};
@@ -118,9 +119,8 @@ fn split_resumes_after_a_failover() {
     site.check(2);
 }
 
-#[test]
-fn failover_that_loses_the_cutover_returns_to_the_parent_in_a_new_history() {
-    needs!(POSTGRES);
+/// Splits the only shard, lets the shard map record that, and promotes a standby that lacks the cutover.
+fn lose_cutover() -> (Site, [Cluster; 2]) {
     let (mut primary, mut standby) = pair();
     let site = Site::new(&[&multi_host_url(&[&primary, &standby])], 1);
     let job = site.job(SPLIT);
@@ -132,10 +132,63 @@ fn failover_that_loses_the_cutover_returns_to_the_parent_in_a_new_history() {
     block_on(primary.crash()).unwrap();
     block_on(standby.start()).unwrap();
     standby.promote();
+    (site, [primary, standby])
+}
+
+#[test]
+fn failover_that_loses_the_cutover_returns_to_the_parent_in_a_new_history() {
+    needs!(POSTGRES);
+    let (site, _servers) = lose_cutover();
     let history = site.check(1).get(0).history();
     assert!(history > 0);
-    job.run(keep_going).unwrap();
+    site.job(SPLIT).run(keep_going).unwrap();
     assert_eq!(site.check(2).get(1).history(), history);
+}
+
+#[test]
+fn former_home_keeps_the_history_that_began_after_its_lost_cutover() {
+    needs!(POSTGRES);
+    let (mut site, _servers) = lose_cutover();
+    let east_registry = std::mem::take(&mut site.registry);
+    let west = site.check(1);
+    let fork = block_on(west.get(0).fork()).unwrap();
+    assert_eq!(fork.map(|fork| fork.previous), Some(0));
+
+    site.registry = east_registry;
+    let east = site.check(1);
+    assert_eq!(east.get(0).history(), west.get(0).history());
+    assert_eq!(block_on(east.get(0).fork()).unwrap(), fork);
+    assert!(site.has_all_writes(&west));
+    assert_eq!(west.outdated(), None);
+
+    let map = site.registry.maps()("test", None, Duration::ZERO).unwrap().unwrap();
+    assert_eq!(serde_json::to_value(map).unwrap()["resharded"]["generation"], 0);
+}
+
+#[test]
+fn each_cutover_whose_loss_only_the_map_shows_starts_another_history() {
+    // The server keeps its lineage, so its admission starts no history.
+    const UNDO_CUTOVER: &str = "DROP SCHEMA test_0_g1, test_1_g1 CASCADE;
+        ALTER TABLE moved_sw_shard RENAME TO sw_shard;
+        DELETE FROM sw_meta WHERE name IN ('retired', 'previous', 'layout', 'switch');
+        UPDATE sw_meta SET value = '1' WHERE name = 'format'";
+    needs!(POSTGRES);
+    let server = fast_server();
+    let site = Site::new(&[&database(&server, "a")], 1);
+    // As after a failover before the split.
+    site.sql("0", "UPDATE sw_shard SET epoch = 1700000000000");
+
+    let mut histories = vec![0];
+    for _ in 0..2 {
+        site.job(SPLIT).run(keep_going).unwrap();
+        site.check(2);
+        site.sql("0", UNDO_CUTOVER);
+
+        let history = site.check(1).get(0).history();
+        assert!(!histories.contains(&history), "{history} repeats one of {histories:?}");
+        assert_eq!(site.check(1).get(0).history(), history);
+        histories.push(history);
+    }
 }
 
 #[test]
