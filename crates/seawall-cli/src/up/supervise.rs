@@ -162,6 +162,8 @@ struct Incarnation {
     set: Option<ShardSet>,
     /// The database has lost commits, which may have deleted files.
     may_lack_files: bool,
+    /// The histories of the shards that were opened last; empty before the first opening.
+    histories: Vec<u64>,
     follows_cutover: bool,
 }
 
@@ -190,17 +192,20 @@ impl Supervisor {
         let (mut has_started, mut starts) = (false, 0);
         let mut start_retries = 0;
         let mut may_lack_files = false;
+        let mut histories = Vec::new();
         let mut follows_cutover = false;
         loop {
             let runtime = match self.runtime() {
                 Ok(runtime) => runtime,
                 Err(e) => return Event::StartFailed(self.system, format!("cannot start a runtime: {e}")),
             };
-            let mut incarnation = Incarnation { number: starts, set: None, may_lack_files, follows_cutover };
+            let mut incarnation =
+                Incarnation { number: starts, set: None, may_lack_files, histories, follows_cutover };
             starts += 1;
             let exit = self.run_once(&runtime, &mut incarnation, &mut restart, &mut has_started);
             may_lack_files = incarnation.may_lack_files
                 || matches!(exit, Exit::Outdated { reason: Outdated::Diverged, .. });
+            histories = incarnation.histories;
             follows_cutover = matches!(exit, Exit::Outdated { reason: Outdated::Resharded, .. });
             let limit = exit.shutdown_limit();
             let relaying = match exit {
@@ -375,14 +380,19 @@ impl Supervisor {
         incarnation: &mut Incarnation,
         has_started: &mut bool,
     ) -> Result<Running, Fault> {
-        let Incarnation { set, may_lack_files, follows_cutover, .. } = incarnation;
+        let Incarnation { set, may_lack_files, histories, follows_cutover, .. } = incarnation;
         let files = self.shared.storage.for_system(self.system);
         let store = SystemStore::of(self.system, &self.live_config.borrow(), files);
         if let Some(store) = &store {
             // Start-up is reported as complete, or a service manager would kill the process and its registry.
             let report =
                 async |endpoint| drop(self.events.send(Event::Started(self.system, vec![endpoint])).await);
-            *set = Some(store.wait_until_open(&host, *follows_cutover, report).await?);
+            let opened = store.wait_until_open(&host, *follows_cutover, report).await?;
+
+            // If the database has lost a cutover, the old shards are gone, and look replaced instead of diverged.
+            let previous = std::mem::replace(histories, opened.topology().histories().to_vec());
+            *may_lack_files |= has_new_history(&previous, histories);
+            *set = Some(opened);
             if std::mem::take(may_lack_files) {
                 store.restore_files().await;
             }
@@ -479,5 +489,26 @@ async fn until_outdated(set: Option<&ShardSet>) -> Outdated {
     match set {
         Some(set) => set.until_outdated().await,
         None => std::future::pending().await,
+    }
+}
+
+/// A split or a rebalance passes each history on. The rollback of a split starts a new one, and cannot be told from
+/// a lost cutover here.
+fn has_new_history(previous: &[u64], current: &[u64]) -> bool {
+    !previous.is_empty() && current.iter().any(|history| !previous.contains(history))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_history_that_the_previous_shards_lacked_is_new() {
+        assert!(!has_new_history(&[], &[7]), "first start");
+        assert!(!has_new_history(&[7, 0], &[7, 0]), "restart");
+        assert!(!has_new_history(&[7, 0], &[7, 0, 7]), "split");
+        assert!(has_new_history(&[0, 0], &[7]), "lost cutover");
+        assert!(has_new_history(&[7, 0, 7], &[8, 0]), "lost cutover of one shard");
+        assert!(has_new_history(&[7], &[8, 9]), "lost rollback");
     }
 }

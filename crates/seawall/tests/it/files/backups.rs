@@ -239,4 +239,13 @@ fn two_hosts_on_postgresql_share_one_backup_that_refills_a_lost_store() {
                        ON CONFLICT (name) DO UPDATE SET value = '7'";
     database.psql(new_history.as_bytes()).unwrap();
     eventually("the file comes back without a restart", || deleted.exists());
+
+    // Like a lost cutover, a rollback takes the shards away and continues their parent in a new history.
+    stdout_of(&hosts[1].run(&["store", "split", "chat"]));
+    eventually("both hosts use the new shards", || {
+        [&first, &second].into_iter().all(|chat| channel.send(chat)["id"].is_string())
+    });
+    fs::remove_file(&deleted).unwrap();
+    stdout_of(&hosts[1].run(&["store", "split", "chat", "--rollback"]));
+    eventually("the file comes back on the parent shard", || deleted.exists());
 }
