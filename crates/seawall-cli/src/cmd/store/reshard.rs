@@ -231,8 +231,9 @@ fn run(
         (shards, done, hint)
     };
     bar.finish_and_clear();
-    let hint =
-        if is_idle { "There was no split or rebalance under way; check --data and --config." } else { hint };
+    let idle_hint = "There was no split or rebalance under way; check --data and --config. \
+                     A database failover may have lost it: see `seawall store shards`.";
+    let hint = if is_idle { idle_hint } else { hint };
     print_reports(&shards.map_err(|error| failed(&error))?, outcome, hint, step.json)?;
     if let Some(time) = step.soak {
         bar.reset();
