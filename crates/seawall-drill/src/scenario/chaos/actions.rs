@@ -137,11 +137,12 @@ fn move_and_return(site: &Site<'_>) -> Vec<Step> {
 }
 
 fn reshard(site: &Site<'_>, command: &str, ending: &[&str]) -> Vec<Step> {
-    let with_flag = |flag: &&str| {
+    let with_flag = |flag: &str, with_regions: fn(String) -> Step| {
         let script = format!("{AS_SEAWALL} store {command} {flag}");
-        if site.topology.has_regions() { Step::OnPrimary(script) } else { on(&site.members()[0], script) }
+        if site.topology.has_regions() { with_regions(script) } else { on(&site.members()[0], script) }
     };
-    [with_flag(&""), TRIAL].into_iter().chain(ending.iter().map(with_flag)).collect()
+    let ending = ending.iter().map(|flag| with_flag(flag, Step::EndSplit));
+    [with_flag("", Step::OnPrimary), TRIAL].into_iter().chain(ending).collect()
 }
 
 fn rotate(site: &Site<'_>, secret: Secret) -> Vec<Step> {

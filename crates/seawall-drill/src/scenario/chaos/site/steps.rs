@@ -1,18 +1,24 @@
-//! Carries out the steps of an action. After a failure, the administrator continues with the step that failed.
+//! Carries out the steps of an action. After a failure, the administrator continues with the step that failed,
+//! unless a failover has lost an earlier step of a split.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use seawall_policy::{Mono, Rng};
+use seawall_rig::hosts::RigError;
 
 use super::commands::append;
 use super::{REGIONS, Site, blocking};
 use crate::scenario::chaos::record::Span;
 use crate::scenario::chaos::schedule::Selector;
 use crate::scenario::{DrillError, RunContext};
+
+/// How `--rollback` and `--complete` refuse after a lost cutover, and `--cancel` after a lost rollback.
+const LOST_STEP_REFUSALS: [&str; 3] =
+    ["nothing to roll back", "has copies that were not switched to", "has already switched"];
 
 pub(in crate::scenario::chaos) enum Step {
     /// A command line of `seawall`, for the cluster's directory.
@@ -22,6 +28,8 @@ pub(in crate::scenario::chaos) enum Step {
     /// A script for these hosts at once.
     On(Vec<String>, String),
     OnPrimary(String),
+    /// Like `OnPrimary`, for the steps after a split's cutover, which a failover between regions may have lost.
+    EndSplit(String),
     /// Gives the clients these members and the current CA.
     Publish(Vec<String>),
     Provision(String),
@@ -39,9 +47,23 @@ pub(in crate::scenario::chaos) enum Step {
     WaitForStatus,
 }
 
+impl Step {
+    /// Whether the action must start again from its first step after this one has failed with `error`.
+    fn must_start_over(&self, error: &DrillError) -> bool {
+        let DrillError::Rig(RigError::Failed { stderr, .. }) = error else { return false };
+        matches!(self, Step::EndSplit(_)) && LOST_STEP_REFUSALS.iter().any(|refusal| stderr.contains(refusal))
+    }
+}
+
+/// An action that has failed.
+struct Unfinished {
+    steps: Vec<Step>,
+    /// The index of the step at which it continues.
+    next: usize,
+}
+
 pub(super) struct Progress {
-    /// The steps that are left of each action that has failed.
-    unfinished: BTreeMap<String, VecDeque<Step>>,
+    unfinished: BTreeMap<String, Unfinished>,
     /// What `cluster apply` installs.
     binary: PathBuf,
     backup_began: Mono,
@@ -69,16 +91,16 @@ impl Site<'_> {
         plan: impl Future<Output = Result<Vec<Step>, DrillError>>,
     ) -> Result<(), DrillError> {
         let unfinished = self.progress.borrow_mut().unfinished.remove(&name);
-        let mut steps = match unfinished {
-            Some(steps) => steps,
-            None => plan.await?.into(),
+        let Unfinished { steps, next } = match unfinished {
+            Some(unfinished) => unfinished,
+            None => Unfinished { steps: plan.await?, next: 0 },
         };
-        while let Some(step) = steps.front() {
-            if let Err(error) = self.take(step).await {
-                self.progress.borrow_mut().unfinished.insert(name, steps);
+        for index in next..steps.len() {
+            if let Err(error) = self.take(&steps[index]).await {
+                let next = if steps[index].must_start_over(&error) { 0 } else { index };
+                self.progress.borrow_mut().unfinished.insert(name, Unfinished { steps, next });
                 return Err(error);
             }
-            steps.pop_front();
         }
         Ok(())
     }
@@ -88,7 +110,7 @@ impl Site<'_> {
             Step::Seawall(line) => drop(self.seawall(&Vec::from_iter(line.split(' '))).await?),
             Step::Apply(flags) => self.apply(flags).await?,
             Step::On(hosts, script) => on_each(hosts, |name| self.ssh(name, script)).await?,
-            Step::OnPrimary(script) => {
+            Step::OnPrimary(script) | Step::EndSplit(script) => {
                 on_each(&self.resolve(Selector::Primary).await?, |name| self.ssh(name, script)).await?
             }
             Step::Publish(members) => self.publish(members)?,
@@ -169,4 +191,33 @@ where
     F: Future<Output = Result<T, DrillError>>,
 {
     join_all(hosts.iter().map(work)).await.into_iter().try_for_each(|outcome| outcome.map(drop))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::ExitStatus;
+
+    use super::*;
+
+    fn failure(stderr: &str) -> DrillError {
+        let command = "ssh".to_owned();
+        RigError::Failed { command, status: ExitStatus::default(), stderr: stderr.to_owned() }.into()
+    }
+
+    #[test]
+    fn split_starts_over_only_with_regions_and_after_a_lost_step() {
+        let with_regions = Step::EndSplit(String::new());
+        let without_regions = Step::On(Vec::new(), String::new());
+        for refusal in [
+            "nothing to roll back: there was no cutover, or it was completed",
+            "chat has copies that were not switched to; run the command without --complete first, or with --cancel",
+            "chat has already switched; undo that with --rollback, or make it final with --complete",
+        ] {
+            assert!(with_regions.must_start_over(&failure(refusal)), "{refusal}");
+            assert!(!without_regions.must_start_over(&failure(refusal)), "{refusal}");
+        }
+
+        assert!(!with_regions.must_start_over(&failure("connection refused")));
+        assert!(!with_regions.must_start_over(&DrillError::Interrupted));
+    }
 }
