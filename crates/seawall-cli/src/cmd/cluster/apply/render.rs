@@ -126,9 +126,11 @@ impl<'a> Draft<'a> {
     }
 
     fn finish(mut self) -> Role {
-        for unit in self.role.units.iter().filter(|unit| matches!(unit.purpose, Purpose::Patroni(_))) {
-            self.role.files.insert(format!("{}.d/{RESTART_DROP_IN}", unit.name), RESTART.into());
-            self.role.files.insert(format!("{}.d/00-clock.conf", unit.name), CLOCK_DROP_IN.into());
+        for Server { unit, data_dir, .. } in &self.role.servers {
+            let variable = format!("SEAWALL_PATRONI_STATE={data_dir}/patroni.dynamic.json");
+            let restart = RESTART.replace("{environment}", &format!("{:?}", variable.replace('%', "%%")));
+            self.role.files.insert(format!("{unit}.d/{RESTART_DROP_IN}"), restart.into());
+            self.role.files.insert(format!("{unit}.d/00-clock.conf"), CLOCK_DROP_IN.into());
             self.role.files.insert(CLOCK_MODULE.into(), CLOCK.into());
         }
         for unit in self.role.units.iter().filter(|unit| matches!(unit.purpose, Purpose::Seawall)) {

@@ -308,6 +308,30 @@ fn patroni_recovers_from_interrupted_work() {
 }
 
 #[test]
+fn postgresql_is_killed_after_a_crash_of_patroni_unless_it_is_paused() {
+    let host = Cluster::with_backups().first_host();
+    let drop_in = &host.roles[1].files["/etc/systemd/system/patroni.service.d/00-restart.conf"];
+    let drop_in = str::from_utf8(drop_in).unwrap();
+    assert!(drop_in.contains("=\"SEAWALL_PATRONI_STATE=/var/lib/postgresql/seawall/patroni.dynamic.json\"\n"));
+    let line = drop_in.lines().find(|line| line.starts_with("ExecStopPost=")).unwrap();
+    let script = line.split('\'').nth(1).unwrap().replace("$$", "$").replace("systemctl", "echo");
+
+    let state = tempfile::NamedTempFile::new().unwrap();
+    for (status, config, is_killed) in [
+        ("KILL", r#"{"pause": false}"#, true),
+        ("1", "", true),
+        ("0", "{}", false),
+        ("", "{}", false),
+        ("KILL", r#"{"ttl": 20, "pause": true}"#, false),
+    ] {
+        fs::write(&state, config).unwrap();
+        let mut shell = seawall_testkit::needs::command("/bin/sh");
+        shell.args(["-c", &script]).env("EXIT_STATUS", status).env("SEAWALL_PATRONI_STATE", state.path());
+        assert_eq!(shell.output().unwrap().stdout.starts_with(b"kill"), is_killed, "{status} {config}");
+    }
+}
+
+#[test]
 fn a_unit_that_an_early_reload_ends_starts_again() {
     let host = Cluster::with_backups().first_host();
     for (role, unit) in host.roles.iter().zip(["seawall", "patroni"]) {

@@ -50,7 +50,7 @@ pub(super) async fn check(config: &Path) -> Result<Verdict, Failure> {
         Failure::Failed(format!("{scope} is not a cluster of one of two regions in {}", topology::FILE))
     })?;
 
-    // Then the region was not down, or has passed the gate. A primary whose Patroni crashed must get it back at once.
+    // Then the region was not down, or has passed the gate. A primary without its Patroni must get it back at once.
     if has_running_server(own, database.port).await {
         return Ok(Verdict::Start);
     }

@@ -1,6 +1,7 @@
 """Tests sitecustomize.py against Patroni's own classes, with a stub for pg_basebackup."""
 
 import os
+import resource
 import subprocess
 import sys
 import tempfile
@@ -213,6 +214,59 @@ class Reload(Server):
             postgres.config.reload_config.assert_called_with(config, True)
             self.loop()
             hang_up.assert_called_once()
+
+
+class Settings(Server):
+    def setUp(self):
+        super().setUp()
+        from patroni.postgresql.config import ConfigHandler
+
+        self.write(["postgresql.base.conf"])
+        server = Mock(
+            data_dir=str(self.data),
+            _data_dir=str(self.data),
+            major_version=150000,
+            scope="db",
+            state="stopped",
+            role="master",
+            enforce_hot_standby_feedback=False,
+        )
+        server.bootstrap.running_custom_bootstrap = False
+        server.synchronous_standby_names.return_value = "b"
+        self.config = ConfigHandler(
+            server,
+            {
+                "listen": "127.0.0.1:5432",
+                "authentication": {},
+                "parameters": {"wal_level": "replica"},
+                "synchronous_mode": True,
+            },
+        )
+        server.state = "running"
+
+    def names(self):
+        lines = (self.data / "postgresql.conf").read_text().splitlines()
+        return [it.split("'")[1] for it in lines if it.startswith("synchronous_s")]
+
+    def test_a_running_primary_keeps_its_synchronous_standby(self):
+        self.config.write_postgresql_conf()
+        self.assertEqual(self.names(), ["b"])
+        self.config.set_synchronous_standby_names(None)
+        self.assertEqual(self.names(), [])
+
+    def test_a_failed_write_keeps_the_file_and_is_repeated(self):
+        self.config.write_postgresql_conf()
+        limit = resource.getrlimit(resource.RLIMIT_FSIZE)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (0, limit[1]))
+        try:
+            with self.assertRaises(OSError):
+                self.config.set_synchronous_standby_names("c")
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, limit)
+        self.assertEqual(self.names(), ["b"])
+
+        self.config.set_synchronous_standby_names("c")
+        self.assertEqual(self.names(), ["c"])
 
 
 if __name__ == "__main__":
