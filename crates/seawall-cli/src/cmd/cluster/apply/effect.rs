@@ -4,7 +4,7 @@ use seawall_deploy::authority::CA_CERTIFICATE;
 use seawall_deploy::{host, patroni};
 
 use super::difference::{Change, Line};
-use super::role::{CLOCK_MODULE, GATE_DROP_IN, Purpose, RESTART_DROP_IN, Role, UNIT_DIR, Unit};
+use super::role::{GATE_DROP_IN, PATRONI_MODULES, Purpose, RESTART_DROP_IN, Role, UNIT_DIR, Unit};
 use crate::config::compare::reload_suffices;
 
 const RELOADED: [&str; 11] = [
@@ -57,7 +57,9 @@ pub(super) fn of(change: &Change<'_>, unit: &Unit, role: &Role) -> Option<Action
             keys.iter().map(|key| reload_if(reload_suffices(key))).max()
         }
         Purpose::Patroni(config) if change.path == config => by_line(change, patroni_reloads),
-        Purpose::Patroni(_) if ["env.conf", CLOCK_MODULE].contains(&name) => Some(Action::Restart),
+        Purpose::Patroni(_) if name == "env.conf" || PATRONI_MODULES.iter().any(|(it, _)| *it == name) => {
+            Some(Action::Restart)
+        }
         Purpose::Patroni(_) => (name == patroni::CERTIFICATE).then_some(Action::Reload),
         Purpose::Backup { config, .. } => {
             (change.path == config || !keys_naming(name, role, config).is_empty()).then_some(Action::Restart)

@@ -9,7 +9,7 @@ use seawall_operator::regions::topology::{self, Topology};
 use toml::Table;
 
 use super::role::{
-    CLOCK_MODULE, DIRECTORIES_DROP_IN, Files, GATE_DROP_IN, Host, Kind, Purpose, RESTART_DROP_IN, Role,
+    DIRECTORIES_DROP_IN, Files, GATE_DROP_IN, Host, Kind, PATRONI_MODULES, Purpose, RESTART_DROP_IN, Role,
     Server, Unit,
 };
 use super::settings::{self, Settings};
@@ -22,7 +22,6 @@ use crate::exit::Failure;
 const RESTART: &str = include_str!("restart.conf");
 const EARLY_RELOAD: &str = include_str!("early-reload.conf");
 const APPLICATIONS: &str = include_str!("applications.conf");
-const CLOCK: &str = include_str!("sitecustomize.py");
 const CLOCK_DROP_IN: &str = include_str!("clock.conf");
 const BACKUP_UNIT: &str = include_str!("seawall-backup.service");
 /// PostgreSQL's own settings follow from these.
@@ -131,7 +130,7 @@ impl<'a> Draft<'a> {
             let restart = RESTART.replace("{environment}", &format!("{:?}", variable.replace('%', "%%")));
             self.role.files.insert(format!("{unit}.d/{RESTART_DROP_IN}"), restart.into());
             self.role.files.insert(format!("{unit}.d/00-clock.conf"), CLOCK_DROP_IN.into());
-            self.role.files.insert(CLOCK_MODULE.into(), CLOCK.into());
+            self.role.files.extend(PATRONI_MODULES.map(|(name, text)| (name.into(), text.into())));
         }
         for unit in self.role.units.iter().filter(|unit| matches!(unit.purpose, Purpose::Seawall)) {
             self.role.files.insert(format!("{}.d/{RESTART_DROP_IN}", unit.name), EARLY_RELOAD.into());

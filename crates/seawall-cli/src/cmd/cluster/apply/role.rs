@@ -12,8 +12,12 @@ pub(super) const DIRECTORIES_DROP_IN: &str = "seawall.service.d/directories.conf
 pub(super) const RESTART_DROP_IN: &str = "00-restart.conf";
 /// Starts Patroni through `seawall cluster gate`. One that runs needs no restart.
 pub(super) const GATE_DROP_IN: &str = "00-gate.conf";
-/// Python loads it when Patroni starts.
-pub(super) const CLOCK_MODULE: &str = "sitecustomize.py";
+/// Their names and contents. Python loads the first when Patroni starts, and that imports the others.
+pub(super) const PATRONI_MODULES: [(&str, &str); 3] = [
+    ("sitecustomize.py", include_str!("sitecustomize.py")),
+    ("seawall_copies.py", include_str!("seawall_copies.py")),
+    ("seawall_settings.py", include_str!("seawall_settings.py")),
+];
 
 /// Contents by name or path.
 pub(super) type Files = BTreeMap<String, Vec<u8>>;

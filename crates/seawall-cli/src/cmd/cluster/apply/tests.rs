@@ -235,22 +235,25 @@ for name in ['patroni.ha', 'logging']:
     assert_eq!(output.stdout, b"True\nFalse\n", "{output:?}");
 }
 
+/// Debian's interpreter, which has Patroni's modules, with the environment of Patroni's unit.
+fn python_of_patroni() -> std::process::Command {
+    let mut python = seawall_testkit::needs::command("/usr/bin/python3");
+    python.arg("-B").env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/src/cmd/cluster/apply"));
+    python
+}
+
 #[test]
 fn a_stopping_primary_does_not_claim_to_lead() {
     seawall_testkit::needs!(PATRONI);
     let script = "
-import sys
 from unittest.mock import Mock
-exec(sys.argv[1], {})
 from patroni.ha import Ha
 for state in ['running', 'stopping']:
     ha = Mock(is_paused=lambda: False)
     ha.state_handler.state = state
     Ha._handle_dcs_error(ha)
     print(ha.check_failsafe_topology.called)";
-    // Debian's interpreter, which has Patroni's modules.
-    let mut python = seawall_testkit::needs::command("/usr/bin/python3");
-    let output = python.args(["-c", script, include_str!("sitecustomize.py")]).output().unwrap();
+    let output = python_of_patroni().args(["-c", script]).output().unwrap();
     assert_eq!(output.stdout, b"True\nFalse\n", "{output:?}");
 }
 
@@ -258,9 +261,7 @@ for state in ['running', 'stopping']:
 fn a_demoted_primary_hands_over_or_starts_again_once_no_commit_can_be_lost() {
     seawall_testkit::needs!(PATRONI);
     let script = "
-import sys
 from unittest.mock import Mock
-exec(sys.argv[1], {})
 from patroni.ha import Ha
 for state, is_synchronous, has_lock in [
     ('shut down', True, True), ('in production', True, True),
@@ -271,8 +272,7 @@ for state, is_synchronous, has_lock in [
     ha.state_handler = Mock(state='stopping', controldata=lambda: {'Database cluster state': state})
     Ha.handle_long_action_in_progress(ha)
     print(ha.release_leader_key_voluntarily.called, ha.state_handler.is_running().signal_kill.called)";
-    let mut python = seawall_testkit::needs::command("/usr/bin/python3");
-    let output = python.args(["-c", script, include_str!("sitecustomize.py")]).output().unwrap();
+    let output = python_of_patroni().args(["-c", script]).output().unwrap();
     assert_eq!(
         output.stdout, b"True False\nFalse False\nFalse True\nFalse False\nFalse False\n",
         "{output:?}"
@@ -283,9 +283,7 @@ for state, is_synchronous, has_lock in [
 fn standbys_honour_a_failsafe_claim_until_its_sender_steps_down() {
     seawall_testkit::needs!(PATRONI);
     let script = "
-import sys
 from unittest.mock import Mock
-exec(sys.argv[1], {})
 from patroni.dcs import Cluster, Member
 from patroni.ha import Failsafe
 failsafe = Failsafe(Mock(ttl=3600))
@@ -294,8 +292,7 @@ for name, role in [('b', 'replica'), ('a', 'master'), ('a', 'demoted'), ('a', 'r
     cluster = Cluster.empty()
     cluster.members.append(Member(0, name, None, {'role': role}))
     print(failsafe.update_cluster(cluster).leader_name)";
-    let mut python = seawall_testkit::needs::command("/usr/bin/python3");
-    let output = python.args(["-c", script, include_str!("sitecustomize.py")]).output().unwrap();
+    let output = python_of_patroni().args(["-c", script]).output().unwrap();
     assert_eq!(output.stdout, b"a\na\nNone\nNone\n", "{output:?}");
 }
 
@@ -303,7 +300,7 @@ for name, role in [('b', 'replica'), ('a', 'master'), ('a', 'demoted'), ('a', 'r
 fn patroni_recovers_from_interrupted_work() {
     seawall_testkit::needs!(PATRONI);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cmd/cluster/apply/tests/patroni_fixes.py");
-    let output = seawall_testkit::needs::command("/usr/bin/python3").args(["-B", tests]).output().unwrap();
+    let output = python_of_patroni().arg(tests).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -312,7 +309,9 @@ fn postgresql_is_killed_after_a_crash_of_patroni_unless_it_is_paused() {
     let host = Cluster::with_backups().first_host();
     let drop_in = &host.roles[1].files["/etc/systemd/system/patroni.service.d/00-restart.conf"];
     let drop_in = str::from_utf8(drop_in).unwrap();
-    assert!(drop_in.contains("=\"SEAWALL_PATRONI_STATE=/var/lib/postgresql/seawall/patroni.dynamic.json\"\n"));
+    assert!(
+        drop_in.contains("=\"SEAWALL_PATRONI_STATE=/var/lib/postgresql/seawall/patroni.dynamic.json\"\n")
+    );
     let line = drop_in.lines().find(|line| line.starts_with("ExecStopPost=")).unwrap();
     let script = line.split('\'').nth(1).unwrap().replace("$$", "$").replace("systemctl", "echo");
 

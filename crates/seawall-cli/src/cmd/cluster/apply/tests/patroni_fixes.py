@@ -1,4 +1,4 @@
-"""Tests sitecustomize.py against Patroni's own classes, with a stub for pg_basebackup."""
+"""Tests Patroni's own classes, with the parent directory in PYTHONPATH and a stub for pg_basebackup."""
 
 import os
 import resource
@@ -8,9 +8,6 @@ import tempfile
 import unittest
 from pathlib import Path
 from unittest.mock import MagicMock, Mock, patch
-
-# Its functions need their globals, which `runpy` would clear.
-exec((Path(__file__).parents[1] / "sitecustomize.py").read_text(), {})  # noqa: S102
 
 STAGING = "seawall-unfinished"
 COMPLETE = ["PG_VERSION", "base/1", "global/pg_control"]
