@@ -26,6 +26,8 @@ pub const VALIDITY: Duration = Duration::from_millis(2_900);
 pub const RENEW: Duration = Duration::from_secs(1);
 /// How often the row is polled while no live holder is known, or after an error.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// For this long after a renewal, every stall of the store restarts the wait. With [`TTL`], that makes 10 s.
+const SLOW_RENEWAL_MAX: Duration = Duration::from_secs(7);
 
 /// The columns of the lease row that the decision uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,13 +61,15 @@ pub struct Core {
     pub(crate) has_observed: bool,
     /// Whether the wait for that renewal to expire has started over.
     has_restarted: bool,
+    /// When that renewal was first observed, whatever the restarts.
+    renewal_seen_at: Mono,
 }
 
 impl Core {
     /// Creates the state machine for the process named `me`, listening on `address`.
     #[must_use]
     pub fn new(me: String, address: String) -> Core {
-        Core { me, address, seen: None, has_observed: false, has_restarted: false }
+        Core { me, address, seen: None, has_observed: false, has_restarted: false, renewal_seen_at: Mono(0) }
     }
 
     /// Decides what to do about the current row. `now` must be taken after the row was read.
@@ -81,18 +85,20 @@ impl Core {
             Some((holder, at, since)) if holder == row.holder && *at == row.renewed_at => *since,
             _ => {
                 self.seen = Some((row.holder.to_owned(), row.renewed_at, now));
-                self.has_restarted = false;
+                (self.has_restarted, self.renewal_seen_at) = (false, now);
                 now
             }
         };
         if now.since(since) >= TTL { Step::Take } else { Step::Follow }
     }
 
-    /// Gives the holder a full [`TTL`] again, because the store has stalled and it could not renew either. Only once
-    /// per renewal, so that a slow store cannot keep a dead holder in place.
+    /// Gives the holder a full [`TTL`] again, because the store has stalled and it could not renew either. Taking over
+    /// from a live holder adds writes to a store that is already slow. After [`SLOW_RENEWAL_MAX`] only the first stall
+    /// counts, so that a slow store cannot keep a dead holder in place.
     pub(crate) fn restart_wait(&mut self, now: Mono) {
         if let Some((_, _, since)) = &mut self.seen
-            && !std::mem::replace(&mut self.has_restarted, true)
+            && (!std::mem::replace(&mut self.has_restarted, true)
+                || now.since(self.renewal_seen_at) <= SLOW_RENEWAL_MAX)
         {
             *since = now;
         }
@@ -174,12 +180,15 @@ mod tests {
     }
 
     #[test]
-    fn stall_of_the_store_restarts_the_wait_once() {
-        let mut core = core();
-        core.observe(Some(row("other", 0)), at(0));
-        for (now, step) in [(4000, Step::Follow), (6999, Step::Follow), (7000, Step::Take)] {
-            core.restart_wait(at(now));
-            assert_eq!(core.observe(Some(row("other", 0)), at(now)), step, "{now}");
+    fn stalls_of_the_store_restart_the_wait_for_seven_seconds_or_else_once() {
+        for (stalls, expiry) in [(&[1000, 4000, 7000, 9999][..], 10_000), (&[20_000, 22_999], 23_000)] {
+            let mut core = core();
+            core.observe(Some(row("other", 0)), at(0));
+            for &now in stalls.iter().chain([&expiry]) {
+                core.restart_wait(at(now));
+                let step = if now < expiry { Step::Follow } else { Step::Take };
+                assert_eq!(core.observe(Some(row("other", 0)), at(now)), step, "{now}");
+            }
         }
     }
 
