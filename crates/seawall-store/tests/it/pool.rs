@@ -217,19 +217,48 @@ async fn lock_timeouts_cost_no_connection() {
     let holder = Client::new(&server.url());
     holder.run("BEGIN; SELECT FROM test_0.sw_shard FOR UPDATE").unwrap();
 
-    // The first attempt takes one round trip, and the later ones are ordinary transactions.
+    // The first three attempts take one round trip, and the later ones are ordinary transactions.
     let release = async {
         let started = "(extract(epoch FROM xact_start) * 1000)::int8";
         let mut attempts = HashSet::new();
-        eventually("the third attempt waits", async || {
+        eventually("the fifth attempt waits", async || {
             attempts
                 .extend(admin.number(&format!("SELECT max({started}) {OURS} AND wait_event_type = 'Lock'")));
-            attempts.len() == 3
+            attempts.len() == 5
         })
         .await;
         holder.run("ROLLBACK").unwrap();
     };
     assert_eq!(tokio::join!(backend(), release).0, before);
+}
+
+#[tokio::test]
+async fn write_still_takes_one_round_trip_after_a_lock_timeout() {
+    needs!(POSTGRES);
+    let server = Cluster::start_new(&[]).await.unwrap();
+    let data = tempfile::tempdir().unwrap();
+    let clock = TestClock::with_speed(0);
+    let files = files_on(Some(&server.url()), data.path(), &clock, Failpoints::default());
+    let set = files.open("test", 1, TABLES).unwrap();
+    let write = async |item| committed_at(&set.get(0).write(insert(item), clock.now() + HANG).await);
+    write(1).await;
+    let (admin, holder) = (Client::new(&server.url()), Client::new(&server.url()));
+    holder.run("BEGIN; SELECT FROM test_0.sw_shard FOR UPDATE").unwrap();
+
+    let release = async {
+        let started = "(extract(epoch FROM xact_start) * 1000)::int8";
+        let one_trip = format!(
+            "SELECT max({started}) {OURS} AND wait_event_type = 'Lock' AND query LIKE 'WITH locked%'"
+        );
+        let mut attempts = HashSet::new();
+        eventually("a second attempt waits with its COMMIT sent", async || {
+            attempts.extend(admin.number(&one_trip));
+            attempts.len() == 2
+        })
+        .await;
+        holder.run("ROLLBACK").unwrap();
+    };
+    assert_eq!(tokio::join!(write(2), release).0.0, 2);
 }
 
 #[tokio::test]

@@ -7,8 +7,8 @@
 //! ```
 //! All of it is sent at once, so the shard's lock never waits for this process. The server makes every check, and a failed one
 //! rolls the whole group back. If a batch was at fault, the group is sent again with its batches *isolated*: each has a savepoint,
-//! and the server rolls back only those that fail. That costs a subtransaction per batch, so it is not the default. After any other
-//! failure the group runs *stepwise* (see `group`).
+//! and the server rolls back only those that fail. That costs a subtransaction per batch, so it is not the default. After a lock
+//! timeout it is sent again as it was, at first. After any other failure the group runs *stepwise* (see `group`).
 //!
 //! `plan` and `statements` write the SQL, `sent` and `outcome` read the results, `sequence` keeps the order through failures, and
 //! `pacing` decides when to send.
@@ -60,6 +60,10 @@ const NOTIFY: Sql = Sql { name: "announce events", text: "NOTIFY seawall_changes
 /// Each notification wakes every listening backend.
 const NOTIFY_INTERVAL_MIN: Duration = Duration::from_millis(5);
 
+/// Lock timeouts in a row after which a group is still sent in one round trip. A stepwise transaction holds the lock for
+/// longer, which makes other writers time out too. But only it ends a silent holder, as it may after the fourth timeout.
+const LOCK_RETRIES_MAX: u32 = 2;
+
 /// A shard's groups in flight. Methods that return jobs return those that have not committed and never will, in order.
 pub(super) struct Pipeline {
     core: Arc<Core>,
@@ -73,6 +77,7 @@ pub(super) struct Pipeline {
     shapes: Shapes,
     /// Whether the next group is expected to have a batch that fails.
     expects_failure: bool,
+    lock_retries: u32,
     pacing: Pacing,
     gather: Gather,
     /// Until then, events are left to the monitor, which announces many at once.
@@ -90,6 +95,7 @@ impl Pipeline {
             sequence: Sequence::new(),
             shapes: Shapes::default(),
             expects_failure: false,
+            lock_retries: 0,
             pacing: Pacing::default(),
             gather: Gather::remote(),
             notify_at: Mono(0),
@@ -176,11 +182,15 @@ impl Pipeline {
 
             if oldest.is_rolled_back(session) && (waited.is_err() || oldest.pending.awaited() == 0) {
                 let is_reusable = oldest.has_ended() && !oldest.has_engine_failure();
-                if !is_reusable || !oldest.needs_isolation() {
+                if is_reusable && oldest.needs_isolation() {
+                    self.expects_failure = true;
+                } else if is_reusable && oldest.has_lock_timeout() && self.lock_retries < LOCK_RETRIES_MAX {
+                    self.lock_retries += 1;
+                } else {
                     return self.requeue_all(is_reusable);
                 }
                 self.sequence.predecessor = oldest.predecessor;
-                let unsent = self.resend_isolated();
+                let unsent = self.resend();
                 if !unsent.is_empty() {
                     return self.drain().into_iter().chain(unsent).collect();
                 }
@@ -216,6 +226,7 @@ impl Pipeline {
 
     fn acknowledge_oldest(&mut self, gathers: bool) {
         let Some(group) = self.groups.pop_front() else { return };
+        self.lock_retries = 0;
         self.release_if_empty();
         let now = self.core.clock.now();
         let first_result_at = group.pending.first_result_at.unwrap_or(now);
@@ -247,8 +258,7 @@ impl Pipeline {
     }
 
     /// Sends all groups again after a rollback of the oldest. Returns the jobs from the first that cannot be sent.
-    fn resend_isolated(&mut self) -> Vec<Job> {
-        self.expects_failure = true;
+    fn resend(&mut self) -> Vec<Job> {
         let mut unsent = Vec::new();
         for group in std::mem::take(&mut self.groups) {
             let mut jobs = self.core.drop_expired(group.requeue(), &self.core.timeout_reason());
@@ -265,6 +275,7 @@ impl Pipeline {
     /// After a rollback of the oldest group, which makes all later ones fail.
     fn requeue_all(&mut self, is_reusable: bool) -> Vec<Job> {
         let jobs = self.groups.drain(..).flat_map(SentGroup::requeue).collect();
+        self.lock_retries = 0;
         if is_reusable {
             self.release_if_empty();
         } else {

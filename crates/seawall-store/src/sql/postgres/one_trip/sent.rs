@@ -96,6 +96,10 @@ impl SentGroup {
         matches!(self.failures().next(), Some(Failure::Engine(error)) if !is_lock_timeout(error))
     }
 
+    pub(super) fn has_lock_timeout(&self) -> bool {
+        matches!(self.failures().next(), Some(Failure::Engine(error)) if is_lock_timeout(error))
+    }
+
     /// Shows the commit to the witness. Returns false if its server has been replaced meanwhile.
     pub(super) fn record_commit(&self, core: &Core) -> bool {
         let stamp = self.stamp().and_then(Stamp::parse);
