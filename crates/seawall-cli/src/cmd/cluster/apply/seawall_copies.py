@@ -1,4 +1,4 @@
-"""Makes Patroni 3.0 replace a data directory that an interrupted or failed step has left.
+"""Makes Patroni 3.0.2 finish a standby's copy or rewind, whatever interrupts it.
 
 A copy of the primary, or a removal of the data directory, that is interrupted leaves files that
 Patroni neither starts nor replaces. Both therefore keep the subdirectory `_UNFINISHED` in the data
@@ -7,6 +7,10 @@ outside the directory could outlive its contents; this one makes initdb and a re
 
 Patroni never repeats a failed pg_rewind. Its `remove_data_directory_on_rewind_failure` is no
 remedy: a standby cluster would delete its data because its home was created anew, empty.
+
+Patroni takes a finished copy that has never started for a crashed primary, and recovery in
+single-user mode makes it diverge. It also skips a rewind once a diverged standby has received WAL
+of the new timeline.
 """
 
 import logging
@@ -35,6 +39,8 @@ def install(ha: ModuleType) -> None:
     postgresql.Postgresql.remove_data_directory = _remove_data_directory
     _discard_unfinished_in_each_loop(ha.Ha)
     _copy_after_failed_rewind(ha.Rewind)
+    _start_new_copy_as_standby(ha.Ha)
+    _compare_replayed_timeline(ha.Rewind)
 
 
 def _sync(directory: Path) -> None:
@@ -215,3 +221,29 @@ def _copy_after_failed_rewind(rewind_class: Any) -> None:
         return result
 
     rewind_class.execute = execute
+
+
+def _start_new_copy_as_standby(ha_class: Any) -> None:
+    original = ha_class._handle_crash_recovery
+
+    def handle_crash_recovery(ha: Any) -> Any:
+        postgres = ha.state_handler
+        is_new_copy = (
+            os.path.exists(Path(postgres.data_dir, "backup_label"))
+            and postgres.controldata().get("Database cluster state") == "in production"
+        )
+        return None if is_new_copy else original(ha)
+
+    ha_class._handle_crash_recovery = handle_crash_recovery
+
+
+def _compare_replayed_timeline(rewind_class: Any) -> None:
+    original = rewind_class._get_local_timeline_lsn
+
+    def get_local_timeline_lsn(rewind: Any) -> Any:
+        is_in_recovery, timeline, lsn = original(rewind)
+        if rewind._postgresql.is_running():
+            timeline = rewind._postgresql.get_replica_timeline() or timeline
+        return is_in_recovery, timeline, lsn
+
+    rewind_class._get_local_timeline_lsn = get_local_timeline_lsn

@@ -1,9 +1,10 @@
-"""Keeps Patroni 3.0 from losing a change of PostgreSQL's settings.
+"""Keeps Patroni 3.0.2 from losing a change of PostgreSQL's settings.
 
 A reload does not reach pg_hba.conf while PostgreSQL starts, and is dropped if it has just died.
 
 A Patroni that starts beside a running primary clears `synchronous_standby_names`, and never sets
 it again while the key `sync` is right. Nor does it repeat a write of that setting that has failed.
+And if a standby that is in the setting but not in the key dies, commits wait until it returns.
 """
 
 import io
@@ -20,6 +21,7 @@ def install(ha: ModuleType) -> None:
     postgresql = import_module("patroni.postgresql")
     _repeat_incomplete_reload(postgresql.Postgresql, ha.Ha)
     _keep_synchronous_standbys(postgresql.config.ConfigHandler)
+    _release_lost_standbys(ha.Ha)
     _overwrite_settings_in_place(postgresql.config.ConfigWriter)
 
 
@@ -95,6 +97,30 @@ def _keep_synchronous_standbys(config_class: Any) -> None:
 
     config_class.write_postgresql_conf = write
     config_class.set_synchronous_standby_names = set_names
+
+
+def _release_lost_standbys(ha_class: Any) -> None:
+    original = ha_class.process_sync_replication
+
+    def process_sync_replication(ha: Any) -> Any:
+        if not ha.is_synchronous_mode():
+            return original(ha)
+
+        handler, config = ha.state_handler.sync_handler, ha.patroni.config
+        candidates, _ = handler.current_state(
+            ha.cluster,
+            config["synchronous_node_count"],
+            config["maximum_lag_on_syncnode"],
+        )
+        in_setting = set(handler._ssn_data["members"]) - {"*"}
+        # Patroni compares its candidates only with the key.
+        if set(candidates) == set(ha.cluster.sync.members) < in_setting:
+            _logger.warning("no longer waiting for %s", in_setting - set(candidates))
+            anyone = ["*"] if ha.is_synchronous_mode_strict() else []
+            return handler.set_synchronous_standby_names(candidates or anyone)
+        return original(ha)
+
+    ha_class.process_sync_replication = process_sync_replication
 
 
 def _overwrite_settings_in_place(writer_class: Any) -> None:

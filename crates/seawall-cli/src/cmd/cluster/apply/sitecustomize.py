@@ -11,6 +11,9 @@ stopped, started and been promoted again. Until then nobody writes.
 Standbys honour a claim in failsafe mode for a lease period, even if its sender has stepped down
 since. A switchover soon after an outage of the registry would leave no primary for that long.
 
+A primary that was frozen takes a free lease even if another has been promoted meanwhile. The others
+would be rewound to it, and lose acknowledged commits.
+
 `seawall_copies` and `seawall_settings` correct further faults.
 """
 
@@ -85,17 +88,39 @@ def _ignore_claim_of_former_primary(failsafe_class: Any) -> None:
     failsafe_class.update_cluster = update_cluster
 
 
+def _keep_replaced_primary_out_of_elections(ha_class: Any) -> None:
+    original = ha_class.is_healthiest_node
+
+    def is_healthiest_node(ha: Any) -> Any:
+        postgres = ha.state_handler
+        # A server enters the key `sync` before it is promoted.
+        is_replaced = (
+            ha.is_synchronous_mode()
+            and not ha.is_paused()
+            and ha.cluster.sync.leader not in (None, postgres.name)
+            and not postgres.is_starting()
+            and postgres.is_leader()
+        )
+        return not is_replaced and original(ha)
+
+    ha_class.is_healthiest_node = is_healthiest_node
+
+
 class _HaLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         # These are Patroni's internals, so other releases are left alone.
-        if not import_module("patroni.version").__version__.startswith("3.0."):
+        version = import_module("patroni.version").__version__
+        if not version.startswith("3.0."):
             return
 
         _stop_waiting_when_shut_down(module.Ha)
         _ignore_claim_of_former_primary(getattr(module, "Failsafe", None))
-        for name in ("seawall_copies", "seawall_settings"):
-            import_module(name).install(module)
+        _keep_replaced_primary_out_of_elections(module.Ha)
+        # These use methods that differ even within 3.0.
+        if version == "3.0.2":
+            import_module("seawall_copies").install(module)
+            import_module("seawall_settings").install(module)
 
         original = getattr(module.Ha, "_handle_dcs_error", None)
         if original is None:

@@ -266,5 +266,61 @@ class Settings(Server):
         self.assertEqual(self.names(), ["c"])
 
 
+class Decisions(Server):
+    def test_a_primary_runs_in_an_election_only_if_no_other_was_promoted(self):
+        from patroni.dcs import SyncState
+        from patroni.ha import Ha
+
+        for last_primary, may_run in [("a", True), (None, True), ("b", False)]:
+            ha = Mock(is_paused=lambda: False, _released_leader_key_timestamp=-1000)
+            ha.dcs.ttl = 20
+            ha.state_handler = Mock(is_starting=lambda: False)
+            ha.state_handler.name = "a"
+            ha.cluster.sync = SyncState(1, last_primary, "c")
+            self.assertEqual(Ha.is_healthiest_node(ha), may_run, last_primary)
+
+    def test_commits_do_not_wait_for_a_lost_standby_that_the_key_lacks(self):
+        from patroni.dcs import SyncState
+        from patroni.ha import Ha
+
+        for setting, alive, is_strict, expected in [
+            (["b", "c"], ["b"], True, [["b"]]),
+            (["b"], [], False, [[]]),
+            (["b"], [], True, [["*"]]),
+            (["b"], ["b"], True, []),
+            (["*"], [], True, []),
+        ]:
+            ha = MagicMock()
+            ha.is_synchronous_mode_strict.return_value = is_strict
+            ha.cluster.sync = SyncState(1, "a", ",".join(alive))
+            handler = ha.state_handler.sync_handler
+            handler._ssn_data = {"members": setting}
+            handler.current_state.return_value = (alive, alive)
+            Ha.process_sync_replication(ha)
+            calls = handler.set_synchronous_standby_names.call_args_list
+            self.assertEqual([it.args[0] for it in calls], expected, setting)
+
+    def test_only_a_new_copy_skips_single_user_recovery(self):
+        from patroni.ha import Ha
+
+        for files, state, is_recovered in [
+            (COMPLETE, "in production", True),
+            (["backup_label"], "in production", False),
+            (["backup_label"], "in archive recovery", True),
+        ]:
+            self.write(files)
+            self.postgres.controldata = Mock(
+                return_value={"Database cluster state": state}
+            )
+            self.ha._crash_recovery_executed = False
+            self.assertEqual(bool(Ha._handle_crash_recovery(self.ha)), is_recovered)
+
+    def test_a_rewind_is_decided_by_the_replayed_timeline(self):
+        from patroni.postgresql.rewind import Rewind
+
+        postgres = Mock(received_timeline=lambda: 3, get_replica_timeline=lambda: 2)
+        self.assertEqual(Rewind(postgres)._get_local_timeline_lsn()[1], 2)
+
+
 if __name__ == "__main__":
     unittest.main()
