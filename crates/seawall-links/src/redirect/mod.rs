@@ -130,7 +130,11 @@ impl Redirects {
             }
             decision => decision?,
         };
-        // First, so that a used-up link shows neither a preview nor a password form.
+        // First, so that a used-up link shows neither a preview nor a password form. A crowd at one is served from the
+        // cache, and must not reach the store.
+        if target.is_exhausted && !visit.is_retry() && resolved.tier != Some(Tier::Source) {
+            return Err(problems::link_expired());
+        }
         restricted::check_exhausted(&target, visit, &self.service).await?;
 
         let is_form = target.has_password && head.method == Method::POST;

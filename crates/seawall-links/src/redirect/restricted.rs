@@ -62,16 +62,16 @@ pub(super) async fn admit(
     Err(problem(StorageError::Busy.into()))
 }
 
-/// Refuses a link that has no visit left, unless an earlier attempt of this request has used one. A first attempt
-/// is refused without a read, so that a crowd at a used-up link does not reach the store.
+/// Refuses a link that has no visit left, unless another attempt of this request has used one.
 pub(super) async fn check_exhausted(
     target: &Target,
     visit: &Visit<'_>,
     service: &Service,
 ) -> Result<(), Problem> {
-    let may_pass = !target.is_exhausted
-        || visit.is_retry() && was_counted_recently(&link_id(target, visit)?, visit, service).await?;
-    if may_pass { Ok(()) } else { Err(problems::link_expired()) }
+    if target.is_exhausted && !was_counted_recently(&link_id(target, visit)?, visit, service).await? {
+        return Err(problems::link_expired());
+    }
+    Ok(())
 }
 
 /// `false` if `target` is out of date.
