@@ -17,6 +17,8 @@ pub(super) enum Outcome {
     Stalled,
     Verified {
         has_failed: bool,
+        /// The checksums showed the failure, so a quick verification might miss it.
+        has_damage: bool,
     },
 }
 
@@ -29,7 +31,10 @@ impl PgBackRest {
         match outcome {
             Outcome::Archiving => fields["is_stalled"] = json!(false),
             Outcome::Stalled => fields["is_stalled"] = json!(true),
-            Outcome::Verified { has_failed } => fields["has_verify_failed"] = json!(has_failed),
+            Outcome::Verified { has_failed, has_damage } => {
+                fields["has_verify_failed"] = json!(has_failed);
+                fields["needs_verify_retry"] = json!(has_failed && !has_damage);
+            }
         }
 
         // The fields are numbers and booleans, so they need no quoting.
@@ -43,10 +48,10 @@ impl PgBackRest {
     }
 
     /// Records a test restore, unless it was of another repository than the one that this host's server archives to.
-    pub(super) fn record_verification(&self, has_failed: bool) {
+    pub(super) fn record_verification(&self, has_failed: bool, has_damage: bool) {
         let state = self.server().and_then(|server| super::State::read(&server));
         if state.and_then(|state| self.require_setup(&state)).is_ok() {
-            self.record(Outcome::Verified { has_failed }, self.info().ok().as_ref());
+            self.record(Outcome::Verified { has_failed, has_damage }, self.info().ok().as_ref());
         }
     }
 

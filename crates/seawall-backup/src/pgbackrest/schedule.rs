@@ -197,6 +197,7 @@ impl Context {
             // Ages count from the newest backup, so only a new one makes others expire.
             Ok(true) if self.config.prune => match backups.prune(false) {
                 Ok(deleted) if deleted.is_empty() => {}
+                Err(error) if error.is_locked() => {}
                 Ok(deleted) => tracing::info!(backups = deleted.len(), "PostgreSQL backups pruned"),
                 Err(error) => report(&error, &metrics.prune_failures, "cannot prune PostgreSQL's backups"),
             },
@@ -224,7 +225,7 @@ impl Context {
     fn is_verification_due(&self, info: &Info, state: &State, verifications: &Verifications) -> bool {
         let every = self.config.verify_every;
         // The failure may be that of a command, or of an earlier primary's scheduler.
-        let has_recent_success = !state.has_verify_failed
+        let has_recent_success = !state.needs_verify_retry
             && info.verified().is_some_and(|time| is_within(time, self.clock.wall(), every));
         !every.is_zero()
             && !info.backups.is_empty()

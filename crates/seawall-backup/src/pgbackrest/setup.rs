@@ -34,7 +34,7 @@ pub(super) struct State {
     /// How far the WAL is on disk. Empty on a standby.
     pub(super) position: String,
     /// As [`super::record`] stores it.
-    pub(super) has_verify_failed: bool,
+    pub(super) needs_verify_retry: bool,
     mode: String,
     command: String,
     library: String,
@@ -51,7 +51,7 @@ impl State {
                 ELSE ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint END AS timeline,
             CASE WHEN pg_is_in_recovery() THEN '' ELSE pg_current_wal_flush_lsn()::text END AS position,
             EXISTS (SELECT FROM pg_roles WHERE rolname = 'seawall_backup_status'
-                AND shobj_description(oid, 'pg_authid') LIKE '%has_verify_failed\": true%') AS has_verify_failed,
+                AND shobj_description(oid, 'pg_authid') LIKE '%needs_verify_retry\": true%') AS needs_verify_retry,
             (SELECT setting FROM pg_settings WHERE name = 'archive_timeout') AS timeout";
         let row = server.query("postgres", sql)?.pop();
         row.ok_or(Error::Output { command: "psql", reason: "no row".to_owned() })

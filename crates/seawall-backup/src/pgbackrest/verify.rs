@@ -49,6 +49,7 @@ impl PgBackRest {
             result.problems =
                 damage(&self.run("verify", &["--output=text".to_owned(), "--verbose".to_owned()])?);
         }
+        let has_damage = !result.problems.is_empty();
         result.problems.extend(self.gaps(&info)?);
         match self.test_restore(&info, target, &scratch.dir, sets, report, &mut result) {
             Ok(()) => {}
@@ -64,7 +65,7 @@ impl PgBackRest {
             }
         }
         if matches!(target, Target::Latest) {
-            self.record_verification(!result.problems.is_empty());
+            self.record_verification(!result.problems.is_empty(), has_damage);
         }
         Ok(result)
     }

@@ -99,6 +99,13 @@ impl Fixture {
         self.postgres.psql(sql).unwrap()
     }
 
+    /// A field of the backups' state in the database.
+    fn recorded(&self, field: &str) -> String {
+        self.sql(&format!(
+            "SELECT shobj_description(to_regrole('seawall_backup_status'), 'pg_authid')::jsonb -> '{field}'"
+        ))
+    }
+
     /// Creates a link. Its alias is its name.
     fn shorten(&self, alias: &str) {
         let link = json!({"url": "https://example.com/", "alias": alias});
@@ -417,6 +424,8 @@ fn damage_is_reported_by_verify_and_refused_by_restore() {
         fs::write(&file, intact).unwrap();
     }
     fixture.wait_for_finding(Some("failed its last test restore"));
+    // The scheduler's quick verification could clear the finding.
+    assert_eq!(fixture.recorded("needs_verify_retry"), "false");
 
     let (file, aside) =
         (fixture.stored(&format!("{middle}-")).unwrap(), fixture.postgres.dir().join("aside"));
@@ -464,10 +473,7 @@ fn scheduler_repeats_a_failed_verification_despite_a_recent_success() {
 
     fixture.settings.push("backup.snapshot_every=2s".to_owned());
     let _up = fixture.up();
-    let record = "SELECT shobj_description(to_regrole('seawall_backup_status'), 'pg_authid')::jsonb";
-    eventually("the failure is cleared", || {
-        fixture.sql(&format!("{record} -> 'has_verify_failed'")) == "false"
-    });
+    eventually("the failure is cleared", || fixture.recorded("has_verify_failed") == "false");
 }
 
 #[test]
