@@ -1,5 +1,6 @@
 //! Chat's index of segments as backups use it, without opening the shards. `hk` is the shard-key hash.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use seawall_policy::Clock;
@@ -19,6 +20,8 @@ pub const COPY_DIRECTORY: &str = "history-segments";
 pub const MARKER_SETTING: &str = "history marker";
 
 const TABLE: &str = "chat_segments";
+/// A shard that has never lost commits has no such row.
+const HISTORY: &str = "SELECT value FROM sw_meta WHERE name = 'history'";
 /// Segments per transaction.
 const FORGET_BATCH: usize = 500;
 
@@ -26,6 +29,8 @@ const FORGET_BATCH: usize = 500;
 #[derive(Debug)]
 pub struct Index {
     pub identity: Option<Identity>,
+    /// The distinct [histories](seawall_store::Shard::history) of the shards, as stored. A split adds none.
+    pub histories: BTreeSet<String>,
     /// The mover creates it before the first segment.
     pub marker: Option<String>,
     pub segments: Vec<Segment>,
@@ -50,7 +55,14 @@ impl Index {
             marker = Some(row.text(0).ok()?.to_owned());
             Some(())
         })?;
-        Ok(Index { identity, marker, segments })
+
+        // Read last, so that a promotion during the scan of the segments is noticed.
+        let mut histories = BTreeSet::new();
+        shards.scan(SET, TABLE, HISTORY, 0, clock, &mut |row| {
+            histories.insert(row.text(0).ok()?.to_owned());
+            Some(())
+        })?;
+        Ok(Index { identity, histories, marker, segments })
     }
 }
 

@@ -111,7 +111,9 @@ impl Uploads {
     fn history_step(&self, repository: &Repository, state: &mut State) -> Result<Vec<String>, Error> {
         let history = self.history();
         let Some(index) = history.index()? else { return Ok(Vec::new()) };
-        self.round_if_due(repository, state, index.segments, || history.round(repository, &index.marker))
+        // After a promotion, the same segments do not mean that nothing has happened.
+        let contents = (index.segments, index.histories);
+        self.round_if_due(repository, state, contents, || history.round(repository, &index.marker))
     }
 
     fn round_if_due(

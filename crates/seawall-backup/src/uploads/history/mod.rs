@@ -7,7 +7,7 @@
 mod repair;
 mod round;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs;
 
 use seawall_history::index::{self, COPY_DIRECTORY, POOL, backup_id, backup_key};
@@ -34,6 +34,7 @@ pub struct HistoryBackup<'a> {
 /// The index of an installation that has used the tier.
 pub(super) struct Indexed {
     identity: Option<Identity>,
+    pub(super) histories: BTreeSet<String>,
     pub(super) marker: String,
     pub(super) segments: Vec<Segment>,
 }
@@ -134,7 +135,7 @@ impl HistoryBackup<'_> {
         }
         let index = index::Index::read(&self.uploads.shards, &self.uploads.clock).map_err(table_error)?;
         match index.marker {
-            Some(marker) => Ok(Some(Indexed { identity: index.identity, marker, segments: index.segments })),
+            Some(marker) => Ok(Some(Indexed { identity: index.identity, histories: index.histories, marker, segments: index.segments })),
             None if index.segments.is_empty() => Ok(None),
             None => Err(Error::Refused(
                 "chat's first shard has lost the name of the segments' backups; the mover's next pass creates one".to_owned(),

@@ -75,11 +75,12 @@ impl HistoryBackup<'_> {
 }
 
 /// Ends the ledger's round. Two kinds of segment count as in use although they are not indexed. A new one may be about
-/// to be. And after a restore, any may have come back and left again unseen.
+/// to be. And after a restore or a promotion that lost commits, any may have come back and left again unseen.
 fn record(ledger: &mut Ledger, indexed: &Indexed, copies: &Index, now: Wall) {
     let generation = indexed.identity.as_ref().map(Identity::label);
-    let is_restored = ledger.generation != generation;
+    let is_restored = ledger.generation != generation || ledger.histories != indexed.histories;
     ledger.generation = generation;
+    ledger.histories.clone_from(&indexed.histories);
 
     let ids: Vec<String> = indexed.segments.iter().map(backup_id).collect();
     // A lost copy stays in the ledger while a backup needs it, so that `verify` reports it.
@@ -100,6 +101,8 @@ fn record(ledger: &mut Ledger, indexed: &Indexed, copies: &Index, now: Wall) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::uploads::ledger::{Moment, Period};
 
@@ -117,7 +120,8 @@ mod tests {
             (40, vec![25], vec![], None),
         ] {
             ledger.set_backups(&Vec::from_iter(snapshots.into_iter().map(snapshot)));
-            let indexed = Indexed { identity: None, marker: String::new(), segments };
+            let indexed =
+                Indexed { identity: None, histories: BTreeSet::new(), marker: String::new(), segments };
             record(&mut ledger, &indexed, &Index::default(), Wall(now));
             assert_eq!(ledger.needs(&backup_id(&Segment::default())), is_needed, "at {now}");
         }
@@ -140,9 +144,45 @@ mod tests {
             ("restored", &restored, vec![], 0),
             ("settled", &restored, vec![], 1),
         ] {
-            let indexed = Indexed { identity: Some(identity.clone()), marker: String::new(), segments };
+            let indexed = Indexed {
+                identity: Some(identity.clone()),
+                histories: BTreeSet::new(),
+                marker: String::new(),
+                segments,
+            };
             record(&mut ledger, &indexed, &copies, Wall(0));
             assert_eq!(ledger.deleted().count(), deleted, "{round}");
+        }
+    }
+
+    #[test]
+    fn segment_that_a_promotion_brought_back_unseen_stays_for_the_backup_of_that_time() {
+        let snapshot = |time: i64| {
+            let moment = Moment { name: time.to_string(), time: Some(Wall(time)) };
+            Period { start: moment.clone(), end: Some(moment) }
+        };
+        let segment = Segment::default();
+        let id = backup_id(&segment);
+        let mut ledger = Ledger::default();
+        let mut copies = Index::default();
+        copies.references.insert(id.clone(), Vec::new());
+
+        // The promotion comes after the round at 30, and snapshot 35 names the segment.
+        for (now, snapshots, history, segments, is_needed) in [
+            (10, vec![], None, vec![segment], true),
+            (20, vec![], None, vec![], true),
+            (30, vec![25], None, vec![], false),
+            (40, vec![35], Some("7"), vec![], true),
+            (50, vec![35], Some("7"), vec![], true),
+            (60, vec![35, 55], Some("7"), vec![], true),
+            (70, vec![55], Some("7"), vec![], false),
+        ] {
+            ledger = serde_json::from_value(serde_json::to_value(&ledger).unwrap()).unwrap();
+            ledger.set_backups(&Vec::from_iter(snapshots.into_iter().map(snapshot)));
+            let histories = history.into_iter().map(str::to_owned).collect();
+            let indexed = Indexed { identity: None, histories, marker: String::new(), segments };
+            record(&mut ledger, &indexed, &copies, Wall(now));
+            assert_eq!(ledger.needs(&id), Some(is_needed), "at {now}");
         }
     }
 }

@@ -5,7 +5,7 @@
 //! was taken. A backup may refer to a file if the two ranges meet. Every doubt widens a range, and a lost ledger
 //! starts again with all ranges meeting.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
@@ -59,6 +59,9 @@ struct File {
 pub(super) struct Ledger {
     /// The label of the shards' identity.
     pub(super) generation: Option<String>,
+    /// The shards' histories at the last round, for the history tier's pool. Earlier builds ignore and drop them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) histories: BTreeSet<String>,
     /// The number of the next round.
     next: u64,
     /// When the last rounds ended, newest first.
