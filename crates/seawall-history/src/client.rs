@@ -89,12 +89,9 @@ impl Client {
 
     /// A segment's body, checked against its checksum.
     pub async fn get(&self, segment: &Segment) -> Result<Bytes, Error> {
-        let select = format!("SELECT body FROM {} WHERE {}", self.table("segments"), key(segment));
-
         // Another datacenter may have written it a moment ago. So it is missing only if no replica has it.
         for consistency in [Consistency::LocalQuorum, Consistency::All] {
-            let mut rows = self.connection.read::<(Option<Vec<u8>>,)>(select.clone(), consistency).await?;
-            match rows.pop().and_then(|(body,)| body) {
+            match self.read_body(segment, consistency).await? {
                 Some(body) if segment.matches(&body) => return Ok(body.into()),
                 Some(_) => return Err(Error::Corrupt(segment.name())),
                 None => {}
@@ -122,11 +119,37 @@ impl Client {
         self.get(segment).await.map(drop)
     }
 
+    /// Stores a `body` that [`Client::get`] has returned again, unless a read of all replicas returns it too. Returns
+    /// whether it wrote.
+    ///
+    /// A deletion may have reached only a replica that `get` did not ask, and its tombstone would spread later. The
+    /// write has the present time, so it outranks that tombstone, but not a later one.
+    pub async fn restore_unless_confirmed(
+        &self,
+        owner: &Identity,
+        segment: &Segment,
+        body: &[u8],
+    ) -> Result<bool, Error> {
+        // A replica that does not respond may have a tombstone.
+        let found = self.read_body(segment, Consistency::All).await.ok().flatten();
+        if found.as_deref() == Some(body) {
+            return Ok(false);
+        }
+        self.restore(owner, segment, body).await?;
+        Ok(true)
+    }
+
     /// Deletes a segment. Its catalog entry goes last, since nothing else leads to it.
     pub async fn delete(&self, owner: &Identity, segment: &Segment) -> Result<(), Error> {
         let delete = format!("DELETE FROM {} WHERE {}", self.table("segments"), key(segment));
         self.connection.write(delete, ()).await?;
         self.unlist(owner, segment).await
+    }
+
+    async fn read_body(&self, segment: &Segment, consistency: Consistency) -> Result<Option<Vec<u8>>, Error> {
+        let select = format!("SELECT body FROM {} WHERE {}", self.table("segments"), key(segment));
+        let mut rows = self.connection.read::<(Option<Vec<u8>>,)>(select, consistency).await?;
+        Ok(rows.pop().and_then(|(body,)| body))
     }
 
     /// Lists a segment before it is written, so that no crash leaves one that the collector cannot find.

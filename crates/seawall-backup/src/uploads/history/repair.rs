@@ -49,7 +49,7 @@ impl HistoryBackup<'_> {
         let session = self.session()?;
         let client = self.client()?;
         let is_held = session.block_on(prepare(&client, own, options))?;
-        let (copied, failures) = put_back(&session, &client, &indexed, own, progress)?;
+        let (copied, failures) = put_back(&session, &client, &indexed, own, options, progress)?;
         let report = Report { copied, ..self.report_or_forget(&indexed, failures, options)? };
 
         // An incomplete keyspace may be the wrong one, and must not pass for the right one.
@@ -96,6 +96,7 @@ fn put_back<'a>(
     client: &Client,
     indexed: &'a Indexed,
     own: &Identity,
+    options: Repair,
     progress: Progress<'_>,
 ) -> Result<(usize, Failures<'a>), Error> {
     let pool = session.config.is_enabled().then(|| Pool::open(session, POOL, &indexed.marker)).transpose()?;
@@ -108,6 +109,13 @@ fn put_back<'a>(
     let copied = AtomicUsize::new(0);
     let repair = |segment: &Segment| -> Result<(), Error> {
         let body = match session.block_on(client.get(segment)) {
+            // The former holder's collector may have deleted it on some replicas only.
+            Ok(body) if options.takes_over => {
+                if session.block_on(client.restore_unless_confirmed(own, segment, &body))? {
+                    copied.fetch_add(1, Ordering::Relaxed);
+                }
+                return Ok(());
+            }
             Ok(_) => return Ok(()),
             Err(Missing(_) | Corrupt(_)) => read(segment)?,
             // While a replica is down, a segment can be written, but is not known to be lost.

@@ -339,9 +339,19 @@ mod cluster {
         );
 
         tier.client.restore(&tier.identity, &segment, &body).await.unwrap();
-        assert_eq!(tier.client.get(&segment).await, Ok(body));
+        assert_eq!(tier.client.get(&segment).await, Ok(body.clone()));
         let other = Segment { checksum: segment.checksum + 1, ..segment };
         assert_eq!(tier.client.get(&other).await, Err(Error::Corrupt(segment.name())));
+
+        // A take-over has read the body from a quorum, and only its read of all replicas meets the tombstone.
+        let client = &tier.client;
+        assert_eq!(client.restore_unless_confirmed(&tier.identity, &segment, &body).await, Ok(false));
+        client.delete(&tier.identity, &segment).await.unwrap();
+        assert_eq!(client.restore_unless_confirmed(&tier.identity, &segment, &body).await, Ok(true));
+        assert_eq!(client.get(&segment).await, Ok(body));
+
+        collect_on(&EXPIRY_DAYS.map(|day| day + 40), storage, tier).await.unwrap();
+        assert_eq!(client.get(&segment).await, Err(Error::Missing(segment.name())), "a later deletion wins");
     }
 
     #[tokio::test]
