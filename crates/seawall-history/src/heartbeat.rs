@@ -118,6 +118,8 @@ mod tests {
             (Some(Heartbeat { database: Some(2), number: 11, ..own }), 7, ByClone),
             (other(8), 0, ByClone),
             (other(10), 0, ByClone),
+            // A lost heartbeat that won a tie looks the same as that of a clone which has stopped since.
+            (other(10), 7, ByClone),
             (other(11), 0, ByClone),
             (other(15), 7, Lost),
             (other(16), 7, ByClone),
