@@ -102,7 +102,11 @@ impl Redirects {
         }
         let Some(resolution) = self.service.resolve_cached(code, now) else { return Next::General };
         let visit = Visit { code, host: head.host, query: head.query, headers: head.headers, address };
-        let decision = decide(resolution, &visit, &self.service);
+        let decision = match decide(resolution, &visit, &self.service) {
+            // A crowd at a used-up link must not reach the store.
+            Ok(target) if target.is_exhausted && !visit.is_retry() => Err(problems::link_expired()),
+            decision => decision,
+        };
         if decision.as_ref().is_ok_and(Target::is_restricted) {
             return Next::General;
         }
@@ -130,11 +134,7 @@ impl Redirects {
             }
             decision => decision?,
         };
-        // First, so that a used-up link shows neither a preview nor a password form. A crowd at one is served from the
-        // cache, and must not reach the store.
-        if target.is_exhausted && !visit.is_retry() && resolved.tier != Some(Tier::Source) {
-            return Err(problems::link_expired());
-        }
+        // First, so that a used-up link shows neither a preview nor a password form.
         restricted::check_exhausted(&target, visit, &self.service).await?;
 
         let is_form = target.has_password && head.method == Method::POST;
