@@ -167,12 +167,18 @@ fn former_home_keeps_the_history_that_began_after_its_lost_cutover() {
 
 #[test]
 fn each_cutover_whose_loss_only_the_map_shows_starts_another_history() {
+    needs!(POSTGRES);
     // The server keeps its lineage, so its admission starts no history.
     const UNDO_CUTOVER: &str = "DROP SCHEMA test_0_g1, test_1_g1 CASCADE;
+        DO $$ DECLARE t text; BEGIN
+            FOR t IN SELECT name FROM sw_touched LOOP
+                EXECUTE format('DROP FUNCTION %I CASCADE; DROP TABLE %I', 'sw_touch_' || t, 'sw_touched_' || t);
+            END LOOP;
+        END $$;
+        DROP TABLE sw_touched;
         ALTER TABLE moved_sw_shard RENAME TO sw_shard;
         DELETE FROM sw_meta WHERE name IN ('retired', 'previous', 'layout', 'switch');
         UPDATE sw_meta SET value = '1' WHERE name = 'format'";
-    needs!(POSTGRES);
     let server = fast_server();
     let site = Site::new(&[&database(&server, "a")], 1);
     // As after a failover before the split.
