@@ -194,6 +194,7 @@ free_port() {
             pg_ctlcluster "$version" "$name" stop
         fi
         echo manual >"/etc/postgresql/$version/$name/start.conf"
+        sync "/etc/postgresql/$version/$name/start.conf"
     done
 }
 
@@ -203,6 +204,8 @@ stage() {
     printf %s "$4" | base64 -d >"$STAGE$1"
     chown "$2:" "$STAGE$1"
     chmod "$3" "$STAGE$1"
+    # The host may lose power before its turn, and would then install an empty file.
+    sync "$STAGE$1"
 }
 
 # check_config PATH [SYSTEM]
@@ -245,6 +248,7 @@ install_file() {
 delete_file() {
     stop_if_unit "$1"
     rm -f "$1"
+    [ ! -d "${1%/*}" ] || sync "${1%/*}"
 }
 
 stop_if_unit() {

@@ -68,3 +68,20 @@ fn stage(script: &mut Script, step: &Step<'_>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    #[test]
+    fn a_staged_file_is_synced_once_it_is_complete() {
+        let dir = tempfile::tempdir().unwrap();
+        let calls = r#"STAGE=$0
+            chown() { :; }
+            sync() { stat --printf '%a ' "$1"; cat "$1"; }
+            stage /etc/seawall/key seawall 600 c2VjcmV0"#;
+        let script = [include_str!("host.sh"), calls].concat();
+        let output = Command::new("sh").args(["-c", &script]).arg(dir.path()).output().unwrap();
+        assert_eq!(output.stdout, b"600 secret", "{output:?}");
+    }
+}
