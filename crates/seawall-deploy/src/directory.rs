@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use seawall_net::file::sync_dir;
+use seawall_net::file::{sync_dir, sync_tree};
 use seawall_operator::regions::topology::{self, Topology};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -122,7 +122,9 @@ impl Staging {
 
     /// Moves the files into place. Each replaces its predecessor atomically, because a process may be watching it.
     pub fn commit(self) -> Result<(), Error> {
-        merge(self.path(), &self.target).map_err(|error| Error::cannot_write(&self.target, error))
+        // Copied files and new subdirectories are not durable yet.
+        let merged = sync_tree(self.path()).and_then(|()| merge(self.path(), &self.target));
+        merged.map_err(|error| Error::cannot_write(&self.target, error))
     }
 }
 

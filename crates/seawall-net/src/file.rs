@@ -109,8 +109,7 @@ impl Replacement {
         self.temporary.is_renamed = true;
 
         if durability == Durability::Durable {
-            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-            sync_dir(parent.unwrap_or(Path::new(".")))?;
+            sync_parent(path)?;
         }
         Ok(())
     }
@@ -126,19 +125,33 @@ impl Drop for Temporary {
 
 /// Creates the directory and its parents durably.
 pub fn create_dir_durably(directory: &Path) -> io::Result<()> {
-    let missing = directory.ancestors().take_while(|path| !path.is_dir()).count();
+    // The last ancestor of a relative path is empty, and stands for the working directory.
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
+    let missing = directory.ancestors().take_while(is_missing).count();
     if missing == 0 {
         return Ok(());
     }
     fs::create_dir_all(directory)?;
-
-    let parents = directory.ancestors().skip(1).take(missing);
-    parents.filter(|parent| !parent.as_os_str().is_empty()).try_for_each(sync_dir)
+    directory.ancestors().take(missing).try_for_each(sync_parent)
 }
 
 /// Makes the creations, renames and removals in the directory durable.
 pub fn sync_dir(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
+}
+
+/// Makes the creation, rename or removal of `path` durable.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    sync_dir(parent.unwrap_or(Path::new(".")))
+}
+
+/// Makes the contents of a file, or of a directory and everything below it, durable.
+pub fn sync_tree(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| sync_tree(&entry?.path()))?;
+    }
+    File::open(path)?.sync_all()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use seawall_net::file::sync_dir;
+use seawall_net::file::{sync_dir, sync_tree};
 
 use crate::Error;
 use crate::sink::Sink;
@@ -100,13 +100,6 @@ impl Drop for Directory {
 
 fn create_private(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
-}
-
-fn sync_tree(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        fs::read_dir(path)?.try_for_each(|entry| sync_tree(&entry?.path()))?;
-    }
-    File::open(path)?.sync_all()
 }
 
 fn ignore_absence(result: io::Result<()>) -> io::Result<()> {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::Path;
 
+use seawall_net::file::create_dir_durably;
 use seawall_policy::Wall;
 use seawall_store::claim::{self, ClaimError, Probation};
 use serde::Serialize;
@@ -66,7 +67,7 @@ impl Repository {
         self.config.check_outside(data).map_err(Error::Refused)?;
         let plan = self.catalog()?.plan(target)?;
         crate::ownership::check_user(data)?;
-        fs::create_dir_all(data).map_err(Error::file("create", data))?;
+        create_dir_durably(data).map_err(Error::file("create", data))?;
         for entry in fs::read_dir(data).map_err(Error::file("read", data))? {
             let name = entry.map_err(Error::file("read", data))?.file_name();
             if name != STAGING_DIR && name != "lost+found" {

@@ -32,7 +32,7 @@ pub(super) fn prepare(data: &Path) -> Result<(), String> {
         )
     };
     private::new_files();
-    fs::create_dir_all(data).map_err(unusable)?;
+    file::create_dir_durably(data).map_err(unusable)?;
     if let Err(error) = private::data_directory(data) {
         tracing::warn!(directory = %data.display(), %error, "cannot make the data directory private to its owner");
     }

@@ -9,7 +9,7 @@ mod replace;
 pub(crate) mod restore;
 pub(super) mod revocations;
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Write;
 use std::num::NonZeroU32;
 use std::os::unix::fs::OpenOptionsExt;
@@ -19,6 +19,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use seawall_backup::catalog::{Hold, Target};
 use seawall_net::clock::SystemClock;
+use seawall_net::file::sync_parent;
 use seawall_policy::{Clock, Wall};
 use serde_json::json;
 
@@ -286,8 +287,11 @@ fn generate_key(file: &Path, json: bool) -> Result<(), Failure> {
     let (identity, public_key) = seawall_backup::keys::generate();
     // Replacing a key would make its backups unreadable.
     let created = File::options().write(true).create_new(true).mode(0o600).open(file);
-    let written =
-        created.and_then(|mut out| out.write_all(identity.as_bytes()).and_then(|()| out.sync_all()));
+    let written = created.and_then(|mut out| {
+        let synced = out.write_all(identity.as_bytes()).and_then(|()| out.sync_all());
+        // A partial key would make the next attempt fail.
+        synced.and_then(|()| sync_parent(file)).inspect_err(|_| drop(fs::remove_file(file)))
+    });
     written.map_err(|error| Failure::cannot_write(file, error))?;
     print(json, &json!({ "public_key": public_key }), || {
         let file = file.display();
