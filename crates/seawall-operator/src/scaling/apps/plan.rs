@@ -148,11 +148,19 @@ impl Plan {
         release == self.release || self.advancing().is_some_and(|deploy| deploy.to == release)
     }
 
+    /// Whether a live host has a snapshot of `release`.
+    ///
+    /// The shares count too: a registry that was emptied or restored lacks the reports until the hosts write them again.
+    pub(super) fn is_on_any_host(&self, release: u32, reports: &Reports) -> bool {
+        reports.values().any(|report| report.has(release))
+            || self.shares.values().any(|share| share.contains_key(&release))
+    }
+
     /// The release that a host may take from its configuration now, if it has no snapshot of it.
     ///
     /// After a rollback or a revert the files probably hold the rejected version, so they are the last resort.
     pub(super) fn configured_release(&self, reports: &Reports) -> Option<u32> {
-        let is_lost = !reports.values().any(|report| report.has(self.release));
+        let is_lost = !self.is_on_any_host(self.release, reports);
         match self.deploys.first() {
             None => Some(self.release),
             Some(last) if last.kind != DeployKind::Rollback && last.error.is_empty() => Some(last.to),

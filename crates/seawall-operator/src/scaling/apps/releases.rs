@@ -54,7 +54,7 @@ impl Releases {
         self.loaded = None;
         self.failed = None;
         match take_snapshot(app).await {
-            Ok(snapshot) if !plan.is_preparing() && self.is_outdated(&snapshot, release, reports) => {
+            Ok(snapshot) if !plan.is_preparing() && self.is_outdated(&snapshot, release, plan, reports) => {
                 self.failed = Some(Attempt { release, number, at, failure: None });
             }
             Ok(snapshot) => _ = self.snapshots.insert(release, snapshot),
@@ -63,11 +63,11 @@ impl Releases {
     }
 
     /// A host that was away during a deploy has probably missed its files too, and must not run the old ones as `release`.
-    fn is_outdated(&self, snapshot: &Snapshot, release: u32, reports: &Reports) -> bool {
+    fn is_outdated(&self, snapshot: &Snapshot, release: u32, plan: &Plan, reports: &Reports) -> bool {
         let Some((&earlier, _)) = self.snapshots.iter().rfind(|(_, known)| *known == snapshot) else {
             return false;
         };
-        let runs_elsewhere = reports.values().any(|report| report.has(release));
+        let runs_elsewhere = plan.is_on_any_host(release, reports);
         runs_elsewhere && !reports.values().any(|report| report.are_identical(earlier, release))
     }
 
@@ -208,8 +208,26 @@ mod tests {
         ] {
             let report = Report { releases: BTreeMap::from_iter(elsewhere), ..Report::default() };
             let reports = Reports::from([("a".to_owned(), report)]);
-            assert_eq!(releases.is_outdated(&snapshot(files), 3, &reports), expected, "{files} {reports:?}");
+            let is_outdated = releases.is_outdated(&snapshot(files), 3, &Plan::new(1), &reports);
+            assert_eq!(is_outdated, expected, "{files} {reports:?}");
         }
+    }
+
+    #[test]
+    fn missed_release_is_not_taken_from_wrong_files_while_the_registry_lacks_the_reports() {
+        let releases = Releases { snapshots: BTreeMap::from([(1, snapshot("old"))]), ..Releases::default() };
+        let rollback = Deploy { kind: DeployKind::Rollback, state: DeployState::Done, ..Deploy::default() };
+        let shares = BTreeMap::from([("a".to_owned(), BTreeMap::from([(2, 1)]))]);
+        let mut plan = Plan { release: 2, deploys: vec![rollback], shares, ..Plan::new(1) };
+        let reports = Reports::new();
+
+        assert!(releases.is_outdated(&snapshot("old"), 2, &plan, &reports));
+        assert_eq!(plan.configured_release(&reports), None);
+
+        // The coordinator has found that no live host has the release.
+        plan.shares.clear();
+        assert!(!releases.is_outdated(&snapshot("old"), 2, &plan, &reports));
+        assert_eq!(plan.configured_release(&reports), Some(2));
     }
 
     #[test]
