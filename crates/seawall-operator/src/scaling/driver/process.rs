@@ -60,8 +60,13 @@ impl Identity {
 
     /// `None` once it has exited.
     pub(super) fn leader(&self) -> Option<Stat> {
-        Stat::of(self.pid)
-            .filter(|stat| stat.started == self.started && !stat.is_zombie && self.has_boot_of(stat))
+        self.read_leader().ok()?
+    }
+
+    /// Fails if it cannot tell whether the leader has exited.
+    pub(super) fn read_leader(&self) -> io::Result<Option<Stat>> {
+        let stat = Stat::read(self.pid)?;
+        Ok(stat.filter(|stat| stat.started == self.started && !stat.is_zombie && self.has_boot_of(stat)))
     }
 
     /// The group's processes, zombies included.

@@ -1,8 +1,11 @@
 //! What Linux reports about processes in `/proc`. Every function blocks.
 
-use std::fs;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::{fs, io};
+
+use rustix::io::Errno;
 
 /// `USER_HZ`, the unit of times in `/proc`.
 pub(super) const TICKS_PER_SECOND: f64 = 100.0;
@@ -25,8 +28,17 @@ pub(super) struct Stat {
 
 impl Stat {
     pub(super) fn of(pid: u32) -> Option<Stat> {
-        let bytes = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        let text = String::from_utf8_lossy(&bytes);
+        Stat::read(pid).ok()?
+    }
+
+    /// Fails if it cannot tell whether the process exists.
+    pub(super) fn read(pid: u32) -> io::Result<Option<Stat>> {
+        let bytes = read_if_present(format!("/proc/{pid}/stat"))?;
+        Ok(bytes.and_then(|bytes| Stat::parse(pid, &bytes)))
+    }
+
+    fn parse(pid: u32, bytes: &[u8]) -> Option<Stat> {
+        let text = String::from_utf8_lossy(bytes);
         // The program's name comes before, in parentheses, and may contain anything. Then follow fields 3 and up.
         let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
@@ -63,8 +75,26 @@ impl Stat {
     }
 }
 
+/// An unreadable file counts as absent, unless this process lacks file descriptors or memory.
+pub(super) fn read_if_present(path: impl AsRef<Path>) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) => match Errno::from_io_error(&error) {
+            Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM) => Err(error),
+            _ => Ok(None),
+        },
+    }
+}
+
+/// Cached, because a read that fails would look like a reboot.
 pub(super) fn boot_id() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
+    static BOOT_ID: OnceLock<String> = OnceLock::new();
+    if let Some(id) = BOOT_ID.get() {
+        return id.clone();
+    }
+
+    let Ok(text) = fs::read_to_string("/proc/sys/kernel/random/boot_id") else { return String::new() };
+    BOOT_ID.get_or_init(|| text.trim().to_owned()).clone()
 }
 
 pub(super) fn boot_id_seen_by(pid: u32) -> Option<String> {

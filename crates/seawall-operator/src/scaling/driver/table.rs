@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::logs::Logs;
 use super::process::{self, Identity, Program};
+use super::procfs;
 
 const RUNNING: &str = "running";
 /// Leaving the balancers, and not yet signalled.
@@ -131,9 +132,10 @@ impl Table {
         file::replace(&self.file(&spec.id, state), self.file(&spec.id, "new"), json, Durability::Unsynced)
     }
 
+    /// Fails while file descriptors are short, because callers replace a process that is missing or has exited.
     pub(super) fn list(&self) -> io::Result<Vec<Entry>> {
         match fs::read_dir(&self.0) {
-            Ok(files) => Ok(files.flatten().filter_map(|file| read(&file.path())).collect()),
+            Ok(files) => files.flatten().filter_map(|file| read(&file.path()).transpose()).collect(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             Err(error) => Err(error),
         }
@@ -198,27 +200,32 @@ impl Table {
     }
 }
 
-fn read(file: &Path) -> Option<Entry> {
-    let state = file.extension()?.to_str().filter(|state| STATES.contains(state))?;
-    let (spec, identity): (Spec, Identity) = serde_json::from_slice(&fs::read(file).ok()?).ok()?;
-    let has_exited = identity.leader().is_none();
+fn read(file: &Path) -> io::Result<Option<Entry>> {
+    let extension = file.extension().and_then(|extension| extension.to_str());
+    let Some(state) = extension.filter(|state| STATES.contains(state)) else { return Ok(None) };
+    let Some(json) = procfs::read_if_present(file)? else { return Ok(None) };
+    let Ok((spec, identity)) = serde_json::from_slice::<(Spec, Identity)>(&json) else { return Ok(None) };
+    let has_exited = identity.read_leader()?.is_none();
 
-    Some(Entry {
+    Ok(Some(Entry {
         spec,
         is_stopping: state != RUNNING,
         is_signalled: state == STOPPING,
         has_exited,
         is_gone: has_exited && identity.is_gone(),
         identity,
-    })
+    }))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     use seawall_testkit::wait::eventually_blocking;
     use serde_json::json;
 
-    use super::super::procfs::{self, Stat};
+    use super::super::procfs::Stat;
     use super::*;
 
     #[test]
@@ -236,6 +243,41 @@ mod tests {
         assert!(table.mark_draining(&entry).unwrap());
         eventually_blocking("it exits", || entry.identity.is_gone());
         assert_eq!(process::describe_exit(entry.identity.reap()), "exited with status 3");
+    }
+
+    #[test]
+    fn lack_of_file_descriptors_is_not_taken_for_an_exit() {
+        // The limit applies to a whole process, so the test runs in one of its own.
+        const IS_CHILD: &str = "SEAWALL_TEST_IS_CHILD";
+        if std::env::var_os(IS_CHILD).is_none() {
+            let mut test = Command::new(std::env::current_exe().unwrap());
+            test.arg("lack_of_file_descriptors_is_not_taken_for_an_exit").env(IS_CHILD, "1");
+            let output = test.output().unwrap();
+            assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+            return;
+        }
+
+        let dir = tempfile::tempdir().unwrap();
+        let table = Table(dir.path().to_owned());
+        let addr = SocketAddr::from(([127, 0, 0, 1], 40_000));
+        let spec = Spec::system("a1".to_owned(), "web".to_owned(), addr, Duration::ZERO);
+        let program = Program { command: vec!["sleep".into(), "60".into()], ..Program::default() };
+        let entry = table.start(spec, program, tempfile::tempfile().unwrap()).unwrap();
+
+        setrlimit(Resource::Nofile, Rlimit { current: Some(64), ..getrlimit(Resource::Nofile) }).unwrap();
+        let mut held: Vec<File> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
+        let leader = entry.identity.read_leader();
+        let is_from_this_boot = entry.identity.is_from_this_boot();
+
+        // One descriptor is enough for the directory, but not for its files.
+        drop(held.pop());
+        let listed = table.list();
+
+        drop(held);
+        table.kill(&entry).unwrap();
+        assert!(leader.is_err(), "{leader:?}");
+        assert!(is_from_this_boot);
+        assert!(listed.is_err(), "{listed:?}");
     }
 
     #[test]
