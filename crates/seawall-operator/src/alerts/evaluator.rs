@@ -51,6 +51,8 @@ pub struct Evaluator {
     alerts: Vec<BTreeMap<Labels, Entry>>,
     /// Resolved alerts whose rule is gone. A receiver still has to learn of their end.
     orphans: Vec<Entry>,
+    /// The latest reading of the clock.
+    last_time: Wall,
 }
 
 #[derive(Clone)]
@@ -93,11 +95,19 @@ impl Evaluator {
         let rules = Rules::configured(config);
         let labels = config.common_labels();
         let alerts = rules.alerts.iter().map(|_| BTreeMap::new()).collect();
-        Evaluator { rules, labels, interval: config.interval, alerts, orphans: Vec::new() }
+        Evaluator {
+            rules,
+            labels,
+            interval: config.interval,
+            alerts,
+            orphans: Vec::new(),
+            last_time: Wall::default(),
+        }
     }
 
     /// Continues the alerts of an earlier process.
     pub fn restore(&mut self, alerts: Vec<Alert>, now: Wall) {
+        self.last_time = now;
         for alert in alerts {
             let mut hold = self.interval * WARM_UP;
             if let Some(index) = self.rule_of(&alert).filter(|_| alert.state == State::Firing) {
@@ -109,6 +119,9 @@ impl Evaluator {
 
     /// Continues the alerts from before a reload. It loses no samples, but the operator's own gauges start empty.
     pub(super) fn resume(&mut self, mut previous: Evaluator, now: Wall) {
+        previous.follow_clock(now);
+        self.last_time = now;
+
         let warm_at = after(now, self.interval * RELOAD_WARM_UP);
         for entry in previous.alerts.iter_mut().flat_map(BTreeMap::values_mut) {
             // Repeated reloads must not keep an alert whose condition has ended.
@@ -128,6 +141,25 @@ impl Evaluator {
 
         for entry in unassigned {
             self.adopt(entry, now);
+        }
+    }
+
+    /// Moves the running timers back with the clock, or no alert that waits would fire or end until it has caught up.
+    fn follow_clock(&mut self, now: Wall) {
+        let step_ms = std::mem::replace(&mut self.last_time, now).0.saturating_sub(now.0);
+        if step_ms <= 0 {
+            return;
+        }
+
+        let move_back = |time: Wall| Wall(time.0.saturating_sub(step_ms));
+        for entry in self.alerts.iter_mut().flat_map(BTreeMap::values_mut) {
+            entry.held_until = move_back(entry.held_until);
+            entry.missing_since = entry.missing_since.map(move_back);
+            // In the other states `since` identifies a notification, which would be sent again.
+            if entry.alert.state == State::Pending {
+                entry.alert.since = move_back(entry.alert.since);
+                entry.alert.starts_at = entry.alert.since;
+            }
         }
     }
 
@@ -155,6 +187,8 @@ impl Evaluator {
 
     /// Also stores the recording rules' results and, like Prometheus, the series `ALERTS`.
     pub fn evaluate(&mut self, tsdb: &Tsdb, now: Wall) -> Evaluation {
+        self.follow_clock(now);
+
         let mut errors = Vec::new();
         let store = |name: &str, samples: &[Sample]| tsdb.append(&Labels::new([(NAME, name)]), now, samples);
         for record in &self.rules.records {

@@ -91,6 +91,20 @@ fn keep_firing_for_bridges_gaps_of_a_firing_alert_only() {
 }
 
 #[test]
+fn alert_fires_and_ends_on_time_after_the_clock_is_set_back() {
+    const DAY: i64 = 24 * 60;
+    let mut run = Run { minute: 3 * DAY, ..Run::new(&queue_rule("for = '4m', keep_firing_for = '2m'")) };
+    assert_eq!(run.states(2, "queue 1"), "pp");
+
+    run.minute -= DAY;
+    assert_eq!(run.states(4, "queue 1"), "pppf");
+    assert_eq!(run.states(1, "queue 0"), "f");
+
+    run.minute -= DAY;
+    assert_eq!(run.states(3, "queue 0"), "ffr");
+}
+
+#[test]
 fn pending_alert_continues_after_a_restart_without_counting_the_outage() {
     let rule = queue_rule("for = '4m'");
     let mut run = Run::new(&rule);

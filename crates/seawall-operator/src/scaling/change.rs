@@ -2,9 +2,11 @@
 //!
 //! The first write is fenced by the lease and conditional on the record's version, so two operators never both act.
 
-use seawall_policy::duration;
+use std::time::Duration;
 
-use super::controller::{Controller, Snapshot, age};
+use seawall_policy::{Wall, duration};
+
+use super::controller::{Controller, Snapshot};
 use super::driver::Driver;
 use super::{Decision, Outcome};
 use crate::collect::Health;
@@ -28,8 +30,9 @@ impl Controller {
             return Ok(());
         }
         let pause = self.config.interval * FAILURE_PAUSE_INTERVALS;
+        let now = self.context.host.clock.wall();
         let failed = self.record.decisions.first().filter(|last| last.outcome == Outcome::Failed);
-        if let Some(last) = failed.filter(|last| age(last, &self.context) < pause) {
+        if let Some(last) = failed.filter(|last| is_within(pause, Wall(last.at), now)) {
             self.status.reason += &format!("; the last change failed: {}", last.error);
         } else if let Err(obstacle) = self.prepare(&mut decision, snapshot) {
             self.status.reason += &format!("; {obstacle}");
@@ -138,8 +141,14 @@ impl Controller {
         let limit = self.config.timeout + self.core.policy().drain;
         let timed_out =
             || Err(format!("{serving} instances serve after {}, not {goal}", duration::format(limit)));
-        if is_done { Some(Ok(())) } else { (age(decision, &self.context) > limit).then(timed_out) }
+        let is_overdue = !is_within(limit, Wall(decision.at), self.context.host.clock.wall());
+        if is_done { Some(Ok(())) } else { is_overdue.then(timed_out) }
     }
+}
+
+/// In either direction: after the clock is set back, a wait must not last until it has caught up.
+fn is_within(limit: Duration, at: Wall, now: Wall) -> bool {
+    Duration::from_millis(now.0.abs_diff(at.0)) < limit
 }
 
 /// How many instances serve once a change is complete.
@@ -161,6 +170,15 @@ fn voter_hosts(snapshot: &Snapshot) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wait_ends_when_the_clock_is_set_back_by_more_than_its_limit() {
+        let at = Wall(10_000_000);
+        for (seconds, expected) in [(59, true), (60, false), (-1, true), (-3_600, false)] {
+            let now = Wall(at.0 + seconds * 1_000);
+            assert_eq!(is_within(Duration::from_secs(60), at, now), expected, "{seconds} s");
+        }
+    }
 
     #[test]
     fn goal_allows_for_missing_and_extra_instances() {

@@ -273,6 +273,6 @@ impl Controller {
 }
 
 /// Zero if the clock of the operator that decided is ahead.
-pub(super) fn age(decision: &Decision, context: &Context) -> Duration {
+fn age(decision: &Decision, context: &Context) -> Duration {
     Duration::from_millis(context.host.clock.wall().0.saturating_sub(decision.at).max(0).unsigned_abs())
 }

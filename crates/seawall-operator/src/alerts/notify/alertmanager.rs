@@ -15,14 +15,14 @@ pub(super) const BATCH_MAX: usize = 64;
 const NO_END: &str = "0001-01-01T00:00:00Z";
 
 pub(super) fn api_body(alerts: &[&Alert], ends_at: Wall, console: &str) -> Value {
-    alerts.iter().map(|alert| entry(alert, &ends_at.to_string(), console)).collect()
+    alerts.iter().map(|alert| entry(alert, Some(ends_at), console)).collect()
 }
 
 /// `group` is one or more alerts of one name.
 pub(super) fn webhook_body(group: &[&Alert], console: &str) -> Value {
     let mut alerts = Vec::new();
     for alert in group {
-        let mut json = entry(alert, NO_END, console);
+        let mut json = entry(alert, None, console);
         json["status"] = alert.state.as_str().into();
         json["fingerprint"] = alert.fingerprint().into();
         alerts.push(json);
@@ -43,11 +43,13 @@ pub(super) fn webhook_body(group: &[&Alert], console: &str) -> Value {
     })
 }
 
-fn entry(alert: &Alert, ends_at: &str, console: &str) -> Value {
-    let ends_at = if alert.state == State::Resolved { alert.since.to_string() } else { ends_at.to_owned() };
+fn entry(alert: &Alert, ends_at: Option<Wall>, console: &str) -> Value {
+    let ends_at = if alert.state == State::Resolved { Some(alert.since) } else { ends_at };
+    // Alertmanager refuses an end before the start, which a clock that was set back would give.
+    let starts_at = ends_at.map_or(alert.starts_at, |ends_at| alert.starts_at.min(ends_at));
     let mut json = alert.common_json();
-    json["startsAt"] = alert.starts_at.to_string().into();
-    json["endsAt"] = ends_at.into();
+    json["startsAt"] = starts_at.to_string().into();
+    json["endsAt"] = ends_at.map_or(NO_END.to_owned(), |time| time.to_string()).into();
     json["generatorURL"] = format!("{console}/console/alerts").into();
     json
 }
@@ -58,4 +60,32 @@ fn common(alerts: &[Value], field: &str) -> Value {
         shared.retain(|key, value| alert[field][key] == *value);
     }
     shared.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::alerts::Severity;
+    use crate::tsdb::Labels;
+
+    #[test]
+    fn alert_does_not_end_before_it_starts_after_the_clock_is_set_back() {
+        let now = Wall(1_000_000);
+        for state in [State::Firing, State::Resolved] {
+            let alert = Alert {
+                name: "Down".to_owned(),
+                severity: Severity::Warning,
+                state,
+                labels: Labels::default(),
+                summary: String::new(),
+                action: String::new(),
+                value: 1.0,
+                since: now,
+                starts_at: Wall(9_000_000),
+            };
+            let body = api_body(&[&alert], now, "");
+            assert_eq!(body[0]["startsAt"], now.to_string());
+            assert_eq!(body[0]["endsAt"], now.to_string());
+        }
+    }
 }
