@@ -32,14 +32,20 @@ enum Verdict {
 pub(super) async fn step(push: &Push, shard: u32) -> Result<Option<Duration>, StorageError> {
     let mut rows = push.storage.push_pending(shard, ROWS_MAX).await?;
     let (now, Some(first)) = (push.host.clock.wall(), rows.first()) else { return Ok(None) };
-    if first.due_at > now {
-        return Ok(Some(Duration::from_millis(first.due_at.0.abs_diff(now.0)).min(push.config.interval)));
+    let wait = Duration::from_millis(first.due_at.0.abs_diff(now.0)).min(push.config.interval);
+    rows.retain(|row| is_due(row.due_at, now, push.config.interval));
+    if rows.is_empty() {
+        return Ok(Some(wait));
     }
-    rows.retain(|row| row.due_at <= now);
     let connected = push.connected(rows.iter().filter(|row| row.messages > 0).map(|row| row.user)).await;
     let results = join_all(rows.iter().map(|row| settle(push, shard, row, connected.get(&row.user), now)));
     results.await.into_iter().collect::<Result<(), _>>()?;
     Ok(Some(Duration::ZERO))
+}
+
+/// A row waits for one interval, so a much later time is from a clock that has since been set back.
+fn is_due(due_at: Wall, now: Wall, interval: Duration) -> bool {
+    due_at <= now || Duration::from_millis(due_at.0.abs_diff(now.0)) > interval * 2
 }
 
 /// `now` is from before `connected` was requested, so that no heartbeat seems later than it was.
@@ -130,6 +136,15 @@ async fn outbox_messages(push: &Push, row: &Pending) -> Result<Option<Vec<Op>>, 
 mod tests {
     use super::*;
     use crate::id::Id;
+
+    #[test]
+    fn row_is_due_after_the_clock_is_set_back() {
+        let due_at = Wall(10_000_000);
+        for (seconds, expected) in [(1, true), (0, true), (-1, false), (-60, false), (-3_600, true)] {
+            let now = Wall(due_at.0 + seconds * 1_000);
+            assert_eq!(is_due(due_at, now, Duration::from_secs(60)), expected, "{seconds} s");
+        }
+    }
 
     #[test]
     fn a_heartbeat_confirms_only_the_messages_before_it() {
