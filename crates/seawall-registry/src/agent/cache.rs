@@ -146,8 +146,8 @@ pub(super) struct Entry {
     used: AtomicI64,
     /// Until this wall time the entry is kept current even if no client waits.
     pub(super) wanted_until: AtomicI64,
-    /// The wall time at which a cache hit last had the servers check its token.
-    pub(super) token_checked: AtomicI64,
+    /// From this monotonic time on, a cache hit has the servers check its token.
+    pub(super) token_check_due: AtomicU64,
 }
 
 impl Entry {
@@ -166,12 +166,14 @@ pub(super) struct Cache {
     excess: [AtomicUsize; 2],
     /// Whether the copy on disk is outdated.
     pub(super) has_changed: AtomicBool,
+    /// Whether the copy on disk may hold a response that its token has since been refused.
+    pub(super) has_refusal: AtomicBool,
 }
 
 impl Cache {
     pub(super) fn new(bytes_max: usize) -> Cache {
-        let (entries, bytes, excess, has_changed) = Default::default();
-        Cache { entries, bytes, bytes_max, excess, has_changed }
+        let (entries, bytes, excess, has_changed, has_refusal) = Default::default();
+        Cache { entries, bytes, bytes_max, excess, has_changed, has_refusal }
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<Key, Arc<Entry>>> {
@@ -188,9 +190,9 @@ impl Cache {
             self.sweep(now);
         }
         let create = |key: &Key| {
-            let (contents, used, wanted_until, token_checked) = Default::default();
+            let (contents, used, wanted_until, token_check_due) = Default::default();
             self.bytes.fetch_add(key.path.len(), Ordering::Relaxed);
-            Arc::new(Entry { key: key.clone(), contents, used, wanted_until, token_checked })
+            Arc::new(Entry { key: key.clone(), contents, used, wanted_until, token_check_due })
         };
         let entry = self.entries().entry(key).or_insert_with_key(create).clone();
         entry.used.store(now.0, Ordering::Relaxed);
@@ -207,7 +209,7 @@ impl Cache {
             if is_invalid {
                 self.forget(&entry.key.token);
             }
-            entry.contents.send_modify(|contents| contents.snapshot = None);
+            self.drop_refused(entry);
             self.has_changed.store(true, Ordering::Relaxed);
         }
         if !snapshot.is_result() {
@@ -238,9 +240,17 @@ impl Cache {
     /// Drops the responses of the token with this hash.
     pub(super) fn forget(&self, token: &str) {
         for entry in self.all().into_iter().filter(|entry| entry.key.token == token) {
-            entry.contents.send_modify(|contents| contents.snapshot = None);
+            self.drop_refused(&entry);
         }
         self.has_changed.store(true, Ordering::Relaxed);
+    }
+
+    fn drop_refused(&self, entry: &Entry) {
+        entry.contents.send_modify(|contents| {
+            if contents.snapshot.take().is_some() && entry.key.outlasts_servers() {
+                self.has_refusal.store(true, Ordering::Release);
+            }
+        });
     }
 
     /// Drops idle entries, and others until an eighth of each limit is free. Empty results go first, so that lookups of

@@ -62,10 +62,32 @@ pub(super) fn load(cache: &Cache, file: &Path, now: Wall) -> io::Result<()> {
 }
 
 /// A crash leaves either the old or the new file. Blocks.
+///
+/// After a refusal the old file must not outlast a restart, or it would serve a revoked token while the servers are
+/// away. So it is removed if it cannot be replaced, as on a full disk.
 fn save(cache: &Cache, file: &Path) -> io::Result<()> {
+    if !cache.has_refusal.swap(false, Ordering::AcqRel) {
+        return write(cache, file, Durability::OldOrNew);
+    }
+
+    let written = write(cache, file, Durability::Durable);
+    if written.is_err() && remove(file).is_err() {
+        cache.has_refusal.store(true, Ordering::Release);
+    }
+    written
+}
+
+fn write(cache: &Cache, file: &Path, durability: Durability) -> io::Result<()> {
     let all: Vec<_> = cache.all().iter().filter_map(|entry| saved(entry)).collect();
     let bytes = rmp_serde::to_vec_named(&all).map_err(io::Error::other)?;
-    file::replace(file, file.with_extension("new"), bytes, Durability::OldOrNew)
+    file::replace(file, file.with_extension("new"), bytes, durability)
+}
+
+fn remove(file: &Path) -> io::Result<()> {
+    if file.try_exists()? {
+        fs::remove_file(file)?;
+    }
+    file.parent().map_or(Ok(()), file::sync_dir)
 }
 
 impl Agent {
@@ -89,5 +111,34 @@ impl Agent {
             }
             has_failed = error.is_some();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_save_removes_the_file_only_if_it_holds_a_refused_response() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("cache");
+        let cache = Cache::new(1 << 20);
+        let respond = |token: &str, status: StatusCode| {
+            let key = Key { path: "/v1/catalog/nodes".to_owned(), token: token.to_owned() };
+            let snapshot = Snapshot::new(InlineResponse { status, ..InlineResponse::default() });
+            cache.store(&cache.entry(key, Wall(0)), &snapshot, false, Wall(0));
+        };
+        respond("web", StatusCode::OK);
+        save(&cache, &file).unwrap();
+
+        // A directory in place of the temporary file makes every write fail.
+        fs::create_dir(file.with_extension("new")).unwrap();
+        respond("unknown", StatusCode::UNAUTHORIZED);
+        save(&cache, &file).unwrap_err();
+        assert!(file.exists());
+
+        respond("web", StatusCode::UNAUTHORIZED);
+        save(&cache, &file).unwrap_err();
+        assert!(!file.exists());
     }
 }

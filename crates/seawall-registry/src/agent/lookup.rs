@@ -95,7 +95,7 @@ impl Agent {
         let entry = self.cache.entry(Key::new(path, &token), now);
         let Contents { snapshot, confirmed, .. } = entry.contents.borrow().clone();
         let snapshot = match snapshot {
-            Some(snapshot) if elapsed(confirmed, now) < FALLBACK_REUSE_MAX => snapshot,
+            Some(snapshot) if confirmed <= now && elapsed(confirmed, now) < FALLBACK_REUSE_MAX => snapshot,
             None if self.upstream.is_away() => return Ok(Vec::new()),
             _ => self.resolve(&entry, &token, false).await?.0,
         };

@@ -66,6 +66,8 @@ pub(super) struct Stale {
     pub(super) response: InlineResponse,
     pub(super) index: u64,
     pub(super) age: Duration,
+    /// False if the clock was set back to before the response.
+    pub(super) is_age_known: bool,
 }
 
 impl Agent {
@@ -134,9 +136,10 @@ impl Agent {
         let (mut response, index, confirmed) = evaluated.or_else(|| {
             exact.map(|(snapshot, confirmed)| (snapshot.response(), snapshot.index, confirmed))
         })?;
-        let age = elapsed(confirmed, self.local.wall());
+        let now = self.local.wall();
+        let age = elapsed(confirmed, now);
         mark_stale(&mut response, age);
-        Some(Stale { response, index, age })
+        Some(Stale { response, index, age, is_age_known: confirmed <= now })
     }
 
     /// As in Consul, the list holds the events that have reached this agent, so it needs no server. Its index does not

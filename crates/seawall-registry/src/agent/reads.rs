@@ -9,7 +9,6 @@ use http::request::Parts;
 use http::{HeaderName, HeaderValue, StatusCode};
 use seawall_net::exchange::InlineResponse;
 use seawall_net::telemetry::Gauge;
-use seawall_policy::Wall;
 
 use super::Agent;
 use super::cache::{Contents, Entry, Key, Snapshot, Watch, elapsed};
@@ -144,7 +143,9 @@ impl Agent {
     }
 
     fn fall_back(&self, read: &Read) -> Option<Stale> {
-        self.stale(&read.entry, read.service.as_ref(), &read.token).filter(|stale| stale.age < read.stale_max)
+        let stale = self.stale(&read.entry, read.service.as_ref(), &read.token)?;
+        let is_unlimited = read.stale_max == Duration::MAX;
+        (is_unlimited || (stale.is_age_known && stale.age < read.stale_max)).then_some(stale)
     }
 
     fn serve_stale(&self, stale: Stale) -> Served {
@@ -171,16 +172,18 @@ impl Agent {
             return self.current(&read.entry).map(|snapshot| (snapshot, Duration::ZERO));
         }
         let Contents { snapshot, confirmed, .. } = read.entry.contents.borrow().clone();
-        let age = elapsed(confirmed, self.local.wall());
-        (!control.must_revalidate && age <= control.max_age.unwrap_or(QUERY_AGE_DEFAULT))
-            .then_some((snapshot?, age))
+        let now = self.local.wall();
+        let age = elapsed(confirmed, now);
+        // The age is unknown if the clock was set back.
+        let is_fresh = confirmed <= now && age <= control.max_age.unwrap_or(QUERY_AGE_DEFAULT);
+        (is_fresh && !control.must_revalidate).then_some((snapshot?, age))
     }
 
     /// Drops the token's entries if the servers refuse it now. A blocking query learns that only when it ends.
     async fn confirm_token(&self, Read { entry, token, .. }: &Read) {
-        let now = self.local.wall();
-        let is_due = |at| (elapsed(Wall(at), now) >= TOKEN_CHECK_INTERVAL).then_some(now.0);
-        if token.is_none() || entry.token_checked.fetch_update(Relaxed, Relaxed, is_due).is_err() {
+        let now = self.local.now();
+        let is_due = |due: u64| (due <= now.0).then_some((now + TOKEN_CHECK_INTERVAL).0);
+        if token.is_none() || entry.token_check_due.fetch_update(Relaxed, Relaxed, is_due).is_err() {
             return;
         }
         tokio::select! {
@@ -188,7 +191,7 @@ impl Agent {
             () = self.upstream.until_away(true) => {}
             response = self.upstream.get(token, "/v1/status/leader") => {
                 if let Some(refusal) = response.ok().map(Snapshot::new).filter(|response| !response.is_result()) {
-                    self.cache.store(entry, &refusal, false, now);
+                    self.cache.store(entry, &refusal, false, self.local.wall());
                 } else {
                     self.learn_expiry(token).await;
                 }

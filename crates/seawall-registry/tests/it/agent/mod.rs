@@ -8,12 +8,14 @@ mod tokens;
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 
 use seawall_net::host::Running;
 use seawall_net::listeners::{Exposure, Listeners};
 use seawall_net::node::Node;
 use seawall_net::telemetry::Scope;
 use seawall_registry::{Config, agent};
+use seawall_testkit::clock::TestClock;
 use seawall_testkit::http::{self, Response};
 use seawall_testkit::wait::eventually;
 use serde_json::Value;
@@ -27,6 +29,7 @@ struct Process {
     running: Running,
     metrics: Scope,
     listeners: Listeners,
+    clock: Arc<TestClock>,
     /// `None` for a server.
     agent: Option<agent::Config>,
     dir: TempDir,
@@ -36,13 +39,19 @@ fn any_port() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
-async fn launch(dir: &Path, listeners: &Listeners, agent: Option<agent::Config>) -> (Running, Scope) {
+async fn launch(
+    dir: &Path,
+    listeners: &Listeners,
+    clock: Arc<TestClock>,
+    agent: Option<agent::Config>,
+) -> (Running, Scope) {
     let mut config = Config { listen: any_port(), instances_max: 300, ..Config::default() };
     config.cluster.listen = any_port();
     let mut deps = deps(dir, agent.clone().unwrap_or_default());
     // The seed decides the ids of a new log.
     deps.host.seed = xxhash_rust::xxh3::xxh3_64(dir.as_os_str().as_encoded_bytes());
     deps.host.listeners = listeners.clone();
+    deps.host.clock = clock;
     let metrics = deps.host.metrics.clone();
     let running = match agent {
         Some(agent) => agent::start(agent, config, deps).await.unwrap(),
@@ -57,8 +66,9 @@ async fn launch(dir: &Path, listeners: &Listeners, agent: Option<agent::Config>)
 impl Process {
     async fn start(node: Node, agent: Option<agent::Config>) -> Process {
         let (dir, listeners) = (tempfile::tempdir().unwrap(), Listeners::for_node(Exposure::default(), node));
-        let (running, metrics) = launch(dir.path(), &listeners, agent.clone()).await;
-        Process { addr: running.endpoints[0].addr, running, metrics, listeners, agent, dir }
+        let clock = TestClock::new();
+        let (running, metrics) = launch(dir.path(), &listeners, clock.clone(), agent.clone()).await;
+        Process { addr: running.endpoints[0].addr, running, metrics, listeners, clock, agent, dir }
     }
 
     async fn server() -> Process {
@@ -83,7 +93,8 @@ impl Process {
     }
 
     async fn start_again(&mut self) {
-        (self.running, self.metrics) = launch(self.dir.path(), &self.listeners, self.agent.clone()).await;
+        (self.running, self.metrics) =
+            launch(self.dir.path(), &self.listeners, self.clock.clone(), self.agent.clone()).await;
         assert_eq!(self.running.endpoints[0].addr, self.addr);
     }
 

@@ -61,6 +61,20 @@ async fn cached_reads_follow_the_servers() {
 }
 
 #[tokio::test]
+async fn query_result_is_fetched_again_after_the_clock_was_set_back() {
+    let server = Process::server().await;
+    let agent = server.agent("a").await;
+    let query = r#"{"Name":"q","Service":{"Service":"web"}}"#;
+    assert_eq!(agent.call("POST", "/v1/query", "", query).await.status, 200);
+    let path = "/v1/query/q/execute?cached";
+    assert_eq!(agent.get(path).await.header("X-Cache"), Some("MISS"));
+
+    agent.clock.rewind_wall(std::time::Duration::from_secs(3600));
+    assert_eq!(agent.get(path).await.header("X-Cache"), Some("MISS"));
+    assert_eq!(agent.get(path).await.header("X-Cache"), Some("HIT"));
+}
+
+#[tokio::test]
 async fn bad_requests_get_the_servers_status() {
     let server = Process::server().await;
     let agent = server.agent("a").await;
@@ -144,6 +158,24 @@ async fn silent_server_leaves_stale_reads_with_current_local_health() {
     let (woken, ()) = tokio::join!(agent.get(&blocking), server.start_again());
     assert!(woken.index() > stale.index());
     server.wait_for_web(&["remote"]).await;
+}
+
+#[tokio::test]
+async fn max_stale_refuses_a_response_from_before_the_clock_was_set_back() {
+    let server = Process::server().await;
+    let agent = server.agent("a").await;
+    agent.put("/v1/kv/key", "value").await;
+    let (limited, unlimited) = ("/v1/kv/key?max_stale=10m", "/v1/kv/key?stale");
+    for path in [limited, unlimited] {
+        assert_eq!(agent.get(path).await.status, 200);
+    }
+
+    server.stop().await;
+    eventually("the cache responds", async || agent.get(limited).await.status == 200).await;
+
+    agent.clock.rewind_wall(std::time::Duration::from_secs(3600));
+    assert_eq!(agent.get(limited).await.status, 500);
+    assert_eq!(agent.get(unlimited).await.status, 200);
 }
 
 #[tokio::test]

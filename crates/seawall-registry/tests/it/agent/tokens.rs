@@ -68,6 +68,21 @@ async fn only_a_local_caller_without_a_token_borrows_the_agents() {
 }
 
 #[tokio::test]
+async fn revoked_token_loses_its_hits_after_the_clock_was_set_back() {
+    let server = Process::start(closed(), None).await;
+    let agent = agent_of(&server, Node::default()).await;
+    let read = async || agent.call("GET", "/v1/health/service/web?cached", WEB, "").await;
+    eventually("a hit", async || read().await.header("X-Cache") == Some("HIT")).await;
+    assert_eq!(read().await.status, 200);
+
+    agent.clock.rewind_wall(std::time::Duration::from_secs(3600));
+    server.listeners.node().tokens.set_file(tokens(true));
+    let refusal = eventually("the token is refused", async || read().await.status == 403);
+    // The entry's blocking query would bring the refusal after a minute.
+    tokio::time::timeout(std::time::Duration::from_secs(30), refusal).await.unwrap();
+}
+
+#[tokio::test]
 async fn agent_with_tokens_limits_registrations_and_lends_nothing() {
     let server = Process::start(closed(), None).await;
     let agent = agent_of(&server, closed()).await;
