@@ -1,6 +1,7 @@
 //! Creates, reads and deletes one item in any system. Its key, content and author follow from its number.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use http::{HeaderValue, Method, Uri, header};
 use parking_lot::Mutex;
@@ -15,6 +16,8 @@ use crate::scenario::traffic::{Api, Links};
 
 /// Messages in a read of a channel's newest page: about half a minute of them.
 const NEWEST_PAGE: usize = 10;
+/// When all clocks jump, the processes take the new time one after the other, at their next lease renewal.
+const CLOCK_AGREEMENT_SECONDS: u32 = 3;
 
 fn key(system: System, number: u64) -> String {
     format!("{}-{number}", system.name())
@@ -146,15 +149,33 @@ impl Items {
         self.note_attachment(&json(response.body()));
         let path = self.attachments.lock().get(&item.id).cloned();
         let Some(path) = path else { return Ok(None) };
-        let file = caller.fetch(api::get(&path)).await?;
+        let mut file = caller.fetch(api::get(&path)).await?;
+        if file.is_none()
+            && found.is_some()
+            && let Some(renewed) = self.renew_expired(caller, item, &path).await
+        {
+            file = caller.fetch(api::get(&renewed)).await?;
+        }
         Ok(file.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
     }
 
+    /// The attachment's new URL, if that shows that the cluster's time has jumped past the expiry of `path`.
+    async fn renew_expired(&self, caller: &mut Caller, item: &Stored, path: &str) -> Option<String> {
+        let (_, api) = self.api(item.system, item.number);
+        for _ in 0..CLOCK_AGREEMENT_SECONDS {
+            let read = caller.authorised(api.read(&item.id), self.secret(item.system, item.number));
+            let renewed = attachment_path(&json(&caller.fetch(read).await.ok()??))?;
+            if is_issued_after_expiry(&renewed, path) {
+                return Some(renewed);
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        None
+    }
+
     fn note_attachment(&self, message: &Json) {
-        if let Ok(url) = text(&message["attachments"][0]["url"]).parse::<Uri>()
-            && let Some(path) = url.path_and_query()
-        {
-            self.attachments.lock().insert(text(&message["id"]), path.to_string());
+        if let Some(path) = attachment_path(message) {
+            self.attachments.lock().insert(text(&message["id"]), path);
         }
     }
 
@@ -173,6 +194,20 @@ pub(super) fn begin(caller: &mut Caller, operation: Operation, item: &Stored) ->
     Request { system: item.system, subject, id: item.id.clone(), ..caller.begin(operation) }
 }
 
+fn attachment_path(message: &Json) -> Option<String> {
+    let url: Uri = text(&message["attachments"][0]["url"]).parse().ok()?;
+    url.path_and_query().map(ToString::to_string)
+}
+
+/// Compares two signed URLs, whose `is` and `ex` are hexadecimal seconds.
+fn is_issued_after_expiry(new: &str, old: &str) -> bool {
+    let time = |url: &str, name: &str| {
+        let digits = url.split(['?', '&']).find_map(|pair| pair.strip_prefix(name))?;
+        u64::from_str_radix(digits, 16).ok()
+    };
+    time(new, "is=").zip(time(old, "ex=")).is_some_and(|(issued, expiry)| issued >= expiry)
+}
+
 /// Makes the request one for a message that also has its content as a file.
 fn attach(request: &mut HttpRequest, nonce: &str, content: &str) {
     let payload = json!({"content": content, "nonce": nonce, "enforce_nonce": true});
@@ -184,4 +219,23 @@ fn attach(request: &mut HttpRequest, nonce: &str, content: &str) {
     *request.body_mut() = body.into();
     let multipart = HeaderValue::from_static("multipart/form-data; boundary=part");
     request.headers_mut().insert(header::CONTENT_TYPE, multipart);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_url_from_after_the_expiry_explains_a_missing_file() {
+        let old = "/files/a/item.txt?ex=a0&is=10&hm=00";
+        for (query, expected) in
+            [("ex=a0&is=10", false), ("ex=b0&is=20", false), ("ex=130&is=a0", true), ("", false)]
+        {
+            assert_eq!(
+                is_issued_after_expiry(&format!("/files/a/item.txt?{query}"), old),
+                expected,
+                "{query}"
+            );
+        }
+    }
 }
