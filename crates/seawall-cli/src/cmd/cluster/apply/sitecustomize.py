@@ -14,9 +14,13 @@ since. A switchover soon after an outage of the registry would leave no primary 
 A primary that was frozen takes a free lease even if another has been promoted meanwhile. The others
 would be rewound to it, and lose acknowledged commits.
 
+A server empties the key `sync` before its promotion. If that then fails on a full disk, no other
+server may be promoted.
+
 `seawall_copies` and `seawall_settings` correct further faults.
 """
 
+import shutil
 import sys
 import time
 from collections.abc import Sequence
@@ -24,6 +28,9 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 from typing import Any
+
+# A promotion writes the first WAL segment of its timeline.
+_WAL_SEGMENT_BYTES = 16 << 20
 
 _wall = time.time
 _offset = _wall() - time.monotonic()
@@ -106,6 +113,41 @@ def _keep_replaced_primary_out_of_elections(ha_class: Any) -> None:
     ha_class.is_healthiest_node = is_healthiest_node
 
 
+def _should_yield_for_space(ha: Any) -> bool:
+    """Whether this standby's promotion would fail, and another server may be promoted."""
+    postgres = ha.state_handler
+    if (
+        not ha.is_synchronous_mode()
+        or ha.is_paused()
+        or postgres.role in ("master", "primary", "promoted")
+        or {ha.cluster.sync.leader, *ha.cluster.sync.members} <= {None, postgres.name}
+    ):
+        return False
+    try:
+        free = shutil.disk_usage(postgres.wal_dir).free
+    except OSError:
+        return False
+    return free < _WAL_SEGMENT_BYTES and not postgres.is_leader()
+
+
+def _do_not_promote_on_full_disk(ha_class: Any) -> None:
+    original_race = ha_class.is_healthiest_node
+    original_enforce = ha_class.enforce_primary_role
+
+    def is_healthiest_node(ha: Any) -> Any:
+        return original_race(ha) and not _should_yield_for_space(ha)
+
+    def enforce_primary_role(ha: Any, message: str, promote_message: str) -> Any:
+        # A primary that has crashed keeps the lease, and starts as a standby.
+        if _should_yield_for_space(ha):
+            ha.release_leader_key_voluntarily()
+            return "released the leader lock because the disk is too full for a promotion"
+        return original_enforce(ha, message, promote_message)
+
+    ha_class.is_healthiest_node = is_healthiest_node
+    ha_class.enforce_primary_role = enforce_primary_role
+
+
 class _HaLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
@@ -119,6 +161,7 @@ class _HaLoader(SourceFileLoader):
         _keep_replaced_primary_out_of_elections(module.Ha)
         # These use methods that differ even within 3.0.
         if version == "3.0.2":
+            _do_not_promote_on_full_disk(module.Ha)
             import_module("seawall_copies").install(module)
             import_module("seawall_settings").install(module)
 

@@ -274,10 +274,32 @@ class Decisions(Server):
         for last_primary, may_run in [("a", True), (None, True), ("b", False)]:
             ha = Mock(is_paused=lambda: False, _released_leader_key_timestamp=-1000)
             ha.dcs.ttl = 20
-            ha.state_handler = Mock(is_starting=lambda: False)
+            ha.state_handler = Mock(is_starting=lambda: False, role="master")
             ha.state_handler.name = "a"
             ha.cluster.sync = SyncState(1, last_primary, "c")
             self.assertEqual(Ha.is_healthiest_node(ha), may_run, last_primary)
+
+    def test_a_standby_with_a_full_disk_leaves_the_promotion_to_another(self):
+        from patroni.dcs import SyncState
+        from patroni.ha import Ha
+
+        for free, last_primary, standby, is_promoted in [
+            (15 << 20, "a", "b", False),
+            (15 << 20, "b", "a", False),
+            (15 << 20, "a", None, True),
+            (16 << 20, "a", "b", True),
+        ]:
+            ha = MagicMock(is_paused=lambda: False, _released_leader_key_timestamp=-99)
+            ha.dcs.ttl = 20
+            ha.patroni.nofailover = ha.cluster.failover = False
+            ha.state_handler = Mock(is_starting=lambda: False, is_leader=lambda: False)
+            ha.state_handler.name = "a"
+            ha.cluster.sync = SyncState(1, last_primary, standby)
+            with patch("shutil.disk_usage", return_value=Mock(free=free)):
+                self.assertEqual(bool(Ha.is_healthiest_node(ha)), is_promoted)
+                Ha.enforce_primary_role(ha, "", "")
+            self.assertEqual(ha.dcs.write_sync_state.called, is_promoted)
+            self.assertEqual(ha.release_leader_key_voluntarily.called, not is_promoted)
 
     def test_commits_do_not_wait_for_a_lost_standby_that_the_key_lacks(self):
         from patroni.dcs import SyncState
