@@ -113,39 +113,53 @@ def _keep_replaced_primary_out_of_elections(ha_class: Any) -> None:
     ha_class.is_healthiest_node = is_healthiest_node
 
 
-def _should_yield_for_space(ha: Any) -> bool:
-    """Whether this standby's promotion would fail, and another server may be promoted."""
+def _lacks_space(ha: Any) -> bool:
+    """Whether this standby's promotion would fail, and another server may be promoted.
+
+    The REST API's threads call it too, so it sends no query.
+    """
     postgres = ha.state_handler
+    cluster = ha.cluster
     if (
-        not ha.is_synchronous_mode()
+        cluster is None
+        or not ha.is_synchronous_mode()
         or ha.is_paused()
         or postgres.role in ("master", "primary", "promoted")
-        or {ha.cluster.sync.leader, *ha.cluster.sync.members} <= {None, postgres.name}
+        or {cluster.sync.leader, *cluster.sync.members} <= {None, postgres.name}
     ):
         return False
     try:
-        free = shutil.disk_usage(postgres.wal_dir).free
+        return shutil.disk_usage(postgres.wal_dir).free < _WAL_SEGMENT_BYTES
     except OSError:
         return False
-    return free < _WAL_SEGMENT_BYTES and not postgres.is_leader()
 
 
 def _do_not_promote_on_full_disk(ha_class: Any) -> None:
     original_race = ha_class.is_healthiest_node
     original_enforce = ha_class.enforce_primary_role
+    original_tags = ha_class.get_effective_tags
+
+    def should_yield(ha: Any) -> bool:
+        return _lacks_space(ha) and not ha.state_handler.is_leader()
+
+    def get_effective_tags(ha: Any) -> Any:
+        # The others then neither switch over to it, nor wait for it in an election.
+        tags = original_tags(ha)
+        return {**tags, "nofailover": True} if _lacks_space(ha) else tags
 
     def is_healthiest_node(ha: Any) -> Any:
-        return original_race(ha) and not _should_yield_for_space(ha)
+        return original_race(ha) and not should_yield(ha)
 
     def enforce_primary_role(ha: Any, message: str, promote_message: str) -> Any:
         # A primary that has crashed keeps the lease, and starts as a standby.
-        if _should_yield_for_space(ha):
+        if should_yield(ha):
             ha.release_leader_key_voluntarily()
             return "released the leader lock because the disk is too full for a promotion"
         return original_enforce(ha, message, promote_message)
 
     ha_class.is_healthiest_node = is_healthiest_node
     ha_class.enforce_primary_role = enforce_primary_role
+    ha_class.get_effective_tags = get_effective_tags
 
 
 class _HaLoader(SourceFileLoader):

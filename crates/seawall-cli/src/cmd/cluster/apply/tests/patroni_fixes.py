@@ -291,6 +291,8 @@ class Decisions(Server):
         ]:
             ha = MagicMock(is_paused=lambda: False, _released_leader_key_timestamp=-99)
             ha.dcs.ttl = 20
+            ha._disable_sync = 0
+            ha.patroni.tags = {}
             ha.patroni.nofailover = ha.cluster.failover = False
             ha.state_handler = Mock(is_starting=lambda: False, is_leader=lambda: False)
             ha.state_handler.name = "a"
@@ -298,6 +300,8 @@ class Decisions(Server):
             with patch("shutil.disk_usage", return_value=Mock(free=free)):
                 self.assertEqual(bool(Ha.is_healthiest_node(ha)), is_promoted)
                 Ha.enforce_primary_role(ha, "", "")
+                tags = Ha.get_effective_tags(ha)
+            self.assertEqual(tags, {} if is_promoted else {"nofailover": True})
             self.assertEqual(ha.dcs.write_sync_state.called, is_promoted)
             self.assertEqual(ha.release_leader_key_voluntarily.called, not is_promoted)
 
