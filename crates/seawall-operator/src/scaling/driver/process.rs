@@ -71,9 +71,13 @@ impl Identity {
 
     /// The group's processes, zombies included.
     pub(super) fn members(&self) -> Vec<Stat> {
+        self.read_members().unwrap_or_default()
+    }
+
+    fn read_members(&self) -> io::Result<Vec<Stat>> {
         let may_exist =
             to_pid(self.pid).is_some_and(|group| test_kill_process_group(group) != Err(Errno::SRCH));
-        if may_exist { self.members_among(&Stat::all()) } else { Vec::new() }
+        if may_exist { Ok(self.members_among(&Stat::read_all()?)) } else { Ok(Vec::new()) }
     }
 
     pub(super) fn members_among(&self, all: &[Stat]) -> Vec<Stat> {
@@ -89,14 +93,22 @@ impl Identity {
         }
     }
 
-    /// Whether the leader and all other members have exited.
+    /// Whether the leader and all other members are known to have exited.
     pub(super) fn is_gone(&self) -> bool {
-        self.leader().is_none() && self.members().iter().all(|member| member.is_zombie)
+        self.read_is_gone().unwrap_or(false)
     }
 
-    /// Signals the whole group. Does nothing if it is gone.
+    fn read_is_gone(&self) -> io::Result<bool> {
+        Ok(self.read_leader()?.is_none() && self.read_members()?.iter().all(|member| member.is_zombie))
+    }
+
+    /// Signals the whole group. Does nothing if it is gone, and fails if it cannot tell.
     pub(super) fn signal(&self, signal: Signal) -> io::Result<()> {
-        let Some(group) = to_pid(self.pid).filter(|_| !self.is_gone()) else { return Ok(()) };
+        if self.read_is_gone()? {
+            return Ok(());
+        }
+
+        let Some(group) = to_pid(self.pid) else { return Ok(()) };
         match kill_process_group(group, signal) {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
             Err(error) => Err(error.into()),

@@ -58,8 +58,14 @@ impl Stat {
     }
 
     pub(super) fn all() -> Vec<Stat> {
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        entries.filter_map(|entry| Stat::of(entry.file_name().to_str()?.parse().ok()?)).collect()
+        Stat::read_all().unwrap_or_default()
+    }
+
+    /// Fails if it cannot tell which processes exist.
+    pub(super) fn read_all() -> io::Result<Vec<Stat>> {
+        let entries = fs::read_dir("/proc")?.flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+        pids.filter_map(|pid| Stat::read(pid).transpose()).collect()
     }
 
     pub(super) fn resident_bytes(&self) -> Option<u64> {

@@ -179,12 +179,17 @@ impl Table {
 
     /// Sends SIGTERM, once among all operators: a second one would make Seawall exit without draining.
     pub(super) fn terminate(&self, entry: &Entry) -> io::Result<()> {
-        if self.mark_stopping(entry)? {
-            // A stopped process would not handle it, and would get SIGHUP once its parent has exited.
-            entry.identity.signal(Signal::CONT)?;
-            entry.identity.signal(Signal::TERM)?;
+        if !self.mark_stopping(entry)? {
+            return Ok(());
         }
-        Ok(())
+
+        // A stopped process would not handle it, and would get SIGHUP once its parent has exited.
+        let sent = entry.identity.signal(Signal::CONT).and_then(|()| entry.identity.signal(Signal::TERM));
+        if sent.is_err() {
+            // The next call tries again. Otherwise the process would only ever get SIGKILL.
+            self.advance(entry, STOPPING, DRAINING)?;
+        }
+        sent
     }
 
     /// Sends SIGKILL even if the disk cannot be written.
@@ -245,15 +250,27 @@ mod tests {
         assert_eq!(process::describe_exit(entry.identity.reap()), "exited with status 3");
     }
 
-    #[test]
-    fn lack_of_file_descriptors_is_not_taken_for_an_exit() {
-        // The limit applies to a whole process, so the test runs in one of its own.
+    /// Runs the test `name` in a process of its own, because a limit applies to a whole process. False in that process.
+    fn has_passed_in_child(name: &str) -> bool {
         const IS_CHILD: &str = "SEAWALL_TEST_IS_CHILD";
-        if std::env::var_os(IS_CHILD).is_none() {
-            let mut test = Command::new(std::env::current_exe().unwrap());
-            test.arg("lack_of_file_descriptors_is_not_taken_for_an_exit").env(IS_CHILD, "1");
-            let output = test.output().unwrap();
-            assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+        if std::env::var_os(IS_CHILD).is_some() {
+            return false;
+        }
+
+        let mut test = Command::new(std::env::current_exe().unwrap());
+        let output = test.arg(name).env(IS_CHILD, "1").output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+        true
+    }
+
+    fn exhaust_file_descriptors() -> Vec<File> {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(64), ..getrlimit(Resource::Nofile) }).unwrap();
+        std::iter::from_fn(|| File::open("/dev/null").ok()).collect()
+    }
+
+    #[test]
+    fn signal_fails_without_file_descriptors_and_is_sent_later() {
+        if has_passed_in_child("signal_fails_without_file_descriptors_and_is_sent_later") {
             return;
         }
 
@@ -264,8 +281,32 @@ mod tests {
         let program = Program { command: vec!["sleep".into(), "60".into()], ..Program::default() };
         let entry = table.start(spec, program, tempfile::tempfile().unwrap()).unwrap();
 
-        setrlimit(Resource::Nofile, Rlimit { current: Some(64), ..getrlimit(Resource::Nofile) }).unwrap();
-        let mut held: Vec<File> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
+        let held = exhaust_file_descriptors();
+        let is_gone = entry.identity.is_gone();
+        let terminated = table.terminate(&entry);
+        drop(held);
+        assert!(!is_gone);
+        assert!(terminated.is_err());
+
+        table.terminate(&entry).unwrap();
+        eventually_blocking("it exits", || entry.identity.is_gone());
+        assert_eq!(process::describe_exit(entry.identity.reap()), "was killed by signal 15 (SIGTERM)");
+    }
+
+    #[test]
+    fn lack_of_file_descriptors_is_not_taken_for_an_exit() {
+        if has_passed_in_child("lack_of_file_descriptors_is_not_taken_for_an_exit") {
+            return;
+        }
+
+        let dir = tempfile::tempdir().unwrap();
+        let table = Table(dir.path().to_owned());
+        let addr = SocketAddr::from(([127, 0, 0, 1], 40_000));
+        let spec = Spec::system("a1".to_owned(), "web".to_owned(), addr, Duration::ZERO);
+        let program = Program { command: vec!["sleep".into(), "60".into()], ..Program::default() };
+        let entry = table.start(spec, program, tempfile::tempfile().unwrap()).unwrap();
+
+        let mut held = exhaust_file_descriptors();
         let leader = entry.identity.read_leader();
         let is_from_this_boot = entry.identity.is_from_this_boot();
 
