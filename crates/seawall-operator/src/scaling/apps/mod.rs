@@ -70,6 +70,8 @@ pub(super) struct App {
     default_timeout: Duration,
     supervisor: Supervisor,
     store: Store,
+    /// The runner's plan, which it puts back if the registry is restored to an older one.
+    known_plan: Mutex<Option<Plan>>,
     status: Arc<Mutex<AppStatus>>,
     gauges: Gauges,
     /// Wakes the runner.
@@ -109,6 +111,7 @@ pub(super) fn start(config: &Config, supervisor: &Supervisor) -> Apps {
             default_timeout,
             supervisor: supervisor.clone(),
             store: Store::new(&context.records, name),
+            known_plan: Mutex::new(None),
             status,
             gauges: gauges.clone(),
             plan_changed: Notify::new(),
@@ -197,7 +200,8 @@ impl App {
     ) -> Result<Plan, UpdateError> {
         for _ in 0..UPDATE_ATTEMPTS_MAX {
             let stored = self.store.read().await.map_err(UpdateError::NotWritten)?;
-            let mut plan = stored.plan.ok_or(UpdateError::NoPlan)?;
+            let known = self.known_plan.lock().clone();
+            let mut plan = stored.plan.ok_or(UpdateError::NoPlan)?.or_newer(known);
             change(&mut plan, &stored.reports).map_err(UpdateError::Refused)?;
 
             match self.store.put_plan(&plan, condition(stored.plan_version)).await {

@@ -104,6 +104,13 @@ impl Plan {
         (self.last_id(), self.revision) < (other.last_id(), other.revision)
     }
 
+    /// The plan to which a request applies, if the registry has `self` and this host has seen `known`.
+    ///
+    /// The hosts replace a restored, older plan with theirs, and would discard a change to it.
+    pub(super) fn or_newer(self, known: Option<Plan>) -> Plan {
+        known.filter(|known| self.is_older_than(known)).unwrap_or(self)
+    }
+
     /// A new release has the id of its deploy as its number, so no number is used twice.
     pub(super) fn last_id(&self) -> u32 {
         self.deploys.first().map_or(FIRST_RELEASE, |deploy| deploy.id)

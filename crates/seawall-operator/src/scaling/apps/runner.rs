@@ -64,6 +64,7 @@ pub(super) async fn run(app: Arc<App>) {
         }
     };
 
+    app.known_plan.lock().clone_from(&saved.plan);
     let releases = Releases::load(&app, saved.snapshots.clone()).await;
     let mut runner = Runner {
         app: app.clone(),
@@ -159,6 +160,7 @@ impl Runner {
                 self.app.store.put_plan(&plan, Condition::version(stored.plan_version)).await?;
             stored.plan = Some(plan);
         }
+        self.app.known_plan.lock().clone_from(&stored.plan);
         self.stored = stored;
         Ok(())
     }

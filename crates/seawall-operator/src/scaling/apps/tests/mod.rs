@@ -315,6 +315,23 @@ fn rollback_needs_a_different_snapshot_on_a_live_host() {
 }
 
 #[test]
+fn deploy_right_after_a_restore_of_the_registry_is_newer_than_the_hosts_plan() {
+    let mut cluster = Cluster::start(0, 2, 2, Behaviour::Works);
+    let restored = cluster.plan().clone();
+    assert!(cluster.deploy(Behaviour::Works));
+    cluster.run(60);
+    let known = cluster.plan().clone();
+
+    let mut requested = restored.or_newer(Some(known.clone()));
+    requested.deploy(DeployKind::Deploy, Wall(0)).unwrap();
+    assert!(known.is_older_than(&requested));
+    assert_eq!([requested.deploys[0].from, requested.deploys[0].to], [2, 3]);
+
+    // A host that lags behind the registry does not undo the request.
+    assert_eq!(requested.clone().or_newer(Some(known)), requested);
+}
+
+#[test]
 fn repeated_deploy_keeps_the_release_to_roll_back_to() {
     let mut plan = Plan::new(0);
     let mut rollout = Rollout::new(Duration::ZERO);
