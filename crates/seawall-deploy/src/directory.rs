@@ -16,7 +16,11 @@ use crate::names;
 pub const ADMIN_TOKEN: &str = "admin.token";
 pub const METRICS_TOKEN: &str = "metrics.token";
 const MANIFEST: &str = "cluster.toml";
-const STAGING_PREFIX: &str = ".new-";
+/// Names Seawall, because `cluster init` may be given a directory that holds the user's files.
+const STAGING_PREFIX: &str = ".new-seawall-";
+/// Also matches the staging directories of earlier releases.
+const ANY_STAGING_PREFIX: &str = ".new-";
+const STAGING_RANDOM_LEN: usize = 6;
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -78,19 +82,22 @@ pub fn lock(dir: &Path) -> Result<File, Error> {
         Err(fs::TryLockError::WouldBlock) => {
             Err(Error::Failed(format!("another `seawall cluster` command is using {}", dir.display())))
         }
-        Ok(()) if dir.join(MANIFEST).exists() => {
+        Ok(()) => {
             remove_abandoned(dir);
             Ok(handle)
         }
-        // Some network file systems have no locks.
-        Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(handle),
+        // Some network file systems have no locks. A staging directory may then be in use.
+        Err(fs::TryLockError::Error(_)) => Ok(handle),
     }
 }
 
 /// Deletes the copies of secrets that a killed command has left.
 fn remove_abandoned(dir: &Path) {
+    let is_cluster = dir.join(MANIFEST).exists();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_own = name.strip_prefix(STAGING_PREFIX).is_some_and(|rest| rest.len() == STAGING_RANDOM_LEN);
+        if is_own || (is_cluster && name.starts_with(ANY_STAGING_PREFIX)) {
             // The next command tries again.
             drop(fs::remove_dir_all(entry.path()));
         }
@@ -105,7 +112,8 @@ pub struct Staging {
 
 impl Staging {
     pub fn new(target: &Path) -> Result<Staging, Error> {
-        let temporary = tempfile::Builder::new().prefix(STAGING_PREFIX).tempdir_in(target);
+        let temporary =
+            tempfile::Builder::new().prefix(STAGING_PREFIX).rand_bytes(STAGING_RANDOM_LEN).tempdir_in(target);
         let temporary = temporary.map_err(|error| Error::cannot_write(target, error))?;
         Ok(Staging { temporary, target: target.to_owned() })
     }
@@ -163,4 +171,29 @@ fn write_with_mode(file: &Path, contents: &[u8], mode: u32) -> Result<(), Error>
 
 pub fn read(file: &Path) -> Result<String, Error> {
     seawall_input::read_to_string(file).map_err(|error| Error::cannot_read(file, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_staging_directory_of_a_killed_init_is_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let users = [".new-config", ".new-seawall-settings"].map(|name| dir.path().join(name));
+        for own in &users {
+            create(own).unwrap();
+        }
+
+        let running = lock(dir.path()).unwrap();
+        let staging = Staging::new(dir.path()).unwrap();
+        write(&staging.path().join(ADMIN_TOKEN), "secret").unwrap();
+        assert!(lock(dir.path()).is_err());
+        assert!(staging.path().exists());
+
+        running.unlock().unwrap();
+        let _lock = lock(dir.path()).unwrap();
+        assert!(!staging.path().exists());
+        assert!(users.iter().all(|own| own.exists()));
+    }
 }
