@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use crate::error::Error;
-use crate::names;
+use crate::{journal, names};
 
 pub const ADMIN_TOKEN: &str = "admin.token";
 pub const METRICS_TOKEN: &str = "metrics.token";
@@ -77,6 +77,19 @@ impl Manifest {
 
 /// Keeps other `seawall cluster` commands out of `dir` until the result is dropped.
 pub fn lock(dir: &Path) -> Result<File, Error> {
+    let handle = lock_to_resume(dir)?;
+    if dir.join(journal::DIRECTORY).exists() {
+        return Err(Error::Failed(format!(
+            "a change of hosts in {} is unfinished; repeat that `seawall cluster add`, `add-region`, `remove` or \
+             `replace` first",
+            dir.display()
+        )));
+    }
+    Ok(handle)
+}
+
+/// Like [`lock`], for a caller that calls [`journal::finish`] before it reads `dir`.
+pub fn lock_to_resume(dir: &Path) -> Result<File, Error> {
     let handle = File::open(dir).map_err(|error| Error::cannot_read(dir, error))?;
     match handle.try_lock() {
         Err(fs::TryLockError::WouldBlock) => {
@@ -122,6 +135,10 @@ impl Staging {
         self.temporary.path()
     }
 
+    pub(crate) fn target(&self) -> &Path {
+        &self.target
+    }
+
     /// Creates a subdirectory.
     pub fn directory(&self, name: &str) -> Result<PathBuf, Error> {
         let dir = self.path().join(name);
@@ -136,7 +153,7 @@ impl Staging {
     }
 }
 
-fn merge(from: &Path, to: &Path) -> std::io::Result<()> {
+pub(crate) fn merge(from: &Path, to: &Path) -> std::io::Result<()> {
     let mut entries = fs::read_dir(from)?.collect::<Result<Vec<_>, _>>()?;
     // The lists of hosts go last, so that a command which was interrupted before can be repeated.
     entries

@@ -13,6 +13,7 @@ pub mod database;
 pub mod directory;
 mod error;
 pub mod host;
+pub mod journal;
 pub mod names;
 mod new_cluster;
 pub mod patroni;

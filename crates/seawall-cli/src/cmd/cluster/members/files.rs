@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use seawall_deploy::authority::Authority;
 use seawall_deploy::directory::{self, Staging};
-use seawall_deploy::{host, patroni, prometheus, random_hex, regions};
+use seawall_deploy::{host, journal, patroni, prometheus, random_hex, regions};
 
 use super::membership::{Membership, Role};
 use super::tokens::TokenChanges;
@@ -132,10 +132,14 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
+    /// For a change that keeps the members, and so can be staged again after an interruption.
     pub(super) fn commit(self) -> Result<(), Failure> {
-        let departure = self.departure().map(str::to_owned);
-        self.staging.commit()?;
-        departure.map_or(Ok(()), |host| retire(self.dir, &host))
+        Ok(self.staging.commit()?)
+    }
+
+    /// Leaves the files for [`journal::finish`], in this command or its repetition.
+    pub(super) fn record(self, report: &str) -> Result<(), Failure> {
+        Ok(journal::record(self.staging, report)?)
     }
 
     /// Stages a new host's certificates and token. A database host has its token in its configuration, and is then complete.

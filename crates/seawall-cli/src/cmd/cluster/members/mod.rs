@@ -2,6 +2,7 @@
 //!
 //! Each command derives the new [`Membership`], stages the files that follow from it, changes the running registries, and
 //! commits the files last. Every step in a registry can be repeated, so an interrupted command is simply run again.
+//! If it had begun to commit, the next run only finishes its [`journal`].
 //! `seawall cluster apply` then carries the files to the hosts.
 
 mod args;
@@ -20,7 +21,7 @@ mod tokens;
 use std::path::Path;
 
 use seawall_deploy::authority::Authority;
-use seawall_deploy::{directory, prometheus, regions};
+use seawall_deploy::{directory, journal, prometheus, regions};
 use seawall_registry::removed;
 
 pub(super) use self::args::{AddArgs, AddRegionArgs, RemoveArgs, ReplaceArgs};
@@ -32,9 +33,15 @@ use crate::exit::Failure;
 
 pub(super) fn add(args: &AddArgs) -> Result<(), Failure> {
     let dir = args.cluster.dir();
-    let _lock = directory::lock(dir)?;
+    let _lock = directory::lock_to_resume(dir)?;
+    let summary = format!("Added {}.", args.host);
+    let is_resumed = resume(dir, &summary)?;
     let old = Membership::read(dir)?;
     let role = if args.database { Role::Database } else { Role::Seawall };
+    if is_resumed && old.has(role, &args.host) {
+        return Ok(());
+    }
+
     let new = old.with_host(&args.host, role, args.region.as_deref())?;
     if args.offline && old.manifest.removed.contains(&args.host) {
         return Err(Failure::Usage(format!(
@@ -52,15 +59,19 @@ pub(super) fn add(args: &AddArgs) -> Result<(), Failure> {
             Failure::Failed(format!("nothing was written; start the cluster{advice}: {error}"))
         })?;
     }
-    finish(change, &format!("Added {}.", args.host))
+    finish(change, &summary)
 }
 
 pub(super) fn add_region(args: &AddRegionArgs) -> Result<(), Failure> {
     let dir = args.cluster.dir();
-    let _lock = directory::lock(dir)?;
-    let old = Membership::read(dir)?;
+    let _lock = directory::lock_to_resume(dir)?;
     let region = regions::read_one(&args.file)?;
     let summary = format!("Added the region {}.", region.name);
+    if resume(dir, &summary)? {
+        return Ok(());
+    }
+
+    let old = Membership::read(dir)?;
     let new = old.with_region(region)?;
 
     let registries = args.cluster.registries(&old)?;
@@ -74,9 +85,13 @@ pub(super) fn add_region(args: &AddRegionArgs) -> Result<(), Failure> {
 
 pub(super) fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     let dir = args.cluster.dir();
-    let _lock = directory::lock(dir)?;
-    let old = Membership::read(dir)?;
+    let _lock = directory::lock_to_resume(dir)?;
     let summary = format!("Removed {}.", args.host);
+    if resume(dir, &summary)? {
+        return files::retire(dir, &args.host);
+    }
+
+    let old = Membership::read(dir)?;
     if old.manifest.removed.contains(&args.host) {
         return files::retire(dir, &args.host).map(|()| println!("{summary}"));
     }
@@ -92,9 +107,13 @@ pub(super) fn remove(args: &RemoveArgs) -> Result<(), Failure> {
 
 pub(super) fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
     let dir = args.cluster.dir();
-    let _lock = directory::lock(dir)?;
-    let old = Membership::read(dir)?;
+    let _lock = directory::lock_to_resume(dir)?;
     let summary = format!("Replaced {} with {}.", args.old, args.new);
+    if resume(dir, &summary)? {
+        return files::retire(dir, &args.old);
+    }
+
+    let old = Membership::read(dir)?;
     if old.manifest.removed.contains(&args.old) && old.contains(&args.new) {
         return files::retire(dir, &args.old).map(|()| println!("{summary}"));
     }
@@ -151,13 +170,26 @@ fn admit(change: &Change<'_>, registries: &[Registry]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Finishes the commit of an interrupted command, if there is one. Returns whether that command had this `summary`.
+fn resume(dir: &Path, summary: &str) -> Result<bool, Failure> {
+    let Some(report) = journal::finish(dir)? else { return Ok(false) };
+    println!("{report}");
+    Ok(report.starts_with(&format!("{summary} ")))
+}
+
 /// Commits the files, and says what is left to do.
 fn finish(change: Change<'_>, summary: &str) -> Result<(), Failure> {
     let dir = change.dir;
     let old = change.old.clone();
     let new = change.new.clone();
-    let has_departure = change.departure().is_some();
-    change.commit()?;
+    let departure = change.departure().map(str::to_owned);
+    let report = format!("{summary} {}", next_steps(&change));
+
+    change.record(&report)?;
+    journal::finish(dir)?;
+    if let Some(host) = departure {
+        files::retire(dir, &host)?;
+    }
 
     for dcs in new.regional_registries() {
         if new.servers(&dcs).len() != old.servers(&dcs).len() {
@@ -169,18 +201,24 @@ fn finish(change: Change<'_>, summary: &str) -> Result<(), Failure> {
     warnings.extend(database_files::connection_warning(dir, &new));
     warnings.iter().for_each(|warning| eprintln!("seawall: warning: {warning}"));
 
-    println!("{summary} Now update the hosts:\n  seawall cluster apply --dir {}", dir.display());
-    if has_departure {
-        println!(
+    println!("{report}");
+    Ok(())
+}
+
+fn next_steps(change: &Change<'_>) -> String {
+    let Change { dir, old, new, .. } = change;
+    let mut steps = vec![format!("Now update the hosts:\n  seawall cluster apply --dir {}", dir.display())];
+    if change.departure().is_some() {
+        steps.push(format!(
             "Unless you erase the old host, replace the secrets that it shared:\n  seawall cluster rotate all --dir {}",
             dir.display()
-        );
+        ));
     }
     if old.name_servers() != new.name_servers() {
-        println!("Update your DNS from {}.", dir.join(regions::geodns::DELEGATION).display());
+        steps.push(format!("Update your DNS from {}.", dir.join(regions::geodns::DELEGATION).display()));
     } else if new.topology.is_none() && old.manifest.hosts != new.manifest.hosts {
-        println!("Point the public names at {}.", new.manifest.hosts.join(", "));
+        steps.push(format!("Point the public names at {}.", new.manifest.hosts.join(", ")));
     }
-    println!("If you use Prometheus, copy {} again.", dir.join(prometheus::FILE).display());
-    Ok(())
+    steps.push(format!("If you use Prometheus, copy {} again.", dir.join(prometheus::FILE).display()));
+    steps.join("\n")
 }

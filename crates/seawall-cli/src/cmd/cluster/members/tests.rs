@@ -56,7 +56,7 @@ fn apply(dir: &Path, edit: impl Fn(&Membership) -> Result<Membership, Failure>) 
     let new = edit(&old).unwrap();
     let mut change = Change::new(dir, old, new).unwrap();
     stage_arrivals(&mut change, &Validity { days: 1, lifetime: None }).unwrap();
-    change.commit().unwrap();
+    finish(change, "Changed.").unwrap();
 }
 
 fn assert_same_as_new(dir: &Path, layout: &str) {
@@ -121,6 +121,35 @@ fn hosts_come_and_go() {
     let accepted = [old_secrets, secrets("192.0.2.2"), secrets("192.0.2.4")]
         .map(|own| own.map(|secret| tokens.authenticate(secret.as_bytes()).is_ok()));
     assert_eq!(accepted, [[false; 2], [true; 2], [true; 2]]);
+}
+
+#[test]
+fn add_that_was_interrupted_between_two_renames_is_finished_by_repeating_it() {
+    #[derive(Parser)]
+    struct Add {
+        #[command(flatten)]
+        args: AddArgs,
+    }
+
+    const HOST: &str = "192.0.2.4";
+    let dir = cluster(PLAIN);
+    let dir = dir.path();
+    let old = Membership::read(dir).unwrap();
+    let new = old.with_host(HOST, Role::Seawall, None).unwrap();
+    let mut change = Change::new(dir, old, new).unwrap();
+    stage_arrivals(&mut change, &Validity { days: 1, lifetime: None }).unwrap();
+    change.record("Added 192.0.2.4. Now update the hosts.").unwrap();
+    fs::rename(dir.join(".unfinished-change/new").join(HOST), dir.join(HOST)).unwrap();
+
+    let error = directory::lock(dir).unwrap_err().to_string();
+    assert!(error.contains("is unfinished"), "{error}");
+
+    let notes = dir.join(HOST).join("notes.txt");
+    fs::write(&notes, "the user's").unwrap();
+    add(&Add::parse_from(["add", "--offline", "--dir", dir.to_str().unwrap(), HOST]).args).unwrap();
+
+    fs::remove_file(notes).unwrap();
+    assert_same_as_new(dir, &format!("{PLAIN} {HOST}"));
 }
 
 #[test]
