@@ -73,7 +73,9 @@ impl Files {
     #[must_use]
     pub fn on_servers(options: Options, databases: Vec<Server>, maps: Box<ShardMapStore>) -> Files {
         assert!(!databases.is_empty(), "shards need a database");
-        Files::with(options, Some(Servers { all: databases, maps: maps.into() }), Metrics::new(), false)
+        let metrics = Metrics::new();
+        let servers = Servers { all: databases, maps: maps.into(), metrics: metrics.clone() };
+        Files::with(options, Some(servers), metrics, false)
     }
 
     fn with(options: Options, servers: Option<Servers>, metrics: Metrics, is_read_only: bool) -> Files {
@@ -109,6 +111,7 @@ impl Files {
             let servers = servers.as_ref().map(|servers| Servers {
                 all: servers.all.iter().map(Server::read_only).collect(),
                 maps: Arc::new(|_, _, _| Ok(None)),
+                metrics: metrics.clone(),
             });
             Files::with(options, servers, metrics.clone(), true)
                 .with_connections_max(databases.connections_max.load(Ordering::Relaxed))

@@ -15,6 +15,7 @@ use crate::installation::GenerationId;
 use crate::layout::control::set_meta_sql;
 use crate::layout::{Layout, Storage, Survey};
 use crate::limits;
+use crate::metrics::Metrics;
 use crate::options::Options;
 use crate::sql::postgres::{self, RemotePools, SchemaLocation, Server};
 use crate::sql::schema::{Identity, Migration, check_version};
@@ -36,6 +37,7 @@ pub(crate) struct Servers {
     /// At least one.
     pub(crate) all: Vec<Server>,
     pub(crate) maps: Arc<ShardMapStore>,
+    pub(crate) metrics: Metrics,
 }
 
 impl Servers {
@@ -46,6 +48,7 @@ impl Servers {
         Servers {
             all: self.all.clone(),
             maps: Arc::new(move |set, update, timeout| maps(&format!("{set}.{generation}"), update, timeout)),
+            metrics: self.metrics.clone(),
         }
     }
 
@@ -198,6 +201,16 @@ impl Servers {
                 .get(entry.id)?
                 .location
                 .control(&options.clock, |shard| shard.run(&set_meta_sql(history::KEY, &history)))?;
+
+            // The shard opens in that history, so nothing else reports the change.
+            tracing::warn!(
+                target: "seawall_store::shard_map",
+                shard = entry.id.schema_name(set),
+                reason = "the shard map has a cutover that the database has lost",
+                %history,
+                "starting a new history"
+            );
+            self.metrics.history_changes.inc();
         }
         Ok(())
     }

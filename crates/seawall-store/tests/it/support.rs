@@ -76,6 +76,14 @@ pub(crate) fn run_cases<T>(cases: &[(&str, Case<T>)], make: impl Fn(usize) -> T)
     assert!(failed.is_empty(), "{} of {} failed: {failed:?}", failed.len(), cases.len());
 }
 
+/// The value of one of a process's store metrics.
+pub(crate) fn metric(files: &Files, name: &str) -> f64 {
+    let (mut registry, mut page) = (Default::default(), String::new());
+    files.metrics().register(&mut registry);
+    prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
+    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap().parse().unwrap()
+}
+
 /// An engine under test: an open set, its clock, and a way to open it as another process.
 pub(crate) struct Engine {
     pub(crate) set: ShardSet,
@@ -156,10 +164,7 @@ impl Engine {
 
     /// The value of one line of the metrics page.
     pub(crate) fn metric(&self, name: &str) -> f64 {
-        let (mut registry, mut page) = (Default::default(), String::new());
-        self.files.metrics().register(&mut registry);
-        prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
-        page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap().parse().unwrap()
+        metric(&self.files, name)
     }
 
     /// A deadline that only a hang reaches.

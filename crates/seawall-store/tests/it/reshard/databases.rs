@@ -12,7 +12,7 @@ use seawall_testkit::wait::eventually_blocking;
 use super::site::{SPLIT, Site};
 use crate::moving::{before_switchover, keep_going};
 use crate::postgres::{database, fast_server, multi_host_url};
-use crate::support::{Client, block_on};
+use crate::support::{Client, block_on, metric};
 
 /// The last letter of each active shard's database.
 fn placement(site: &Site) -> String {
@@ -166,7 +166,7 @@ fn former_home_keeps_the_history_that_began_after_its_lost_cutover() {
 }
 
 #[test]
-fn each_cutover_whose_loss_only_the_map_shows_starts_another_history() {
+fn each_cutover_whose_loss_only_the_map_shows_starts_and_counts_another_history() {
     needs!(POSTGRES);
     // The server keeps its lineage, so its admission starts no history.
     const UNDO_CUTOVER: &str = "DROP SCHEMA test_0_g1, test_1_g1 CASCADE;
@@ -189,6 +189,13 @@ fn each_cutover_whose_loss_only_the_map_shows_starts_another_history() {
         site.job(SPLIT).run(keep_going).unwrap();
         site.check(2);
         site.sql("0", UNDO_CUTOVER);
+
+        // The first process corrects the map, so the second finds no loss.
+        for changes in [1.0, 0.0] {
+            let process = site.process();
+            drop(site.open_in(&process).unwrap());
+            assert_eq!(metric(&process, "seawall_store_history_changes_total"), changes);
+        }
 
         let history = site.check(1).get(0).history();
         assert!(!histories.contains(&history), "{history} repeats one of {histories:?}");
