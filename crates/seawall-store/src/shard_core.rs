@@ -101,7 +101,7 @@ impl Core {
                 target: "seawall_store::shard",
                 shard = self.name,
                 %error,
-                "writes are failing and being rejected; each write retries the engine"
+                "cannot write to the database; writes fail until it recovers, and then resume without a restart"
             );
         }
     }
