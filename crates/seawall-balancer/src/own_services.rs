@@ -7,11 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::StatusCode;
 use seawall_cluster::discovery::PEER_TLS_KEY;
 use seawall_cluster::{Freshness, Instance, VISIT_ID};
 use seawall_net::access::SYSTEMS;
 use seawall_net::systems;
-use seawall_policy::retry::{Class, hedge};
+use seawall_policy::retry::{Attempt, Class, hedge};
 use seawall_proxy::{BodyLength, Request};
 
 use crate::config::{Config, ProbeKind, Route};
@@ -84,6 +85,12 @@ pub(crate) fn set_visit_id(pool: &Pool, request: &mut Request) {
     if is_links(pool) {
         request.fields.set(VISIT_ID, random_id::generate());
     }
+}
+
+/// Whether a response may be a refusal that the request's own hedge has caused, by using a link's last visit. To keep a
+/// crowd from the store, links refuses a first attempt from its cache, and looks up the visit id only for later ones.
+pub(crate) fn may_be_refused_by_own_hedge(pool: &Pool, attempt: Attempt, status: StatusCode) -> bool {
+    status == StatusCode::GONE && !attempt.is_retry() && is_links(pool)
 }
 
 fn is_links(pool: &Pool) -> bool {

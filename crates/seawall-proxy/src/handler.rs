@@ -116,6 +116,12 @@ pub trait Session {
         now: Mono,
     ) -> Option<Self::Attempt>;
 
+    /// Whether to drop this attempt and its final response, and wait for another attempt that is still running. Asked
+    /// only if there is one, before [`Session::on_response`].
+    fn prefers_rival(&self, _attempt: &Self::Attempt, _response: &Response) -> bool {
+        false
+    }
+
     /// Whether [`Session::give_up`] has something better than the response that was just not retried.
     fn has_substitute(&self) -> bool {
         false

@@ -36,6 +36,7 @@ use crate::backend::Stage;
 use crate::compress::{self, Accepted};
 use crate::config::Timeout;
 use crate::metrics::{RequestOutcome, RetryReason};
+use crate::own_services;
 use crate::pick::{Affinity, Choice};
 use crate::pool::Pool;
 use crate::stale::StaleRequest;
@@ -491,6 +492,10 @@ impl Session for RequestSession {
             self.report(attempt, attempt.outcome, false, now);
         }
         retry
+    }
+
+    fn prefers_rival(&self, attempt: &Attempt, response: &Response) -> bool {
+        own_services::may_be_refused_by_own_hedge(self.pool(), attempt.target.number, response.status)
     }
 
     fn has_substitute(&self) -> bool {

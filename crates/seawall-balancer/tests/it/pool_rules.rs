@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
-use std::net::ToSocketAddrs;
+use std::net::{TcpListener, TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixListener;
+use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use seawall_proxy::{Address, Endpoint, Protocol};
@@ -236,6 +237,54 @@ fn hedge_answers_for_a_hung_backend_and_the_loser_is_released() {
     }
     assert!(!fixture.metrics().contains("hedges_total 0"));
     wait_until("the losers are released", || fixture.in_flight() == 0);
+}
+
+/// Gives a first attempt 410 once its hedge has arrived, and the hedge `hedge_status` once the balancer has read that.
+fn refuse_before_the_hedge(mut stream: &TcpStream, both_attempts: &Barrier, hedge_status: u16) {
+    let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
+    let head: Vec<String> = lines.by_ref().take_while(|line| !line.is_empty()).collect();
+    let mut respond = |status: u16| {
+        let response = format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+        stream.write_all(response.as_bytes()).ok();
+    };
+    if !head.iter().any(|line| line.starts_with("GET /once ")) {
+        respond(200);
+        return;
+    }
+
+    both_attempts.wait();
+    if head.iter().any(|line| line.eq_ignore_ascii_case("x-seawall-attempt: 2")) {
+        both_attempts.wait();
+        respond(hedge_status);
+    } else {
+        respond(410);
+        assert_eq!(lines.next(), None, "the balancer closes the connection");
+        both_attempts.wait();
+    }
+}
+
+#[test]
+fn first_attempts_410_from_links_waits_for_the_running_hedge() {
+    for (pool, hedge_status, expected) in [("links", 302, 302), ("links", 410, 410), ("shop", 302, 410)] {
+        let both_attempts = Arc::new(Barrier::new(2));
+        let backends = [both_attempts.clone(), both_attempts].map(|both_attempts| {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            std::thread::spawn(move || {
+                for stream in listener.incoming().map_while(Result::ok) {
+                    refuse_before_the_hedge(&stream, &both_attempts, hedge_status);
+                }
+            });
+            address
+        });
+        let fixture = Fixture::without_probe_timeout(&format!(
+            "route = [{{ pool = '{pool}' }}]\n[pool.{pool}]\nbackends = {backends:?}\n\
+             probe.path = '/-/ready'\nhedge.after = '20ms'"
+        ));
+
+        assert_eq!(fixture.get("/once").status, expected, "{pool}");
+        wait_until("both attempts are released", || fixture.in_flight() == 0);
+    }
 }
 
 #[test]

@@ -135,6 +135,11 @@ impl<'a, S: Session> Exchange<'a, S> {
             Event::Final(response) if has_rival && matches!(response.status.as_u16(), 502..=504) => {
                 Failure::new(FailureKind::Status, true, response.status)
             }
+            Event::Final(response) if has_rival && self.session.prefers_rival(&call.attempt, &response) => {
+                self.active_at = now;
+                calls.remove(index);
+                return None;
+            }
             Event::Final(response) => {
                 self.active_at = now;
                 match (self.session.on_response(&mut call.attempt, &response, replayable, now), response.body)
