@@ -53,7 +53,7 @@ impl<'a> Admin<'a> {
         after: &str,
         page_size: u32,
     ) -> Result<(Vec<Message>, Option<String>), AdminError> {
-        if !after.bytes().all(|b| b.is_ascii_graphic()) {
+        if !after.is_empty() && !is_message_id(after) {
             return Err(AdminError::InvalidCursor);
         }
         let page = self.known(destination).await?.failed(destination, after, page_size).await?;
@@ -76,4 +76,10 @@ impl<'a> Admin<'a> {
             self.is_configured(destination) || self.outbox.backlogs().await?.contains_key(destination);
         is_known.then_some(self.outbox).ok_or(AdminError::UnknownDestination)
     }
+}
+
+/// Whether `text` has the form of a message's id.
+fn is_message_id(text: &str) -> bool {
+    let digits = text.strip_prefix("msg_").unwrap_or_default();
+    !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -164,7 +164,10 @@ async fn failed_events_are_listed_retried_and_discarded_through_any_process() {
     {
         assert_eq!(call(other, "POST", "/api/v1/webhooks/discard", "", body).await.status, status);
     }
-    for query in ["", "?destination=webhook:a&after=%00"] {
+    let id = page["messages"][0]["id"].as_str().unwrap();
+    let rest = format!("/api/v1/webhooks/failed?destination=webhook:a&after={id}");
+    assert_eq!(get(other, &rest).await.status, 200);
+    for query in ["", "?destination=webhook:a&after=%00", "?destination=webhook:a&after=x"] {
         assert_eq!(get(other, &format!("/api/v1/webhooks/failed{query}")).await.status, 400);
     }
     assert_eq!(api(other, "POST", "webhooks/discard", &select).await, json!({"messages": 1}));
