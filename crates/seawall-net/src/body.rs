@@ -9,6 +9,7 @@ use http::header::EXPECT;
 use http::{HeaderMap, StatusCode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 
+use crate::input_error;
 use crate::problem::Problem;
 
 /// Maximum bytes of an oversized body to read and discard. Closing a connection with unread bytes resets it,
@@ -80,8 +81,7 @@ pub async fn read(headers: &HeaderMap, body: Body, max: usize) -> Result<BytesMu
 pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     let not_json = |e: serde_json::Error| bad_request("bad_json", format!("not JSON: {e}"));
     serde_json::from_slice(bytes).map_err(|e| match serde_json::from_slice::<IgnoredAny>(bytes) {
-        // serde's message names the field and its position.
-        Ok(_) if e.is_data() => bad_request("bad_body", e.to_string()),
+        Ok(_) if e.is_data() => bad_request("bad_body", input_error::describe_json::<T>(bytes, &e)),
         Ok(_) => not_json(e),
         // A syntax error takes precedence over an invalid field that comes before it.
         Err(e) => not_json(e),

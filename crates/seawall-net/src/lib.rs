@@ -22,6 +22,7 @@ pub mod file;
 pub mod host;
 pub mod http_connection;
 pub mod idempotency;
+pub mod input_error;
 pub mod key_ring;
 pub mod layer;
 pub mod listener_config;

@@ -40,6 +40,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 use seawall_accounts::Accounts;
+use seawall_net::input_error::describe_query;
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
 use seawall_net::telemetry::Gauge;
@@ -203,7 +204,7 @@ impl ApiCall {
 
     async fn query<Q: DeserializeOwned>(&mut self) -> Result<Q, Problem> {
         let result = Query::<Q>::from_request_parts(&mut self.parts, &()).await;
-        result.map(|Query(query)| query).map_err(|e| bad_request("bad_query", e.body_text()))
+        result.map(|Query(query)| query).map_err(|e| bad_request("bad_query", describe_query(&e)))
     }
 
     pub(crate) fn take_body(&mut self) -> Body {

@@ -16,6 +16,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{FromRequestParts, Path, Query};
 use axum::handler::Handler;
 use http::request::Parts;
+use seawall_net::input_error::describe_query;
 use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::openapi::{Document, Operation};
 use seawall_net::problem::Problem;
@@ -98,7 +99,7 @@ impl FromRequestParts<Arc<Api>> for LinkId {
 }
 
 pub(crate) fn query<T>(parsed: Result<Query<T>, QueryRejection>) -> Result<T, Problem> {
-    parsed.map(|query| query.0).map_err(|error| problems::bad_query(error.body_text()))
+    parsed.map(|query| query.0).map_err(|error| problems::bad_query(describe_query(&error)))
 }
 
 /// `creates` limits each client's requests that create links, before their bodies are read.

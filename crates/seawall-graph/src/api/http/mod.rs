@@ -31,6 +31,7 @@ use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use seawall_net::access::{Level, Requirement};
+use seawall_net::input_error::describe_query;
 use seawall_net::problem::Problem;
 use seawall_net::{degradation, idempotency};
 use seawall_policy::deadline::Deadline;
@@ -219,7 +220,7 @@ fn deadline(parts: &Parts, api: &Api) -> Deadline {
 
 async fn parse_query<Q: DeserializeOwned>(parts: &mut Parts, api: &Arc<Api>) -> Result<Q, Problem> {
     let result: Result<Query<Q>, QueryRejection> = Query::from_request_parts(parts, api).await;
-    result.map(|Query(query)| query).map_err(|e| bad_query(e.body_text()))
+    result.map(|Query(query)| query).map_err(|e| bad_query(describe_query(&e)))
 }
 
 /// Discards the body.
