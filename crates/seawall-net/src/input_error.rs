@@ -46,9 +46,14 @@ fn describe_field(path: Option<&str>, error: &serde_json::Error) -> String {
     let position = format!(" at line {} column {}", error.line(), error.column());
     let reason = text.strip_suffix(position.as_str()).unwrap_or(&text);
 
+    let subject = path.unwrap_or("the body");
+    // serde reads an array as a struct's fields in order.
+    if reason.starts_with("invalid length ") && reason.contains(", expected struct ") {
+        return format!("{subject}: must be an object, not an array");
+    }
+
     let mismatch = reason.strip_prefix("invalid type: ").or_else(|| reason.strip_prefix("invalid value: "));
     if let Some((found, expected)) = mismatch.and_then(|rest| rest.rsplit_once(", expected ")) {
-        let subject = path.unwrap_or("the body");
         return format!("{subject}: must be {}, not {}", json_term(expected), json_term(found));
     }
 
@@ -127,6 +132,7 @@ mod tests {
             (r#"{"data":[]}"#, "data: must be `true` or `false`, not an array"),
             (r#"{"ports":[1,null]}"#, "ports[1]: must be a whole number from 0 to 65535, not null"),
             (r#"{"sort":"oldest"}"#, "sort: unknown value `oldest`, expected `newest`"),
+            ("[]", "the body: must be an object, not an array"),
             ("5", "the body: must be an object, not integer `5`"),
         ] {
             let problem = body::parse::<Input>(json.as_bytes()).unwrap_err();
