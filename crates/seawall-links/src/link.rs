@@ -22,9 +22,6 @@ pub struct LinkId {
 }
 
 impl LinkId {
-    /// Almost any word is a valid code. Without a prefix it would pass as a cursor, and skip an arbitrary part of the list.
-    const CURSOR_PREFIX: &'static str = "id~";
-
     /// Parses the displayed form.
     #[must_use]
     pub fn parse(text: &str) -> Option<LinkId> {
@@ -33,16 +30,6 @@ impl LinkId {
             return None;
         }
         Some(LinkId { code: Name::parse(code)?, domain: domain.map(str::to_owned) })
-    }
-
-    /// This link's position in the unsorted list.
-    pub(crate) fn to_cursor(&self) -> String {
-        format!("{}{self}", LinkId::CURSOR_PREFIX)
-    }
-
-    /// The inverse of [`LinkId::to_cursor`].
-    pub(crate) fn from_cursor(text: &str) -> Option<LinkId> {
-        LinkId::parse(text.strip_prefix(LinkId::CURSOR_PREFIX)?)
     }
 }
 

@@ -84,8 +84,11 @@ pub(super) async fn list(
             .transpose()?;
         service.search(&filter, after, limit, &caller, deadline).await
     } else {
+        if after.as_deref().and_then(Cursor::parse).is_some() {
+            return Err(bad_cursor());
+        }
         let after = after
-            .map(|text| service.cursors.parse(&text, LinkId::from_cursor).ok_or_else(bad_cursor))
+            .map(|text| service.cursors.parse(&text, LinkId::parse).ok_or_else(bad_cursor))
             .transpose()?;
         service.list(after, limit, &caller, deadline).await
     };

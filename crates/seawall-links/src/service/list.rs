@@ -63,13 +63,13 @@ impl Service {
             links.extend(found.filter(|link| caller.may_access(link, now)));
             if links.len() > limit {
                 links.truncate(limit);
-                let next = links.last().map(|last| self.cursors.after(&last.id.code, last.id.to_cursor()));
+                let next = links.last().map(|last| self.cursors.after(&last.id.code, last.id.to_string()));
                 return Ok(Page { next: next.transpose()?, links });
             }
 
             let Some(position) = &after else { return Ok(Page { links, next: None }) };
             if examined >= EXAMINED_MIN && self.clock.now() >= stop_at {
-                return Ok(Page { links, next: Some(self.cursors.seal(&position.to_cursor())?) });
+                return Ok(Page { links, next: Some(self.cursors.seal(&position.to_string())?) });
             }
             rows = rows.max(SCAN_ROWS);
         }

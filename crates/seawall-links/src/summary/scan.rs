@@ -139,8 +139,7 @@ async fn page(
         let after = after.map(|text| service.cursors.parse(&text, Cursor::parse).ok_or_else(bad_cursor));
         service.search(&filter, after.transpose()?, LIMIT_MAX, caller, deadline).await
     } else {
-        let after =
-            after.map(|text| service.cursors.parse(&text, LinkId::from_cursor).ok_or_else(bad_cursor));
+        let after = after.map(|text| service.cursors.parse(&text, LinkId::parse).ok_or_else(bad_cursor));
         service.list(after.transpose()?, LIMIT_MAX, caller, deadline).await
     };
     page.map_err(problem)

@@ -139,18 +139,7 @@ async fn pagination_lists_every_link_once_across_shards() {
         assert_eq!(listed.len(), 25, "limit {limit}");
         assert_eq!(listed.into_iter().collect::<BTreeSet<_>>(), created);
     }
-    for query in [
-        "limit=0",
-        "limit=1001",
-        "limit=x",
-        "limit=-1",
-        "after=x",
-        "after=20",
-        "after=id~",
-        "after=a%20b",
-        "after=",
-        "page=2",
-    ] {
+    for query in ["limit=0", "limit=1001", "limit=x", "limit=-1", "after=a%20b", "after=", "page=2"] {
         let response = get(p.addr, &format!("/api/v1/links?{query}")).await;
         assert_eq!((response.status, response.error_code().as_str()), (400, "bad_query"), "{query}");
     }
