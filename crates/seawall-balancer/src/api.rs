@@ -17,6 +17,7 @@ use axum::extract::{Query, State};
 use axum::routing::get;
 use axum::{Json, Router};
 use http::{Method, StatusCode};
+use seawall_net::input_error::describe_query;
 use seawall_net::problem::Problem;
 use seawall_proxy::Request;
 use seawall_proxy::fields::{is_token, is_value};
@@ -175,7 +176,7 @@ async fn explain(
     let usage = "example: /explain?host=links.localhost&path=/&method=GET";
     let bad_query =
         |reason: String| Problem::new(StatusCode::BAD_REQUEST, "bad_query", format!("{reason}; {usage}"));
-    let Query(parameters) = query.map_err(|e| bad_query(e.body_text()))?;
+    let Query(parameters) = query.map_err(|e| bad_query(describe_query(&e)))?;
     let (request, listener) = described_request(&service, parameters).map_err(bad_query)?;
     Ok(Json(service.explain(request, &listener)))
 }

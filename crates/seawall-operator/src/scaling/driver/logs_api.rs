@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, Method, Uri};
+use seawall_net::input_error::describe_query;
 use seawall_net::problem::Problem;
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +68,7 @@ async fn show(
     headers: HeaderMap,
 ) -> Result<Json<Page>, Problem> {
     let Path(name) = name.map_err(|error| Problem::bad_request(error.body_text()))?;
-    let Query(selection) = selection.map_err(|error| Problem::bad_request(error.body_text()))?;
+    let Query(selection) = selection.map_err(|error| Problem::bad_request(describe_query(&error)))?;
     let offsets = parse_cursor(selection.cursor.as_deref().unwrap_or_default());
     let offsets = offsets.ok_or_else(|| Problem::bad_request("cursor: pass that of an earlier response"))?;
     let unknown =
