@@ -132,7 +132,7 @@ pub const IDLE_CONNECTIONS_KEPT: usize = 4;
 /// How long those may be idle before they are closed.
 pub const CONNECTION_IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// How long further connections may be idle, unless they lead to another region.
+/// How long further connections may be idle, unless the pool is under load or they lead to another region.
 pub const SURPLUS_IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// Shards for which one connection keeps prepared statements and advisory locks, which take server memory.

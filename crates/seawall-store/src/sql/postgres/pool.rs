@@ -11,6 +11,7 @@
 //! of calls that wait behind it.
 
 mod race;
+mod usage;
 
 use std::collections::VecDeque;
 use std::io;
@@ -26,6 +27,7 @@ use seawall_policy::{Clock, Mono};
 use tokio::sync::oneshot;
 
 use self::race::{Login, Winner};
+use self::usage::Usage;
 use super::budget::{Access, Budget, Class};
 use super::server::{Lag, Server, ServerError, ServerErrorKind};
 use super::session::{Probe, ProbeState, Session};
@@ -67,6 +69,7 @@ struct State {
     budget: Budget<Thread>,
     /// With the time each was last used, oldest first.
     idle: Vec<(Session, Mono)>,
+    usage: Usage,
     /// Connections that are not used until they respond. A login closes those that exceed the budget.
     probes: Vec<Probe>,
     /// Raised when the server is lost. Connections from earlier generations are not reused.
@@ -132,6 +135,7 @@ impl Pool {
         let state = State {
             budget: Budget::new(size - UNPOOLED),
             idle: Vec::new(),
+            usage: Usage::new(),
             probes: Vec::new(),
             generation: 0,
             logins: 0,
@@ -345,7 +349,7 @@ impl Pool {
     }
 
     /// Closes the connections that have been idle for too long. A login to another region is slow, so a few of those
-    /// are kept for good, and the surplus outlasts the pauses between bursts.
+    /// are kept for good. For such a primary, and under load, the surplus outlasts the pauses between bursts.
     pub(super) fn close_idle(&self) {
         let now = self.clock.now();
         let mut state = self.lock();
@@ -353,10 +357,14 @@ impl Pool {
 
         let surplus = state.idle.len().saturating_sub(limits::IDLE_CONNECTIONS_KEPT);
         let is_remote = self.server.is_remote();
+        let keeps_surplus = is_remote || state.usage.is_busy(now);
         let is_expired = |(at, (_, used_at)): &(usize, &(Session, Mono))| {
             let is_surplus = *at < surplus;
-            let timeout =
-                if is_surplus && !is_remote { limits::SURPLUS_IDLE_MAX } else { limits::CONNECTION_IDLE_MAX };
+            let timeout = if is_surplus && !keeps_surplus {
+                limits::SURPLUS_IDLE_MAX
+            } else {
+                limits::CONNECTION_IDLE_MAX
+            };
             now.since(*used_at) >= timeout && (is_surplus || !is_remote)
         };
         let count = state.idle.iter().enumerate().take_while(is_expired).count();
@@ -430,7 +438,9 @@ impl Drop for Lease {
         let mut state = self.pool.lock();
         let is_current = state.generation == self.generation;
         if let Some(session) = session.take_if(|_| is_current) {
-            state.idle.push((session, self.pool.clock.now()));
+            let now = self.pool.clock.now();
+            state.idle.push((session, now));
+            state.usage.record(now);
             if state.logins >= LOGINS_MAX || state.racers > 0 {
                 self.pool.turn.notify_one();
             }
@@ -561,6 +571,33 @@ mod tests {
             pool.close_idle();
             assert_eq!(pool.lock().idle.len(), limits::IDLE_CONNECTIONS_KEPT + surplus);
         }
+    }
+
+    #[test]
+    fn surplus_connections_stay_only_under_load() {
+        needs!(POSTGRES);
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let cluster = runtime.block_on(Cluster::start_new(&[])).unwrap();
+        let server = Server::parse(&format!("{}?connect_timeout=60", cluster.url()), None).unwrap();
+        let stopped = TestClock::with_speed(0);
+        let clock: Arc<dyn Clock> = stopped.clone();
+        let pool = Arc::new(Pool::new(&server, 32, None, &clock, &Metrics::new()));
+        let checkout = || pool.checkout(("test", Access::Read), clock.now()).ok().unwrap();
+        let idle_after = |pause, transactions| {
+            stopped.advance(pause);
+            (0..transactions).for_each(|_| checkout().release());
+            pool.close_idle();
+            pool.lock().idle.len()
+        };
+        const BURST: usize = limits::IDLE_CONNECTIONS_KEPT + 2;
+        let burst = || [(); BURST].map(|()| checkout()).into_iter().for_each(Lease::release);
+
+        burst();
+        assert_eq!(idle_after(limits::SURPLUS_IDLE_MAX, usage::BUSY_MIN), BURST);
+        assert_eq!(idle_after(limits::SURPLUS_IDLE_MAX, usage::BUSY_MIN - 1), limits::IDLE_CONNECTIONS_KEPT);
+
+        burst();
+        assert_eq!(idle_after(limits::CONNECTION_IDLE_MAX, usage::BUSY_MIN), 1);
     }
 
     #[test]
