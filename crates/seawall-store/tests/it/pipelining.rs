@@ -229,6 +229,30 @@ async fn statement_commits_although_its_wrapper_is_invalid() {
     assert_eq!(select().await, one(1));
 }
 
+#[tokio::test]
+async fn repeated_statement_is_prepared_before_its_first_transaction() {
+    needs!(POSTGRES);
+    const REPEATS: i64 = 20;
+    const REPEATED: Sql = Sql { name: "repeated", text: "SELECT $1 AS repeated" };
+    const PREPARED_RUNS: Sql = Sql {
+        name: "prepared runs",
+        text: "SELECT coalesce(sum(generic_plans + custom_plans), 0)::int8 FROM pg_prepared_statements
+               WHERE statement LIKE '%AS ' || 'repeated%'",
+    };
+    const PORTABLE: Sql = Sql { name: "portable", text: "SELECT 1 WHERE false" };
+    const NOT_PORTABLE: Sql = Sql { name: "not portable", text: "SELECT now() WHERE false" };
+
+    for (last, is_one_trip) in [(&PORTABLE, 1), (&NOT_PORTABLE, 0)] {
+        let (_server, e) = start_engine().await;
+        e.commit(insert(1)).await;
+        let mut ops = Vec::from_iter((0..REPEATS).map(|number| op(&REPEATED, vec![number.into()])));
+        ops.extend([&PREPARED_RUNS, &IS_ONE_TRIP, last].map(|sql| op(sql, Vec::new())));
+
+        let rows = rows(e.write(batch(ops)).await);
+        assert_eq!(rows[REPEATS as usize..][..2], [one(REPEATS), one(is_one_trip)]);
+    }
+}
+
 /// A request that the relay has kept from the server.
 struct Withheld {
     request: Vec<u8>,

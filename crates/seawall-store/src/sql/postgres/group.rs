@@ -60,6 +60,7 @@ pub(super) fn apply(
     calls.extend(keys.iter().map(|key| call(&statements::FIND_KEY, vec![key.hk.into(), key.key.into()])));
     let checks = calls.len();
     calls.extend(batch_calls(&batches));
+    session.prepare_repeated(&calls, deadline)?;
     let (results, output) = loop {
         let (results, output) = session.run_after_checks(&calls, checks, deadline)?;
         if history::may_write(session, core, &results[2].rows, deadline)? {

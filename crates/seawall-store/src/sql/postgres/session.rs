@@ -8,6 +8,7 @@
 //! outside its transaction therefore fails, and cannot reach another shard.
 
 mod pending;
+mod prepare;
 mod probe;
 
 use std::borrow::Cow;
@@ -37,6 +38,7 @@ use crate::sql::{ResultBudget, invalid, with_statement_name};
 use crate::types::Sql;
 use crate::value::{Rows, Value};
 pub(super) use pending::Pending;
+pub(super) use prepare::Typed;
 pub(super) use probe::{Probe, ProbeState};
 
 /// Applies the session's settings, if `$1` is the real process id; see `backend_key`. Returns no rows
@@ -80,6 +82,11 @@ pub(super) fn call_no_args(sql: &'static Sql) -> Call<'static> {
     (sql, Cow::Borrowed(&[]))
 }
 
+/// Whether the statement begins or ends a transaction, ends a savepoint, or notifies.
+fn is_control(sql: &Sql) -> bool {
+    ["BEGIN", "COMMIT", "ROLLBACK", "RELEASE", "NOTIFY"].iter().any(|word| sql.text.starts_with(word))
+}
+
 /// The output of a pipeline: the results up to the first failure, and that failure. Inside a transaction
 /// later statements fail too, which adds no information. A truncated result is always the last.
 #[derive(Default)]
@@ -96,6 +103,8 @@ pub(super) struct Session {
     is_direct: bool,
     /// Whether statements are prepared, which pays only on a direct connection that lives long.
     prepares: bool,
+    /// Whether preparing may take a round trip of its own, which does not pay between regions.
+    prepares_ahead: bool,
     /// The search path of the next transaction.
     schema: String,
     /// An error showed that the server is stopping or is no longer the primary.
@@ -132,6 +141,7 @@ impl Session {
             driver,
             is_direct: !set.is_empty(),
             prepares: false,
+            prepares_ahead: false,
             schema: schema.to_owned(),
             has_lost_server: false,
             statements: HashMap::new(),
@@ -143,7 +153,8 @@ impl Session {
     /// Connects for use by many shards; see [`Session::use_schema`].
     pub(super) fn open_shared(server: &Server, clock: &Arc<dyn Clock>) -> Result<Session, ServerError> {
         let session = Session::open(server, "pg_catalog", clock)?;
-        Ok(Session { prepares: session.is_direct, ..session })
+        let prepares = session.is_direct;
+        Ok(Session { prepares, prepares_ahead: prepares && !server.is_remote(), ..session })
     }
 
     pub(super) fn is_direct(&self) -> bool {
@@ -345,15 +356,12 @@ impl Session {
         }
     }
 
-    /// The text to send for a statement that begins or ends a transaction, ends a savepoint, or notifies.
+    /// The text to send for a statement that [`is_control`].
     fn control_sql(&self, sql: &Sql) -> Option<Cow<'static, str>> {
         if sql.text.starts_with("BEGIN") {
             return Some(self.begin_sql(sql.text).into());
         }
-        ["COMMIT", "ROLLBACK", "RELEASE", "NOTIFY"]
-            .iter()
-            .any(|word| sql.text.starts_with(word))
-            .then_some(sql.text.into())
+        is_control(sql).then_some(sql.text.into())
     }
 
     /// Like [`Session::run`], for statements that must all succeed.

@@ -117,11 +117,7 @@ impl Pipeline {
     pub(super) fn start(&mut self, mut session: Lease, group: Vec<Job>, deadline: Mono) -> Vec<Job> {
         let ops = group.iter().flat_map(|job| &job.batch().ops);
         if let Err(abort) = self.shapes.learn(&mut session, ops, deadline) {
-            if matches!(abort, Abort::TimedOut) {
-                self.core.record_write_failure(&NO_RESPONSE);
-            }
-            group.iter().for_each(|job| job.state.requeue());
-            return group;
+            return self.requeue_unsent(group, &abort);
         }
 
         session.driver.link.has_warning = false;
@@ -141,6 +137,19 @@ impl Pipeline {
             return jobs;
         };
         let Plan { number, calls, batches, isolated } = plan;
+        // Behind groups in flight, the wait would delay their replies.
+        if self.groups.is_empty() {
+            let earliest = jobs.iter().map(|job| job.deadline).min().unwrap_or_default();
+            let deadline = earliest.max(self.core.clock.now() + limits::GROUP_TIME_MIN);
+            match session.prepare_repeated(&calls, deadline) {
+                Ok(()) | Err(Abort::Locked) => {}
+                Err(abort) => {
+                    self.disconnect();
+                    return self.requeue_unsent(jobs, &abort);
+                }
+            }
+        }
+
         let pending = session.send(calls);
         let sent_at = self.core.clock.now();
 
@@ -161,6 +170,14 @@ impl Pipeline {
             needs_announcement,
         });
         Vec::new()
+    }
+
+    fn requeue_unsent(&self, jobs: Vec<Job>, abort: &Abort) -> Vec<Job> {
+        if matches!(abort, Abort::TimedOut) {
+            self.core.record_write_failure(&NO_RESPONSE);
+        }
+        jobs.iter().for_each(|job| job.state.requeue());
+        jobs
     }
 
     /// Replies to all groups in flight.
@@ -260,8 +277,10 @@ impl Pipeline {
     /// Sends all groups again after a rollback of the oldest. Returns the jobs from the first that cannot be sent.
     fn resend(&mut self) -> Vec<Job> {
         let mut unsent = Vec::new();
-        for group in std::mem::take(&mut self.groups) {
-            let mut jobs = self.core.drop_expired(group.requeue(), &self.core.timeout_reason());
+        // All at once, because results that are kept but not read would block those behind them.
+        let groups = Vec::from_iter(self.groups.drain(..).map(SentGroup::requeue));
+        for jobs in groups {
+            let mut jobs = self.core.drop_expired(jobs, &self.core.timeout_reason());
             if unsent.is_empty() {
                 jobs.retain(Job::begin);
                 jobs = self.send(jobs);

@@ -8,14 +8,12 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Mutex, PoisonError};
 
-use futures_util::future::{OptionFuture, join_all, join3};
 use seawall_policy::Mono;
+use tokio_postgres::Statement;
 use tokio_postgres::types::Type;
-use tokio_postgres::{Client, Statement};
 
-use crate::sql::postgres::failure::Failure;
-use crate::sql::postgres::session::Session;
-use crate::sql::postgres::transaction::{Abort, BEGIN};
+use crate::sql::postgres::session::{Session, Typed};
+use crate::sql::postgres::transaction::Abort;
 use crate::sql::postgres::values;
 use crate::types::{Op, Sql};
 
@@ -70,7 +68,7 @@ impl Shapes {
         deadline: Mono,
     ) -> Result<(), Abort> {
         let mut seen = HashSet::new();
-        let mut new: Vec<(&'static Sql, Vec<Type>)> = Vec::new();
+        let mut new: Vec<Typed> = Vec::new();
         for op in ops {
             if self.find(op).is_none()
                 && seen.insert(op.sql.text)
@@ -83,38 +81,12 @@ impl Shapes {
             return Ok(());
         }
 
-        // Parsing locks tables, and every client must lock `sw_shard` first.
-        let begin = format!("{}; SELECT FROM sw_shard", session.begin_sql(BEGIN.text));
-        let is_direct = session.is_direct();
-        let work = async |client: &Client| describe(client, &begin, &new, is_direct).await;
-        for shape in session.with_client(work, deadline)?? {
+        let prepared = session.prepare_all(&new, |sql, statement| Shape::new(sql, &statement), deadline)?;
+        for shape in prepared.kept {
             self.0.entry(shape.sql.text).or_default().push(shape);
         }
         Ok(())
     }
-}
-
-/// Through a pooler it takes a second round trip, because the statements must be closed before the transaction ends.
-async fn describe(
-    client: &Client,
-    begin: &str,
-    statements: &[(&'static Sql, Vec<Type>)],
-    is_direct: bool,
-) -> Result<Vec<Shape>, Failure> {
-    let prepare = join_all(statements.iter().map(|(sql, types)| client.prepare_typed(sql.text, types)));
-    let end = OptionFuture::from(is_direct.then(|| client.batch_execute("ROLLBACK")));
-    // If the transaction cannot begin, nothing is prepared.
-    let (_, prepared, ended) = join3(client.batch_execute(begin), prepare, end).await;
-
-    let mut shapes = Vec::new();
-    for ((sql, _), statement) in statements.iter().zip(prepared) {
-        shapes.extend(statement.map(|statement| Shape::new(sql, &statement)));
-    }
-    match ended {
-        Some(ended) => ended?,
-        None => client.batch_execute("ROLLBACK").await?,
-    }
-    Ok(shapes)
 }
 
 impl Shape {
