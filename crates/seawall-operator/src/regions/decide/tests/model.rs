@@ -216,6 +216,9 @@ impl World {
         let named = state.candidate.as_ref().map(|candidate| *candidate == host);
         let is_synchronous = state.sync_leader.as_ref().is_none_or(|last| *last == host)
             || state.sync_standbys.contains(&host);
+        // Without a leader, Patroni ignores a request for a member that is gone.
+        let is_gone = |candidate: &String| *candidate != host && !state.servers.contains_key(candidate);
+        let may_lead = named.filter(|_| !state.candidate.iter().any(is_gone)).unwrap_or(is_synchronous);
         let mut has_lock = state.leader.as_ref() == Some(&host);
         if has_lock && named == Some(false) {
             has_lock = self.keys[cluster].remove("leader").is_none();
@@ -225,7 +228,7 @@ impl World {
                 .iter_mut()
                 .filter(|node| state.sync_standbys.contains(&node.host))
                 .for_each(|node| node.log = log.clone());
-        } else if state.leader.is_none() && named.unwrap_or(is_synchronous) {
+        } else if state.leader.is_none() && may_lead {
             self.put(cluster, "leader", host.clone().into());
             self.put(cluster, "failover", json!({}));
             has_lock = true;

@@ -1,8 +1,8 @@
 //! A failure during a failover, or after one.
 
-use super::AUTOMATIC;
 use super::model::{Link, World};
 use super::properties::{LAYOUTS, REGIONS};
+use super::{AUTOMATIC, SYNCHRONOUS};
 use crate::regions::record::Kind::{Failback, Failover};
 use crate::regions::record::{Mode, Progress, StepName};
 
@@ -71,6 +71,19 @@ fn either_side_can_be_lost_at_any_step() {
                 }
             }
         }
+    }
+}
+
+#[test]
+fn synchronous_standby_can_be_lost_at_any_step_of_a_switchover() {
+    for seconds in 0..8 {
+        let mut world = World::new(AUTOMATIC, &["a", SYNCHRONOUS, "c"]);
+        world.request(Failover, "a", false).unwrap();
+        world.run(seconds);
+        world.set("b", Link::Down);
+        world.set("c", Link::Down);
+        world.settle();
+        assert_eq!(world.home(), Some("a"), "after {seconds} s");
     }
 }
 
