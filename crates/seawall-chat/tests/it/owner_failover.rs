@@ -545,12 +545,16 @@ async fn failover_under_load_neither_loses_nor_duplicates() {
     }
 }
 
-/// Runs a raw statement to inject a fault.
+/// Runs a raw statement to inject a fault. It is rolled back if it shares a transaction with a write that fails.
 async fn inject_fault(p: &Process, sql: &'static Sql) {
-    let ops = vec![Op { sql, args: Vec::new(), expect: Expect::Any }];
-    let batch = Batch { hk: 0, key: None, owned: None, ops, tell: Vec::new() };
-    let result = p.storage.write(batch, Deadline::after(p.host.clock.now(), TIMEOUT)).await;
-    assert!(matches!(result, WriteOutcome::Committed { .. }), "{result:?}");
+    eventually(sql.name, async || {
+        let ops = vec![Op { sql, args: Vec::new(), expect: Expect::Any }];
+        let batch = Batch { hk: 0, key: None, owned: None, ops, tell: Vec::new() };
+        let result = p.storage.write(batch, Deadline::after(p.host.clock.now(), TIMEOUT)).await;
+        assert!(!matches!(result, WriteOutcome::Rejected(_)), "{result:?}");
+        matches!(result, WriteOutcome::Committed { .. })
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
