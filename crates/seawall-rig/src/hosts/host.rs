@@ -22,6 +22,9 @@ use crate::fault::process::{Process, Spec, is_stopped};
 /// own; entering a shared one would lose the working directory.
 const WITH_HOSTS_FILE: &str = r#""$0" --no-mtab --bind "$1" /etc/hosts && shift && exec "$@""#;
 
+/// If it sees that its child has stopped, it stops itself, even after the freeze. So it stops first and continues last.
+const RUNUSER: Processes = Processes::Program("runuser");
+
 /// The unit of CPU times in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
 
@@ -259,7 +262,12 @@ impl Host {
         let mut state = self.state();
         remove_one(&mut state.frozen, &processes);
         let is_frozen = |pid| state.frozen.iter().any(|other| other.includes(pid));
-        state.namespace.signal(Signal::CONT, |pid| processes.includes(pid) && !is_frozen(pid)).map(drop)
+        for is_runuser in [false, true] {
+            state.namespace.signal(Signal::CONT, |pid| {
+                RUNUSER.includes(pid) == is_runuser && processes.includes(pid) && !is_frozen(pid)
+            })?;
+        }
+        Ok(())
     }
 
     /// Sends SIGKILL to these processes, and does not wait. None sees another exit.
@@ -271,6 +279,11 @@ impl Host {
 
     /// Repeats SIGSTOP until no process is new, because one may have forked meanwhile.
     fn stop(&self, state: &State, processes: Processes) -> Result<(), RigError> {
+        wait_until(&format!("runuser on {} has stopped", self.name), || {
+            let is_selected = |pid| RUNUSER.includes(pid) && processes.includes(pid);
+            Ok(!state.namespace.signal(Signal::STOP, is_selected)?.into_iter().any(is_runnable))
+        })?;
+
         let mut previous = Vec::new();
         wait_until(&format!("{processes:?} on {} have stopped", self.name), || {
             let signalled = state.namespace.signal(Signal::STOP, |pid| processes.includes(pid))?;
@@ -294,6 +307,12 @@ impl Host {
     pub fn resume(&self) -> Result<(), RigError> {
         self.state().namespace.signal_all(Signal::CONT).map(drop)
     }
+}
+
+/// Whether a process that has been sent SIGSTOP has yet to act on it, and is not blocked on a disk.
+fn is_runnable(pid: u32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    status.contains("State:\tR") || status.contains("State:\tS")
 }
 
 /// Starts `command` with its output in `dir`. The process may outlive the calling thread.

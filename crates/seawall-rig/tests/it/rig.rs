@@ -9,7 +9,7 @@ use std::{env, fs};
 use seawall_policy::Clock;
 use seawall_rig::fault::process::Process;
 use seawall_rig::fault::{Stream, Toxic};
-use seawall_rig::hosts::{Capture, Host, Network, Postgres, Redis, Region, Relay};
+use seawall_rig::hosts::{Capture, Host, Network, Postgres, Processes, Redis, Region, Relay};
 use seawall_testkit::clock::TestClock;
 use seawall_testkit::hosts::{network, rig};
 use seawall_testkit::needs;
@@ -159,6 +159,23 @@ fn paused_host_accepts_connections_and_responds_after_resuming() {
     assert_eq!(ping(&mut stream, QUIET), Err(ErrorKind::WouldBlock));
     victim.resume().unwrap();
     assert_eq!(read(&mut stream, HANG).unwrap(), "+PONG\r\n");
+}
+
+#[test]
+fn command_under_runuser_exits_after_a_freeze() {
+    needs!(HOSTS);
+    let [host] = &network(["host"]);
+    let [started, go] = ["started", "go"].map(|name| host.dir().join(name));
+    let script = "touch started; until [ -e go ]; do sleep 0.05; done";
+    let mut process = host.start("job", "runuser", &["-u", "root", "--", "sh", "-c", script]).unwrap();
+    eventually_blocking("the command starts", || started.exists());
+
+    for _ in 0..20 {
+        host.freeze(Processes::All).unwrap();
+        host.thaw(Processes::All).unwrap();
+    }
+    fs::write(go, "").unwrap();
+    eventually_blocking("the command exits", || process.check_alive().is_err());
 }
 
 #[test]
