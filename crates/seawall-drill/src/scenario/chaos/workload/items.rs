@@ -152,7 +152,7 @@ impl Items {
         let mut file = caller.fetch(api::get(&path)).await?;
         if file.is_none()
             && found.is_some()
-            && let Some(renewed) = self.renew_expired(caller, item, &path).await
+            && let Some(renewed) = self.renew_expired(caller, item, &path).await?
         {
             file = caller.fetch(api::get(&renewed)).await?;
         }
@@ -160,17 +160,23 @@ impl Items {
     }
 
     /// The attachment's new URL, if that shows that the cluster's time has jumped past the expiry of `path`.
-    async fn renew_expired(&self, caller: &mut Caller, item: &Stored, path: &str) -> Option<String> {
+    async fn renew_expired(
+        &self,
+        caller: &mut Caller,
+        item: &Stored,
+        path: &str,
+    ) -> Result<Option<String>, Failure> {
         let (_, api) = self.api(item.system, item.number);
         for _ in 0..CLOCK_AGREEMENT_SECONDS {
             let read = caller.authorised(api.read(&item.id), self.secret(item.system, item.number));
-            let renewed = attachment_path(&json(&caller.fetch(read).await.ok()??))?;
+            let message = caller.fetch(read).await?;
+            let Some(renewed) = message.and_then(|message| attachment_path(&json(&message))) else { break };
             if is_issued_after_expiry(&renewed, path) {
-                return Some(renewed);
+                return Ok(Some(renewed));
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        None
+        Ok(None)
     }
 
     fn note_attachment(&self, message: &Json) {
