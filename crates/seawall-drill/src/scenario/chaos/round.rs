@@ -12,7 +12,7 @@ use super::drill::Drill;
 use super::observe::Observer;
 use super::record::{Note, Outcome, PlayedEvent, PlayedRound, RECOVERY_MAX, Record, Span};
 use super::schedule::{Action, Event, Fault, Kind, Round, Selector};
-use super::site::Site;
+use super::site::{COMMAND_TIMEOUT, Site};
 use super::workload::Workload;
 use super::{actions, faults, progress};
 use crate::scenario::matrix::chain;
@@ -163,9 +163,7 @@ impl Player<'_> {
         let deadline = self.now() + RECOVERY_MAX;
         let mut attempts = vec![first];
         while let Some(last) = attempts.last()
-            && matches!(last.event.kind, Kind::Action(_))
-            && last.has_failed()
-            && last.span.start < deadline
+            && is_repeated(last, deadline)
         {
             sleep(REPETITION_PAUSE).await;
             attempts.push(self.attempt(drill, PlayedEvent { is_repetition: true, ..last.clone() }).await);
@@ -263,5 +261,31 @@ impl Player<'_> {
     /// The wall time leads to the hosts' logs, and the other to the record.
     fn log(&self, line: &str) {
         progress(&format!("{} {:.1?} {line}", self.ctx.clock.wall(), self.now().since(Mono::default())));
+    }
+}
+
+/// A fault excuses an action that fails, but not one that hangs.
+fn is_repeated(attempt: &PlayedEvent, deadline: Mono) -> bool {
+    let Span { start, end } = attempt.span;
+    matches!(attempt.event.kind, Kind::Action(_))
+        && attempt.has_failed()
+        && start < deadline
+        && end.since(start) < COMMAND_TIMEOUT
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scenario::chaos::checks::tests::run;
+
+    #[test]
+    fn failed_action_is_repeated_unless_it_hung() {
+        let mut attempt = run("one-machine", "{ action = 'backup' }").record.rounds[0].events.remove(0);
+        attempt.outcome = Outcome::Failed("it did not succeed".to_owned());
+        let deadline = attempt.span.start + COMMAND_TIMEOUT + RECOVERY_MAX;
+        assert!(is_repeated(&attempt, deadline));
+
+        attempt.span.end = attempt.span.start + COMMAND_TIMEOUT;
+        assert!(!is_repeated(&attempt, deadline));
     }
 }

@@ -14,7 +14,7 @@ use super::Site;
 use crate::scenario::DrillError;
 
 /// Not a target. One command may restart every host and take a backup.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+pub(in crate::scenario) const COMMAND_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Lines of each output stream that the error of a command quotes.
 const QUOTED_LINES: usize = 8;
 /// The log of what the administrator does.

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub(in crate::scenario) use self::access::Access;
+pub(super) use self::commands::COMMAND_TIMEOUT;
 use self::install::Services;
 use self::runbook::Runbook;
 use self::steps::Progress;
