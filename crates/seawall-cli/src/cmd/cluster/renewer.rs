@@ -41,8 +41,18 @@ pub(super) fn run(args: &RenewerArgs) -> Result<(), Failure> {
     // Empty at first, because the previous process may have ended between a renewal and its reload.
     let mut seen = String::new();
     let mut reloads_left = 0;
+    let mut has_failed = false;
     loop {
-        renew_if_due(&file)?;
+        let old = directory::read(&file)?;
+        let new = renewal::renew(&old, &file.display().to_string(), SystemClock::new().wall());
+        let new = new.map_err(|error| Failure::Failed(error.to_string()))?;
+
+        // Exiting on a full disk would also end the report that says so.
+        let failure = new.and_then(|new| replace(&file, &old, &new).err());
+        if let Some(failure) = failure.as_ref().filter(|_| !has_failed) {
+            eprintln!("seawall: warning: {failure}; trying again every {CHECK_INTERVAL:?}");
+        }
+        has_failed = failure.is_some();
 
         let contents = directory::read(&file)?;
         if contents != seen {
@@ -58,12 +68,8 @@ pub(super) fn run(args: &RenewerArgs) -> Result<(), Failure> {
     }
 }
 
-fn renew_if_due(file: &Path) -> Result<(), Failure> {
-    let old = directory::read(file)?;
-    let new = renewal::renew(&old, &file.display().to_string(), SystemClock::new().wall());
-    let Some(new) = new.map_err(|error| Failure::Failed(error.to_string()))? else { return Ok(()) };
-
-    let staged = stage(file, &new).map_err(|error| Failure::cannot_write(file, error))?;
+fn replace(file: &Path, old: &str, new: &str) -> Result<(), Failure> {
+    let staged = stage(file, new).map_err(|error| Failure::cannot_write(file, error))?;
     // `cluster apply` may have replaced it during the write.
     if directory::read(file)? == old {
         staged.commit(file, Durability::Unsynced).map_err(|error| Failure::cannot_write(file, error))?;

@@ -1,7 +1,9 @@
 //! Certificates that renew themselves, and keys that change under a running process on loopback.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
+use std::process::{Command, Stdio};
 
 use seawall_net::tls::PEER_NAME;
 use seawall_testkit::needs;
@@ -78,13 +80,31 @@ fn database_host_renews_its_file() {
         assert!(!is_valid());
 
         // After a failed assertion it ends by itself, because its file is gone.
-        let mut command = std::process::Command::new(binary());
+        let mut command = Command::new(binary());
         let mut renewer =
             command.args(["cluster", "renew-database"]).arg(operator.path(&file)).spawn().unwrap();
         eventually("the certificate is renewed", is_valid);
         renewer.kill().unwrap();
         renewer.wait().unwrap();
     }
+}
+
+#[test]
+fn renewer_outlasts_failing_writes() {
+    needs!(FAKETIME, OPENSSL);
+    let operator = old_cluster();
+    let file = "out/patroni/db1.test/server.pem";
+    let script = r#"trap '' XFSZ; ulimit -S -f 0; exec "$0" cluster renew-database "$1""#;
+    let mut command = Command::new("sh");
+    command.args(["-c", script]).arg(binary()).arg(operator.path(file)).stderr(Stdio::piped());
+    let mut renewer = command.spawn().unwrap();
+
+    let mut log = BufReader::new(renewer.stderr.take().unwrap()).lines();
+    assert!(log.any(|line| line.unwrap().contains("cannot write")));
+    stdout_of(&operator.run("prlimit", &format!("--pid {} --fsize=unlimited:", renewer.id())));
+    eventually("the certificate is renewed", || operator.verifies("-purpose sslserver", file));
+    renewer.kill().unwrap();
+    renewer.wait().unwrap();
 }
 
 #[test]
