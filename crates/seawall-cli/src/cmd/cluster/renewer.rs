@@ -41,18 +41,15 @@ pub(super) fn run(args: &RenewerArgs) -> Result<(), Failure> {
     // Empty at first, because the previous process may have ended between a renewal and its reload.
     let mut seen = String::new();
     let mut reloads_left = 0;
-    let mut has_failed = false;
     loop {
         let old = directory::read(&file)?;
         let new = renewal::renew(&old, &file.display().to_string(), SystemClock::new().wall());
         let new = new.map_err(|error| Failure::Failed(error.to_string()))?;
 
         // Exiting on a full disk would also end the report that says so.
-        let failure = new.and_then(|new| replace(&file, &old, &new).err());
-        if let Some(failure) = failure.as_ref().filter(|_| !has_failed) {
-            eprintln!("seawall: warning: {failure}; trying again every {CHECK_INTERVAL:?}");
+        if let Some(Err(failure)) = new.map(|new| replace(&file, &old, &new)) {
+            eprintln!("seawall: warning: {failure}; trying again in {CHECK_INTERVAL:?}");
         }
-        has_failed = failure.is_some();
 
         let contents = directory::read(&file)?;
         if contents != seen {
