@@ -268,7 +268,7 @@ fn orphans(crates: &Path, targets: &[Target]) -> Vec<String> {
 
 /// A different seed for each run. It is printed and recorded.
 #[expect(clippy::disallowed_methods, reason = "seeds a manual run; the seed is recorded")]
-fn time_seed() -> u64 {
+pub(crate) fn time_seed() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| since.as_nanos() as u64)
 }

@@ -44,6 +44,7 @@ const CHECKS: &[Check] = &[
     check!("loom", loom),
     check!("simulator", simulator),
     check!("fuzz", || fuzz::run(&["--replay".to_owned()])),
+    check!("properties", properties),
     check!("linters", lint::negative_control),
     check!("features", features::verify),
     check!("consul", consul),
@@ -97,6 +98,13 @@ fn loom() -> Result<(), Failure> {
 /// The Raft simulator's seeds beyond those that `cargo xtask test` runs.
 fn simulator() -> Result<(), Failure> {
     run::checked(&mut run::cargo(["test", "--workspace", "--test", "all_seeds"]))
+}
+
+/// Runs the tests with a new seed for the property tests, which have no common name to select them by.
+fn properties() -> Result<(), Failure> {
+    let seed = fuzz::time_seed().to_string();
+    let outcome = run::checked(run::cargo(["xtask", "test"]).env("PROPTEST_RNG_SEED", &seed));
+    outcome.map_err(|failure| Failure::new(format!("{}\nPROPTEST_RNG_SEED={seed}", failure.message)))
 }
 
 /// Runs the registry's differential test against a live Consul, and then real clients against both.
