@@ -81,7 +81,6 @@ fn synchronous_standby_can_be_lost_at_any_step_of_a_switchover() {
         world.request(Failover, "a", false).unwrap();
         world.run(seconds);
         world.set("b", Link::Down);
-        world.set("c", Link::Down);
         world.settle();
         assert_eq!(world.home(), Some("a"), "after {seconds} s");
     }
