@@ -165,17 +165,18 @@ fn paused_host_accepts_connections_and_responds_after_resuming() {
 fn command_under_runuser_exits_after_a_freeze() {
     needs!(HOSTS);
     let [host] = &network(["host"]);
-    let [started, go] = ["started", "go"].map(|name| host.dir().join(name));
-    let script = "touch started; until [ -e go ]; do sleep 0.05; done";
-    let mut process = host.start("job", "runuser", &["-u", "root", "--", "sh", "-c", script]).unwrap();
-    eventually_blocking("the command starts", || started.exists());
+    let running = host.dir().join("running");
+    let script = r#"touch "$0"; while [ -e "$0" ]; do sleep 0.05; done"#;
+    let args = ["-u", "root", "--", "sh", "-c", script, running.to_str().unwrap()];
+    for _ in 0..10 {
+        let mut process = host.start("job", "runuser", &args).unwrap();
+        eventually_blocking("the command starts", || running.exists());
 
-    for _ in 0..20 {
         host.freeze(Processes::All).unwrap();
         host.thaw(Processes::All).unwrap();
+        fs::remove_file(&running).unwrap();
+        eventually_blocking("the command exits", || process.check_alive().is_err());
     }
-    fs::write(go, "").unwrap();
-    eventually_blocking("the command exits", || process.check_alive().is_err());
 }
 
 #[test]
