@@ -133,7 +133,9 @@ fn stall_until_killed(dir: &Path) {
     wait_for_state(&machine, 'D');
 
     let cgroups = r#"for init in $(pgrep --ns $$ --nslist net -x systemd); do
-        find /sys/fs/cgroup -name "$(grep -om 1 'seawall-rig-[0-9a-f]*' /proc/$init/cgroup)" || true
+        for name in $(grep -o 'seawall-rig-[0-9a-f]*' /proc/$init/cgroup | sort -u); do
+            find /sys/fs/cgroup -name "$name" || true
+        done
     done"#;
     fs::write(dir.join("cgroups"), machine.host().run(cgroups).unwrap()).unwrap();
     // The number of a loop device is reused, but not its sequence number.

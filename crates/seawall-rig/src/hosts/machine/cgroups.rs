@@ -1,4 +1,4 @@
-//! The control groups in which a machine's systemd tracks its services.
+//! The control groups in which a machine's systemd tracks its services, and the one in which machines share the CPUs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,14 +18,12 @@ for dir; do
 done"#;
 
 /// Each hierarchy that a machine needs, as `/proc/self/cgroup` names it, and where it may be mounted.
-const HIERARCHIES: [(&str, &str); 5] = [
-    ("", "/sys/fs/cgroup"),
-    ("", "/sys/fs/cgroup/unified"),
-    ("name=systemd", "/sys/fs/cgroup/systemd"),
-    // In the root group, each of PostgreSQL's backends would get as much CPU time as a whole Seawall process.
-    ("cpu", "/sys/fs/cgroup/cpu"),
-    ("cpu,cpuacct", "/sys/fs/cgroup/cpu"),
-];
+const SERVICES: [(&str, &str); 3] =
+    [("", "/sys/fs/cgroup"), ("", "/sys/fs/cgroup/unified"), ("name=systemd", "/sys/fs/cgroup/systemd")];
+/// The same for the CPU controller, where it has a hierarchy of its own.
+const CPU: [(&str, &str); 2] = [("cpu", "/sys/fs/cgroup/cpu"), ("cpu,cpuacct", "/sys/fs/cgroup/cpu")];
+/// The weight of all machines together: four times that of a process outside them.
+const CPU_SHARES: &str = "4096";
 
 /// A new group below this process's own in each hierarchy, so that its limits still apply. Dropping it removes them.
 #[derive(Debug)]
@@ -35,20 +33,38 @@ pub(super) struct Cgroups {
 }
 
 impl Cgroups {
-    pub(super) fn create() -> Result<Cgroups, RigError> {
+    /// The groups of one machine.
+    pub(super) fn for_services() -> Result<Cgroups, RigError> {
+        let groups = Cgroups::create(&SERVICES)?;
+        if groups.dirs.is_empty() {
+            return Err(RigError::Invalid("a machine needs control groups in /sys/fs/cgroup".to_owned()));
+        }
+        Ok(groups)
+    }
+
+    /// One group for all machines, in which every thread has the same weight.
+    ///
+    /// With a group for each machine, the database's primary would get no more than an equal share, and starve whenever
+    /// the others run a command. In the root group, each of its backends would get as much as a whole Seawall process.
+    pub(super) fn for_cpu() -> Result<Cgroups, RigError> {
+        let groups = Cgroups::create(&CPU)?;
+        for dir in &groups.dirs {
+            fs::write(dir.join("cpu.shares"), CPU_SHARES).map_err(RigError::io("set the CPU weight"))?;
+        }
+        Ok(groups)
+    }
+
+    fn create(hierarchies: &[(&str, &str)]) -> Result<Cgroups, RigError> {
         let own = fs::read_to_string("/proc/self/cgroup").map_err(RigError::io("read /proc/self/cgroup"))?;
         let name = format!("seawall-rig-{}", random_hex()?);
         let mut dirs = Vec::new();
-        for (hierarchy, mount) in HIERARCHIES {
+        for (hierarchy, mount) in hierarchies {
             let prefix = format!("{hierarchy}:/");
             let path = own.lines().find_map(|line| line.split_once(':')?.1.strip_prefix(&prefix));
             let Some(parent) = path.map(|path| Path::new(mount).join(path)) else { continue };
             if parent.join("cgroup.procs").exists() {
                 dirs.push(parent.join(&name));
             }
-        }
-        if dirs.is_empty() {
-            return Err(RigError::Invalid("a machine needs control groups in /sys/fs/cgroup".to_owned()));
         }
 
         let mut remover = Command::new("/bin/sh");

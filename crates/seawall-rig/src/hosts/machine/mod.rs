@@ -14,6 +14,7 @@ use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -32,6 +33,7 @@ pub struct Machines {
     admin: Host,
     ssh_dir: PathBuf,
     shared_dir: PathBuf,
+    cpu: Arc<Cgroups>,
 }
 
 impl Machines {
@@ -45,7 +47,7 @@ impl Machines {
         ssh::configure(&ssh_dir)?;
         let shared_dir = admin.dir().join("shared");
         fs::create_dir_all(&shared_dir).map_err(RigError::io("create the shared directory"))?;
-        Ok(Machines { admin: admin.clone(), ssh_dir, shared_dir })
+        Ok(Machines { admin: admin.clone(), ssh_dir, shared_dir, cpu: Arc::new(Cgroups::for_cpu()?) })
     }
 
     /// Boots `host` and waits for its sshd. It finds the files of an earlier boot.
@@ -96,12 +98,13 @@ impl Machines {
 /// Dropping it kills its processes, and leaves its journal in `journal.stdout` in the host's directory.
 #[derive(Debug)]
 pub struct Machine {
-    machines: Machines,
     host: Host,
     root: PathBuf,
     /// Outside the state, which is locked during a boot.
     is_off: AtomicBool,
     state: Mutex<State>,
+    /// Dropped after the state, because the group of the CPU can be removed only when it is empty.
+    machines: Machines,
 }
 
 #[derive(Debug)]
@@ -134,10 +137,11 @@ impl Machine {
     fn start(&self, state: &mut State) -> Result<(), RigError> {
         let host = &self.host;
         let device = state.disk.as_mut().map(Disk::device).transpose()?.unwrap_or_default();
-        let cgroups = Cgroups::create()?;
+        let cgroups = Cgroups::for_services()?;
         let mut command = host.command("/bin/sh");
         command.args(["-c", include_str!("boot.sh"), "boot", host.name(), &device]).arg(host.dir());
         command.args([&self.machines.ssh_dir, &self.machines.shared_dir]).args(cgroups.dirs());
+        command.args(self.machines.cpu.dirs());
         let mut container = Container { process: spawn("machine", &command, host.dir())?, _cgroups: cgroups };
 
         // Asked from inside, because the host may be cut off.
