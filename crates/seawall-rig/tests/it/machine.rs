@@ -20,6 +20,12 @@ fn machines_have_their_own_services_and_keep_them_across_a_power_loss() {
     let first = machines.boot(&one).unwrap();
     let second = machines.boot(&two).unwrap();
 
+    if Path::new("/sys/fs/cgroup/cpu/cpu.shares").exists() {
+        let cpu_group = "grep ':cpu[,:]' /proc/$(pgrep --ns $$ --nslist net -ox systemd)/cgroup";
+        let [own, other] = [&one, &two].map(|host| host.run(cpu_group).unwrap());
+        assert!(own.contains("seawall-rig-") && own == other, "{own}{other}");
+    }
+
     for machine in [&first, &second] {
         fs::write(machine.path(UNIT_FILE), UNIT).unwrap();
         machine.run("systemctl enable --now rig-test; uname -n >>/srv/shared/names").unwrap();
