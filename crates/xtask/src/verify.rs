@@ -103,8 +103,8 @@ fn simulator() -> Result<(), Failure> {
 /// Runs the tests with a new seed for the property tests, which have no common name to select them by.
 fn properties() -> Result<(), Failure> {
     let seed = fuzz::time_seed().to_string();
-    let outcome = run::checked(run::cargo(["xtask", "test"]).env("PROPTEST_RNG_SEED", &seed));
-    outcome.map_err(|failure| Failure::new(format!("{}\nPROPTEST_RNG_SEED={seed}", failure.message)))
+    println!("PROPTEST_RNG_SEED={seed}");
+    run::checked(run::cargo(["xtask", "test"]).env("PROPTEST_RNG_SEED", seed))
 }
 
 /// Runs the registry's differential test against a live Consul, and then real clients against both.
