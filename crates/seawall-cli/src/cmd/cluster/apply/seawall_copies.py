@@ -11,6 +11,9 @@ remedy: a standby cluster would delete its data because its home was created ane
 Patroni takes a finished copy that has never started for a crashed primary, and recovery in
 single-user mode makes it diverge. It also skips a rewind once a diverged standby has received WAL
 of the new timeline.
+
+Patroni compares a standby with a primary only when it starts to follow it. The standby can diverge
+later, by replaying the former primary's last WAL from the archive. It would never replicate again.
 """
 
 import logging
@@ -29,6 +32,8 @@ _CLONE_SCRIPT = "/etc/patroni/clone.sh"
 _DESTINATION_OPTIONS = ("--pgdata", "--datadir")
 # Of 0.1 s each. A process on a stalled disk outlasts them, and the next loop tries again.
 _KILL_ATTEMPTS = 50
+# A comparison starts two programs and connects to the primary twice.
+_COMPARISON_INTERVAL_SECONDS = 10
 
 _logger = logging.getLogger("patroni.seawall")
 
@@ -41,6 +46,7 @@ def install(ha: ModuleType) -> None:
     _copy_after_failed_rewind(ha.Rewind)
     _start_new_copy_as_standby(ha.Ha)
     _compare_replayed_timeline(ha.Rewind)
+    _compare_until_on_leaders_timeline(ha.Ha)
 
 
 def _sync(directory: Path) -> None:
@@ -247,3 +253,47 @@ def _compare_replayed_timeline(rewind_class: Any) -> None:
         return is_in_recovery, timeline, lsn
 
     rewind_class._get_local_timeline_lsn = get_local_timeline_lsn
+
+
+def _is_on_earlier_timeline(ha: Any) -> bool:
+    """Whether this is a running standby that has not replayed any WAL of the leader's timeline."""
+    postgres = ha.state_handler
+    latest = ha.cluster.leader and ha.cluster.leader.timeline
+    if not latest or postgres.state != "running" or postgres.is_leader():
+        return False
+    # This connects only while the timelines differ.
+    return bool((postgres.replica_cached_timeline(latest) or latest) < latest)
+
+
+def _compare_once(ha: Any) -> None:
+    """Leaves Patroni a rewind to do, or nothing.
+
+    Patroni would repeat a comparison without a result in each loop, which a silent primary blocks.
+    """
+    primary = ha.get_remote_member() if ha.is_standby_cluster() else ha.cluster.leader
+    has_diverged = False
+    try:
+        ha._rewind.trigger_check_diverged_lsn()
+        has_diverged = ha._rewind.rewind_or_reinitialize_needed_and_possible(primary)
+    finally:
+        if not has_diverged:
+            ha._rewind.reset_state()
+
+
+def _compare_until_on_leaders_timeline(ha_class: Any) -> None:
+    original = ha_class.follow
+
+    def follow(ha: Any, *arguments: Any, **options: Any) -> Any:
+        if (
+            time.monotonic() >= vars(ha).get("_seawall_due", 0)
+            and not ha.is_paused()
+            and not ha._rewind.is_needed
+            # Repeating a failed rewind would stop the server each time.
+            and not ha._rewind.executed
+            and _is_on_earlier_timeline(ha)
+        ):
+            _compare_once(ha)
+            ha._seawall_due = time.monotonic() + _COMPARISON_INTERVAL_SECONDS
+        return original(ha, *arguments, **options)
+
+    ha_class.follow = follow

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import tempfile
 import unittest
+from functools import partial
 from pathlib import Path
 from unittest.mock import MagicMock, Mock, patch
 
@@ -346,6 +347,121 @@ class Decisions(Server):
 
         postgres = Mock(received_timeline=lambda: 3, get_replica_timeline=lambda: 2)
         self.assertEqual(Rewind(postgres)._get_local_timeline_lsn()[1], 2)
+
+
+class LateDivergence(unittest.TestCase):
+    """A standby on timeline 1, which has passed a comparison with the primary of timeline 2."""
+
+    FORK = 0x1000
+
+    def setUp(self):
+        from patroni.dcs import Leader, Member
+        from patroni.ha import Ha
+        from patroni.postgresql import Postgresql
+        from patroni.postgresql.rewind import Rewind
+
+        postgres = self.postgres = MagicMock(state="running", major_version=150000)
+        postgres.is_leader.return_value = postgres.is_starting.return_value = False
+        postgres._cached_replica_timeline = None
+        postgres.replica_cached_timeline = partial(
+            Postgresql.replica_cached_timeline, postgres
+        )
+        postgres.get_replica_timeline.return_value = 1
+        postgres.replayed_location.return_value = self.FORK
+        postgres.config.check_recovery_conf.return_value = (False, False)
+        postgres.config.rewind_credentials = {}
+        cursor = postgres.get_replication_connection_cursor().__enter__()
+        cursor.fetchone = lambda: {
+            "IDENTIFY_SYSTEM": ("", 2),
+            "TIMELINE_HISTORY 2": ("", f"1\t0/{self.FORK:X}\tpromoted"),
+        }[cursor.execute.call_args.args[0]]
+        self.queries = cursor.execute
+
+        ha = self.ha = Mock(state_handler=postgres)
+        ha.is_paused.return_value = ha.is_standby_cluster.return_value = False
+        primary = {"role": "master", "timeline": 2, "conn_url": "postgres://a.test/"}
+        ha.cluster.leader = Leader(0, None, Member(0, "a", None, primary))
+        ha._async_executor.try_run_async.return_value = None
+        ha._handle_rewind_or_reinitialize = partial(
+            Ha._handle_rewind_or_reinitialize, ha
+        )
+        # A subclass, so that it starts no program and opens no connection.
+        self.connect = Mock(return_value=True)
+        stubs = {"can_rewind": True, "check_leader_is_not_in_recovery": self.connect}
+        ha._rewind = type("Offline", (Rewind,), stubs)(postgres)
+
+        self.assertEqual(self.follow(at=0), "following")
+        self.queries.reset_mock()
+        self.connect.reset_mock()
+
+    def follow(self, at):
+        from patroni.ha import Ha
+
+        with patch("time.monotonic", return_value=at):
+            return Ha.follow(self.ha, "demoted", "following", refresh=False)
+
+    def test_a_standby_that_replays_past_the_fork_is_rewound(self):
+        self.postgres.replayed_location.return_value = self.FORK + 8
+        self.assertEqual(self.follow(at=9), "following")
+        self.assertEqual(self.follow(at=10), "running pg_rewind from a")
+
+    def test_a_standby_that_only_lags_is_not_rewound(self):
+        self.assertEqual(self.follow(at=10), "following")
+        self.queries.assert_called()
+
+    def test_a_standby_that_has_caught_up_opens_no_more_connections(self):
+        self.postgres.get_replica_timeline = Mock(return_value=2)
+        self.postgres.replayed_location.return_value = self.FORK + 8
+        for at in [10, 20, 30]:
+            self.assertEqual(self.follow(at), "following")
+        self.queries.assert_not_called()
+        self.postgres.get_replica_timeline.assert_called_once()
+
+    def test_only_patronis_own_comparison_is_repeated_in_each_loop(self):
+        self.connect.return_value = False
+        for at in range(10, 20):
+            self.follow(at)
+        self.assertEqual(self.connect.call_count, 1)
+
+        self.ha._rewind.trigger_check_diverged_lsn()
+        for at in range(20, 30):
+            self.follow(at)
+        self.assertEqual(self.connect.call_count, 11)
+
+    def test_only_a_running_standby_with_a_known_earlier_timeline_is_compared(self):
+        for owner, name, value in [
+            (self.ha.cluster, "leader", None),
+            (self.ha.cluster, "leader", Mock(timeline=None)),
+            (self.postgres, "state", "starting"),
+            (self.postgres, "is_leader", lambda: True),
+            (self.postgres, "get_replica_timeline", lambda: None),
+            (self.postgres, "get_replica_timeline", lambda: 3),
+        ]:
+            with self.subTest(name=name), patch.object(owner, name, value):
+                self.follow(at=10)
+                self.connect.assert_not_called()
+
+    def test_a_standby_cluster_is_compared_with_the_primary_of_its_home(self):
+        from patroni.dcs import RemoteMember
+
+        home = RemoteMember("home", {"conn_kwargs": {"host": "b.test", "port": 5432}})
+        self.ha.is_standby_cluster.return_value = True
+        self.ha.get_remote_member.return_value = home
+        self.ha._leader_timeline = None
+        self.postgres.replayed_location.return_value = self.FORK + 8
+        self.assertEqual(self.follow(at=10), "running pg_rewind from home")
+        self.assertEqual(self.connect.call_args.args[0]["host"], "b.test")
+
+    def test_a_pause_or_a_failed_rewind_prevents_the_rewind(self):
+        from patroni.postgresql.rewind import REWIND_STATUS
+
+        self.postgres.replayed_location.return_value = self.FORK + 8
+        self.ha.is_paused.return_value = True
+        self.assertEqual(self.follow(at=10), "following")
+
+        self.ha.is_paused.return_value = False
+        self.ha._rewind._state = REWIND_STATUS.FAILED
+        self.assertEqual(self.follow(at=20), "following")
 
 
 if __name__ == "__main__":
