@@ -167,7 +167,7 @@ impl BulkConnection {
     ) -> Result<T, ServerError> {
         let server = &self.location.server;
         let result =
-            self.session.with_client(work, self.deadline).map_err(|TimedOut| server.no_response())?;
+            self.session.try_with_client(work, self.deadline).map_err(|TimedOut| server.no_response())?;
         result.map_err(|error| server.classify(error))
     }
 }

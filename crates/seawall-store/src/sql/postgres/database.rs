@@ -179,6 +179,6 @@ impl Drop for Database {
     fn drop(&mut self) {
         self.monitor.stop();
         self.standbys.iter().for_each(|standbys| standbys.close());
-        self.pool.discard_all();
+        self.pool.discard_unread();
     }
 }

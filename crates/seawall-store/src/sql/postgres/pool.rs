@@ -108,8 +108,16 @@ impl State {
         });
     }
 
+    /// Like [`State::next_generation`], but first reads what the connections have received. The one that found the
+    /// server gone may have missed the shutdown error, and a server that has exited cannot repeat it.
+    fn discard_all(&mut self, now: Mono) -> Vec<(Session, Mono)> {
+        self.collect(now);
+        self.idle.iter_mut().for_each(|(session, _)| session.driver.catch_up());
+        self.next_generation()
+    }
+
     /// Starts a new generation, and returns the idle connections of the old one.
-    fn discard_all(&mut self) -> Vec<(Session, Mono)> {
+    fn next_generation(&mut self) -> Vec<(Session, Mono)> {
         self.generation += 1;
         self.probes.clear();
         self.background_logins.clear();
@@ -375,7 +383,14 @@ impl Pool {
     /// Closes the idle connections now, and the others when they are returned.
     pub(super) fn discard_all(&self) {
         let mut state = self.lock();
-        let _closed = state.discard_all();
+        let _closed = state.discard_all(self.clock.now());
+        drop(state);
+    }
+
+    /// Like [`Pool::discard_all`], but reads nothing, so it may be called inside a runtime.
+    pub(super) fn discard_unread(&self) {
+        let mut state = self.lock();
+        let _closed = state.next_generation();
         drop(state);
     }
 
@@ -447,7 +462,7 @@ impl Drop for Lease {
         }
         drop(session);
         if is_lost && is_current {
-            state.discard_all();
+            state.discard_all(self.pool.clock.now());
         }
         state.budget.give_back(self.class, |thread| thread.unpark());
     }
@@ -472,10 +487,11 @@ mod tests {
     use std::collections::BTreeSet;
     use std::net::TcpListener;
 
+    use rustix::process::{Pid, Signal, kill_process};
     use seawall_net::clock::SystemClock;
     use seawall_testkit::clock::TestClock;
     use seawall_testkit::needs;
-    use seawall_testkit::servers::postgres::Cluster;
+    use seawall_testkit::servers::postgres::{Cluster, USER};
     use seawall_testkit::wait::eventually_blocking;
 
     use super::*;
@@ -505,6 +521,70 @@ mod tests {
         busy.release();
 
         assert_eq!(idle_after_probes(&pool), BTreeSet::from(spared));
+    }
+
+    /// A pool on a clock that stands still. Only a URL with several hosts holds calls, so it names `cluster` twice.
+    fn pool_that_holds(cluster: &Cluster) -> Arc<Pool> {
+        let address = cluster.address();
+        let url = format!("postgres://{USER}@{address},{address}/postgres?connect_timeout=60");
+        let clock: Arc<dyn Clock> = TestClock::with_speed(0);
+        Arc::new(Pool::new(&Server::parse(&url, None).unwrap(), 32, None, &clock, &Metrics::new()))
+    }
+
+    #[test]
+    fn shutdown_error_in_response_to_a_plain_statement_starts_a_hold() {
+        needs!(POSTGRES);
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let cluster = runtime.block_on(Cluster::start_new(&[])).unwrap();
+        let pool = pool_that_holds(&cluster);
+        let mut session = pool.connect().unwrap();
+
+        session.execute("SELECT 1 / 0").unwrap_err();
+        assert!(pool.hold_left().is_zero());
+
+        // The backend ends with the same error as in a shutdown.
+        session.execute("SELECT pg_terminate_backend(pg_backend_pid())").unwrap_err();
+        assert!(!pool.hold_left().is_zero());
+    }
+
+    #[test]
+    fn shutdown_error_on_a_discarded_connection_starts_a_hold() {
+        needs!(POSTGRES);
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let mut cluster = runtime.block_on(Cluster::start_new(&[])).unwrap();
+        let pool = pool_that_holds(&cluster);
+        let checkout = || pool.checkout(("test", Access::Read), pool.clock.now()).ok().unwrap();
+
+        checkout().release();
+        pool.discard_all();
+        assert!(pool.hold_left().is_zero());
+
+        checkout().release();
+        runtime.block_on(cluster.stop()).unwrap();
+        pool.discard_all();
+        assert!(!pool.hold_left().is_zero());
+    }
+
+    #[test]
+    fn shutdown_error_in_response_to_a_probe_starts_a_hold() {
+        needs!(POSTGRES);
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let cluster = runtime.block_on(Cluster::start_new(&[])).unwrap();
+        let pool = pool_that_holds(&cluster);
+        let lease = pool.checkout(("test", Access::Read), pool.clock.now()).ok().unwrap();
+        let backend = Pid::from_raw(lease.driver.link.pid.unwrap()).unwrap();
+
+        // The stopped backend gets the probe, and handles the termination before it can respond.
+        kill_process(backend, Signal::STOP).unwrap();
+        eventually_blocking("the backend has stopped", || {
+            std::fs::read_to_string(format!("/proc/{}/stat", backend.as_raw_pid())).unwrap().contains(") T ")
+        });
+        lease.release_after_timeout();
+        kill_process(backend, Signal::TERM).unwrap();
+        kill_process(backend, Signal::CONT).unwrap();
+
+        assert!(idle_after_probes(&pool).is_empty());
+        assert!(!pool.hold_left().is_zero());
     }
 
     fn idle_after_probes(pool: &Pool) -> BTreeSet<Option<i32>> {

@@ -69,7 +69,7 @@ pub(super) fn read_each(
 
     let mut found = HashMap::new();
     for (schema, result) in schemas.iter().zip(results) {
-        let Ok(messages) = result else { continue };
+        let Ok(messages) = result.inspect_err(|error| session.note_error(error)) else { continue };
         found.insert((*schema).to_owned(), Vec::from_iter(messages.into_iter().filter_map(into_row)));
     }
     Ok(found)

@@ -377,7 +377,7 @@ impl<'a> SchemaSession<'a> {
 
     pub(super) fn execute(&mut self, text: &str) -> Result<(), OpenError> {
         let server = &self.location.server;
-        let result = self.session.with_client(async |client| client.batch_execute(text).await, self.deadline);
+        let result = self.session.execute_by(text, self.deadline);
         Ok(result.map_err(|TimedOut| server.no_response())?.map_err(|error| server.classify(error))?)
     }
 

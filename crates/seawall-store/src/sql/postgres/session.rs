@@ -243,7 +243,7 @@ impl Session {
         text: &str,
         deadline: Mono,
     ) -> Result<Result<(), tokio_postgres::Error>, TimedOut> {
-        self.driver.drive(pin!(self.client.batch_execute(text)), deadline)
+        self.try_with_client(async |client| client.batch_execute(text).await, deadline)
     }
 
     /// Runs a query that names its schemas in a transaction of its own, in one round trip. After a failure
@@ -276,9 +276,15 @@ impl Session {
 
     fn note(&mut self, failure: Option<&Failure>) {
         if let Some(Failure::Engine(error)) = failure {
-            self.has_lost_server |= is_server_lost(error);
-            self.driver.link.note(error);
+            self.note_error(error);
         }
+    }
+
+    /// A server that shuts down sends one error on each connection. If a statement is running, only its caller sees that
+    /// error, and must pass it here for calls to be held.
+    pub(super) fn note_error(&mut self, error: &tokio_postgres::Error) {
+        self.has_lost_server |= is_server_lost(error);
+        self.driver.link.note(error);
     }
 
     /// Runs `work` on the raw client, for COPY streams and dynamic queries.
@@ -288,6 +294,15 @@ impl Session {
         deadline: Mono,
     ) -> Result<T, TimedOut> {
         self.driver.drive(pin!(work(&self.client)), deadline)
+    }
+
+    /// The same, for `work` that can fail. Passes its error to [`Session::note_error`].
+    pub(super) fn try_with_client<T>(
+        &mut self,
+        work: impl AsyncFnOnce(&Client) -> Result<T, tokio_postgres::Error>,
+        deadline: Mono,
+    ) -> Result<Result<T, tokio_postgres::Error>, TimedOut> {
+        Ok(self.with_client(work, deadline)?.inspect_err(|error| self.note_error(error)))
     }
 
     /// Finds a prepared statement for these argument types; the server fixes them at prepare time.
@@ -438,8 +453,7 @@ impl Session {
             Ok(Ok(())) if !self.driver.link.has_warning => CommitOutcome::Durable,
             Ok(Ok(())) | Err(TimedOut) => CommitOutcome::Unknown(None),
             Ok(Err(error)) => {
-                self.has_lost_server |= is_server_lost(&error);
-                self.driver.link.note(&error);
+                self.note_error(&error);
                 CommitOutcome::Unknown(Some(error))
             }
         }

@@ -61,7 +61,7 @@ impl Trace {
         let ask = async |client: &tokio_postgres::Client| {
             client.query_typed(STATUS, &[(id, Type::INT8), (wal_position, Type::TEXT)]).await
         };
-        let rows = session.with_client(ask, deadline).ok()?.ok()?;
+        let rows = session.try_with_client(ask, deadline).ok()?.ok()?;
         session.release();
         match rows.first()?.try_get(0).ok()? {
             "committed" => Some(true),

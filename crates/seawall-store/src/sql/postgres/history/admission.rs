@@ -64,7 +64,7 @@ pub(super) fn identify(
     shard: &str,
     deadline: Mono,
 ) -> Result<Contact, Abort> {
-    let found = session.with_client(async |client| Identity::query(client).await, deadline)?;
+    let found = session.try_with_client(async |client| Identity::query(client).await, deadline)?;
     let server = found.map_err(|error| Abort::Failed(chain(&error)))?;
     let server = server.ok_or_else(|| Abort::Failed("the server is a standby".to_owned()))?;
     contacts.record(shard, server).map_err(Abort::Failed)

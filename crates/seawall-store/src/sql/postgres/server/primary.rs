@@ -109,8 +109,8 @@ impl Primary {
         timeline != 0 && timeline < self.timeline()
     }
 
-    /// Starts a hold if `error` says that the primary is shutting down, as it does in a switchover. A crash gives no
-    /// such notice, and its failover takes longer than any caller waits.
+    /// Starts a hold if `error` says that the primary is shutting down, as it does in a switchover. A lost host sends
+    /// no such error, and its failover takes longer than any caller waits.
     pub(in crate::sql::postgres) fn note(&self, error: &tokio_postgres::Error, now: Mono) {
         let is_planned =
             matches!(error.code(), Some(&SqlState::ADMIN_SHUTDOWN | &SqlState::CANNOT_CONNECT_NOW));

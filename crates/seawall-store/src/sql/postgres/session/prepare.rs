@@ -97,7 +97,7 @@ impl Session {
 
         let (prepared, ended) = self.with_client(work, deadline)?;
         self.note(prepared.failure.as_ref());
-        ended.map_err(Failure::from)?;
+        ended.inspect_err(|error| self.note_error(error)).map_err(Failure::from)?;
         Ok(prepared)
     }
 }

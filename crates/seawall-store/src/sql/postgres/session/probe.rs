@@ -12,8 +12,8 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// A connection with an empty query behind whatever it had sent.
 pub(in crate::sql::postgres) struct Probe {
-    /// Whether the query succeeded. It holds the client, so it is dropped before the session.
-    response: BoxFuture<'static, bool>,
+    /// It holds the client, so it is dropped before the session.
+    response: BoxFuture<'static, Result<(), tokio_postgres::Error>>,
     session: Box<Session>,
     pub(in crate::sql::postgres) sent_at: Mono,
 }
@@ -28,7 +28,7 @@ impl Probe {
     /// The end of the session's last transaction must have been sent. The query leaves with the first check.
     pub(in crate::sql::postgres) fn new(session: Session, now: Mono) -> Probe {
         let client = session.client.clone();
-        let response = async move { client.batch_execute("").await.is_ok() }.boxed();
+        let response = async move { client.batch_execute("").await }.boxed();
         Probe { response, session: Box::new(session), sent_at: now }
     }
 
@@ -38,7 +38,11 @@ impl Probe {
             self.response.as_mut().now_or_never()
         });
 
-        if response == Some(false) || self.session.is_lost() || now.since(self.sent_at) >= WAIT_MAX {
+        if let Some(Err(error)) = &response {
+            self.session.note_error(error);
+            return ProbeState::Failed;
+        }
+        if self.session.is_lost() || now.since(self.sent_at) >= WAIT_MAX {
             return ProbeState::Failed;
         }
         if response.is_none() {
