@@ -137,6 +137,14 @@ impl Window<'_> {
         self.call("POST", "/refresh", &json!({}));
     }
 
+    /// Closes the page and leaves the browser running, so that the page's WebSockets end with a close frame. A browser
+    /// that quits sometimes sends none. The window takes no further commands.
+    pub fn close_tab(&self) {
+        // chromedriver quits the browser with its last tab.
+        self.call("POST", "/window/new", &json!({"type": "tab"}));
+        self.call("DELETE", "/window", &Value::Null);
+    }
+
     /// Types into the element that matches `selector`.
     pub fn type_text(&self, selector: &str, text: &str) {
         self.act(&query(selector), |element| {

@@ -89,8 +89,8 @@ fn two_people_go_from_a_fresh_server_to_talking() {
         assert_eq!(message_count(&alice, text), 1, "{text}");
     }
 
-    // Closing the window sets the user offline.
-    drop(bob);
+    // Closing the tab sets the user offline.
+    bob.close_tab();
     alice.wait_for_text("[data-status=offline] .name", "bob");
 }
 
