@@ -446,13 +446,9 @@ pub fn list() -> &'static [Scenario] {
             hosts::zone_loss::SCENARIO,
             hosts::agents::SCENARIO,
             hosts::anycast::SCENARIO,
-            hosts::app_loss::SCENARIO,
             hosts::history::SCENARIO,
             hosts::scale::scale_out::SCENARIO,
-            hosts::scale::chat_loss::SCENARIO,
             hosts::scale::storm::SCENARIO,
-            hosts::scale::graph_loss::SCENARIO,
-            hosts::scale::feed_loss::SCENARIO,
             // The rest come last, because from then on a signal no longer ends the process.
             chaos::named::hosts::POWER_LOSS,
             chaos::named::partition::SCENARIO,
@@ -467,6 +463,10 @@ pub fn list() -> &'static [Scenario] {
             chaos::named::hosts::ROLLING_RESTART,
             chaos::named::lifecycle::SCENARIO,
             chaos::named::operator_loss::SCENARIO,
+            chaos::named::app_loss::SCENARIO,
+            chaos::named::host_loss::chat::SCENARIO,
+            chaos::named::host_loss::graph::SCENARIO,
+            chaos::named::host_loss::feed::SCENARIO,
             chaos::SCENARIO,
         ]
     }

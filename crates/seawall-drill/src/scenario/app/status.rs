@@ -74,7 +74,7 @@ impl Status {
         self.healthy().map(|instance| instance.address).collect()
     }
 
-    pub(in crate::scenario) fn has_healthy(&self, pid: i32) -> bool {
+    pub(super) fn has_healthy(&self, pid: i32) -> bool {
         self.healthy().any(|instance| instance.pid == pid)
     }
 

@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The value of `command` in an `[app]` section.
-pub(in crate::scenario) fn command(binary: &Path, status: u16) -> toml::Value {
+pub(super) fn command(binary: &Path, status: u16) -> toml::Value {
     vec![
         binary.to_string_lossy().into_owned(),
         "drill".to_owned(),

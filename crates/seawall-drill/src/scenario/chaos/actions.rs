@@ -10,7 +10,7 @@ const AS_SEAWALL: &str = "runuser -u seawall -- seawall";
 const AS_POSTGRES: &str = "runuser -u postgres -- seawall";
 const CONFIG: &str = "--config /etc/seawall/seawall.toml";
 const PATRONICTL: &str = "patronictl -c /etc/patroni/config.yml";
-const DATA: &str = "/var/lib/seawall";
+pub(super) const DATA: &str = "/var/lib/seawall";
 /// How long clients write to new shards before the change is completed or rolled back.
 const TRIAL: Step = Step::Pause(Duration::from_secs(4));
 /// Lets clients finish the requests that they began with the former members or CA.

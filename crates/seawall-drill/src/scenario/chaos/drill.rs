@@ -13,6 +13,11 @@ pub(super) trait Drill {
         Ok(())
     }
 
+    /// The clients have started.
+    async fn start(&mut self, _player: &Player<'_>) -> Result<(), DrillError> {
+        Ok(())
+    }
+
     async fn before_round(&self, _player: &Player<'_>, _index: usize) -> Result<(), DrillError> {
         Ok(())
     }
@@ -43,6 +48,11 @@ pub(super) trait Drill {
 
     /// Everything serves again.
     async fn after_round(&self, _player: &Player<'_>, _index: usize) -> Result<(), DrillError> {
+        Ok(())
+    }
+
+    /// Every round has been played, and the clients still run.
+    async fn end(&mut self, _player: &Player<'_>) -> Result<(), DrillError> {
         Ok(())
     }
 

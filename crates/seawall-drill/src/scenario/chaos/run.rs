@@ -106,7 +106,13 @@ async fn play(
         failpoint: ctx.options.failpoint.clone(),
         upgrade_from: ctx.options.upgrade_from.as_ref().map(|path| path.display().to_string()),
     });
-    let outcome = interrupt.guard(Box::pin(player.play(&*drill, &schedule.rounds, record))).await;
+    record.load.start = ctx.clock.now();
+    let rounds = async {
+        drill.start(&player).await?;
+        player.play(&*drill, &schedule.rounds, record).await?;
+        drill.end(&player).await
+    };
+    let outcome = interrupt.guard(Box::pin(rounds)).await;
     record.load.end = match outcome {
         // The record lacks the events that explain the failures of an unfinished round.
         Err(DrillError::Interrupted) => {

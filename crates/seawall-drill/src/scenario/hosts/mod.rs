@@ -1,10 +1,9 @@
-//! Drills on hosts that do not form a whole installation: datacenters, zones, routers, agents, an application,
-//! Cassandra, or one system by itself. Those of an installation are schedules of [`chaos`](super::chaos).
+//! Drills on hosts that do not form a whole installation: datacenters, zones, routers, agents, Cassandra,
+//! or one system by itself. Those of an installation are schedules of [`chaos`](super::chaos).
 
 pub(super) mod agents;
 pub(super) mod anycast;
 pub(super) mod api;
-pub(super) mod app_loss;
 pub(super) mod datacenter_loss;
 pub(super) mod dns_clients;
 pub(super) mod geodns_failover;
@@ -22,14 +21,10 @@ use seawall_rig::hosts::Network;
 use super::verdict::judge;
 use super::{DrillError, Repeat, RunContext, Scenario, Verdict};
 
-const NAMES: [&str; 5] = ["node1", "node2", "node3", "db", "client"];
-/// The first hosts run Seawall.
-const NODES: usize = 3;
-
 /// Between two checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs `measure` on the fifth of `hosts`, and keeps the logs of a failed run.
+/// Runs `measure` on the host named `client`, and keeps the logs of a failed run.
 fn on_network(
     ctx: &RunContext,
     scenario: &Scenario,
@@ -38,7 +33,8 @@ fn on_network(
 ) -> Result<Repeat, DrillError> {
     let dir = logs::unused_dir(&ctx.dir);
     let network = Network::create_in(&dir, hosts)?;
-    let client = &network.hosts()[NODES + 1];
+    let client =
+        network.hosts().iter().find(|host| host.name() == "client").expect("every drill has clients");
     let result = client.enter(|| crate::block_on(measure(&network)))?;
     let result = result.map_err(DrillError::setup("start a runtime"))?;
     let has_passed = result.as_ref().is_ok_and(|repeat| {

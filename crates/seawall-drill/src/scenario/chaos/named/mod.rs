@@ -2,8 +2,10 @@
 //!
 //! All share the checkers of the data, through [`measures`]. Their targets take the place of the checkers of the service.
 
+pub(in crate::scenario) mod app_loss;
 pub(in crate::scenario) mod database_failover;
 mod fencing;
+pub(in crate::scenario) mod host_loss;
 pub(in crate::scenario) mod hosts;
 pub(in crate::scenario) mod lifecycle;
 mod measures;

@@ -21,7 +21,7 @@ use super::scale::pacer::Caller;
 use super::{api, on_network};
 use crate::scenario::{Control, DrillError, NegativeControl, Repeat, RunContext, Scenario, Target, Value};
 
-const HOSTS: [&str; 5] = ["cassandra1", "cassandra2", "cassandra3", "cassandra4", "chat"];
+const HOSTS: [&str; 5] = ["cassandra1", "cassandra2", "cassandra3", "cassandra4", "client"];
 /// The nodes that form the ring at first.
 const INITIAL_NODES: usize = 3;
 const CHAT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7020);

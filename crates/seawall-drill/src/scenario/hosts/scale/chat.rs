@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use http::Method;
 use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono};
+use seawall_rig::Endpoint;
 use serde_json::{Value as Json, json};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -15,29 +16,28 @@ use tokio::time::sleep;
 use super::super::POLL_INTERVAL;
 use super::super::api::{self, number};
 use super::pacer::{Caller, Work, for_each, with_header};
-use super::site::Site;
 use crate::chat::listener::Listener;
 use crate::chat::sender::MessageSender;
 use crate::chat::tally::tally;
-use crate::scenario::{DrillError, Target};
+use crate::scenario::{DrillError, Repeat, RunContext, Target, Value};
 
-pub(super) const MEMBERS: usize = 10;
+pub(in crate::scenario) const MEMBERS: usize = 10;
 
-pub(super) const LOST: Target =
+pub(in crate::scenario) const LOST: Target =
     Target::at_most("messages missed", 0.0, "deliveries", "RPO 0, also for acknowledged sends");
-pub(super) const WRONG: Target = Target::at_most(
+pub(in crate::scenario) const WRONG: Target = Target::at_most(
     "wrong deliveries",
     0.0,
     "deliveries",
     "repeated, out of order, not committed, or after a gap",
 );
-pub(super) const SESSIONS_LOST: Target =
+pub(in crate::scenario) const SESSIONS_LOST: Target =
     Target::at_most("sessions lost", 0.0, "sessions", "every session resumes instead of identifying again");
-pub(super) const DELIVERIES: Target =
+pub(in crate::scenario) const DELIVERIES: Target =
     Target::informational("deliveries checked", "deliveries", "against the history");
 
 /// Only keeps a broken build from hanging the drill.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
+pub(in crate::scenario) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Guild {
     channel: u64,
@@ -47,13 +47,16 @@ pub(super) struct Guild {
     pub(super) sent: Mutex<Vec<(u64, Mono)>>,
 }
 
-pub(super) struct Guilds {
+pub(in crate::scenario) struct Guilds {
     pub(super) all: Vec<Guild>,
     next_nonce: AtomicU64,
 }
 
 impl Guilds {
-    pub(super) async fn create(site: &Site<'_>, count: usize) -> Result<Arc<Guilds>, DrillError> {
+    pub(in crate::scenario) async fn create(
+        admin: &Endpoint,
+        count: usize,
+    ) -> Result<Arc<Guilds>, DrillError> {
         let create = async |caller: &mut Caller, guild: usize| {
             let post = |path, body| api::request(Method::POST, path, &body);
             let (mut ids, mut tokens) = (Vec::new(), Vec::new());
@@ -73,26 +76,24 @@ impl Guilds {
             let channel = number(&guild["system_channel_id"]).unwrap_or_default();
             Ok(Guild { channel, tokens, sent: Mutex::default() })
         };
-        Ok(Arc::new(Guilds {
-            all: for_each(&site.direct(0), count, create).await?,
-            next_nonce: AtomicU64::new(0),
-        }))
+        Ok(Arc::new(Guilds { all: for_each(admin, count, create).await?, next_nonce: AtomicU64::new(0) }))
     }
 
     /// Opens a session for each of `members` of every guild, on `runtime` if given, and waits until all are live.
-    pub(super) async fn connect(
+    pub(in crate::scenario) async fn connect(
         &self,
-        site: &Site<'_>,
+        ctx: &RunContext,
+        endpoint: Endpoint,
         members: std::ops::Range<usize>,
         runtime: Option<&Handle>,
     ) -> Result<Sessions, DrillError> {
-        let (endpoint, clock) = (site.balanced(), site.ctx.clock.clone());
-        let mut sessions = Sessions { by_guild: Vec::new(), clock: clock.clone() };
+        let mut sessions =
+            Sessions { by_guild: Vec::new(), endpoint: endpoint.clone(), clock: ctx.clock.clone() };
         for guild in &self.all {
             let listen = |token: &String| {
                 let _entered = runtime.map(Handle::enter);
-                let seed = site.ctx.seed ^ seawall_policy::placement::hash::of(token.as_bytes());
-                Listener::start(endpoint.clone(), token.clone(), seed, clock.clone())
+                let seed = ctx.seed ^ seawall_policy::placement::hash::of(token.as_bytes());
+                Listener::start(endpoint.clone(), token.clone(), seed, ctx.clock.clone())
             };
             sessions.by_guild.push(guild.tokens[members.clone()].iter().map(listen).collect());
             sleep(Duration::from_millis(20)).await;
@@ -119,8 +120,9 @@ impl Work for Guilds {
     }
 }
 
-pub(super) struct Sessions {
-    pub(super) by_guild: Vec<Vec<Listener>>,
+pub(in crate::scenario) struct Sessions {
+    pub(in crate::scenario) by_guild: Vec<Vec<Listener>>,
+    endpoint: Endpoint,
     clock: Arc<dyn Clock>,
 }
 
@@ -142,7 +144,7 @@ impl Sessions {
     }
 
     /// Returns when every session has received a message that was due after `since`.
-    pub(super) async fn wait_for_delivery(&self, guilds: &Guilds, since: Mono) -> Option<Mono> {
+    pub(in crate::scenario) async fn wait_for_delivery(&self, guilds: &Guilds, since: Mono) -> Option<Mono> {
         let has_received = |guild: usize, listener: &Listener| {
             let sent = guilds.all[guild].sent.lock();
             let first = sent.get(sent.partition_point(|(_, due)| *due < since));
@@ -152,13 +154,19 @@ impl Sessions {
     }
 
     /// Compares what each session received with the history. The sessions must be older than the first message.
-    pub(super) async fn check(self, site: &mut Site<'_>, guilds: &Guilds) -> Result<(), DrillError> {
+    /// Returns the first anomalies.
+    pub(in crate::scenario) async fn check(
+        self,
+        guilds: &Guilds,
+        repeat: &mut Repeat,
+    ) -> Result<Vec<String>, DrillError> {
         let last_sent = |guild: usize| guilds.all[guild].sent.lock().last().map_or(0, |(id, _)| *id);
         self.wait_for(|guild, listener| listener.last_id() >= last_sent(guild)).await;
         let (mut counts, mut examples) = ([0; 4], Vec::new());
         for (guild, listeners) in guilds.all.iter().zip(self.by_guild) {
-            let history =
-                MessageSender::new(site.balanced(), guild.tokens[0].clone()).history(guild.channel).await;
+            let history = MessageSender::new(self.endpoint.clone(), guild.tokens[0].clone())
+                .history(guild.channel)
+                .await;
             let history = history.map_err(|problem| DrillError::not_serving(problem, WAIT_MAX))?;
             let mut logs = Vec::new();
             for listener in listeners {
@@ -176,8 +184,8 @@ impl Sessions {
         [LOST, WRONG, SESSIONS_LOST, DELIVERIES]
             .iter()
             .zip(counts)
-            .for_each(|(target, n)| site.count(target.name, n));
-        examples.into_iter().take(3).for_each(|example| site.note(format!("  {example}")));
-        Ok(())
+            .for_each(|(target, n)| repeat.record(target.name, Value::Measured(n as f64)));
+        examples.truncate(3);
+        Ok(examples)
     }
 }

@@ -10,43 +10,49 @@ use http::{Method, Request};
 use http_body_util::Full;
 use parking_lot::Mutex;
 use seawall_policy::{Clock, Mono};
+use seawall_rig::Endpoint;
 use serde_json::{Value as Json, json};
 
 use super::super::api::{self, number};
 use super::pacer::{Caller, Work, for_each, with_header};
-use super::site::Site;
 use crate::scenario::DrillError;
 
-pub(super) struct User {
+pub(in crate::scenario) struct User {
     id: u64,
     token: String,
     /// The acknowledged posts, with the time of each acknowledgement.
-    pub(super) posts: Mutex<Vec<(u64, Mono)>>,
+    pub(in crate::scenario) posts: Mutex<Vec<(u64, Mono)>>,
     /// When each post first appeared on the user's page.
-    pub(super) seen: Mutex<BTreeMap<u64, Mono>>,
+    pub(in crate::scenario) seen: Mutex<BTreeMap<u64, Mono>>,
 }
 
 impl User {
-    pub(super) fn request(&self, method: Method, path: &str, body: &Json) -> Request<Full<Bytes>> {
+    pub(in crate::scenario) fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Json,
+    ) -> Request<Full<Bytes>> {
         let request = api::request(method, &format!("/api/v1{path}"), body);
         with_header(request, "authorization", &format!("Bearer {}", self.token))
     }
 }
 
-pub(super) struct Users {
-    pub(super) authors: Vec<User>,
-    pub(super) readers: Vec<User>,
+pub(in crate::scenario) struct Users {
+    pub(in crate::scenario) authors: Vec<User>,
+    pub(in crate::scenario) readers: Vec<User>,
     /// The query of a reader's request.
     query: &'static str,
     /// Posts that a page listed more than once.
-    pub(super) doubled: AtomicU64,
+    pub(in crate::scenario) doubled: AtomicU64,
     next_key: AtomicU64,
     clock: Arc<dyn Clock>,
 }
 
 impl Users {
-    pub(super) async fn create(
-        site: &Site<'_>,
+    pub(in crate::scenario) async fn create(
+        endpoint: &Endpoint,
+        clock: Arc<dyn Clock>,
         authors: usize,
         readers: usize,
         query: &'static str,
@@ -67,8 +73,8 @@ impl Users {
                 seen: Mutex::default(),
             })
         };
-        let mut all = for_each(&site.direct(0), authors + readers, sign_up).await?;
-        let (readers, clock) = (all.split_off(authors), site.ctx.clock.clone());
+        let mut all = for_each(endpoint, authors + readers, sign_up).await?;
+        let readers = all.split_off(authors);
         let users = Users {
             authors: all,
             readers,
@@ -84,17 +90,17 @@ impl Users {
             }
             Ok(())
         };
-        for_each(&site.direct(0), users.readers.len(), follow).await?;
+        for_each(endpoint, users.readers.len(), follow).await?;
         Ok(Arc::new(users))
     }
 
-    pub(super) fn followed_by(&self, reader: usize) -> [&User; 2] {
+    pub(in crate::scenario) fn followed_by(&self, reader: usize) -> [&User; 2] {
         [reader, reader + 1].map(|n| &self.authors[n % self.authors.len()])
     }
 }
 
 /// Posts, with one worker for each author.
-pub(super) struct Posting(pub(super) Arc<Users>);
+pub(in crate::scenario) struct Posting(pub(in crate::scenario) Arc<Users>);
 
 impl Work for Posting {
     fn call<'a>(&'a self, caller: &'a mut Caller, worker: usize, _: u64, _: Mono) -> BoxFuture<'a, ()> {
@@ -112,7 +118,7 @@ impl Work for Posting {
 }
 
 /// Reads first pages, with one worker for each reader.
-pub(super) struct Reading(pub(super) Arc<Users>);
+pub(in crate::scenario) struct Reading(pub(in crate::scenario) Arc<Users>);
 
 impl Work for Reading {
     fn call<'a>(&'a self, caller: &'a mut Caller, worker: usize, _: u64, _: Mono) -> BoxFuture<'a, ()> {
@@ -128,6 +134,6 @@ impl Work for Reading {
     }
 }
 
-pub(super) fn post_ids(page: &Json) -> Vec<u64> {
+pub(in crate::scenario) fn post_ids(page: &Json) -> Vec<u64> {
     page["items"].as_array().into_iter().flatten().filter_map(|item| number(&item["id"])).collect()
 }

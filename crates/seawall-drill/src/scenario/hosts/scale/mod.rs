@@ -2,13 +2,12 @@
 //!
 //! `edge` runs the registry and the balancer, and up to four more hosts run the system under test. Unlike the other
 //! drills on several hosts, clients never try a second balancer, so every failure is the system's own.
+//!
+//! The drills of a lost host put the same workloads on a whole installation.
 
-mod chat;
-pub(in crate::scenario) mod chat_loss;
-mod faults;
-mod feed;
-pub(in crate::scenario) mod feed_loss;
-pub(in crate::scenario) mod graph_loss;
+pub(in crate::scenario) mod chat;
+pub(in crate::scenario) mod feed;
+pub(in crate::scenario) mod graph;
 pub(in crate::scenario) mod pacer;
 pub(in crate::scenario) mod scale_out;
 mod site;
@@ -38,6 +37,6 @@ fn p99(mut samples: Vec<Duration>) -> Option<Duration> {
 }
 
 /// NOT MEASURED without samples.
-fn p99_seconds(samples: Vec<Duration>) -> Value {
+pub(in crate::scenario) fn p99_seconds(samples: Vec<Duration>) -> Value {
     p99(samples).map_or(Value::NotMeasured("there was no sample".to_owned()), |p99| Value::seconds(Some(p99)))
 }

@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::super::api;
-use super::site::Site;
 use crate::load::{self, Call, CallFuture, Operation, Plan, Report, Schedule, Spacing, Stopper, Workload};
 use crate::scenario::DrillError;
 use crate::scenario::traffic::Traffic;
@@ -33,7 +32,7 @@ const EXAMPLES_MAX: usize = 5;
 const LOAD_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The requests of a workload.
-pub(super) trait Work: Send + Sync + 'static {
+pub(in crate::scenario) trait Work: Send + Sync + 'static {
     /// Sends the `turn`-th request of `worker`, which was due at `due`.
     fn call<'a>(&'a self, caller: &'a mut Caller, worker: usize, turn: u64, due: Mono) -> BoxFuture<'a, ()>;
 }
@@ -98,7 +97,7 @@ impl Caller {
 }
 
 /// Runs `step` for each of `0..count`, several at a time, and returns the results in order.
-pub(super) async fn for_each<T>(
+pub(in crate::scenario) async fn for_each<T>(
     endpoint: &Endpoint,
     count: usize,
     step: impl AsyncFn(&mut Caller, usize) -> Result<T, DrillError>,
@@ -160,18 +159,14 @@ impl Workload for Workers {
 }
 
 /// A running workload. Dropping it cancels the requests in flight.
-pub(super) struct Pacer {
+pub(in crate::scenario) struct Pacer {
     pub(super) counts: Arc<Counts>,
     stopper: Stopper,
     running: JoinSet<Report>,
 }
 
 impl Pacer {
-    pub(super) fn start(site: &Site<'_>, work: Arc<dyn Work>, workers: usize, per_second: f64) -> Pacer {
-        Pacer::start_at(site.balanced(), site.ctx.clock.clone(), work, workers, per_second)
-    }
-
-    fn start_at(
+    pub(in crate::scenario) fn start(
         target: Endpoint,
         clock: Arc<dyn Clock>,
         work: Arc<dyn Work>,
@@ -201,13 +196,13 @@ impl Pacer {
         self.counts.succeeded.load(Ordering::Relaxed)
     }
 
-    /// Waits for the requests in flight, notes the first failures, and returns their number.
-    pub(super) async fn stop(self, site: &mut Site<'_>) -> u64 {
+    /// Waits for the requests in flight, passes the first failures to `note`, and returns their number.
+    pub(in crate::scenario) async fn stop(self, mut note: impl FnMut(&str)) -> u64 {
         self.stopper.stop();
         for report in self.running.join_all().await {
             assert!(report.errors.is_empty(), "the workload failed: {:?}", report.errors);
         }
-        self.counts.examples.lock().drain(..).for_each(|example| site.note(format!("  failed: {example}")));
+        self.counts.examples.lock().drain(..).for_each(|example| note(&format!("failed: {example}")));
         self.counts.failed.load(Ordering::Relaxed)
     }
 }
@@ -233,8 +228,7 @@ mod tests {
     async fn workers_keep_their_slots_and_a_stalled_one_skips_its_own() {
         let (sender, mut calls) = mpsc::unbounded_channel();
         let unused = std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into();
-        let _pacer =
-            Pacer::start_at(unused, Arc::new(SystemClock::new()), Arc::new(Stalling(sender)), 4, 500.0);
+        let _pacer = Pacer::start(unused, Arc::new(SystemClock::new()), Arc::new(Stalling(sender)), 4, 500.0);
         let (mut turns, (worker, turn, start)) = ([1, 0, 0, 0], calls.recv().await.unwrap());
         assert_eq!((worker, turn), (0, 0));
         while turns[3] < 10 {

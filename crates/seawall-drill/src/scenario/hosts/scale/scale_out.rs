@@ -5,17 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use http::Method;
-use seawall_policy::{Mono, Rng};
-use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
-use super::super::api;
 use super::chat::{Guilds, MEMBERS, Sessions};
 use super::feed::{Posting, Reading, Users};
-use super::graph_loss::create_objects;
-use super::pacer::{Caller, Pacer, Work, with_header};
+use super::graph::{GraphMix, create_objects};
+use super::pacer::Pacer;
 use super::site::{APPS, Site};
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
@@ -54,8 +49,6 @@ const MESSAGES_PER_SECOND: f64 = 400.0;
 const OBJECTS: usize = 2_000;
 const GRAPH_WORKERS: usize = 64;
 const GRAPH_PER_SECOND: f64 = 4_000.0;
-/// TAO has one write in 500.
-const OPERATIONS_PER_WRITE: u64 = 100;
 const AUTHORS: usize = 100;
 const READERS: usize = 400;
 const POSTS_PER_SECOND: f64 = 10.0;
@@ -112,9 +105,9 @@ struct Totals {
 async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
     let mut totals = Totals::default();
     site.launch(&["chat"], 1, &[]).await?;
-    let guilds = Guilds::create(site, GUILDS).await?;
+    let guilds = Guilds::create(&site.direct(0), GUILDS).await?;
     let load = |site: &Site<'_>, share: f64| {
-        vec![Pacer::start(site, guilds.clone(), GUILDS, MESSAGES_PER_SECOND * share)]
+        vec![site.start_load(guilds.clone(), GUILDS, MESSAGES_PER_SECOND * share)]
     };
     grow(site, &load, Some(&guilds), MEASURES[0], &mut totals).await?;
     if conclude_control(site, &totals) {
@@ -122,9 +115,10 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
     }
 
     site.launch(&["graph"], 1, &[]).await?;
-    let mix = Arc::new(GraphMix { ids: create_objects(site, OBJECTS).await?, seed: site.ctx.seed });
+    let mix =
+        Arc::new(GraphMix { ids: create_objects(&site.direct(0), OBJECTS).await?, seed: site.ctx.seed });
     let load = |site: &Site<'_>, share: f64| {
-        vec![Pacer::start(site, mix.clone(), GRAPH_WORKERS, GRAPH_PER_SECOND * share)]
+        vec![site.start_load(mix.clone(), GRAPH_WORKERS, GRAPH_PER_SECOND * share)]
     };
     grow(site, &load, None, MEASURES[1], &mut totals).await?;
     if conclude_control(site, &totals) {
@@ -132,14 +126,14 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
     }
 
     site.launch(&["feed"], 1, &["graph"]).await?;
-    let users = Users::create(site, AUTHORS, READERS, "").await?;
-    let posting = Pacer::start(site, Arc::new(Posting(users.clone())), AUTHORS, POSTS_PER_SECOND * 10.0);
+    let users = Users::create(&site.direct(0), site.ctx.clock.clone(), AUTHORS, READERS, "").await?;
+    let posting = site.start_load(Arc::new(Posting(users.clone())), AUTHORS, POSTS_PER_SECOND * 10.0);
     // Fills the pages, so that they are as long in both measurements.
     sleep(Duration::from_secs(10)).await;
-    posting.stop(site).await;
+    posting.stop(|line| site.note(line)).await;
     let load = |site: &Site<'_>, share: f64| {
-        let posting = Pacer::start(site, Arc::new(Posting(users.clone())), AUTHORS, POSTS_PER_SECOND * share);
-        vec![posting, Pacer::start(site, Arc::new(Reading(users.clone())), READERS, PAGES_PER_SECOND * share)]
+        let posting = site.start_load(Arc::new(Posting(users.clone())), AUTHORS, POSTS_PER_SECOND * share);
+        vec![posting, site.start_load(Arc::new(Reading(users.clone())), READERS, PAGES_PER_SECOND * share)]
     };
     grow(site, &load, None, MEASURES[2], &mut totals).await?;
 
@@ -189,13 +183,13 @@ async fn grow(
     site.stop(APPS - 1).await?;
     site.settle().await?;
     for pacer in pacers {
-        totals.failed += pacer.stop(site).await;
+        totals.failed += pacer.stop(|line| site.note(line)).await;
     }
     drop(sessions);
 
     let total: f64 = each.iter().sum();
     let shares: Vec<f64> = each.iter().map(|cpu| 100.0 * cpu / total).collect();
-    site.note(format!("{}: {moved:.1} % of the ranges moved; CPU shares {shares:.1?} %", site.system()));
+    site.note(&format!("{}: {moved:.1} % of the ranges moved; CPU shares {shares:.1?} %", site.system()));
     totals.moved = totals.moved.max((moved - 25.0).abs());
     totals.busiest = shares.into_iter().fold(totals.busiest, f64::max);
     for (measure, value) in measures.into_iter().zip([total / one[0], one[0], total, database, quarter[0]]) {
@@ -206,7 +200,7 @@ async fn grow(
 
 async fn connect(site: &Site<'_>, guilds: Option<&Guilds>) -> Result<Option<Sessions>, DrillError> {
     match guilds {
-        Some(guilds) => guilds.connect(site, 0..MEMBERS, None).await.map(Some),
+        Some(guilds) => guilds.connect(site.ctx, site.balanced(), 0..MEMBERS, None).await.map(Some),
         None => Ok(None),
     }
 }
@@ -231,28 +225,4 @@ async fn cpu_per_operation(site: &Site<'_>, pacers: &[Pacer]) -> (Vec<f64>, f64)
     let mut each: Vec<f64> = cpu_after.iter().zip(cpu_before).map(per_operation).collect();
     let database = each.pop().unwrap_or_default();
     (each, database)
-}
-
-/// Reads of objects and lists, and writes of associations between them, all uniformly at random.
-struct GraphMix {
-    ids: Vec<u64>,
-    seed: u64,
-}
-
-impl Work for GraphMix {
-    fn call<'a>(&'a self, caller: &'a mut Caller, worker: usize, _: u64, due: Mono) -> BoxFuture<'a, ()> {
-        let mut rng = Rng::new(self.seed ^ due.0);
-        let [a, b] = [(); 2].map(|()| self.ids[rng.below(self.ids.len() as u64) as usize]);
-        let request = match rng.below(OPERATIONS_PER_WRITE) {
-            0 => {
-                let add = api::request(Method::PUT, &format!("/v1/assocs/{a}/follows/{b}"), &json!({}));
-                with_header(add, "idempotency-key", &format!("drill-{worker}-{}", due.0))
-            }
-            n if n % 2 == 0 => {
-                api::request(Method::GET, &format!("/v1/assocs/{a}/follows?limit=10"), &Json::Null)
-            }
-            _ => api::get(&format!("/v1/objects/{a}")),
-        };
-        Box::pin(async move { _ = caller.send(request).await })
-    }
 }

@@ -1,16 +1,17 @@
 //! The hosts and processes of a scaling drill, and the ranges that each process owns.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::Mono;
 use seawall_rig::Endpoint;
 use seawall_rig::fault::process::Process;
 use seawall_rig::hosts::{Host, Network, Postgres};
-use serde_json::Value as Json;
 use tokio::time::sleep;
 
 use super::super::setup::{self, Setup};
-use super::super::{POLL_INTERVAL, api};
+use super::super::{POLL_INTERVAL, api, members};
+use super::pacer::{Pacer, Work};
 use crate::scenario::traffic::{TIMEOUT, Traffic};
 use crate::scenario::{DrillError, Mechanism, Repeat, RunContext, Value};
 
@@ -43,16 +44,16 @@ const DISCOVERY_TIME: Duration = Duration::from_secs(2);
 /// Dropping it kills every process.
 pub(super) struct Site<'a> {
     pub(super) ctx: &'a RunContext,
-    pub(super) network: &'a Network,
+    network: &'a Network,
     setup: Setup,
     /// The systems of each app host, and the one whose ranges are watched.
     systems: &'static [&'static str],
-    pub(super) apps: [Option<Process>; APPS],
+    apps: [Option<Process>; APPS],
     edge: Option<Process>,
     _postgres: Postgres,
     started: Mono,
     events: Vec<(Mono, String)>,
-    repeat: Repeat,
+    pub(super) repeat: Repeat,
 }
 
 impl<'a> Site<'a> {
@@ -93,9 +94,7 @@ impl<'a> Site<'a> {
 
     fn up(&self, host: &Host, systems: &[&str]) -> Result<Process, DrillError> {
         let (args, options) = (self.setup.up_args(host, systems), &self.ctx.options);
-        let no_journal = options.without.contains(&Mechanism::Journal).then_some("no-journal");
-        let failpoints =
-            options.failpoint.as_deref().into_iter().chain(no_journal).flat_map(|f| ["--failpoint", f]);
+        let failpoints = options.failpoint.iter().flat_map(|name| ["--failpoint", name]);
         let disabled = options.without.iter().flat_map(|mechanism| match mechanism {
             Mechanism::Shed => UNPACED,
             Mechanism::Adaptation => FIXED_RATE,
@@ -128,7 +127,7 @@ impl<'a> Site<'a> {
         &self.network.hosts()[APPS + 1]
     }
 
-    pub(super) fn edge(&self) -> &'a Host {
+    fn edge(&self) -> &'a Host {
         &self.network.hosts()[APPS + 2]
     }
 
@@ -139,6 +138,10 @@ impl<'a> Site<'a> {
     /// The system through the balancer, with the admin token.
     pub(super) fn balanced(&self) -> Endpoint {
         self.setup.balanced(self.edge(), self.system()).with_token(&self.setup.admin_token)
+    }
+
+    pub(super) fn start_load(&self, work: Arc<dyn Work>, workers: usize, per_second: f64) -> Pacer {
+        Pacer::start(self.balanced(), self.ctx.clock.clone(), work, workers, per_second)
     }
 
     /// The system's own port on an app host, with the admin token.
@@ -177,26 +180,9 @@ impl<'a> Site<'a> {
     async fn owners(&self) -> Result<Vec<usize>, String> {
         let mut owners = vec![None; RANGES];
         for app in self.running() {
-            let mut client = Traffic::connect(self.direct(app));
-            let mut get = async |path| {
-                let response =
-                    client.send(api::get(path), TIMEOUT).await.ok().and_then(|r| api::parse(&r).ok());
-                response
-                    .ok_or_else(|| format!("{} was not ready ({})", NAMES[app], client.describe_attempts()))
-            };
-            get("/-/ready").await?;
-            let report = get("/-/ownership").await?;
-            let members = report["members"].as_array().map_or(&[][..], Vec::as_slice);
-            let own = members.iter().find(|member| member["is_self"] == true);
-            let ranges = own.and_then(|own| own["ranges"].as_array()).filter(|ranges| !ranges.is_empty());
-            let is_settled = report["is_settled"] == true && members.len() == self.running().len();
-            let ranges = ranges
-                .filter(|_| is_settled)
-                .ok_or_else(|| format!("{} had no settled ranges", NAMES[app]))?;
-            ranges
-                .iter()
-                .filter_map(Json::as_u64)
-                .for_each(|range| owners[range as usize % RANGES] = Some(app));
+            for range in members::owned_ranges(self.direct(app), self.running().len()).await? {
+                owners[range as usize % RANGES] = Some(app);
+            }
         }
         let mut client = Traffic::connect(self.balanced());
         let response = client.send(api::get("/-/ownership"), TIMEOUT).await;
@@ -215,9 +201,9 @@ impl<'a> Site<'a> {
         if self.ctx.options.quick { quick } else { full }
     }
 
-    pub(super) fn note(&mut self, event: String) {
+    pub(super) fn note(&mut self, event: &str) {
         tracing::info!("{event}");
-        self.events.push((self.now(), event));
+        self.events.push((self.now(), event.to_owned()));
     }
 
     pub(super) fn record(&mut self, measure: &str, value: Value) {

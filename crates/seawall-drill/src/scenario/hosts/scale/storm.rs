@@ -9,7 +9,6 @@ use tokio::time::sleep;
 
 use super::chat::{self, Guilds, MEMBERS, Sessions};
 use super::p99;
-use super::pacer::Pacer;
 use super::site::Site;
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
@@ -62,24 +61,26 @@ impl Drop for Crowd {
 
 async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
     site.launch(&["chat"], 3, &[]).await?;
-    let guilds = Guilds::create(site, GUILDS).await?;
+    let guilds = Guilds::create(&site.direct(0), GUILDS).await?;
     let runtime = Crowd::new()?;
-    let observers = guilds.connect(site, 0..1, None).await?;
-    let crowd = guilds.connect(site, 1..MEMBERS, runtime.0.as_ref().map(Runtime::handle)).await?;
-    let pacer = Pacer::start(site, guilds.clone(), GUILDS, MESSAGES_PER_SECOND);
+    let observers = guilds.connect(site.ctx, site.balanced(), 0..1, None).await?;
+    let crowd = guilds
+        .connect(site.ctx, site.balanced(), 1..MEMBERS, runtime.0.as_ref().map(Runtime::handle))
+        .await?;
+    let pacer = site.start_load(guilds.clone(), GUILDS, MESSAGES_PER_SECOND);
     // Every writer has opened its connection by then.
     sleep(Duration::from_secs(5)).await;
     let calm_start = site.now();
     sleep(Duration::from_secs(site.pick(10, 30))).await;
 
     let storm_start = site.now();
-    site.note("the sessions reconnect".to_owned());
+    site.note("the sessions reconnect");
     crowd.by_guild.iter().flatten().for_each(|listener| listener.reconnect());
     let storm_end = crowd.wait_for(|_, listener| listener.live_since() > Some(storm_start)).await;
     site.record(DURATION, Value::seconds(storm_end.map(|end| end.since(storm_start))));
     let storm_end = storm_end.unwrap_or(site.now());
     observers.wait_for_delivery(&guilds, storm_end).await;
-    pacer.stop(site).await;
+    pacer.stop(|line| site.note(line)).await;
 
     let latency = |from, to| p99(latencies(&guilds, &observers, from..to)).map(|p99| p99.as_secs_f64() * 1e3);
     if let Some((calm, storm)) = latency(calm_start, storm_start).zip(latency(storm_start, storm_end)) {
@@ -87,7 +88,10 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
             site.record(measure, Value::Measured(value));
         }
     }
-    crowd.check(site, &guilds).await
+    for anomaly in crowd.check(&guilds, &mut site.repeat).await? {
+        site.note(&anomaly);
+    }
+    Ok(())
 }
 
 /// The delivery time of each message that was due in `period`. One that never arrived counts as the longest wait.

@@ -15,13 +15,15 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::super::api::{self, number};
-use super::faults::Fault;
-use super::p99_seconds;
-use super::pacer::{Caller, Pacer, Work, for_each, with_header};
-use super::site::Site;
+use super::{Load, entry, measures, play};
+use crate::scenario::chaos::round::Player;
+use crate::scenario::hosts::api::{self, number};
+use crate::scenario::hosts::scale::graph::create_objects;
+use crate::scenario::hosts::scale::p99_seconds;
+use crate::scenario::hosts::scale::pacer::{Caller, Pacer, Work, with_header};
+use crate::scenario::hosts::setup::GRAPH_PORT;
 use crate::scenario::traffic::Traffic;
-use crate::scenario::{Control, DrillError, NegativeControl, Scenario, Target, Value, common};
+use crate::scenario::{Control, DrillError, NegativeControl, Repeat, Scenario, Target, Value};
 
 const TICKETS: &str = "tickets violated";
 const STALE: &str = "unmarked stale reads";
@@ -37,11 +39,12 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "graph-host-loss",
-    title: "each of three graph hosts loses power, is killed, frozen or cut off, while all are read",
+    title: "18 times, a host of a graph cluster loses power, is killed, frozen or cut off, while all are read",
     promise: "no acknowledged write is lost (RPO 0); no ticket is violated; no stale read goes unmarked",
     targets: &[
-        Target::at_most(common::LOST, 0.0, "writes", "acknowledged writes are durable"),
-        Target::at_most(common::DUPLICATED, 0.0, "writes", "a retry with the same key is applied once"),
+        measures::LOST,
+        measures::DUPLICATED,
+        measures::WRONG,
         Target::at_most(TICKETS, 0.0, "reads", "a ticket keeps read-your-writes on any host"),
         Target::at_most(
             STALE,
@@ -58,7 +61,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         breaks: &[STALE, INVALIDATION],
     }],
     repeats: 1,
-    run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
+    run_repeat: |ctx| Box::pin(async move { play::<Graph>(&ctx, &SCENARIO) }),
 };
 
 struct Objects {
@@ -82,15 +85,6 @@ struct Findings {
     checked: u64,
     invalidations: Vec<Duration>,
     longest_write: Duration,
-}
-
-pub(super) async fn create_objects(site: &Site<'_>, count: usize) -> Result<Vec<u64>, DrillError> {
-    let create = async |caller: &mut Caller, _| {
-        let body = json!({"type": "user", "fields": {"name": "created"}});
-        let created = caller.require(api::request(Method::POST, "/v1/objects", &body)).await?;
-        Ok(number(&created["id"]).unwrap_or_default())
-    };
-    for_each(&site.direct(0), count, create).await
 }
 
 impl Work for Objects {
@@ -157,45 +151,56 @@ impl Objects {
     }
 }
 
-async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
-    site.launch(&["graph"], 3, &[]).await?;
-    let ids = create_objects(site, OBJECTS).await?;
-    let writes = ids.iter().map(|_| Mutex::default()).collect();
-    let objects =
-        Arc::new(Objects { ids, writes, clock: site.ctx.clock.clone(), findings: Mutex::default() });
-    let pacer = Pacer::start(site, objects.clone(), OBJECTS, WRITES_PER_SECOND);
-    let readers: JoinSet<()> = (0..3).map(|app| objects.clone().keep_reading(site.direct(app))).collect();
-    sleep(Duration::from_secs(2)).await;
-    for round in 0..site.ctx.options.kills.unwrap_or(site.pick(3, 18)) {
-        let (fault, app) = Fault::of_round(round as usize);
-        fault.inject(site, app)?;
-        sleep(Duration::from_secs(8)).await;
-        fault.heal(site, app).await?;
-    }
-    pacer.stop(site).await;
-    drop(readers);
+struct Graph {
+    objects: Arc<Objects>,
+    writing: Pacer,
+    readers: JoinSet<()>,
+}
 
-    // Each object was created at version 1, and each write adds one.
-    let (mut lost, mut duplicated, mut caller) = (0, 0, Caller::new(site.balanced()));
-    for (id, writes) in objects.ids.iter().zip(&objects.writes) {
-        let stored = caller.require(api::get(&format!("/v1/objects/{id}?consistency=critical"))).await?;
-        let (stored, expected) =
-            (number(&stored["version"]).unwrap_or_default(), writes.lock().len() as u64 + 1);
-        lost += expected.saturating_sub(stored);
-        duplicated += stored.saturating_sub(expected);
+impl Load for Graph {
+    const SYSTEM: &str = "graph";
+    const PORT: u16 = GRAPH_PORT;
+    const FAULT_TIME: Duration = Duration::from_secs(8);
+    const ROUNDS: usize = 18;
+
+    async fn start(player: &Player<'_>, endpoint: Endpoint) -> Result<Graph, DrillError> {
+        let clock = &player.ctx.clock;
+        let ids = create_objects(&endpoint, OBJECTS).await?;
+        let writes = ids.iter().map(|_| Mutex::default()).collect();
+        let objects = Arc::new(Objects { ids, writes, clock: clock.clone(), findings: Mutex::default() });
+
+        let writing = Pacer::start(endpoint, clock.clone(), objects.clone(), OBJECTS, WRITES_PER_SECOND);
+        let access = player.site.access().borrow().clone();
+        let hosts = access.members.iter().map(|host| access.setup.direct(host, GRAPH_PORT));
+        let readers = hosts.map(|host| objects.clone().keep_reading(host)).collect();
+        Ok(Graph { objects, writing, readers })
     }
-    let found = std::mem::take(&mut *objects.findings.lock());
-    let counts = [
-        (common::LOST, lost),
-        (common::DUPLICATED, duplicated),
-        (TICKETS, found.violations),
-        (STALE, found.stale),
-    ];
-    counts
-        .into_iter()
-        .chain([(CHECKED, found.checked)])
-        .for_each(|(measure, count)| site.count(measure, count));
-    site.record(INVALIDATION, p99_seconds(found.invalidations));
-    site.record(WRITE_GAP, Value::seconds(Some(found.longest_write)));
-    Ok(())
+
+    async fn finish(self, player: &Player<'_>, repeat: &mut Repeat) -> Result<(), DrillError> {
+        self.writing.stop(|line| player.note(line)).await;
+        drop(self.readers);
+
+        let found = std::mem::take(&mut *self.objects.findings.lock());
+        for (measure, count) in [(TICKETS, found.violations), (STALE, found.stale), (CHECKED, found.checked)]
+        {
+            repeat.record(measure, Value::Measured(count as f64));
+        }
+        repeat.record(INVALIDATION, p99_seconds(found.invalidations));
+        repeat.record(WRITE_GAP, Value::seconds(Some(found.longest_write)));
+
+        // Each object was created at version 1, and each write adds one.
+        let mut lost = 0;
+        let mut duplicated = 0;
+        let mut caller = Caller::new(entry(player, Self::SYSTEM));
+        for (id, writes) in self.objects.ids.iter().zip(&self.objects.writes) {
+            let object = caller.require(api::get(&format!("/v1/objects/{id}?consistency=critical"))).await?;
+            let stored = number(&object["version"]).unwrap_or_default();
+            let expected = writes.lock().len() as u64 + 1;
+            lost += expected.saturating_sub(stored);
+            duplicated += stored.saturating_sub(expected);
+        }
+        repeat.record(measures::LOST.name, Value::Measured(lost as f64));
+        repeat.record(measures::DUPLICATED.name, Value::Measured(duplicated as f64));
+        Ok(())
+    }
 }
