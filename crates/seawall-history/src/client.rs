@@ -69,6 +69,7 @@ impl Client {
     /// permission to create. Only one process may call it at a time.
     pub async fn create_schema(&self) -> Result<(), Error> {
         if self.schema_names("keyspace").await?.is_empty() {
+            self.check_node_count()?;
             let create = format!(
                 "CREATE KEYSPACE IF NOT EXISTS \"{}\"
                  WITH replication = {{'class': 'NetworkTopologyStrategy', 'replication_factor': {}}}",
@@ -85,6 +86,20 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// Only a read of all replicas shows that a segment is lost. And a keyspace keeps its replication, so correcting the
+    /// setting afterwards would not help.
+    fn check_node_count(&self) -> Result<(), Error> {
+        let factor = self.replication_factor;
+        let nodes = self.connection.local_node_count();
+        if nodes >= factor as usize {
+            return Ok(());
+        }
+        Err(Error::Config(format!(
+            "chat.history.replication_factor is {factor}, but the datacenter's number of nodes is {nodes}; add nodes or \
+             lower it"
+        )))
     }
 
     /// A segment's body, checked against its checksum.

@@ -4,6 +4,7 @@
 //! stall a process's first reads. Integers are written into the text, and other values are bound.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,6 +45,8 @@ pub struct NodeStatus {
 
 pub(crate) struct Connection {
     builder: SessionBuilder,
+    /// The configured nodes, for errors.
+    addresses: String,
     datacenter: String,
     session: OnceCell<Session>,
 }
@@ -51,20 +54,27 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn new(config: &Config) -> Result<Connection, Error> {
         let builder = session_builder(config)?;
-        Ok(Connection { builder, datacenter: config.datacenter.clone(), session: OnceCell::new() })
+        Ok(Connection {
+            builder,
+            addresses: config.nodes.join(", "),
+            datacenter: config.datacenter.clone(),
+            session: OnceCell::new(),
+        })
     }
 
     /// Once a session exists, the driver reconnects by itself.
     pub(crate) async fn session(&self) -> Result<&Session, Error> {
         let session = self.session.get_or_try_init(|| Box::pin(self.connect()));
         let session = tokio::time::timeout(SETUP_TIMEOUT, session).await;
-        session.map_err(|_| Error::Unavailable("cannot connect to chat.history.nodes in time".to_owned()))?
+        session.map_err(|_| self.cannot_connect("timed out"))?
+    }
+
+    fn cannot_connect(&self, cause: impl Display) -> Error {
+        Error::Unavailable(format!("cannot connect to chat.history.nodes ({}): {cause}", self.addresses))
     }
 
     async fn connect(&self) -> Result<Session, Error> {
-        let session = self.builder.build().await;
-        let session = session
-            .map_err(|error| Error::Unavailable(format!("cannot connect to chat.history.nodes: {error}")))?;
+        let session = self.builder.build().await.map_err(|error| self.cannot_connect(error))?;
 
         // Otherwise a write and a read could each reach the quorum of a different datacenter.
         let known: BTreeSet<_> = nodes_of(&session).into_iter().map(|node| node.datacenter).collect();
@@ -81,6 +91,12 @@ impl Connection {
 
     pub(crate) fn nodes(&self) -> Vec<NodeStatus> {
         self.session.get().map(nodes_of).unwrap_or_default()
+    }
+
+    /// Counts those that are down too.
+    pub(crate) fn local_node_count(&self) -> usize {
+        let local = &self.datacenter;
+        self.nodes().iter().filter(|node| local.is_empty() || node.datacenter == *local).count()
     }
 
     pub(crate) async fn connected_local_nodes(&self) -> Result<Vec<Arc<Node>>, Error> {

@@ -89,6 +89,7 @@ pub(super) fn take_over_restored(config: &Config, data: &Path) -> Result<(), Fai
     let options = Repair { takes_over: true, ..Repair::default() };
     let report = repair(&uploads, options);
     if report.problems.is_empty() {
+        eprintln!("took the history tier over: {} segments, {} restored", report.files, report.copied);
         return Ok(());
     }
     Err(Failure::Failed(format!(

@@ -16,7 +16,8 @@ pub(super) fn check(seen: &Observation, found: &mut Findings) {
             found.add(checks::HISTORY_DAMAGED, Level::DataAtRisk, SUBJECT, message);
         }
         if tier.is_unavailable {
-            let message = format!("chat on {host} cannot read the history tier, so old pages fail");
+            let message =
+                format!("chat on {host} cannot read the history tier, so requests for moved messages fail");
             found.add(checks::HISTORY_UNAVAILABLE, Level::Failing, host, message);
             continue;
         }
