@@ -18,6 +18,8 @@ pub const POOL: &str = "history";
 pub const COPY_DIRECTORY: &str = "history-segments";
 /// The row of `chat_settings` with the random key from which the names in the pool are derived.
 pub const MARKER_SETTING: &str = "history marker";
+/// The row beside the marker that [`forget`] raises. Its deletions have no event, so chat learns of them from this row.
+pub const FORGET_COUNT_SETTING: &str = "history forget count";
 
 const TABLE: &str = "chat_segments";
 /// A shard that has never lost commits has no such row.
@@ -80,10 +82,22 @@ pub fn backup_key(segment: &Segment) -> String {
 
 /// Removes lost segments from the index, and so deletes their messages. Blocks.
 pub fn forget(shards: &Shards, segments: &[Segment], clock: &Arc<dyn Clock>) -> Result<(), MoveError> {
+    if segments.is_empty() {
+        return Ok(());
+    }
+    let raise_count = format!(
+        "INSERT INTO chat_settings (hk, name, value)
+             SELECT hk, '{FORGET_COUNT_SETTING}', '1' FROM chat_settings WHERE name = '{MARKER_SETTING}'
+         ON CONFLICT (hk, name) DO UPDATE SET value = CAST(CAST(chat_settings.value AS BIGINT) + 1 AS TEXT);"
+    );
+
+    // Raise it first: it may be on another shard, and after an interruption the next run may find nothing to forget.
+    shards.execute(SET, TABLE, &raise_count, clock)?;
     for batch in segments.chunks(FORGET_BATCH) {
         shards.execute(SET, TABLE, &batch.iter().map(forget_sql).collect::<String>(), clock)?;
     }
-    Ok(())
+    // A build of the search index may have read a segment from the cache meanwhile.
+    shards.execute(SET, TABLE, &raise_count, clock)
 }
 
 /// Changes nothing unless the segment is indexed.

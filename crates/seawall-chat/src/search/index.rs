@@ -53,6 +53,8 @@ struct CommitPayload {
     /// The indexes of the ranges that it lacks.
     #[serde(default)]
     lacks: Vec<usize>,
+    #[serde(default)]
+    forget_count: u64,
 }
 
 /// How far an index has come.
@@ -62,6 +64,8 @@ pub(super) struct Progress {
     pub(super) positions: Vec<Position>,
     /// The ranges whose messages it has.
     pub(super) ranges: Ranges,
+    /// [`Storage::forget_count`](crate::storage::Storage::forget_count) when the index was empty.
+    pub(super) forget_count: u64,
 }
 
 /// Why the index cannot be used.
@@ -155,7 +159,7 @@ fn reopen(index_dir: &Path, topology: &Topology) -> Result<(tantivy::Index, Prog
     let damaged = index.validate_checksum().map_err(failed)?;
     match damaged.iter().next() {
         Some(file) => Err(format!("{} index files are damaged, such as {}", damaged.len(), file.display())),
-        None => Ok((index, Progress { positions, ranges })),
+        None => Ok((index, Progress { positions, ranges, forget_count: payload.forget_count })),
     }
 }
 
@@ -211,10 +215,12 @@ impl Writer {
 
     /// Persists the changes together with `progress`, and returns the result for searching.
     pub(super) fn commit(&mut self, progress: Progress) -> Result<Index, IndexError> {
-        let (Progress { positions, ranges }, histories) = (progress, self.histories.clone());
+        let Progress { positions, ranges, forget_count } = progress;
+        let histories = self.histories.clone();
         let lacks = Range::all().filter(|range| !ranges.contains(range)).map(Range::index).collect();
         let format = if ranges.len() == RANGES { FORMAT } else { FORMAT_PARTIAL };
-        let payload = serde_json::to_string(&CommitPayload { format, positions, histories, lacks });
+        let payload =
+            serde_json::to_string(&CommitPayload { format, positions, histories, lacks, forget_count });
         let payload = payload.map_err(TantivyError::from)?;
         let mut prepared = self.writer.prepare_commit()?;
         prepared.set_payload(&payload);

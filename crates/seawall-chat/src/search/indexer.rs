@@ -45,6 +45,7 @@ const CURSOR: &str = "chat-search";
 /// The free space that the indexer waits for on a full disk, and how often it looks.
 const PROBE_BYTES: usize = 256 << 10;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const FORGOTTEN: &str = "lost segments of the history tier were forgotten";
 
 #[derive(Debug, thiserror::Error)]
 enum StopReason {
@@ -202,8 +203,15 @@ impl Indexer {
     }
 
     /// Starts an empty index at the end of the change streams. Fails if an index is ahead of the store, as happens if the
-    /// store's files were replaced by older copies.
+    /// store's files were replaced by older copies, or if messages were deleted without an event.
     async fn check_positions(&self, progress: &mut Progress) -> Result<(), StopReason> {
+        let forget_count = self.storage.forget_count().await?;
+        if progress.positions.is_empty() {
+            progress.forget_count = forget_count;
+        } else if progress.forget_count != forget_count {
+            return Err(StopReason::Stale(FORGOTTEN));
+        }
+
         for shard in 0..self.storage.shards() {
             let at = self.storage.position(shard).await?;
             match progress.positions.get(shard as usize) {
@@ -223,9 +231,11 @@ impl Indexer {
         let shards = 0..self.storage.shards();
         let mut changed = shards.map(|shard| self.storage.changed(shard)).collect::<Vec<_>>();
         let mut view = self.ownership.subscribe();
+        let mut forget_count = self.storage.watch_forget_count();
         loop {
             changed.iter_mut().for_each(watch::Receiver::mark_unchanged);
             view.mark_unchanged();
+            forget_count.mark_unchanged();
             self.catch_up(state).await?;
             if !state.is_ready && !state.progress.ranges.is_empty() {
                 state.is_ready = true;
@@ -252,6 +262,7 @@ impl Indexer {
                 () = sleep(wait) => {}
                 () = self.refresh.is_awaited.notified() => {}
                 Ok(()) = view.changed() => {}
+                Ok(()) = forget_count.changed() => {}
                 () = self.search_failed.notified() => return Err(StopReason::SearchFailed),
             }
         }
@@ -277,6 +288,9 @@ impl Indexer {
     }
 
     async fn catch_up(&self, state: &mut OpenIndex) -> Result<(), StopReason> {
+        if *self.storage.watch_forget_count().borrow() > state.progress.forget_count {
+            return Err(StopReason::Stale(FORGOTTEN));
+        }
         for shard in 0..self.storage.shards() {
             self.catch_up_shard(state, shard).await?;
         }

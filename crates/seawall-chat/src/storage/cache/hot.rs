@@ -64,6 +64,10 @@ impl HotPages {
         HotPages(Cache::with_weighter(PAGES_ESTIMATE, BYTES_MAX, BySize))
     }
 
+    pub(in crate::storage) fn clear(&self) {
+        self.0.clear();
+    }
+
     fn get(&self, channel: Id, now: Mono) -> Option<Arc<HotPage>> {
         self.0.get(&channel).filter(|page| now.since(page.confirmed().1) < TTL)
     }

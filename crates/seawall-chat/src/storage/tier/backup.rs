@@ -9,10 +9,6 @@ use seawall_store::{Op, Sql};
 use super::{MARKER_HK, Segment, TierError};
 use crate::storage::{Storage, StorageError};
 
-const MARKER: Sql = Sql {
-    name: "the marker of the segments' backups",
-    text: "SELECT value FROM chat_settings WHERE hk = $1 AND name = $2",
-};
 const CREATE_MARKER: Sql = Sql {
     name: "create the marker of the segments' backups",
     text: "INSERT INTO chat_settings (hk, name, value) VALUES ($1, $2, $3) ON CONFLICT (hk, name) DO NOTHING",
@@ -30,9 +26,7 @@ impl Storage {
         let Some(backup) = &self.tier.backup else { return Ok(()) };
 
         // Read each time, because a promotion can lose the row.
-        let found = self.read(&MARKER, MARKER_HK, vec![MARKER_SETTING.into()]).await?;
-        let row = found.rows.first().ok_or(TierError::NotBackedUp)?;
-        let marker = row.text(0).map_err(StorageError::from)?.to_owned();
+        let marker = self.tier_setting(MARKER_SETTING).await?.ok_or(TierError::NotBackedUp)?;
 
         let file = StoredFile { system: POOL, marker, history: 0, keys: vec![backup_key(segment)] };
         if backup.store(file, body.to_vec()).await { Ok(()) } else { Err(TierError::NotBackedUp) }

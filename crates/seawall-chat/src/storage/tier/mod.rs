@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 pub(crate) use seawall_history::Segment;
-use seawall_history::index::MARKER_SETTING;
+use seawall_history::index::{FORGET_COUNT_SETTING, MARKER_SETTING};
 use seawall_history::{Client, Config, Error};
 use seawall_net::host::{Fault, Host};
 use seawall_net::telemetry::Counter;
@@ -38,7 +38,7 @@ use seawall_policy::Mono;
 use seawall_store::installation::Identity;
 use seawall_store::uploads::UploadBackup;
 use seawall_store::{Batch, Files, Op, Sql};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 
 pub(crate) use self::error::{TierError, UNAVAILABLE, read_error};
 pub(crate) use self::heartbeat::{Beat, CLONED};
@@ -59,6 +59,10 @@ const IN_USE: Sql = Sql {
     name: "whether the history tier is in use",
     text: "SELECT hk FROM chat_settings WHERE hk = $1 AND name = $2 UNION ALL SELECT hk FROM chat_segments LIMIT $3",
 };
+const SETTING: Sql = Sql {
+    name: "a setting of the history tier",
+    text: "SELECT value FROM chat_settings WHERE hk = $1 AND name = $2",
+};
 const MARK: Sql = Sql {
     name: "mark the history tier as in use",
     text: "INSERT INTO chat_settings (hk, name, value) VALUES ($1, 'history', '') ON CONFLICT (hk, name) DO NOTHING",
@@ -78,6 +82,8 @@ pub(super) struct TierState {
     backup: Option<Arc<dyn UploadBackup>>,
     /// Where an opened backup has its segments.
     extracted: Option<PathBuf>,
+    /// [`Storage::forget_count`], as of the monitor's last probe.
+    forget_count: watch::Sender<u64>,
 }
 
 impl TierState {
@@ -225,6 +231,22 @@ impl Storage {
     /// Whether a mover has ever got past [`Storage::claim_tier`] on this database.
     pub(crate) async fn has_ever_used_tier(&self) -> Result<bool, StorageError> {
         self.has_setting_or_segments(MARKER_SETTING).await
+    }
+
+    /// Rises whenever `seawall history restore --forget-missing` deletes messages.
+    pub(crate) async fn forget_count(&self) -> Result<u64, StorageError> {
+        let count = self.tier_setting(FORGET_COUNT_SETTING).await?;
+        Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))
+    }
+
+    /// Follows [`Storage::forget_count`] by a few seconds. It stays 0 without `chat.history.nodes`.
+    pub(crate) fn watch_forget_count(&self) -> watch::Receiver<u64> {
+        self.tier.forget_count.subscribe()
+    }
+
+    async fn tier_setting(&self, name: &str) -> Result<Option<String>, StorageError> {
+        let found = self.read(&SETTING, MARKER_HK, vec![name.into()]).await?;
+        Ok(found.rows.first().map(|row| row.text(0).map(str::to_owned)).transpose()?)
     }
 
     async fn has_setting_or_segments(&self, name: &str) -> Result<bool, StorageError> {

@@ -87,6 +87,12 @@ impl Monitor {
         let probed = self.probe(tier).await;
         self.set_unavailable(probed.as_ref().err().filter(|error| matches!(error, TierError::Client(_))));
 
+        let count = storage.forget_count().await?;
+        if storage.tier.forget_count.send_if_modified(|known| std::mem::replace(known, count) != count) {
+            // No event tells a cached page that its messages are gone.
+            storage.hot.clear();
+        }
+
         let mover = HistoryJob::Mover.progress(storage).await?;
         let collector = HistoryJob::Collector.progress(storage).await?;
         // After a restore, the mover may not meet its error for a day.
@@ -105,7 +111,7 @@ impl Monitor {
         let was_unavailable = self.unavailable.get() > 0;
         match cause {
             Some(error) if !was_unavailable => tracing::warn!(%error, "history tier unavailable"),
-            None if was_unavailable => tracing::info!("history tier available again"),
+            None if was_unavailable => tracing::info!("history tier responds again"),
             _ => {}
         }
         self.unavailable.set(i64::from(cause.is_some()));

@@ -78,6 +78,7 @@ struct Channel {
     token: String,
     bob: String,
     old_page: String,
+    search: String,
 }
 
 impl Channel {
@@ -95,7 +96,12 @@ impl Channel {
             string(&author.call("POST", &path, &json!({ "content": n.to_string() }))["id"])
         };
         let ids: Vec<String> = (0..OLD + RECENT).map(send).collect();
-        Channel { token: tokens[0].clone(), bob, old_page: format!("/api/v10{path}?before={}", ids[OLD]) }
+        Channel {
+            token: tokens[0].clone(),
+            bob,
+            old_page: format!("/api/v10{path}?before={}", ids[OLD]),
+            search: format!("/api/v10/guilds/{guild}/messages/search?max_id={}", ids[OLD]),
+        }
     }
 
     /// The number of old messages; `None` if the page fails.
@@ -103,6 +109,14 @@ impl Channel {
         let authorization = format!("Authorization: {}", self.token);
         let response = request(chat.addr, "GET", &self.old_page, "localhost", &[&authorization], b"");
         response.json().as_array().map(Vec::len)
+    }
+
+    fn wait_for_search(&self, chat: &ChatServer, count: usize) {
+        let authorization = format!("Authorization: {}", self.token);
+        eventually("search counts the old messages", || {
+            let response = request(chat.addr, "GET", &self.search, "localhost", &[&authorization], b"");
+            response.status == 200 && response.json()["total_results"] == count
+        });
     }
 
     fn wait_for(&self, chat: &ChatServer, count: usize) {
@@ -233,6 +247,7 @@ fn nothing_moves_past_broken_backups_and_lost_segments_go_only_on_request() {
     assert_eq!(status(&chat)["messages"], 0);
     fs::remove_file(&pools).unwrap();
     channel.wait_for(&chat, OLD);
+    channel.wait_for_search(&chat, OLD);
     stop(chat);
 
     fs::remove_dir_all(&pools).unwrap();
@@ -243,6 +258,48 @@ fn nothing_moves_past_broken_backups_and_lost_segments_go_only_on_request() {
     assert_eq!(channel.old(&chat), None);
     stdout_of(&host.run(&["history", "restore", "--forget-missing", "--take-over"]));
     channel.wait_for(&chat, 0);
+    channel.wait_for_search(&chat, 0);
+}
+
+#[test]
+#[ignore = "cargo xtask verify history"]
+fn messages_forgotten_on_postgresql_while_chat_is_stopped_leave_the_search_index() {
+    needs!(CASSANDRA, POSTGRES);
+    let runtime = Runtime::new().unwrap();
+    let node = runtime.block_on(Cassandra::shared());
+    let database = runtime.block_on(Cluster::start_new(&[])).unwrap();
+    let mut host = Host::on(&node);
+    host.set("store.url", database.url());
+
+    let chat = host.start();
+    let channel = Channel::fill(&chat);
+    channel.wait_for(&chat, OLD);
+    channel.wait_for_search(&chat, OLD);
+    stop(chat);
+
+    host.lose_cluster();
+    stdout_of(&host.run(&["history", "restore", "--forget-missing", "--take-over"]));
+    channel.wait_for_search(&host.start(), 0);
+}
+
+#[test]
+#[ignore = "cargo xtask verify history"]
+fn replication_factor_above_the_number_of_nodes_creates_no_keyspace() {
+    needs!(CASSANDRA);
+    let runtime = Runtime::new().unwrap();
+    let node = runtime.block_on(Cassandra::shared());
+    let mut host = Host::on(&node);
+    host.set("chat.history.replication_factor", 3);
+
+    let chat = host.start();
+    let channel = Channel::fill(&chat);
+    eventually("the mover names the setting", || {
+        status(&chat)["error"].to_string().contains("replication_factor is 3")
+    });
+    stop(chat);
+
+    host.set("chat.history.replication_factor", 1);
+    channel.wait_for(&host.start(), OLD);
 }
 
 #[test]
