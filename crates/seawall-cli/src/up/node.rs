@@ -52,6 +52,7 @@ pub(super) fn listeners(
         // These would take the place of the address in each client's settings, which differ.
         node.registries.clear();
     }
+    node.extensions.insert(seawall_cluster::discovery::SharedProbes::default());
     if let Some(settings) = config.sso.load().map_err(|error| error.to_string())? {
         node.extensions.insert(settings);
     }

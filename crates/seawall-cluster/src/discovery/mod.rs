@@ -24,6 +24,7 @@ pub(crate) mod registries;
 mod rivals;
 mod same_store;
 mod section;
+mod shared_probes;
 mod watch_loop;
 mod wire;
 
@@ -51,6 +52,8 @@ use registries::RegistryList;
 pub use registries::{DATACENTER_HEADER, REMOTE_HEADER, Registries};
 use same_store::StoreGuard;
 pub use section::Section;
+#[doc(hidden)]
+pub use shared_probes::SharedProbes;
 use watch_loop::Watch;
 use wire::Listed;
 

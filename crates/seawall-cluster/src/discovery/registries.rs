@@ -12,6 +12,7 @@
 //! A blocking query is silent by design, and TCP keep-alive reveals neither a stopped process nor a registry
 //! without a quorum. Short waits would, but each would transfer the whole result again. So while callers wait on
 //! a registry, one of them sends it a small consistent read every second, and its failure ends all their waits.
+//! The systems of a process [share](super::shared_probes) the successes.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -35,6 +36,7 @@ use seawall_policy::{Clock, Mono, Rng};
 use tokio::sync::{Mutex, watch};
 
 use super::Settings;
+use super::shared_probes::{Participant, SharedProbes};
 use crate::registry::{self, index_of};
 
 /// How long the registry may hold a blocking query. It adds up to 1/16 as jitter.
@@ -121,7 +123,7 @@ struct Registry {
     /// When it last responded, in monotonic nanoseconds.
     responded_at: AtomicU64,
     /// Held by the caller that probes on behalf of all.
-    prober: Mutex<()>,
+    prober: Mutex<Participant>,
     /// The cause of the last failed probe.
     lost: watch::Sender<String>,
 }
@@ -177,13 +179,14 @@ impl RegistryList {
         clock: Arc<dyn Clock>,
         seed: u64,
     ) -> Arc<RegistryList> {
+        let shared = node.extensions.get::<SharedProbes>().cloned().unwrap_or_default();
         let registry = |address| Registry {
             address,
             turn: AtomicUsize::new(0),
             has_failed: AtomicBool::new(false),
             probe_at: AtomicU64::new(0),
             responded_at: AtomicU64::new(0),
-            prober: Mutex::default(),
+            prober: Mutex::new(Participant::new(&shared)),
             lost: watch::Sender::default(),
         };
         Arc::new(RegistryList {
@@ -427,34 +430,66 @@ impl Registries {
             return std::future::pending().await;
         };
         let (mut lost, started) = (registry.lost.subscribe(), self.list.clock.now());
-        let probe = async {
-            let mut pause_max = PROBE_INTERVAL;
-            loop {
-                let due = Mono(registry.responded_at.load(Ordering::Relaxed)).max(started) + PROBE_INTERVAL;
-                let now = self.list.clock.now();
-                tokio::time::sleep(due.since(now).min(pause_max)).await;
-                let timeout = PROBE_TIMEOUT.saturating_sub(now.since(due)).max(PROBE_TIMEOUT_MIN);
-                let result = self.send(position, Method::GET, PROBE_PATH, Bytes::new(), timeout).await;
-                // A token that may not read this service says nothing against the registry.
-                if let Some(failure) = result.err().filter(|_| registry.has_failed.load(Ordering::Relaxed)) {
-                    return drop(registry.lost.send_replace(failure.reason));
-                }
-                // The systems of a process then probe together, and their reads can share a round of the quorum.
-                pause_max = tick::until_next(PROBE_INTERVAL);
-            }
-        };
         let probe_for_all = async {
-            let _prober = registry.prober.lock().await;
+            let mut prober = registry.prober.lock().await;
             tokio::select! {
-                () = probe => {}
+                failure = self.probe(position, &mut prober, started) => registry.lost.send_replace(failure.reason),
                 never = self.probe_cooled_down(position) => match never {},
             }
         };
         tokio::select! {
-            () = probe_for_all => {}
+            _ = probe_for_all => {}
             _ = lost.changed() => {}
         }
         Failure::outage(lost.borrow().clone())
+    }
+
+    /// Probes the registry at `position` until that fails, for a caller that has waited since `started`.
+    async fn probe(&self, position: usize, prober: &mut Participant, started: Mono) -> Failure {
+        let (registry, clock) = (&self.list.registries[position], &self.list.clock);
+        let mut pause_max = PROBE_INTERVAL;
+        loop {
+            let due = Mono(registry.responded_at.load(Ordering::Relaxed)).max(started) + PROBE_INTERVAL;
+            let now = clock.now();
+            tokio::time::sleep(due.since(now).min(pause_max)).await;
+
+            let woke_at = clock.now();
+            let server = self.healthy_server(registry).await;
+            let shared = match server {
+                Some(server) => prober.shared_success(server, woke_at).await,
+                None => None,
+            };
+            if let Some(sent_at) = shared {
+                registry.responded_at.fetch_max(sent_at.0, Ordering::Relaxed);
+            } else {
+                let delay = now.since(due) + clock.now().since(woke_at);
+                let timeout = PROBE_TIMEOUT.saturating_sub(delay).max(PROBE_TIMEOUT_MIN);
+                match self.send(position, Method::GET, PROBE_PATH, Bytes::new(), timeout).await {
+                    Ok(_) => {
+                        // After another caller's failure, the probe may have gone to the name's next address.
+                        if let Some(server) = server
+                            && self.healthy_server(registry).await == Some(server)
+                        {
+                            prober.on_success(server, woke_at);
+                        }
+                    }
+                    Err(failure) if registry.has_failed.load(Ordering::Relaxed) => return failure,
+                    // A token that may not read this service says nothing against the registry.
+                    Err(_) => {}
+                }
+            }
+            // The systems of a process then probe together, and can share the result.
+            pause_max = tick::until_next(PROBE_INTERVAL);
+        }
+    }
+
+    /// Where the next request to `registry` goes, unless the last one failed.
+    async fn healthy_server(&self, registry: &Registry) -> Option<SocketAddr> {
+        if registry.has_failed.load(Ordering::Relaxed) {
+            return None;
+        }
+        let addrs = self.list.resolver.resolve(&registry.address).await.ok()?;
+        Some(addrs[registry.turn.load(Ordering::Relaxed) % addrs.len()])
     }
 
     /// Probes the failed registries other than `current` once their cool-down is over.

@@ -8,3 +8,4 @@ mod ownership;
 mod registries;
 mod relay;
 mod second_failures;
+mod shared_probes;
