@@ -11,6 +11,8 @@ use crate::machine::{Command, Reply};
 
 /// How often the voters' health is counted, which reads every server's record. A change of leadership counts at once.
 const QUORUM_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// A follower that hears from its leader has only gauges to update.
+const FOLLOWER_TICK: Duration = Duration::from_secs(1);
 
 impl Registry {
     /// Expires TTLs, reaps critical services, and ends blocking queries after `leader_timeout` without leader
@@ -19,8 +21,29 @@ impl Registry {
         // Waiting for the disk or the network between two ticks would look like a process pause, and reset every TTL.
         tokio::select! {
             () = self.run_ticks(leader_timeout) => {}
-            () = self.run_reaper(), if !self.is_isolated => {}
+            () = self.run_reaper(leader_timeout), if !self.is_isolated => {}
             () = self.run_preservation_probes(Resolver::new(self.clock.clone())), if !self.is_isolated => {}
+        }
+    }
+
+    /// Waits for a [`TICK`], or longer while this server follows a leader that it cannot lose meanwhile. Returns false at
+    /// shutdown.
+    async fn next_tick(&self, leader_timeout: Duration) -> bool {
+        let node = &self.log.node;
+        let mut status = node.status.clone();
+        let is_follower = {
+            let status = status.borrow_and_update();
+            status.leader.is_some_and(|leader| leader != status.me)
+        };
+        let keeps_leader =
+            node.last_contact().is_some_and(|elapsed| elapsed + FOLLOWER_TICK < leader_timeout);
+        if !is_follower || !keeps_leader || self.has_lost_leader() {
+            return self.tasks.tick(TICK).await;
+        }
+
+        tokio::select! {
+            is_running = self.tasks.tick(FOLLOWER_TICK) => is_running,
+            Ok(()) = status.changed() => true,
         }
     }
 
@@ -30,7 +53,7 @@ impl Registry {
         let mut report_at = self.clock.now();
         // Gossip nodes must agree on the ids of leases, and on the order of evictions.
         let seed = if self.is_server { self.rng.lock().next_u64() } else { 0 };
-        while self.tasks.tick(TICK).await {
+        while self.next_tick(leader_timeout).await {
             // Only the leader receives heartbeats, so only it may expire leases.
             let is_leader = self.sync_leadership();
             if is_leader && !self.is_isolated {
@@ -42,7 +65,8 @@ impl Registry {
 
             let leadership = (is_leader, self.has_lost_leader());
             if reported.replace(leadership) != Some(leadership) || self.clock.now() >= report_at {
-                report_at = self.clock.now() + QUORUM_REPORT_INTERVAL;
+                // A follower's next tick can be slightly less than a second away.
+                report_at = self.clock.now() + QUORUM_REPORT_INTERVAL.saturating_sub(TICK);
                 self.report_quorum(is_leader);
             }
             self.report_preservation(is_leader);
@@ -76,9 +100,9 @@ impl Registry {
         }
     }
 
-    async fn run_reaper(&self) {
+    async fn run_reaper(&self, leader_timeout: Duration) {
         let mut round_at = self.clock.now() + REAP_INTERVAL;
-        while self.tasks.tick(TICK).await {
+        while self.next_tick(leader_timeout).await {
             let Some(term) = self.log.node.leader_term().filter(|_| self.sync_leadership()) else { continue };
             let overdue = {
                 let (mut leases, now) = (self.state.leases(), self.clock.now());
