@@ -41,7 +41,7 @@ fn route_id(route: &RouteEntry) -> u64 {
     hash::of(format!("{route} {}", route.config.conditions()).as_bytes())
 }
 
-fn limits(table: &Table) -> impl Iterator<Item = (&RouteEntry, &SharedRate)> {
+pub(super) fn limits(table: &Table) -> impl Iterator<Item = (&RouteEntry, &SharedRate)> {
     table.routes.iter().filter_map(|route| Some((route, route.admission.rate.as_ref()?)))
 }
 

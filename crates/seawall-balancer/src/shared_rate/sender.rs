@@ -17,12 +17,12 @@ use seawall_net::telemetry::Counter;
 use seawall_policy::Mono;
 
 use super::limiter::{PEERS_MAX, REPORT_INTERVAL};
-use super::report::Report;
+use super::report::{Report, limits};
 use crate::exchange::Balancer;
 
 /// Bounds the reports in flight to a silent peer at ten.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a balancer without peers checks whether it has been given some.
+/// How often a balancer without peers or rate limits checks whether it has been given some.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: usize = 4096;
@@ -65,7 +65,8 @@ impl Sender {
         while self.host.tasks.tick(pause).await {
             let table = balancer.table();
             let peers = &table.config.rate_peers;
-            pause = if peers.is_empty() { IDLE_INTERVAL } else { REPORT_INTERVAL };
+            let is_idle = peers.is_empty() || limits(&table).next().is_none();
+            pause = if is_idle { IDLE_INTERVAL } else { REPORT_INTERVAL };
 
             let report = Report::collect(&table, id);
             if report.admitted.is_empty() || self.host.node().is_isolated {
