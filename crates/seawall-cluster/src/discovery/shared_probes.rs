@@ -84,7 +84,14 @@ impl Participant {
 mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
+    use seawall_net::host::Host;
+    use seawall_net::listeners::{Exposure, Listeners};
+    use seawall_net::node::Node;
+    use seawall_testkit::http::receiver::Receiver;
+    use seawall_testkit::wait::eventually;
+
     use super::*;
+    use crate::discovery::Registries;
 
     const SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 
@@ -131,5 +138,27 @@ mod tests {
         let elsewhere = SocketAddr::new(SERVER.ip(), 2);
         assert_eq!(other.shared_success(elsewhere, second(2)).await, None, "another server");
         assert_eq!(other.shared_success(SERVER, second(2) + VALIDITY).await, None, "an old success");
+    }
+
+    #[tokio::test]
+    async fn denied_or_failed_probe_counts_for_no_other_system() {
+        let probes = SharedProbes::default();
+        let mut node = Node::default();
+        node.extensions.insert(probes.clone());
+        let listeners = Listeners::for_node(Exposure::default(), node);
+        let host = Host { listeners, ..seawall_testkit::host("test") };
+        let registry = Receiver::start();
+        let registries = Registries::at(vec![registry.url("").replace("http://", "")], &host);
+        // Only a success notifies it.
+        let successes = probes.0.subscribe();
+
+        registry.respond("403 Forbidden", "");
+        tokio::select! {
+            _ = registries.lost(0) => {}
+            () = eventually("a denial has been handled", async || registry.requests().len() >= 2) => {}
+        }
+        registry.respond("500 Internal Server Error", "No cluster leader");
+        registries.lost(0).await;
+        assert!(!successes.has_changed().unwrap());
     }
 }

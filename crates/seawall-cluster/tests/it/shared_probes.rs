@@ -43,15 +43,16 @@ async fn registry(counts: Arc<Counts>, host: &Host) -> String {
     address
 }
 
-/// Starts a blocking query. The flag is set once it has failed.
-fn follow(registries: Registries, host: &Host) -> Arc<AtomicBool> {
-    let has_failed = Arc::new(AtomicBool::new(false));
-    let flag = has_failed.clone();
+/// Starts a blocking query. Returns the count of its failures.
+fn follow(registries: Registries, host: &Host) -> Arc<AtomicUsize> {
+    let failures = Arc::new(AtomicUsize::new(0));
+    let count = failures.clone();
     host.tasks.connection("follow", async move {
-        let publish = |result: Result<(), String>| flag.store(result.is_err(), Ordering::Relaxed);
+        let publish =
+            |result: Result<(), String>| _ = count.fetch_add(result.is_err().into(), Ordering::Relaxed);
         match registries.follow("/v1/kv/a", |_| Ok(()), publish).await {}
     });
-    has_failed
+    failures
 }
 
 #[tokio::test]
@@ -70,7 +71,10 @@ async fn systems_share_probes_and_all_notice_a_silent_registry() {
     })
     .await;
 
+    systems.iter().for_each(|failures| failures.store(0, Ordering::Relaxed));
     counts.is_silent.store(true, Ordering::Relaxed);
-    eventually("every query fails", async || systems.iter().all(|failed| failed.load(Ordering::Relaxed)))
-        .await;
+    eventually("every query fails", async || {
+        systems.iter().all(|failures| failures.load(Ordering::Relaxed) > 0)
+    })
+    .await;
 }
