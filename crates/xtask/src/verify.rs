@@ -14,8 +14,8 @@ use crate::run::{self, Failure};
 use crate::stages::{self, Stage};
 use crate::{bench, docs, fuzz, install, last_release, lint, setup};
 
-/// Several times the duration of a clean run of all checks on two cores.
-const TIME_LIMIT: Duration = Duration::from_secs(9 * 60 * 60);
+/// About twice the duration of a clean run of all checks on two cores.
+const TIME_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(crate) const DRILL_NEEDS: &[&Need] = {
     use catalog::*;
@@ -58,6 +58,7 @@ const CHECKS: &[Check] = &[
     check!("bench", || bench::run(&["--smoke".to_owned()])),
     check!("drills", drills),
     check!("chaos", chaos),
+    check!("soak", soak),
     check!("applications", applications),
     check!("backends", backends),
     check!("install", install::verify),
@@ -208,6 +209,21 @@ fn chaos() -> Result<(), Failure> {
     let regressions = run::checked(drill("chaos-regressions.html").arg("--schedule").args(files));
     let fresh = ["--topology", "one-machine,three-hosts,two-regions,two-sites", "--seeds", "2"];
     regressions.and(run::checked(drill("chaos.html").args(fresh)))
+}
+
+/// Loads three hosts for two hours, after which their memory, descriptors, files and tables must be level.
+fn soak() -> Result<(), Failure> {
+    // discord.py brings aiohttp.
+    use catalog::{DISCORD_PY, HOSTS, PATRONI, PGBACKREST, REDIS};
+
+    setup::require(&[DISCORD_PY, HOSTS, PATRONI, PGBACKREST, REDIS])?;
+    run::checked(
+        run::command("python3")
+            .args(["-B", "-m", "soak_check.run"])
+            .env("SEAWALL_BINARY", run::build_release()?)
+            .env("PYTHONPATH", format!("crates/seawall/tests:{}", DISCORD_PY.dir().display()))
+            .env("PATH", setup::search_path()),
+    )
 }
 
 /// Deploys and breaks Express, FastAPI and Go servers under load, and judges the recovery times.
