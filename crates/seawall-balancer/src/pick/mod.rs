@@ -73,6 +73,8 @@ pub struct PoolHealth {
     pub up: usize,
     /// Backends that are not drained.
     pub total: usize,
+    /// Those of them that await their first check.
+    pub unchecked: usize,
     /// Whether only ejected backends are left.
     all_ejected: bool,
     requires_probe: bool,
@@ -104,7 +106,7 @@ impl PoolHealth {
             Mode::Normal => up == 0 && (unchecked == 0 || requires_probe),
             _ => ejected == total,
         };
-        PoolHealth { mode, up, total, all_ejected, requires_probe }
+        PoolHealth { mode, up, total, unchecked, all_ejected, requires_probe }
     }
 
     /// Whether `backend` may get traffic at all, if only as a last resort.

@@ -18,7 +18,7 @@ use crate::own_services;
 use crate::pool::Pool;
 use crate::table::Table;
 
-/// Pools with series of their own. At 27 series each, they and the backends' stay below the operator's 20,000 per target.
+/// Pools with series of their own. At 28 series each, they and the backends' stay below the operator's 20,000 per target.
 const POOLS_MAX: usize = 250;
 /// The default of a pool's `availability`, in percent.
 const AVAILABILITY: f64 = 99.9;
@@ -34,6 +34,7 @@ struct Row {
     kind: &'static str,
     backends: i64,
     healthy: i64,
+    unchecked: i64,
     availability: f64,
     latency_objective: f64,
     classes: [u64; CLASSES.len()],
@@ -51,7 +52,7 @@ enum Column {
     Objective(fn(&Row) -> f64),
 }
 
-const METRICS: [(&str, &str, Column); 7] = [
+const METRICS: [(&str, &str, Column); 8] = [
     ("pool_info", "A pool's service, and its kind: application, system or unused", Column::Info),
     (
         "pool_requests",
@@ -64,6 +65,11 @@ const METRICS: [(&str, &str, Column); 7] = [
         "pool_healthy_backends",
         "Backends of a pool that pass their checks and are not ejected or drained",
         Column::Count(|row| row.healthy),
+    ),
+    (
+        "pool_unchecked_backends",
+        "Backends of a pool that await their first check",
+        Column::Count(|row| row.unchecked),
     ),
     (
         "pool_availability_objective_ratio",
@@ -138,6 +144,7 @@ impl Row {
             kind,
             backends: health.total as i64,
             healthy: health.up as i64,
+            unchecked: health.unchecked as i64,
             // A plain division turns 99.9 into 0.9990000000000001.
             availability: own.availability.unwrap_or(AVAILABILITY) * 1e6 / 1e8,
             latency_objective: Timeout::or(own.latency_objective, LATENCY_OBJECTIVE).as_secs_f64(),

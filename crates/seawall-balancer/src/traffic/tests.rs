@@ -72,6 +72,7 @@ fn pool_counts_its_backends_responses_and_the_balancers_own() {
             r#"request_seconds_bucket{le="0.05",pool="shop"} 1"#,
             r#"request_seconds_bucket{le="+Inf",pool="shop"} 2"#,
             r#"healthy_backends{pool="shop"} 1"#,
+            r#"unchecked_backends{pool="shop"} 0"#,
             r#"availability_objective_ratio{pool="shop"} 0.99"#,
             r#"latency_objective_seconds{pool="shop"} 0.25"#,
             r#"requests_total{pool="gone",class="5xx"} 1"#,
@@ -79,6 +80,14 @@ fn pool_counts_its_backends_responses_and_the_balancers_own() {
             r#"availability_objective_ratio{pool="gone"} 0.999"#,
             r#"info{pool="gone",service="gone",kind="application"} 1"#,
         ],
+    );
+}
+
+#[test]
+fn new_backends_are_counted_as_unchecked() {
+    assert_exports(
+        &with_links(&mut TableBuilder::default(), &[1, 2], NOW),
+        &[r#"healthy_backends{pool="links"} 0"#, r#"unchecked_backends{pool="links"} 2"#],
     );
 }
 

@@ -15,6 +15,8 @@ pub struct Pool {
     pub service: String,
     pub kind: Kind,
     pub backends: Count,
+    /// The expected backends that await their first check.
+    pub unchecked: u32,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -43,6 +45,7 @@ impl Services {
         match name {
             "seawall_balancer_pool_backends" => self.pool(labels).backends.expected = value,
             "seawall_balancer_pool_healthy_backends" => self.pool(labels).backends.healthy = value,
+            "seawall_balancer_pool_unchecked_backends" => self.pool(labels).unchecked = value,
             "seawall_operator_app_desired_instances" => self.application(labels).expected = value,
             "seawall_operator_app_healthy_instances" => self.application(labels).healthy = value,
             "seawall_balancer_pool_info" => {

@@ -97,6 +97,15 @@ impl Fixture {
         ));
     }
 
+    fn pool_of_three(&mut self, healthy: u32, unchecked: u32) {
+        self.metrics(&format!(
+            "seawall_balancer_pool_info{{pool=\"p\",service=\"\",kind=\"application\"}} 1\n\
+             seawall_balancer_pool_healthy_backends{{pool=\"p\"}} {healthy}\n\
+             seawall_balancer_pool_unchecked_backends{{pool=\"p\"}} {unchecked}\n\
+             seawall_balancer_pool_backends{{pool=\"p\"}} 3"
+        ));
+    }
+
     fn application(&mut self, healthy: u32, desired: u32) {
         self.metrics(&format!(
             "seawall_operator_app_healthy_instances{{app=\"shop\"}} {healthy}\n\
@@ -233,6 +242,9 @@ const CASES: &[(Fault, &str, Verdict, u8)] = {
         (|f| f.pool("shop", "application", 0, 0), "service-down", Failing, 1),
         (|f| f.pool("shop", "application", 1, 3), "service-degraded", WithoutRedundancy, 0),
         (|f| f.pool("shop", "application", 1, 1), "", Serving, 0),
+        (|f| f.pool_of_three(1, 2), "", Serving, 0),
+        (|f| f.pool_of_three(1, 1), "service-degraded", WithoutRedundancy, 0),
+        (|f| f.pool_of_three(0, 3), "service-down", Failing, 1),
         (|f| f.pool("chat", "unused", 0, 0), "", Serving, 0),
         (|f| f.application(0, 3), "service-down", Failing, 1),
         (|f| f.application(1, 3), "service-instances", WithoutRedundancy, 1),

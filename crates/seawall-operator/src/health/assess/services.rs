@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Findings;
-use crate::health::services::{Count, Kind};
+use crate::health::services::{Count, Kind, Pool};
 use crate::health::{Level, Observation, checks};
 
 pub(super) fn check(seen: &Observation, found: &mut Findings) {
@@ -32,17 +32,18 @@ pub(super) fn check(seen: &Observation, found: &mut Findings) {
             let is_reported =
                 applications.get(name.as_str()).is_some_and(|own| own.healthy <= pool.backends.healthy);
             if !is_reported {
-                check_pool(name, pool.backends, &balancer.host, found);
+                check_pool(name, pool, &balancer.host, found);
             }
         }
     }
 }
 
-fn check_pool(name: &str, Count { healthy, expected }: Count, host: &str, found: &mut Findings) {
+fn check_pool(name: &str, pool: &Pool, host: &str, found: &mut Findings) {
+    let Count { healthy, expected } = pool.backends;
     if healthy == 0 {
         let message = format!("{name} has no healthy backend at the balancer on {host}");
         found.add(checks::SERVICE_DOWN, Level::Failing, name, message);
-    } else if healthy < expected {
+    } else if healthy < expected.saturating_sub(pool.unchecked) {
         let message = format!("{name} has {healthy} of {expected} healthy backends");
         found.add(checks::SERVICE_DEGRADED, level(healthy), name, message);
     }
