@@ -95,7 +95,7 @@ pub fn judge_control(control: &NegativeControl, report: &Report) -> (Verdict, St
 fn missed_targets(report: &Report) -> String {
     let missed = report.measures.iter().filter(|m| m.verdict.is_some_and(|v| v != Verdict::Pass));
     let missed: Vec<String> =
-        missed.map(|m| format!("{} {} {}", label(&m.name), m.worst, label(&m.unit))).collect();
+        missed.map(|m| format!("{} {}", label(&m.name), m.worst.with_unit(label(&m.unit)))).collect();
     if missed.is_empty() { "all targets met".to_owned() } else { missed.join("; ") }
 }
 

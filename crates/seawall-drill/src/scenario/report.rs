@@ -104,7 +104,7 @@ impl Report {
             let unit = label(&m.unit);
             rows.push(vec![
                 label(&m.name).to_owned(),
-                format!("{} {unit}", m.worst),
+                m.worst.with_unit(unit),
                 m.at_most.map_or_else(|| "-".to_owned(), |bound| format!("at most {} {unit}", number(bound))),
                 m.verdict.map_or_else(|| "-".to_owned(), |verdict| verdict.to_string()),
                 repeats.join(", "),
@@ -192,6 +192,12 @@ mod tests {
     use super::*;
     use crate::scenario::tests::options;
     use crate::scenario::{Mechanism, find};
+
+    #[test]
+    fn only_a_number_has_a_unit() {
+        let values = [Value::Measured(4.0), Value::Never, Value::NotMeasured("no load".to_owned())];
+        assert_eq!(values.map(|value| value.with_unit("s")), ["4 s", "never", "?"]);
+    }
 
     #[test]
     fn table_shows_measured_value_target_and_verdict() {

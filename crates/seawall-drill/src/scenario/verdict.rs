@@ -100,6 +100,14 @@ impl Value {
         Value::seconds(durations.try_fold(Duration::ZERO, |longest, duration| Some(longest.max(duration?))))
     }
 
+    /// For a report. Only a number has a unit.
+    pub(super) fn with_unit(&self, unit: &str) -> String {
+        match self {
+            Value::Measured(_) => format!("{self} {unit}"),
+            Value::Never | Value::NotMeasured(_) => self.to_string(),
+        }
+    }
+
     /// Larger is worse.
     fn severity(&self) -> f64 {
         match self {
