@@ -11,8 +11,9 @@ from registry_clients.fixture import HOSTS, HUB, Process
 
 DOMAIN = "soak.test"
 BINARY = "./seawall"
-# With the default sizes the caches would take days to fill, and hide a leak until then.
+# With the default sizes the caches and Raft's log would take many hours to fill, and hide a leak until then.
 SETTINGS = {
+    "registry.cluster.log_max": '"1MiB"',
     "links.cache_entries": 1000,
     "chat.ring_entries": 2048,
     "graph.follower_cache": '"1MiB"',

@@ -36,6 +36,7 @@ KEPT_TABLES = {
     "for ever, as a record of an erasure": ["chat_0.chat_deletions", "feed_0.feed_deletions", "feed_0.feed_reserved_handles"],
 }
 KEPT = {f"{table} rows": f"kept {why}" for why, tables in KEPT_TABLES.items() for table in tables}
+KEPT |= {f"{host} operator's history MiB": "kept for 8 days" for host in HOSTS}
 
 METRICS_PORTS = [8500, 8081, 7010, 7020, 7030, 7040, 7000]
 ROWS = """SELECT schemaname || '.' || relname, (xpath('//count/text()',
@@ -54,20 +55,22 @@ def of_process(name: str, pid: int) -> Sample:
 def of_directory(directory: Path) -> Sample:
     sizes = []
     for parent, _, names in os.walk(directory):
-        for name in names:
+        # The snapshot of the operator's history grows with it.
+        for name in (name for name in names if not name.startswith("series")):
             with contextlib.suppress(FileNotFoundError):
                 sizes.append(Path(parent, name).stat().st_size)
     return {f"{directory} MiB": sum(sizes) / (1 << 20), f"{directory} files": len(sizes)}
 
 
-def series(host: str, token: str) -> int:
+def metrics(host: str, token: str) -> dict[str, str]:
     tls = ssl.create_default_context(cafile="cluster/ca.pem")
-    count = 0
+    series = {}
     for port in METRICS_PORTS:
         request = urllib.request.Request(f"https://{host}:{port}/metrics", headers={"Authorization": f"Bearer {token}"})
         with urllib.request.urlopen(request, context=tls, timeout=fixture.TIMEOUT) as response:
-            count += sum(not line.startswith(b"#") for line in response)
-    return count
+            lines = response.read().decode().splitlines()
+        series |= dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
+    return series
 
 
 def sample(hosts: Cluster) -> Sample:
@@ -79,7 +82,10 @@ def sample(hosts: Cluster) -> Sample:
         values |= of_process(name, process.child.pid)
     for host in HOSTS:
         values |= of_directory(Path(host, "seawall"))
-        values[f"{host} series"] = series(host, hosts.token)
+        series = metrics(host, hosts.token)
+        values[f"{host} series"] = len(series)
+        values[f"{host} operator's history MiB"] = history = int(series["seawall_operator_series_bytes"]) / (1 << 20)
+        values[f"{host} memory MiB"] -= history
 
     primary = cluster.primary()
     values |= {f"{table} rows": int(rows) for table, rows in cluster.sql(primary, ROWS)}
