@@ -24,7 +24,7 @@
 //!
 //! A new backend gets no traffic until its first check passes, unless no backend's health is known: a
 //! balancer that has just started must not reject all requests for the duration of a check. A pool that
-//! requires its probe makes no such exception, and its traffic waits instead ([`Pool::first_check_delay`]).
+//! requires its probe makes no such exception, and its traffic waits instead (`Pool::first_check_delay`).
 
 mod algorithm;
 
