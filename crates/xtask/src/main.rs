@@ -53,8 +53,8 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "verify",
-        usage: "[rustdoc|loom|simulator|fuzz|linters|features|consul|deploy|scenarios|restores|bench|drills|chaos|install]",
-        description: "run the slow checks, or one of them",
+        usage: "[CHECK]",
+        description: "run the slow checks, or one of them; an unknown name lists them",
         run: verify::run,
     },
     Command {
