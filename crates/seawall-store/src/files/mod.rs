@@ -102,7 +102,7 @@ impl Files {
     /// Nothing is created, migrated, registered or deleted: opening a set fails with a
     /// [transient](OpenError::is_transient) error until another process has prepared it. Writes are rejected as
     /// read-only. Reads of any [`Freshness`](crate::Freshness) use the server that the process is connected to, and
-    /// [`Shard::staleness`] says how far behind that may be.
+    /// [`crate::Shard::staleness`] says how far behind that may be.
     #[must_use]
     pub fn read_only(&self) -> Files {
         let Inner { options, servers, databases, metrics, is_read_only, read_only, .. } = &*self.inner;

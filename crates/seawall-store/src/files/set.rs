@@ -74,7 +74,7 @@ impl ShardSet {
         &self.shards[index as usize]
     }
 
-    /// Why the set must be opened again, if it must. See [`Files::outdated`].
+    /// Why the set must be opened again, if it must. See [`crate::Files::outdated`].
     #[must_use]
     pub fn outdated(&self) -> Option<Outdated> {
         self.shards[0].running.core.outdated.get()
