@@ -14,10 +14,11 @@ mod target;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod write_queue;
 
 use std::collections::BTreeMap;
 
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,7 @@ pub(crate) use self::history::History;
 pub use self::labels::{Labels, NAME};
 pub(crate) use self::series::{Point, View};
 use self::target::Target;
+pub(crate) use self::write_queue::WriteQueue;
 
 /// The memory that a series needs at the coarsest resolution, with long labels.
 const BYTES_PER_SERIES: u64 = 4096;
@@ -91,34 +93,13 @@ impl Tsdb {
     /// Adds a scrape of `target`, in the Prometheus text format, and its series `up`. `None` or malformed text is
     /// a failed scrape: `up` is 0, and the target's other series become stale.
     pub fn record(&self, target: &Labels, at: Wall, exposition: Option<&str>) {
-        self.write(target, at, &mut |series, room| {
-            // `up` is exempt from the limit: without it, a dead process would raise no alert.
-            let up = series.index(target.with(NAME, "up"), &mut 1);
-            let parsed = exposition.map(|text| series.parse(target, text, room));
-            if let (Some(Err(error)), false) = (&parsed, series.is_malformed) {
-                tracing::warn!(%target, error, "malformed metrics");
-            }
-            series.is_malformed = matches!(parsed, Some(Err(_)));
-            let succeeded = matches!(parsed, Some(Ok(_)));
-            let mut values = parsed.and_then(Result::ok).unwrap_or_default();
-            values.splice(..0, up.map(|up| (up, f64::from(succeeded))));
-            series.commit(at.0, &values);
-        });
+        self.writer().record(target, at, exposition);
     }
 
     /// Adds computed samples, such as a recording rule's. Series that `source` had before and now lacks become
     /// stale. `source` only names the set; it is not added to the labels.
     pub fn append(&self, source: &Labels, at: Wall, samples: &[Sample]) {
-        self.write(source, at, &mut |series, room| {
-            let indexed = |sample: &Sample| Some((series.index(sample.labels.clone(), room)?, sample.value));
-            let values: Vec<_> = samples.iter().filter_map(indexed).collect();
-            series.commit(at.0, &values);
-        });
-    }
-
-    /// Marks all series of a target that is no longer scraped as stale, `up` included. Its history stays.
-    pub fn remove(&self, target: &Labels, at: Wall) {
-        self.append(target, at, &[]);
+        self.writer().append(source, at, samples);
     }
 
     pub fn usage(&self) -> Usage {
@@ -135,11 +116,53 @@ impl Tsdb {
         (self.config.memory_max / BYTES_PER_SERIES) as usize
     }
 
-    fn write(&self, key: &Labels, at: Wall, write: &mut dyn FnMut(&mut Target, &mut usize)) {
-        let mut store = self.store.write();
-        let series_max = self.series_max();
+    fn writer(&self) -> Writer<'_> {
+        Writer { tsdb: self, store: self.store.write() }
+    }
+}
+
+/// Holds the store's write lock, so that no query runs between several writes.
+pub(crate) struct Writer<'a> {
+    tsdb: &'a Tsdb,
+    store: RwLockWriteGuard<'a, Store>,
+}
+
+impl Writer<'_> {
+    /// See [`Tsdb::record`].
+    pub(crate) fn record(&mut self, target: &Labels, at: Wall, exposition: Option<&str>) {
+        self.write(target, at, &mut |series, room| {
+            // `up` is exempt from the limit: without it, a dead process would raise no alert.
+            let up = series.index(target.with(NAME, "up"), &mut 1);
+            let parsed = exposition.map(|text| series.parse(target, text, room));
+            if let (Some(Err(error)), false) = (&parsed, series.is_malformed) {
+                tracing::warn!(%target, error, "malformed metrics");
+            }
+            series.is_malformed = matches!(parsed, Some(Err(_)));
+            let succeeded = matches!(parsed, Some(Ok(_)));
+            let mut values = parsed.and_then(Result::ok).unwrap_or_default();
+            values.splice(..0, up.map(|up| (up, f64::from(succeeded))));
+            series.commit(at.0, &values);
+        });
+    }
+
+    fn append(&mut self, source: &Labels, at: Wall, samples: &[Sample]) {
+        self.write(source, at, &mut |series, room| {
+            let indexed = |sample: &Sample| Some((series.index(sample.labels.clone(), room)?, sample.value));
+            let values: Vec<_> = samples.iter().filter_map(indexed).collect();
+            series.commit(at.0, &values);
+        });
+    }
+
+    /// Marks all series of a target that is no longer scraped as stale, `up` included. Its history stays.
+    pub(crate) fn remove(&mut self, target: &Labels, at: Wall) {
+        self.append(target, at, &[]);
+    }
+
+    fn write(&mut self, key: &Labels, at: Wall, write: &mut dyn FnMut(&mut Target, &mut usize)) {
+        let Writer { tsdb, store } = self;
+        let series_max = tsdb.series_max();
         if (at.0 - store.compacted).abs() >= COMPACTION_INTERVAL {
-            store.compact(at.0, self.config.memory_max as usize, series_max);
+            store.compact(at.0, tsdb.config.memory_max as usize, series_max);
         }
         let mut room = series_max.saturating_sub(store.len());
         let target = store.targets.entry(key.clone()).or_default();

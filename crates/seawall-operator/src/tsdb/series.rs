@@ -41,11 +41,15 @@ impl Series {
         let bits = value.map_or(STALE, f64::to_bits);
         if self.changes.last().map_or(STALE, |last| last.bits) != bits {
             if self.changes.len() == self.changes.capacity() {
-                // Doubling would leave up to half of the store unused.
-                self.changes.reserve_exact(self.changes.len().clamp(1, 32));
+                self.changes.reserve_exact(self.spare_max());
             }
             self.changes.push(Change { at, bits });
         }
+    }
+
+    /// Room for further changes. Doubling would leave up to half of the store unused.
+    fn spare_max(&self) -> usize {
+        self.changes.len().clamp(1, 32)
     }
 
     /// Keeps, for each scrape of the thinned `timeline`, the last change up to it. A series that ended in between
@@ -56,7 +60,9 @@ impl Series {
         }
         let name = self.labels.name().unwrap_or_default();
         let is_counter = ["total", "_bucket", "_count", "_sum"].iter().any(|end| name.ends_with(end));
-        let (changes, hidden) = (std::mem::take(&mut self.changes), std::mem::take(&mut self.hidden));
+        // The allocation is reused, or each compaction would move the whole store to the heap of its thread.
+        let (changes, hidden) = (self.changes.clone(), std::mem::take(&mut self.hidden));
+        self.changes.clear();
         let (mut changes, mut hidden) = (changes.into_iter().peekable(), hidden.into_iter().peekable());
         let (mut previous, mut kept, mut lost) = (None, None, 0.0);
         for scrape in timeline {
@@ -79,6 +85,11 @@ impl Series {
                 self.hidden.push((scrape.at, lost));
             }
             lost = 0.0;
+        }
+
+        if self.changes.capacity() > self.changes.len() + 2 * self.spare_max() {
+            // After `shrink_to_fit`, the allocator may keep up to twice the size, which `bytes` would not count.
+            self.changes = self.changes.clone();
         }
     }
 

@@ -61,7 +61,7 @@ fn series_go_stale_when_missing_failed_removed_or_not_scraped() {
     let present = |at| query(&tsdb, r#"{instance="a"}"#, at).join(" ").replace(r#"{instance="a"}"#, "");
     assert_eq!([999, 1000, 2000, 3000].map(present), ["a 1 b 1 up 1", "a 1 up 1", "up 0", "b 1 up 1"]);
     assert_eq!([3000 + 5 * MINUTE, 3001 + 5 * MINUTE].map(present), ["b 1 up 1", ""]);
-    tsdb.remove(&target(), Wall(4000));
+    tsdb.writer().remove(&target(), Wall(4000));
     assert_eq!([3999, 4000].map(present), ["b 1 up 1", ""]);
 }
 
