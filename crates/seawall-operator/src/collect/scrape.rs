@@ -10,7 +10,7 @@ use http::Method;
 use parking_lot::Mutex;
 
 use super::{Health, Instance, ticks};
-use crate::tsdb::{Labels, WriteQueue, Writer};
+use crate::tsdb::{Labels, Writer};
 use crate::{Context, metrics, peers};
 
 /// The `job` label of Seawall's own instances.
@@ -41,16 +41,17 @@ impl Rounds {
 
     /// Records each scrape, and ends the series of the targets that are gone.
     pub(super) async fn run(&mut self, context: &Context, scrapes: Vec<Scrape<'_>>) {
+        let Context { host, tsdb, .. } = context;
         let current: BTreeSet<Labels> = scrapes.iter().map(|(labels, _)| labels.clone()).collect();
         let mut recordings = Vec::new();
         for (labels, request) in scrapes {
             let record = async move {
-                let (at, result) = (context.host.clock.wall(), request.await);
+                let (at, result) = (host.clock.wall(), request.await);
                 let (error, target) = (result.as_ref().err().cloned(), labels.clone());
-                let record = move |tsdb: &mut Writer<'_>| {
-                    tsdb.record(&target, at, result.as_deref().ok().map(String::from_utf8_lossy).as_deref())
+                let record = move |writer: &mut Writer<'_>| {
+                    writer.record(&target, at, result.as_deref().ok().map(String::from_utf8_lossy).as_deref())
                 };
-                write(context, record).await;
+                tsdb.write(&host.tasks, record).await;
                 Some((labels, error?))
             };
             recordings.push(record.boxed());
@@ -71,23 +72,18 @@ impl Rounds {
     }
 }
 
-async fn write(context: &Context, operation: impl FnOnce(&mut Writer<'_>) + Send + 'static) {
-    let queue = context.lifecycle.kept_or(|| WriteQueue::new(context.tsdb.clone()));
-    queue.write(&context.host.tasks, operation).await;
-}
-
 async fn end_series(context: &Context, targets: BTreeSet<Labels>) {
     if targets.is_empty() {
         return;
     }
 
     let at = context.host.clock.wall();
-    let remove = move |tsdb: &mut Writer<'_>| {
+    let remove = move |writer: &mut Writer<'_>| {
         for target in &targets {
-            tsdb.remove(target, at);
+            writer.remove(target, at);
         }
     };
-    write(context, remove).await;
+    context.tsdb.write(&context.host.tasks, remove).await;
 }
 
 /// Ends the series of the jobs that a reload has removed. Queries and alerts would see them for five more minutes.

@@ -26,7 +26,7 @@ pub(crate) use self::history::History;
 pub use self::labels::{Labels, NAME};
 pub(crate) use self::series::{Point, View};
 use self::target::Target;
-pub(crate) use self::write_queue::WriteQueue;
+use self::write_queue::WriteQueue;
 
 /// The memory that a series needs at the coarsest resolution, with long labels.
 const BYTES_PER_SERIES: u64 = 4096;
@@ -75,6 +75,7 @@ pub struct Usage {
 pub struct Tsdb {
     config: Config,
     store: RwLock<Store>,
+    queue: WriteQueue,
 }
 
 #[derive(Default)]
@@ -87,7 +88,7 @@ pub(crate) struct Store {
 
 impl Tsdb {
     pub fn new(config: Config) -> Tsdb {
-        Tsdb { config, store: RwLock::default() }
+        Tsdb { config, ..Tsdb::default() }
     }
 
     /// Adds a scrape of `target`, in the Prometheus text format, and its series `up`. `None` or malformed text is

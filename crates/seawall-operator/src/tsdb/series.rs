@@ -88,7 +88,7 @@ impl Series {
         }
 
         if self.changes.capacity() > self.changes.len() + 2 * self.spare_max() {
-            // After `shrink_to_fit`, the allocator may keep up to twice the size, which `bytes` would not count.
+            // A copy, because a shrunk allocation may keep up to twice the size that `bytes` counts.
             self.changes = self.changes.clone();
         }
     }

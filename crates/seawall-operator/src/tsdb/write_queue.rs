@@ -3,50 +3,60 @@
 //! One thread at a time applies all waiting writes. With a thread for each, the blocking pool would grow to the number
 //! of targets, and a pool in steady use keeps its threads and the memory that they have cached.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use seawall_net::tasks::Tasks;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::{Tsdb, Writer};
 
 type Operation = Box<dyn FnOnce(&mut Writer<'_>) + Send>;
 
-pub(crate) struct WriteQueue {
-    tsdb: Arc<Tsdb>,
-    /// Callers wait for their write, so the limit on concurrent scrapes also limits this.
-    pending: Mutex<Vec<Operation>>,
+pub(super) struct WriteQueue {
+    /// Callers wait for their write, so each job's limit on concurrent scrapes also limits this.
+    pending: Mutex<Vec<(Operation, oneshot::Sender<()>)>>,
     thread: Arc<Semaphore>,
 }
 
-impl WriteQueue {
-    pub(crate) fn new(tsdb: Arc<Tsdb>) -> WriteQueue {
-        WriteQueue { tsdb, pending: Mutex::default(), thread: Arc::new(Semaphore::new(1)) }
+impl Default for WriteQueue {
+    fn default() -> WriteQueue {
+        WriteQueue { pending: Mutex::default(), thread: Arc::new(Semaphore::new(1)) }
     }
+}
 
+impl Tsdb {
     /// Returns once `operation` has run. If the caller is cancelled, it runs with the next write at the latest.
     pub(crate) async fn write(
-        self: Arc<Self>,
+        self: &Arc<Self>,
         tasks: &Tasks,
         operation: impl FnOnce(&mut Writer<'_>) + Send + 'static,
     ) {
-        self.pending.lock().push(Box::new(operation));
-        let permit = self.thread.clone().acquire_owned().await;
-        if self.pending.lock().is_empty() {
-            return;
-        }
+        let (sender, done) = oneshot::channel();
+        self.queue.pending.lock().push((Box::new(operation), sender));
+        let permit = tokio::select! {
+            biased;
+            _ = done => return,
+            permit = self.queue.thread.clone().acquire_owned() => permit,
+        };
 
+        let tsdb = self.clone();
         let apply = move || {
-            let mut writer = self.tsdb.writer();
-            let operations = std::mem::take(&mut *self.pending.lock());
-            for operation in operations {
-                operation(&mut writer);
-            }
-            // Released by the caller, when this thread is idle again.
+            tsdb.apply_pending();
             permit
         };
         drop(tasks.blocking(apply).await);
+    }
+
+    fn apply_pending(&self) {
+        let mut writer = self.writer();
+        let pending = std::mem::take(&mut *self.queue.pending.lock());
+        for (operation, done) in pending {
+            // One target's panic must not lose the scrapes of the others.
+            drop(catch_unwind(AssertUnwindSafe(|| operation(&mut writer))));
+            drop(done);
+        }
     }
 }
 
@@ -61,7 +71,7 @@ mod tests {
     use crate::tsdb::Labels;
 
     #[test]
-    fn writes_behind_a_query_share_one_thread_and_survive_cancellation() {
+    fn writes_behind_a_query_share_one_thread_and_survive_cancellation_and_a_panic() {
         let threads = Arc::new(AtomicUsize::new(0));
         let started = threads.clone();
         let mut builder = tokio::runtime::Builder::new_current_thread();
@@ -69,10 +79,13 @@ mod tests {
         let runtime = builder.enable_all().build().unwrap();
         let tasks = Tasks::new(runtime.handle().clone());
         let tsdb = Arc::new(Tsdb::default());
-        let queue = Arc::new(WriteQueue::new(tsdb.clone()));
         let write = |number: usize| {
             let target = Labels::new([("instance", number.to_string().as_str())]);
-            queue.clone().write(&tasks, move |writer| writer.record(&target, Wall(0), None)).boxed()
+            let record = move |writer: &mut Writer<'_>| {
+                assert_ne!(number, 7, "this write panics");
+                writer.record(&target, Wall(0), None);
+            };
+            tsdb.write(&tasks, record).boxed()
         };
 
         let query = tsdb.read();
@@ -83,7 +96,7 @@ mod tests {
         drop(query);
         runtime.block_on(last);
 
-        assert_eq!(tsdb.usage().series, 20);
+        assert_eq!(tsdb.usage().series, 19);
         assert_eq!(threads.load(Ordering::SeqCst), 1);
     }
 }
