@@ -241,6 +241,7 @@ impl<D: Disk> Log<D> {
         loop {
             let removed = self.segments.remove_oldest_before(first);
             if !self.close_on_error(removed)? {
+                self.newest.keep_newest(self.next() - self.first());
                 return Ok(());
             }
         }

@@ -33,6 +33,12 @@ impl TailCache {
         }
     }
 
+    /// Evicts all but the `count` newest records.
+    pub(super) fn keep_newest(&mut self, count: u64) {
+        let excess = (self.records.len() as u64).saturating_sub(count) as usize;
+        self.bytes -= self.records.drain(..excess).map(|record| record.len() + OVERHEAD).sum::<usize>();
+    }
+
     /// Reads from the `back`-th newest record on, if it is cached: at least one record, then as many as the
     /// limits allow.
     pub(super) fn read(&self, back: u64, records_max: usize, bytes_max: usize) -> Option<Vec<Bytes>> {

@@ -84,6 +84,19 @@ fn cut_before_removes_whole_segments() {
 }
 
 #[test]
+fn cut_before_frees_the_removed_records_in_memory() {
+    let mut log = Log::open(MemoryDisk::new(), Options { newest_bytes_max: 1 << 20, ..SMALL }).unwrap();
+    (1..=100).for_each(|number| write(&mut log, [number]));
+    let held = log.read(1, 100, usize::MAX).unwrap();
+
+    log.cut_before(50).unwrap();
+
+    let freed: Vec<bool> = held.iter().map(|record| record.is_unique()).collect();
+    assert_eq!(freed, (1..=100).map(|index| index < log.first()).collect::<Vec<_>>());
+    assert_eq!(read_all(&log), records(log.first()..=100));
+}
+
+#[test]
 fn reset_log_continues_at_new_index() {
     let disk = MemoryDisk::new();
     let mut log = open(&disk);
