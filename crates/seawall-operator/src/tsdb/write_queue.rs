@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use seawall_net::tasks::Tasks;
+use seawall_net::tasks::{Tasks, panic_text};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::{Tsdb, Writer};
@@ -44,6 +44,7 @@ impl Tsdb {
         let tsdb = self.clone();
         let apply = move || {
             tsdb.apply_pending();
+            // Released by the caller, when this thread is idle again, so that the next write reuses it.
             permit
         };
         drop(tasks.blocking(apply).await);
@@ -54,7 +55,9 @@ impl Tsdb {
         let pending = std::mem::take(&mut *self.queue.pending.lock());
         for (operation, done) in pending {
             // One target's panic must not lose the scrapes of the others.
-            drop(catch_unwind(AssertUnwindSafe(|| operation(&mut writer))));
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| operation(&mut writer))) {
+                tracing::error!(panic = panic_text(&*panic), "a write to the metrics history panicked");
+            }
             drop(done);
         }
     }
@@ -98,5 +101,18 @@ mod tests {
 
         assert_eq!(tsdb.usage().series, 19);
         assert_eq!(threads.load(Ordering::SeqCst), 1);
+    }
+
+    #[tokio::test]
+    async fn applied_write_returns_while_the_thread_is_still_busy() {
+        let tasks = Tasks::new(tokio::runtime::Handle::current());
+        let tsdb = Arc::new(Tsdb::default());
+        let _busy = tsdb.queue.thread.try_acquire().unwrap();
+        let mut write = tsdb.write(&tasks, |_| ()).boxed();
+        assert!(write.as_mut().now_or_never().is_none());
+
+        tsdb.apply_pending();
+
+        assert!(write.now_or_never().is_some());
     }
 }
