@@ -17,6 +17,7 @@ use seawall_store::{Position, Topology};
 use serde::{Deserialize, Serialize};
 use tantivy::collector::sort_key::{SortBySimilarityScore, SortByStaticFastValue};
 use tantivy::collector::{Count, TopDocs};
+use tantivy::directory::MmapDirectory;
 use tantivy::indexer::{IndexWriterOptions, LogMergePolicy};
 use tantivy::query::{BooleanQuery, ConstScoreQuery, Occur, RangeQuery, TermQuery, TermSetQuery};
 use tantivy::schema::IndexRecordOption;
@@ -105,6 +106,7 @@ pub(super) struct Writer {
     // Dropped before the lock.
     writer: IndexWriter<BoxedDocument>,
     reader: IndexReader,
+    directory: MmapDirectory,
     fields: Fields,
     histories: Vec<u64>,
     pub(super) slot: Slot,
@@ -120,8 +122,8 @@ pub(super) fn open(
     let io_error = |source| IndexError::Io { dir: index_dir.clone(), source };
     if mode == OpenMode::Reuse && index_dir.exists() {
         match reopen(&index_dir, topology) {
-            Ok((index, progress)) => {
-                let mut writer = Writer::new(&index, topology, slot)?;
+            Ok((index, directory, progress)) => {
+                let mut writer = Writer::new(&index, directory, topology, slot)?;
                 writer.retain(&progress.ranges)?;
                 return Ok((writer, Some(progress)));
             }
@@ -135,14 +137,19 @@ pub(super) fn open(
         Ok(()) | Err(_) => {}
     }
     std::fs::create_dir_all(&index_dir).map_err(io_error)?;
-    let index = tantivy::Index::create_in_dir(&index_dir, Fields::new().1)?;
-    Ok((Writer::new(&index, topology, slot)?, None))
+    let directory = MmapDirectory::open(&index_dir).map_err(TantivyError::from)?;
+    let index = tantivy::Index::create(directory.clone(), Fields::new().1, Default::default())?;
+    Ok((Writer::new(&index, directory, topology, slot)?, None))
 }
 
 /// Opens the existing index, or returns why it is incompatible or damaged.
-fn reopen(index_dir: &Path, topology: &Topology) -> Result<(tantivy::Index, Progress), String> {
+fn reopen(
+    index_dir: &Path,
+    topology: &Topology,
+) -> Result<(tantivy::Index, MmapDirectory, Progress), String> {
     let failed = |error: TantivyError| format!("cannot read the index: {error}");
-    let index = tantivy::Index::open_in_dir(index_dir).map_err(failed)?;
+    let directory = MmapDirectory::open(index_dir).map_err(|error| failed(error.into()))?;
+    let index = tantivy::Index::open(directory.clone()).map_err(failed)?;
     if index.schema() != Fields::new().1 {
         return Err("the index has a different schema".to_owned());
     }
@@ -159,12 +166,17 @@ fn reopen(index_dir: &Path, topology: &Topology) -> Result<(tantivy::Index, Prog
     let damaged = index.validate_checksum().map_err(failed)?;
     match damaged.iter().next() {
         Some(file) => Err(format!("{} index files are damaged, such as {}", damaged.len(), file.display())),
-        None => Ok((index, Progress { positions, ranges, forget_count: payload.forget_count })),
+        None => Ok((index, directory, Progress { positions, ranges, forget_count: payload.forget_count })),
     }
 }
 
 impl Writer {
-    fn new(index: &tantivy::Index, topology: &Topology, slot: Slot) -> Result<Writer, IndexError> {
+    fn new(
+        index: &tantivy::Index,
+        directory: MmapDirectory,
+        topology: &Topology,
+        slot: Slot,
+    ) -> Result<Writer, IndexError> {
         index.tokenizers().register(TOKENIZER, tokenizer::document_analyzer());
         let options = IndexWriterOptions::builder()
             .num_worker_threads(1)
@@ -176,7 +188,8 @@ impl Writer {
         merges.set_del_docs_ratio_before_merge(DELETED_RATIO_MAX);
         writer.set_merge_policy(Box::new(merges));
         let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
-        Ok(Writer { writer, reader, fields: Fields::new().0, histories: topology.histories().to_vec(), slot })
+        let histories = topology.histories().to_vec();
+        Ok(Writer { writer, reader, directory, fields: Fields::new().0, histories, slot })
     }
 
     /// Deletes the committed guilds that are not in `ranges`.
@@ -226,6 +239,8 @@ impl Writer {
         prepared.set_payload(&payload);
         prepared.commit()?;
         self.reader.reload()?;
+        // tantivy remembers the path of every file that it has mapped. Only this call drops those no longer in use.
+        self.directory.get_cache_info();
         Ok(Index { searcher: self.reader.searcher(), ranges, fields: self.fields })
     }
 }
