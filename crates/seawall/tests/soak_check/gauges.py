@@ -32,6 +32,7 @@ KEPT_TABLES = {
     "for up to two days": ["chat_0.chat_homes", "feed_0.feed_notices"],
     "for 45 days": ["chat_0.chat_audit_log"],
     "for ever, to restore a deleted link": ["links_0.links"],
+    "for ever, as the search index of those links": ["links_0.links_segments"],
     "for ever, as tombstones": ["graph_0.graph_objects", "graph_0.graph_lists", "graph_0.graph_purges"],
     "for ever, as a record of an erasure": ["chat_0.chat_deletions", "feed_0.feed_deletions", "feed_0.feed_reserved_handles"],
 }
@@ -41,6 +42,7 @@ KEPT |= {f"{host} operator's history MiB": "kept for 8 days" for host in HOSTS}
 METRICS_PORTS = [8500, 8081, 7010, 7020, 7030, 7040, 7000]
 ROWS = """SELECT schemaname || '.' || relname, (xpath('//count/text()',
     query_to_xml('SELECT count(*) FROM ' || relid::regclass, false, false, '')))[1] FROM pg_stat_user_tables"""
+JOURNAL_BYTES = "SELECT coalesce(sum(length(data)), 0) FROM chat_0.chat_journals"
 
 
 def of_process(name: str, pid: int) -> Sample:
@@ -89,6 +91,9 @@ def sample(hosts: Cluster) -> Sample:
 
     primary = cluster.primary()
     values |= {f"{table} rows": int(rows) for table, rows in cluster.sql(primary, ROWS)}
+    # A row is one commit, and the number of events that share a commit varies with timing.
+    del values["chat_0.chat_journals rows"]
+    values["chat_0.chat_journals MiB"] = int(cluster.sql(primary, JOURNAL_BYTES)[0][0]) / (1 << 20)
     values["database connections"] = int(cluster.sql(primary, "SELECT count(*) FROM pg_stat_activity")[0][0])
     values["Redis keys"] = int(fixture.run("redis-cli", "-h", HUB, "dbsize"))
     return values
