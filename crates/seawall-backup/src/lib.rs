@@ -32,6 +32,7 @@ mod repository;
 pub mod restore;
 pub mod retention;
 pub mod revocations;
+mod runtime;
 pub mod sink;
 pub mod snapshot;
 pub mod time;

@@ -87,9 +87,7 @@ impl Repository {
 
     fn connect(config: &Config, location: &Location, clock: Arc<dyn Clock>) -> Result<Repository, Error> {
         let keys = Keys::load(config).map_err(Error::Refused)?;
-        let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).thread_name("backup-io").enable_all().build();
-        let runtime = runtime.map_err(|error| Error::Refused(format!("cannot start a runtime: {error}")))?;
+        let runtime = crate::runtime::start()?;
         let objects =
             location.open(&config.s3.settings(), clock.clone(), Tasks::new(runtime.handle().clone()))?;
         Ok(Repository { objects, documents: Mutex::default(), keys, config: config.clone(), clock, runtime })

@@ -34,9 +34,7 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(config: &Config, clock: &Arc<dyn Clock>) -> Result<Session, Error> {
         let keys = Keys::load(config).map_err(Error::Refused)?;
-        let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).thread_name("backup-io").enable_all().build();
-        let runtime = runtime.map_err(|error| Error::Refused(format!("cannot start a runtime: {error}")))?;
+        let runtime = crate::runtime::start()?;
         Ok(Session { config: config.clone(), keys, clock: clock.clone(), runtime })
     }
 
