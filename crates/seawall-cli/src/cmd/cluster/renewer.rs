@@ -86,26 +86,62 @@ fn stage(file: &Path, contents: &str) -> io::Result<Replacement> {
 
 /// Signals each Patroni whose configuration is in `dir`, and it reloads PostgreSQL. `systemctl reload` would need root.
 fn reload_patroni(dir: &Path) -> io::Result<()> {
-    for process in fs::read_dir("/proc")?.flatten() {
-        let pid = process.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
-        if let Some(pid) = pid.filter(|_| is_started_patroni(&process.path(), dir)) {
-            match kill_process(pid, Signal::HUP) {
-                Ok(()) | Err(rustix::io::Errno::SRCH) => {}
-                Err(error) => return Err(error.into()),
-            }
+    for pid in patronis(dir)? {
+        match kill_process(pid, Signal::HUP) {
+            Ok(()) | Err(rustix::io::Errno::SRCH) => {}
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(())
 }
 
+/// A child of Patroni looks like it until it runs its own program, which the signal would then end. If that was to
+/// start PostgreSQL, Patroni would wait for it for ever.
+fn patronis(dir: &Path) -> io::Result<Vec<Pid>> {
+    let processes = fs::read_dir("/proc")?.flatten();
+    let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
+    let is_main = |pid: &i32| {
+        parent_if_started_patroni(*pid, dir)
+            .is_some_and(|parent| parent_if_started_patroni(parent, dir).is_none())
+    };
+    Ok(pids.filter(is_main).filter_map(Pid::from_raw).collect())
+}
+
 /// The signal would end a Patroni that has no handler yet. Such a one has not read the certificate either.
-fn is_started_patroni(process: &Path, dir: &Path) -> bool {
-    let read = |name| fs::read_to_string(process.join(name)).unwrap_or_default();
+fn parent_if_started_patroni(pid: i32, dir: &Path) -> Option<i32> {
+    let read = |name| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
     let status = read("status");
     let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
 
     let handles_hangup = u128::from_str_radix(field("SigCgt:"), 16).is_ok_and(|signals| signals & 1 != 0);
-    field("Name:") == "patroni"
+    let is_started_patroni = field("Name:") == "patroni"
         && handles_hangup
-        && read("cmdline").split('\0').any(|argument| Path::new(argument).parent() == Some(dir))
+        && read("cmdline").split('\0').any(|argument| Path::new(argument).parent() == Some(dir));
+    field("PPid:").parse().ok().filter(|_| is_started_patroni)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn a_child_of_patroni_is_not_signalled() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join("patroni");
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+        // The subshell has its parent's name and arguments. Both end with their input.
+        let mut command = Command::new(program);
+        command
+            .args(["-c", "trap : HUP; (trap : HUP; echo; read line); :"])
+            .arg(dir.path().join("config.yml"));
+        let mut patroni = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        patroni.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+
+        assert_eq!(patronis(dir.path()).unwrap(), [Pid::from_child(&patroni)]);
+        assert_eq!(patronis(&dir.path().join("other")).unwrap(), []);
+        patroni.wait().unwrap();
+    }
 }
