@@ -103,6 +103,12 @@ impl Listener {
         self.log.lock().resumed
     }
 
+    /// Number of READY events so far.
+    #[must_use]
+    pub fn identifies(&self) -> u32 {
+        self.log.lock().identified
+    }
+
     /// The id of the message that arrived last; 0 before the first.
     #[must_use]
     pub fn last_id(&self) -> u64 {

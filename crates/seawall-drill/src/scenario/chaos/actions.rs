@@ -123,7 +123,7 @@ fn replace(members: Vec<String>, old: &str, new: String) -> Vec<Step> {
 fn split(site: &Site<'_>) -> Vec<Step> {
     let system = site.choose(&["links", "chat", "graph", "feed"]);
     let ending = site.choose(&[&["--complete"][..], &["--complete"], &["--rollback", "--cancel"]]);
-    reshard(site, &format!("split {system} {CONFIG} --data {DATA}"), ending)
+    reshard(site, &format!("split {system} {CONFIG} --data {DATA}"), ending, system == "chat")
 }
 
 /// The data returns, because Seawall does not back a provider's database up.
@@ -133,15 +133,18 @@ fn move_and_return(site: &Site<'_>) -> Vec<Step> {
     );
     let command =
         format!("move --from sqlite://{DATA} --to '{url}' --password-file /etc/seawall/postgres.password");
-    reshard(site, &command, &["--rollback", "--cancel"])
+    reshard(site, &command, &["--rollback", "--cancel"], false)
 }
 
-fn reshard(site: &Site<'_>, command: &str, ending: &[&str]) -> Vec<Step> {
+fn reshard(site: &Site<'_>, command: &str, ending: &[&str], splits_chat: bool) -> Vec<Step> {
     let with_flag = |flag: &str, with_regions: fn(String) -> Step| {
         let script = format!("{AS_SEAWALL} store {command} {flag}");
         if site.topology.has_regions() { with_regions(script) } else { on(&site.members()[0], script) }
     };
-    let ending = ending.iter().map(|flag| with_flag(flag, Step::EndSplit));
+    let ending = ending.iter().map(|flag| {
+        let step = with_flag(flag, Step::EndSplit);
+        if splits_chat && *flag == "--rollback" { Step::RollBackChat(Box::new(step)) } else { step }
+    });
     [with_flag("", Step::OnPrimary), TRIAL].into_iter().chain(ending).collect()
 }
 

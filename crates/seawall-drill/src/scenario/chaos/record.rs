@@ -31,6 +31,9 @@ pub(super) struct Record {
     pub(super) rounds: Vec<PlayedRound>,
     /// Writes that were acknowledged in these spans may be lost: the RPO of a failover or a restore.
     pub(super) loss_allowed: Vec<Span>,
+    /// While a split of chat was rolled back, which ends its sessions.
+    #[serde(default)]
+    pub(super) chat_rollbacks: Vec<Span>,
     pub(super) history: History,
     pub(super) samples: Samples,
     #[serde(default)]

@@ -122,6 +122,7 @@ async fn play(
     };
     record.samples = player.observer.samples();
     record.loss_allowed = [site.loss_allowed(), site.restores()].concat();
+    record.chat_rollbacks = site.chat_rollbacks();
     record.notes = player.notes.take();
     drop(player);
     workload.stop().await?;

@@ -9,7 +9,7 @@ use crate::scenario::chaos::observe::{Group, Leadership};
 use crate::scenario::chaos::record::{Outcome, PlayedEvent, RECOVERY_MAX, Record, Span};
 use crate::scenario::chaos::schedule::{Action, Database, Fault, Kind, Regions, Topology};
 use crate::scenario::chaos::site::{DATABASE, REDIS, STORAGE, WITNESS};
-use crate::scenario::chaos::workload::{Operation, Request, System};
+use crate::scenario::chaos::workload::{Operation, Request, SESSION_REPLACED, System};
 
 /// Until balancers avoid a lost host and the others have its ranges.
 const HOST_FAILOVER: Duration = Duration::from_secs(10);
@@ -90,6 +90,10 @@ impl<'a> Situation<'a> {
             (uses_database && self.has_database_lost_quorum(), "the database has no quorum"),
             (uses_database && self.is_database_failing_over(), "the database is failing over"),
             (uses_database && self.is_switching_over(), "the primary is being moved"),
+            (
+                error.starts_with(SESSION_REPLACED) && self.is_chat_rolled_back(),
+                "the rollback of a split has ended its session",
+            ),
         ];
         rules.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
@@ -213,6 +217,12 @@ impl<'a> Situation<'a> {
         let mut ends = self.primaries().map(|primary| primary.last.start);
         self.has_begun(&[Action::Failover, Action::Failback])
             || (is_planned && ends.any(|start| self.span.overlaps(Span { start, end: start + SWITCHOVER })))
+    }
+
+    fn is_chat_rolled_back(&self) -> bool {
+        let mut rollbacks = self.record.chat_rollbacks.iter();
+        rollbacks
+            .any(|rollback| self.span.overlaps(Span { end: rollback.end + SESSION_FAILOVER, ..*rollback }))
     }
 
     fn primaries(&self) -> impl DoubleEndedIterator<Item = &Leadership> {

@@ -7,6 +7,7 @@ use crate::scenario::Value;
 use crate::scenario::chaos::observe::Status;
 use crate::scenario::chaos::record::{Outcome, PlayedEvent, PlayedRound, Run, Span};
 use crate::scenario::chaos::schedule::{Schedule, Selector};
+use crate::scenario::chaos::workload::SESSION_REPLACED;
 
 const KILL: &str = "{ fault = { kill = 'seawall' }, on = { host = 1 }, for = '90s' }";
 
@@ -212,4 +213,23 @@ fn a_fault_explains_only_what_it_touches_and_only_for_the_promised_time() {
         let explained = (1..=80).filter(|second| explain(&record, &read(system, via, *second)).is_some());
         assert_eq!(explained.count(), explained_seconds, "{topology}, {events}: {system:?} through {via}");
     }
+}
+
+#[test]
+fn only_the_rollback_of_a_chat_split_may_cost_a_session_its_messages() {
+    let mut record = run("three-hosts", "{ action = 'split' }").record;
+    let explained = |record: &Record, error: &str| {
+        Vec::from_iter((1..=80).filter(|second| {
+            let error = Some(format!("{error} []"));
+            let delivery =
+                Request { operation: Operation::Deliver, error, ..read(System::Chat, "node3", *second) };
+            explain(record, &delivery).is_some()
+        }))
+    };
+    assert_eq!(explained(&record, SESSION_REPLACED), [0; 0]);
+
+    record.chat_rollbacks.push(span(20, 30));
+    assert_eq!(explained(&record, SESSION_REPLACED), Vec::from_iter(20..=45));
+    assert_eq!(explained(&record, "not delivered"), [0; 0]);
+    assert_eq!(explained(&record, "no session"), [0; 0]);
 }

@@ -30,6 +30,8 @@ pub(in crate::scenario::chaos) enum Step {
     OnPrimary(String),
     /// Like `OnPrimary`, for the steps after a split's cutover, which a failover between regions may have lost.
     EndSplit(String),
+    /// Records when this step runs.
+    RollBackChat(Box<Step>),
     /// Gives the clients these members and the current CA.
     Publish(Vec<String>),
     Provision(String),
@@ -50,6 +52,9 @@ pub(in crate::scenario::chaos) enum Step {
 impl Step {
     /// Whether the action must start again from its first step after this one has failed with `error`.
     fn must_start_over(&self, error: &DrillError) -> bool {
+        if let Step::RollBackChat(step) = self {
+            return step.must_start_over(error);
+        }
         let DrillError::Rig(RigError::Failed { stderr, .. }) = error else { return false };
         matches!(self, Step::EndSplit(_)) && LOST_STEP_REFUSALS.iter().any(|refusal| stderr.contains(refusal))
     }
@@ -68,6 +73,7 @@ pub(super) struct Progress {
     binary: PathBuf,
     backup_began: Mono,
     restores: Vec<Span>,
+    chat_rollbacks: Vec<Span>,
     rng: Rng,
 }
 
@@ -78,6 +84,7 @@ impl Progress {
             binary: ctx.options.binary.clone(),
             backup_began: Mono::default(),
             restores: Vec::new(),
+            chat_rollbacks: Vec::new(),
             rng: Rng::new(ctx.seed),
         }
     }
@@ -112,6 +119,15 @@ impl Site<'_> {
             Step::On(hosts, script) => on_each(hosts, |name| self.ssh(name, script)).await?,
             Step::OnPrimary(script) | Step::EndSplit(script) => {
                 on_each(&self.resolve(Selector::Primary).await?, |name| self.ssh(name, script)).await?
+            }
+            Step::RollBackChat(step) => {
+                let start = self.ctx.clock.now();
+                let outcome = Box::pin(self.take(step)).await;
+                // After any other failure, it may have switched.
+                if !outcome.as_ref().is_err_and(|error| step.must_start_over(error)) {
+                    self.progress.borrow_mut().chat_rollbacks.push(Span { start, end: self.ctx.clock.now() });
+                }
+                outcome?;
             }
             Step::Publish(members) => self.publish(members)?,
             Step::Provision(name) => self.provision(name).await?,
@@ -165,6 +181,10 @@ impl Site<'_> {
         self.progress.borrow().restores.clone()
     }
 
+    pub(in crate::scenario::chaos) fn chat_rollbacks(&self) -> Vec<Span> {
+        self.progress.borrow().chat_rollbacks.clone()
+    }
+
     /// The next host that has never been a member.
     pub(in crate::scenario::chaos) fn spare(&self) -> Result<String, DrillError> {
         let mut names = self.network.hosts().iter().map(|host| host.name().to_owned());
@@ -207,6 +227,7 @@ mod tests {
     #[test]
     fn split_starts_over_only_with_regions_and_after_a_lost_step() {
         let with_regions = Step::EndSplit(String::new());
+        let of_chat = Step::RollBackChat(Box::new(Step::EndSplit(String::new())));
         let without_regions = Step::On(Vec::new(), String::new());
         for refusal in [
             "nothing to roll back: there was no cutover, or it was completed",
@@ -214,6 +235,7 @@ mod tests {
             "chat has already switched; undo that with --rollback, or make it final with --complete",
         ] {
             assert!(with_regions.must_start_over(&failure(refusal)), "{refusal}");
+            assert!(of_chat.must_start_over(&failure(refusal)), "{refusal}");
             assert!(!without_regions.must_start_over(&failure(refusal)), "{refusal}");
         }
 

@@ -12,7 +12,9 @@ use tokio::task::JoinError;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use super::caller::{Caller, TIMEOUT};
-use super::history::{Delivery, Operation, Outcome, RegistryCall, Request, Session, State, System};
+use super::history::{
+    Delivery, Operation, Outcome, RegistryCall, Request, SESSION_REPLACED, Session, State, System,
+};
 use super::pool::Write;
 use super::probes::{self, Probe};
 use super::roles::{Role, Work};
@@ -201,6 +203,7 @@ impl Client {
         // A session need not get a message that is older than itself.
         let mut result = wait_until(|| listener.live_since().is_some(), limit, "no session").await;
         if result.is_ok() {
+            let identifies = listener.identifies();
             let number = self.shared.pool(System::Chat).next_number();
             let create = self.shared.items.create(&mut self.caller, number).await;
             let id = create.id.parse();
@@ -208,6 +211,9 @@ impl Client {
             let Ok(id) = id else { return };
             delivery = self.caller.begin(Operation::Deliver);
             result = wait_until(|| listener.has_received(id), limit, "not delivered").await;
+            if listener.identifies() == identifies + 1 {
+                result = result.map_err(|_| Failure::WrongResponse(SESSION_REPLACED));
+            }
         } else {
             // The host may be rebooting, and would then reset the idle connection long after its repair.
             self.caller.client.disconnect();

@@ -12,6 +12,9 @@ use super::transactions::log::Log;
 use crate::check::linearizable::{self, key};
 use crate::scenario::chaos::record::{Span, seconds};
 
+/// Begins the error of a delivery whose client had to identify again.
+pub(in crate::scenario::chaos) const SESSION_REPLACED: &str = "not delivered, and the session was replaced";
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum System {

@@ -35,7 +35,7 @@ use self::caller::{Caller, retry, succeeded};
 pub(super) use self::checks::check;
 use self::credentials::{Credential, Purpose};
 use self::history::Stored;
-pub(super) use self::history::{History, Operation, Request, System};
+pub(super) use self::history::{History, Operation, Request, SESSION_REPLACED, System};
 use self::items::Items;
 use self::pool::Pool;
 pub(super) use self::probes::Probe;
