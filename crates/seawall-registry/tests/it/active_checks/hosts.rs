@@ -80,9 +80,11 @@ fn start_servers(hosts: &[Host]) -> (TestCluster, Vec<Server<'_>>) {
     fixture.ports = hosts.iter().map(|host| SocketAddr::from((host.ip(), 8300))).collect();
     let servers: Vec<_> =
         hosts.iter().enumerate().map(|(node, host)| Server::start(host, &fixture, node)).collect();
-    eventually_blocking("the servers are in the catalog", || {
-        servers.iter().all(|server| server.call("GET", "/v1/catalog/service/consul", "")[2].is_object())
-    });
+    for path in ["/v1/status/peers", "/v1/catalog/service/consul"] {
+        eventually_blocking(&format!("{path} lists the servers"), || {
+            servers.iter().all(|server| !server.call("GET", path, "")[2].is_null())
+        });
+    }
     (fixture, servers)
 }
 

@@ -68,6 +68,10 @@ fn requests_pass_a_silent_server_and_fail_for_a_silent_datacenter() {
     };
     let write = |value| expect("apps", &["-X", "PUT", "-d", value], "kv/apps/a?dc=dc2", "true");
     expect("federation", &[], "federation/datacenters", r#""consul":{"Passing":3"#);
+    // A server is in the catalog before it has a vote, and two voters tolerate no failure.
+    for host in [a, b, c] {
+        expect("federation", &[], "status/peers?dc=dc2", &format!("{}:8300", host.ip()));
+    }
     write("first");
     expect("apps", &["-X", "PUT"], "kv/other?dc=dc2", "Permission denied");
 
