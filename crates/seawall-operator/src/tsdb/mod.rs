@@ -1,9 +1,10 @@
 //! The operator's time series, in memory.
 //!
 //! Most of a process's series rarely change, so a target has one list of scrape times, and a series stores only
-//! its changes: a constant costs 16 bytes for the whole retention. Old scrapes are thinned out (`timeline`),
+//! its changes: a constant is stored once for the whole retention. Old scrapes are thinned out (`timeline`),
 //! in a way that keeps the increase of counters exact (`series`). `history` carries the store over a restart.
 
+mod blocks;
 mod encoding;
 mod exposition;
 mod history;

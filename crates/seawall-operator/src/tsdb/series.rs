@@ -1,6 +1,7 @@
 //! One series' values. Only changes are stored: its samples are its target's scrapes, each with the value that
 //! was current then.
 
+use super::blocks::Blocks;
 use super::encoding::{Decoder, Encoder};
 use super::labels::Labels;
 use super::timeline::Scrape;
@@ -24,7 +25,7 @@ impl Change {
 
 pub(super) struct Series {
     pub labels: Labels,
-    changes: Vec<Change>,
+    changes: Blocks<Change>,
     /// The increase of a counter that its samples no longer show, because thinning removed a reset.
     hidden: Vec<(i64, f64)>,
     /// The last scrape that included the series.
@@ -33,23 +34,15 @@ pub(super) struct Series {
 
 impl Series {
     pub(super) fn new(labels: Labels) -> Series {
-        Series { labels, changes: Vec::with_capacity(1), hidden: Vec::new(), seen: i64::MIN }
+        Series { labels, changes: Blocks::new(), hidden: Vec::new(), seen: i64::MIN }
     }
 
     /// `None` marks the series as stale.
     pub(super) fn push(&mut self, at: i64, value: Option<f64>) {
         let bits = value.map_or(STALE, f64::to_bits);
         if self.changes.last().map_or(STALE, |last| last.bits) != bits {
-            if self.changes.len() == self.changes.capacity() {
-                self.changes.reserve_exact(self.spare_max());
-            }
             self.changes.push(Change { at, bits });
         }
-    }
-
-    /// Room for further changes. Doubling would leave up to half of the store unused.
-    fn spare_max(&self) -> usize {
-        self.changes.len().clamp(1, 32)
     }
 
     /// Keeps, for each scrape of the thinned `timeline`, the last change up to it. A series that ended in between
@@ -60,9 +53,8 @@ impl Series {
         }
         let name = self.labels.name().unwrap_or_default();
         let is_counter = ["total", "_bucket", "_count", "_sum"].iter().any(|end| name.ends_with(end));
-        // The allocation is reused, or each compaction would move the whole store to the heap of its thread.
-        let (changes, hidden) = (self.changes.clone(), std::mem::take(&mut self.hidden));
-        self.changes.clear();
+        // The blocks are reused, or each compaction would move the whole store to the heap of its thread.
+        let (changes, hidden) = (self.changes.take_all(), std::mem::take(&mut self.hidden));
         let (mut changes, mut hidden) = (changes.into_iter().peekable(), hidden.into_iter().peekable());
         let (mut previous, mut kept, mut lost) = (None, None, 0.0);
         for scrape in timeline {
@@ -86,11 +78,7 @@ impl Series {
             }
             lost = 0.0;
         }
-
-        if self.changes.capacity() > self.changes.len() + 2 * self.spare_max() {
-            // A copy, because a shrunk allocation may keep up to twice the size that `bytes` counts.
-            self.changes = self.changes.clone();
-        }
+        self.changes.shrink();
     }
 
     pub(super) fn move_back(&mut self, millis: i64) {
@@ -109,7 +97,7 @@ impl Series {
     pub(super) fn decode(decoder: &mut Decoder<'_>) -> Option<Series> {
         Some(Series {
             labels: decoder.labels()?,
-            changes: decoder.points(|at, value| Change { at, bits: value.to_bits() })?,
+            changes: decoder.points(|at, value| Change { at, bits: value.to_bits() })?.into(),
             hidden: decoder.points(|at, amount| (at, amount))?,
             seen: decoder.time()?,
         })
@@ -121,7 +109,8 @@ impl Series {
         size_of::<Series>()
             + INDEXES
             + self.labels.bytes()
-            + 16 * (self.changes.capacity() + self.hidden.capacity())
+            + self.changes.bytes()
+            + 16 * self.hidden.capacity()
     }
 }
 
@@ -158,7 +147,7 @@ impl<'a> View<'a> {
             return None;
         }
         let changes = &self.series.changes;
-        changes[..changes.partition_point(|change| change.at <= scrape.at)].last()?.value()
+        changes[changes.partition_point(|change| change.at <= scrape.at).checked_sub(1)?].value()
     }
 
     fn is_thinned_before(&self, index: usize) -> bool {
