@@ -84,6 +84,11 @@ impl Compressor {
         }
     }
 
+    /// Drops the bodies that nothing else holds, since they cannot be sent again.
+    pub(super) fn sweep(&self) {
+        self.cache.retain(|_, entry| !entry.original.is_unique());
+    }
+
     async fn encode(&self, tasks: &Tasks, original: Bytes) -> Result<Compressed, Panicked> {
         let is_small = original.len() <= INLINE_BYTES_MAX;
         let work = move || Compressed { gzip: gzip::compress(&original).into(), original };
@@ -144,5 +149,17 @@ mod tests {
 
         assert!(first.body.len() < body.len());
         assert_eq!([id_of(&second.body), id_of(&third.body)], [id_of(&first.body); 2]);
+    }
+
+    #[tokio::test]
+    async fn sweep_keeps_a_body_only_while_something_else_holds_it() {
+        let compressor = Compressor::default();
+        let body = Bytes::from(vec![b'1'; BODY_BYTES_MIN]);
+        compressor.compress(&Tasks::new(tokio::runtime::Handle::current()), &mut json(body.clone())).await;
+        compressor.sweep();
+        assert!(compressor.reuse(&mut json(body)));
+
+        compressor.sweep();
+        assert!(compressor.cache.is_empty());
     }
 }

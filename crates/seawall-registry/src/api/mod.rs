@@ -5,6 +5,7 @@
 //! Reads that need no waiting take the fast path (`Exchange`); everything else goes through the router.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use http::Method;
@@ -62,6 +63,8 @@ use crate::service::Registry;
 
 /// Concurrent snapshot downloads and restores. Each is held in memory and may be 1 GiB.
 const BACKUPS_MAX: usize = 1;
+/// Longer than the default wait of a blocking query, so that a watched response stays cached.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// Handles the requests that this process's own registry does not: an agent's for the servers, and a server's for
 /// another datacenter.
@@ -111,7 +114,7 @@ impl Api {
         options: ParseOptions,
         delegate: Option<Arc<dyn Delegate>>,
     ) -> Arc<Api> {
-        Arc::new(Api {
+        let api = Arc::new(Api {
             eureka: registry.is_server.then(|| Eureka::of_server(&registry)),
             registry,
             options,
@@ -120,6 +123,21 @@ impl Api {
             compressor: compression::Compressor::default(),
             backups: Limit::new(BACKUPS_MAX),
             deliveries: deliveries::Deliveries::default(),
-        })
+        });
+        api.start_sweeping();
+        api
+    }
+
+    fn start_sweeping(self: &Arc<Api>) {
+        let (api, tasks) = (Arc::downgrade(self), self.registry.tasks.clone());
+        self.registry.tasks.critical("registry cache sweep", async move {
+            while tasks.sleep(SWEEP_INTERVAL).await
+                && let Some(api) = api.upgrade()
+            {
+                api.responses.sweep();
+                // Second, to drop the bodies of those responses too.
+                api.compressor.sweep();
+            }
+        });
     }
 }

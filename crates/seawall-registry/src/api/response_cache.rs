@@ -8,9 +8,11 @@
 //! Tokens with the same rights share their filtered response in the same way. A token whose rights change looks up
 //! another one, so that needs no invalidation either.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -38,7 +40,13 @@ const VIEW_BYTES: usize = 256;
 
 /// A query and its `pretty` flag.
 type CacheKey = (ReadQuery, bool);
-type Slot = Arc<Mutex<Responses>>;
+
+#[derive(Default)]
+struct Slot {
+    responses: Mutex<Responses>,
+    /// Whether the query has been sent since the last sweep.
+    is_used: AtomicBool,
+}
 
 #[derive(Clone)]
 pub(super) struct Response {
@@ -67,15 +75,15 @@ struct Responses {
 
 /// Each slot is stored with the size of its responses.
 pub struct ResponseCache {
-    slots: Cache<CacheKey, (Slot, usize), ByBytes>,
+    slots: Cache<CacheKey, (Arc<Slot>, usize), ByBytes>,
     hasher: DefaultHashBuilder,
 }
 
 #[derive(Clone)]
 struct ByBytes;
 
-impl Weighter<CacheKey, (Slot, usize)> for ByBytes {
-    fn weight(&self, _: &CacheKey, (_, bytes): &(Slot, usize)) -> u64 {
+impl Weighter<CacheKey, (Arc<Slot>, usize)> for ByBytes {
+    fn weight(&self, _: &CacheKey, (_, bytes): &(Arc<Slot>, usize)) -> u64 {
         ENTRY_BYTES + *bytes as u64
     }
 }
@@ -111,9 +119,8 @@ impl ResponseCache {
         }
 
         let key = (read.clone(), pretty);
-        let Ok((slot, weight)) =
-            self.slots.get_or_insert_with(&key, || Ok::<_, std::convert::Infallible>(Default::default()));
-        let mut responses = slot.lock();
+        let (slot, weight) = self.slot(&key);
+        let mut responses = slot.responses.lock();
         let (index, _) = registry.index_of(&read.topic());
         if responses.index != index {
             *responses = Responses { index, ..Responses::default() };
@@ -127,6 +134,27 @@ impl ResponseCache {
             self.slots.insert(key, (slot.clone(), responses.bytes()));
         }
         response
+    }
+
+    /// Drops the responses to the queries that have not been sent since the last sweep. Otherwise those about removed
+    /// services and keys would stay until the cache is full.
+    pub(super) fn sweep(&self) {
+        // They are freed after the cache's lock is released.
+        let unused = RefCell::new(Vec::new());
+        self.slots.retain(|_, (slot, _)| {
+            let is_used = slot.is_used.swap(false, Ordering::Relaxed);
+            if !is_used {
+                unused.borrow_mut().push(slot.clone());
+            }
+            is_used
+        });
+    }
+
+    fn slot(&self, key: &CacheKey) -> (Arc<Slot>, usize) {
+        let Ok((slot, weight)) =
+            self.slots.get_or_insert_with(key, || Ok::<_, std::convert::Infallible>(Default::default()));
+        slot.is_used.store(true, Ordering::Relaxed);
+        (slot, weight)
     }
 }
 
@@ -197,4 +225,25 @@ fn encode_to_keep(registry: &Registry, result: &ReadResult, pretty: bool) -> Enc
     // Drops the encoder's spare capacity.
     encoded.body = Bytes::copy_from_slice(&encoded.body);
     encoded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sweep_frees_only_what_was_not_used_since_the_last_one() {
+        let cache = ResponseCache::default();
+        let slot = |key: &str| Arc::downgrade(&cache.slot(&(ReadQuery::Key(key.into()), false)).0);
+        let slots = [slot("once"), slot("again")];
+        let kept_by_sweep = || {
+            cache.sweep();
+            slots.each_ref().map(|slot| slot.strong_count() > 0)
+        };
+
+        assert_eq!(kept_by_sweep(), [true, true]);
+        assert!(slot("again").ptr_eq(&slots[1]));
+        assert_eq!(kept_by_sweep(), [false, true]);
+        assert_eq!(kept_by_sweep(), [false, false]);
+    }
 }
