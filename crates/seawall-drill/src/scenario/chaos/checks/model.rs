@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use seawall_policy::Mono;
+
 use super::damage::{Damage, Mode, without_successor};
 use super::entry_host;
 use crate::scenario::chaos::observe::{Group, Leadership};
@@ -23,6 +25,8 @@ const PRIMARY_FAILOVER: Duration = Duration::from_secs(30);
 const REGION_FAILOVER: Duration = Duration::from_secs(45);
 /// A switchover holds requests, which can outlast the clients' timeout.
 const SWITCHOVER: Duration = Duration::from_secs(10);
+/// A standby waits this long for a WAL archive that does not respond, and cannot be promoted meanwhile.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The actions in which `cluster apply` restarts every host in turn.
 const ROLLING: [Action; 4] = [Action::Upgrade, Action::Add, Action::Remove, Action::Replace];
@@ -216,7 +220,14 @@ impl<'a> Situation<'a> {
         let is_planned = self.has_begun(&[Action::Switchover]) || self.has_begun(&ROLLING);
         let mut ends = self.primaries().map(|primary| primary.last.start);
         self.has_begun(&[Action::Failover, Action::Failback])
-            || (is_planned && ends.any(|start| self.span.overlaps(Span { start, end: start + SWITCHOVER })))
+            || (is_planned && ends.any(|start| self.span.overlaps(self.switchover_from(start))))
+    }
+
+    fn switchover_from(&self, start: Mono) -> Span {
+        let usual = Span { start, end: start + SWITCHOVER };
+        let waits_for_archive =
+            self.damage.iter().any(|damage| damage.host == STORAGE && damage.cause.span.overlaps(usual));
+        if waits_for_archive { Span { start, end: usual.end + ARCHIVE_TIMEOUT } } else { usual }
     }
 
     fn is_chat_rolled_back(&self) -> bool {

@@ -233,3 +233,18 @@ fn only_the_rollback_of_a_chat_split_may_cost_a_session_its_messages() {
     assert_eq!(explained(&record, "not delivered"), [0; 0]);
     assert_eq!(explained(&record, "no session"), [0; 0]);
 }
+
+#[test]
+fn switchover_may_take_longer_only_if_it_meets_a_damaged_archive() {
+    let explained = |fault: &str| {
+        let mut record = run("three-hosts", &format!("{{ action = 'switchover' }}, {{ {fault} }}")).record;
+        record.samples.leaderships =
+            vec![leader(Group::Database, "node1", 0, 20), leader(Group::Database, "node2", 23, 200)];
+        let is_explained = |second: &u64| explain(&record, &read(System::Links, "node3", *second)).is_some();
+        Vec::from_iter((1..=80).filter(is_explained))
+    };
+    assert_eq!(explained("fault = 'silence', on = 's3', at = '21s', for = '9s'"), Vec::from_iter(20..=35));
+    for other in ["on = 's3', at = '1s'", "on = 's3', at = '31s'", "on = 'redis', at = '21s'"] {
+        assert_eq!(explained(&format!("fault = 'silence', {other}, for = '9s'")), Vec::from_iter(20..=30));
+    }
+}
