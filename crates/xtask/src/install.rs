@@ -56,7 +56,9 @@ pub(crate) fn verify() -> Result<(), Failure> {
     check_up(&cargo_root.join("bin/seawall"), &scratch)?;
 
     // Builds every crate from its archive alone, which finds a file that the archive lacks.
-    run::checked(&mut run::cargo(["package", "--workspace", "--locked", "--allow-dirty"]))?;
+    let mut package = run::cargo(["package", "--workspace", "--locked", "--allow-dirty"]);
+    // An archive lacks the workspace's profiles.
+    run::checked(package.env("CARGO_PROFILE_DEV_DEBUG", "false"))?;
 
     // Reported last, so that a user without root still gets the other checks.
     packages.image.map(drop).map_err(|reason| {
