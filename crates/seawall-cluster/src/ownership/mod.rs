@@ -162,7 +162,8 @@ impl Ownership {
         self.0.view.borrow()
     }
 
-    /// Notifies of changes to the view and to [`Ownership::problem`].
+    /// Notifies of changes to the view and to [`Ownership::problem`]. The problem is sampled, so a brief one can begin
+    /// and end without a notification: a subscriber that keeps it must also read it periodically.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<View> {
         self.0.view.subscribe()

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
 use seawall_cluster::ownership::{Hooks, RANGES, Range, Settings, Term};
 use seawall_net::host::{Fault, Host, chain};
+use seawall_net::tick;
 use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
 use seawall_store::limits::POLL_VALID_FOR;
@@ -16,6 +18,9 @@ use super::upgrade::TRANSACTIONS;
 use crate::call::GraphError;
 use crate::limits::INTENT_AGE;
 use crate::storage::OWNERSHIP;
+
+/// How often the ownership is read without a notification. A brief problem, as after a pause, can end without one.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Leader {
     /// Takes a share of the ranges or, if `is_follower_only`, only watches who owns them.
@@ -37,7 +42,11 @@ impl Leader {
         let (leader, mut views) = (self.clone(), self.ownership.subscribe());
         leader.publish_view();
         host.tasks.critical("graph-role", async move {
-            while views.changed().await.is_ok() {
+            loop {
+                tokio::select! {
+                    Ok(()) = views.changed() => {}
+                    () = tick::next(RECHECK_INTERVAL) => {}
+                }
                 leader.publish_view();
             }
         });
@@ -126,5 +135,34 @@ impl Hooks for Leader {
 
     fn ended(&self, terms: &[Arc<Term>], _: bool) {
         self.ranges.fetch_sub(terms.len(), Ordering::AcqRel);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_store::{Failpoints, Files, Options};
+    use seawall_testkit::wait::eventually;
+
+    use crate::config::Config;
+    use crate::metrics::Metrics;
+
+    #[tokio::test]
+    async fn problem_that_ends_without_a_notification_does_not_keep_the_graph_unready() {
+        let (dir, host) = (tempfile::tempdir().unwrap(), seawall_testkit::host("graph"));
+        let files = Files::new(Options {
+            data: dir.path().to_owned(),
+            clock: host.clock.clone(),
+            seed: 1,
+            plants: Failpoints::default(),
+        });
+        let (config, metrics) = (Config::default(), Metrics::new(&host.metrics));
+        let (_leader, degradation) =
+            crate::open_leader(&config, &host, files, "nowhere".to_owned(), &metrics).await.unwrap();
+
+        // The start's last changes of the view can hide the fault in the first round.
+        for _ in 0..3 {
+            degradation.set_ownership_problem(Some("cannot renew the lease in the store"));
+            eventually("the graph is ready", async || degradation.state().borrow().is_ready()).await;
+        }
     }
 }
