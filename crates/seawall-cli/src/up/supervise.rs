@@ -48,6 +48,9 @@ const RELOAD_GRACE: Duration = Duration::from_secs(2);
 /// Retries of a first start that failed on the database. With the back-off they span over a minute.
 const START_RETRIES_MAX: u64 = 6;
 
+/// The same limit on SQLite. A full disk stays full, so these only outlast a pause of the machine or its disk.
+const LOCAL_START_RETRIES_MAX: u64 = 3;
+
 /// Resources shared by all systems in the process.
 pub(super) struct Shared {
     pub(super) systems: Vec<System>,
@@ -303,14 +306,14 @@ impl Supervisor {
         }
     }
 
-    /// A database server is slow when several hosts start at once, and giving up would also stop this process's
-    /// registry and balancer. A local file that fails once will fail again.
+    /// A database server is slow when several hosts start at once, as is a disk while its machine boots. Giving up would
+    /// also stop this process's registry and balancer.
     fn may_retry_start(&self, fault: &Fault, retries: u64) -> bool {
         // A system opens its shards again if their history has changed since the wait for the store.
         let open_error = std::error::Error::source(fault).and_then(|source| source.downcast_ref());
+        let is_local = self.live_config.borrow().store.url.is_empty();
         (fault.is_transient() || open_error.is_some_and(seawall_store::OpenError::is_transient))
-            && !self.live_config.borrow().store.url.is_empty()
-            && retries < START_RETRIES_MAX
+            && retries < if is_local { LOCAL_START_RETRIES_MAX } else { START_RETRIES_MAX }
     }
 
     fn runtime(&self) -> io::Result<Runtime> {

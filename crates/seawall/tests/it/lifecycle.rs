@@ -5,7 +5,10 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use seawall_testkit::needs;
+
 use crate::harness::{HANG, Site, binary, eventually, http_get, json_of, request};
+use crate::reopened_store::execute;
 
 #[test]
 fn up_starts_everything_and_sigterm_stops_it_cleanly() {
@@ -67,6 +70,23 @@ fn start_up_failure_stops_all_systems_with_reason() {
         let lines: Vec<&str> = log.lines().filter(|l| l.starts_with("seawall: ")).collect();
         assert!(lines.len() == 1 && lines[0].contains(key), "{log}");
     }
+}
+
+#[test]
+fn start_is_retried_three_times_after_a_query_fails_on_sqlite() {
+    needs!(PYTHON);
+    let site = Site::temporary();
+    drop(site.start(&["links"]));
+    execute(&site, "links-0", "ALTER TABLE links_secret RENAME TO hidden");
+
+    let mut up = site.up(&["links"]);
+    assert_eq!(up.wait_exit(), Some(1), "{}", up.log());
+    assert_eq!(up.log().matches("retrying the start").count(), 3, "{}", up.log());
+
+    let mut up = site.up(&["links"]);
+    eventually("a start has failed again", || up.log().matches("retrying the start").count() > 3);
+    execute(&site, "links-0", "ALTER TABLE hidden RENAME TO links_secret");
+    up.wait_ready(&[site.links]);
 }
 
 #[test]
