@@ -278,6 +278,10 @@ impl Site {
     }
 }
 
+/// Limits libfaketime to the wall clock. Without the second variable, the allocator's timed waits return at once and spin.
+pub(crate) const REAL_MONOTONIC_CLOCK: [(&str, &str); 2] =
+    [("FAKETIME_DONT_FAKE_MONOTONIC", "1"), ("FAKETIME_FORCE_MONOTONIC_FIX", "0")];
+
 /// A running `seawall up`.
 pub(crate) struct UpProcess {
     pub(crate) process: Process,
@@ -286,12 +290,13 @@ pub(crate) struct UpProcess {
 
 impl UpProcess {
     pub(crate) fn wait_ready(&mut self, addrs: &[SocketAddr]) {
-        seawall_drill::block_on(async {
-            for addr in addrs {
-                self.process.wait_ready(*addr, HANG).await.unwrap();
+        for addr in addrs {
+            let result = seawall_drill::block_on(self.process.wait_ready(*addr, HANG)).unwrap();
+            if let Err(error) = result {
+                println!("{error}");
+                panic!("{addr} is not ready: {}", http_get(*addr, "/-/ready").text());
             }
-        })
-        .unwrap();
+        }
     }
 
     /// Waits for the process to exit and returns its exit code.

@@ -9,7 +9,9 @@ use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
-use crate::harness::{Site, assert_contains, assert_exit, eventually, http_get, json_of, stdout_of};
+use crate::harness::{
+    REAL_MONOTONIC_CLOCK, Site, assert_contains, assert_exit, eventually, http_get, json_of, stdout_of,
+};
 use crate::standbys::counter;
 
 /// Writes the configuration file, and returns its path. The test machine's disk may be nearly full.
@@ -99,7 +101,7 @@ fn wrong_clock_and_differing_setting_fail_doctor_but_not_status() {
     let library = stdout_of(
         &needs::command("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output().unwrap(),
     );
-    let env = [("LD_PRELOAD", library.trim()), ("FAKETIME", "+10m"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
+    let env = [[("LD_PRELOAD", library.trim()), ("FAKETIME", "+10m")], REAL_MONOTONIC_CLOCK].concat();
     let _second = other.up_in(&env, &["links", "--set", "links.url_len_max=999"], other.settings());
 
     let report = wait_for_findings(&site, &args, &["backup-off", "clock-offset", "settings-differ"]);

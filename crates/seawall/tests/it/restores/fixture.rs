@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 use super::items::{Author, FEED_USER, Item, Kind, call, field, ok};
 use crate::compat::{NO_SHEDDING, Sample, log_in};
 use crate::harness::{
-    Site, UpProcess, binary, eventually, http_get, json_of, request, seawall, trimmed_stdout,
+    REAL_MONOTONIC_CLOCK, Site, UpProcess, binary, eventually, http_get, json_of, request, seawall,
+    trimmed_stdout,
 };
 
 pub(super) const DAY_MINUTES: i64 = 24 * 60;
@@ -237,7 +238,7 @@ impl Fixture {
             let library = needs::command("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
             env.push(("LD_PRELOAD".into(), trimmed_stdout(&library.unwrap()).into()));
             env.push(("FAKETIME".into(), format!("{:+}m", self.clock_minutes).into()));
-            env.push(("FAKETIME_DONT_FAKE_MONOTONIC".into(), "1".into()));
+            env.extend(REAL_MONOTONIC_CLOCK.map(|(name, value)| (name.into(), value.into())));
         }
 
         let args = args.into_iter().map(Into::into).collect();
