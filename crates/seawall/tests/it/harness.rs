@@ -293,8 +293,9 @@ impl UpProcess {
         for addr in addrs {
             let result = seawall_drill::block_on(self.process.wait_ready(*addr, HANG)).unwrap();
             if let Err(error) = result {
-                println!("{error}");
-                panic!("{addr} is not ready: {}", http_get(*addr, "/-/ready").text());
+                // Nothing may be listening.
+                let reason = std::panic::catch_unwind(|| http_get(*addr, "/-/ready").text().to_string());
+                panic!("{error}\n{addr} responds: {:?}", reason.ok());
             }
         }
     }

@@ -287,6 +287,8 @@ fn long_trace_is_read_in_bounded_memory() {
     let mut child = Command::new("sh")
         // Limit the heap to 24 MiB, which must suffice for a trace of any length.
         .args(["-c", "ulimit -d 24576; exec \"$0\" policy replay failure-count --trace \"$1\""])
+        // The limit counts address space, so the allocator must unmap what is freed, and start no thread.
+        .env("_RJEM_MALLOC_CONF", "retain:false,dirty_decay_ms:0,background_thread:false")
         .arg(binary())
         .arg(&file)
         .stdout(Stdio::piped())
