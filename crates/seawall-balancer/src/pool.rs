@@ -311,6 +311,6 @@ impl Pool {
     /// Whether to log a failed request now.
     pub(crate) fn may_warn(&self, now: Mono) -> bool {
         let next = |until| (now.0 >= until).then_some((now + WARN_INTERVAL).0);
-        self.quiet_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+        self.quiet_until.try_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
     }
 }

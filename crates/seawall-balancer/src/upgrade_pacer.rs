@@ -41,7 +41,7 @@ impl UpgradePacer {
             // A full schedule is filled again from its start, which spreads the surplus instead of releasing it at once.
             Some((now + if next > WAIT_MAX { BURST } else { next }).0)
         };
-        let (Ok(due) | Err(due)) = self.due.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance);
+        let (Ok(due) | Err(due)) = self.due.try_update(Ordering::Relaxed, Ordering::Relaxed, advance);
         queue(due).saturating_sub(BURST)
     }
 
@@ -49,7 +49,7 @@ impl UpgradePacer {
     pub(crate) fn record(&self, latency: Duration) {
         let sample = latency.min(WAIT_MAX).as_nanos() as u64;
         let average = |average: u64| Some((average * (LATENCY_SAMPLES - 1) + sample) / LATENCY_SAMPLES);
-        _ = self.latency.fetch_update(Ordering::Relaxed, Ordering::Relaxed, average);
+        _ = self.latency.try_update(Ordering::Relaxed, Ordering::Relaxed, average);
     }
 }
 

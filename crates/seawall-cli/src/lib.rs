@@ -28,7 +28,6 @@ use clap::Parser;
 use seawall_net::auth::redact;
 
 /// Runs the command that the process's arguments name.
-#[must_use]
 pub fn run() -> ExitCode {
     let cli = match cli::Cli::try_parse() {
         Ok(cli) => cli,

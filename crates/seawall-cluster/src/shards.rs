@@ -32,13 +32,11 @@ const CAS_ATTEMPTS_MAX: usize = 16;
 const BACKGROUND_PUBLISH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns the registry-backed shard map store for this installation. Calls to it block.
-#[must_use]
 pub fn maps(settings: Settings, clock: Arc<dyn Clock>, seed: u64) -> Box<ShardMapStore> {
     maps_for_node(settings, &Node::default(), clock, seed)
 }
 
 /// Like [`maps`], with the certificate, tokens and registries of `node`.
-#[must_use]
 pub fn maps_for_node(
     settings: Settings,
     node: &Node,

@@ -208,14 +208,14 @@ impl Ticket {
         }
         let (key_bytes, shard_bytes) = body.split_at(keys * KEY_ENTRY_LEN);
         let time_of = |age: u8| now.checked_sub(u32::from(age));
-        let keys = key_bytes.chunks_exact(KEY_ENTRY_LEN).map(|entry| {
+        let keys = key_bytes.as_chunks::<KEY_ENTRY_LEN>().0.iter().map(|entry| {
             Some(KeyEntry {
                 hash: read_le(&entry[..8]),
                 version: read_le(&entry[8..14]),
                 at: time_of(entry[14])?,
             })
         });
-        let shards = shard_bytes.chunks_exact(SHARD_ENTRY_LEN).map(|entry| {
+        let shards = shard_bytes.as_chunks::<SHARD_ENTRY_LEN>().0.iter().map(|entry| {
             Some(ShardEntry {
                 shard: read_le(&entry[..2]) as u16,
                 position: read_le(&entry[2..8]),

@@ -13,7 +13,7 @@ const PREAMBLE_MAX: usize = 50;
 /// Maximum lines searched including blank lines and comments, once any content has been seen.
 const PREAMBLE_LINES_MAX: u64 = 10_000;
 /// Field separators, in order of preference. A space stands for any run of white space.
-const SEPARATORS: [u8; 5] = [b'\t', b';', b',', b'|', b' '];
+const SEPARATORS: [u8; 5] = *b"\t;,| ";
 
 /// A command's description of its input files.
 pub struct Schema<'a> {

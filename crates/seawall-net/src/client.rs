@@ -235,7 +235,7 @@ impl Client {
         };
         let request = match (failure.request, retry_head) {
             // None of the request was written.
-            (Some(request), _) if reused => request,
+            (Some(request), _) if reused => *request,
             (None, Some(head))
                 if failure.error.outcome == Outcome::Unreachable && payload.is_replayable() =>
             {
@@ -267,7 +267,7 @@ impl Client {
                 Ok(response.map(|body| ResponseBody { body, has_ended: false, client, addr, sender }))
             }
             Err(mut e) => {
-                let request = e.take_message();
+                let request = e.take_message().map(Box::new);
                 let source = e.into_error();
                 // A malformed response (bad framing, truncated head) still proves that the peer is alive.
                 let outcome = if source.is_parse() { Outcome::Failed } else { Outcome::Unreachable };
@@ -362,7 +362,7 @@ fn is_idempotent(head: &http::request::Parts) -> bool {
 /// A failed attempt, with the request if none of it was written.
 struct FailedAttempt {
     error: ClientError,
-    request: Option<Request<Body>>,
+    request: Option<Box<Request<Body>>>,
 }
 
 /// A response body. Returns its connection to the pool on drop if it was read to the end.

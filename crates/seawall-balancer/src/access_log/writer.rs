@@ -102,7 +102,7 @@ impl LogFile {
             let mut last = [0];
             file.seek(SeekFrom::End(-1))?;
             file.read_exact(&mut last)?;
-            last != [b'\n']
+            last != *b"\n"
         };
         Ok(LogFile { path: path.to_owned(), file, id: file_id(&metadata), torn })
     }

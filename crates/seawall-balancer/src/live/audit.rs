@@ -38,11 +38,11 @@ fn append(dir: &Path, entry: &AuditEntry) -> io::Result<()> {
     }
     let mut file = File::options().create(true).read(true).append(true).open(path)?;
     // A crash may have cut the last line short.
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     if let Some(at) = file.metadata()?.len().checked_sub(1) {
         file.read_exact_at(&mut last, at)?;
     }
-    let start = if last == [b'\n'] { "" } else { "\n" };
+    let start = if last == *b"\n" { "" } else { "\n" };
     file.write_all(format!("{start}{}\n", serde_json::to_string(entry)?).as_bytes())?;
     file.sync_data()
 }

@@ -111,7 +111,7 @@ impl PartialBody {
     pub(super) fn push(&mut self, data: &[u8]) -> bool {
         let reserve = |used: usize| Some(used + data.len()).filter(|used| *used <= PARTIAL_BYTES_MAX);
         let fits = self.data.len() + data.len() <= BODY_BYTES_MAX
-            && self.store.partial_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_ok();
+            && self.store.partial_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_ok();
         if fits {
             self.data.extend_from_slice(data);
         }

@@ -60,7 +60,7 @@ impl OwnLease {
     /// Like [`OwnLease::hold_until`], but does not bring back a lease that was given up.
     pub(super) fn extend(&self, until: Mono) {
         let extend = |held: u64| (held != 0).then_some(held.max(until.0));
-        _ = self.until.fetch_update(Ordering::AcqRel, Ordering::Acquire, extend);
+        _ = self.until.try_update(Ordering::AcqRel, Ordering::Acquire, extend);
     }
 
     pub(super) fn give_up(&self) {

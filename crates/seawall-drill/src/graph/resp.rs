@@ -61,8 +61,8 @@ impl Reply {
     /// Looks up `name` in a flat array of alternating names and values.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&Reply> {
-        let mut pairs = self.items().chunks_exact(2);
-        pairs.find(|pair| pair[0].text() == Some(name)).map(|pair| &pair[1])
+        let (pairs, _) = self.items().as_chunks();
+        pairs.iter().find(|[key, _]| key.text() == Some(name)).map(|[_, value]| value)
     }
 }
 

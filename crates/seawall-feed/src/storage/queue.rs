@@ -242,7 +242,7 @@ impl Storage {
         let start = seawall_net::random::bytes().map_or(0, u16::from_le_bytes) & 0x7FF;
         let now = self.clock.wall().0 << 12 | i64::from(start);
         let next = |last: i64| now.max(last + 1);
-        let last = LAST.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+        let last = LAST.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
         last.map_or(now, next) << 8 | range.index() as i64
     }
 }

@@ -16,8 +16,8 @@ use crate::id::Id;
 use crate::limits::HEAD_MAX;
 use crate::message::{KeyState, ListHead, ObjectState};
 
-/// Size of one slot in quick_cache's slab: key, entry, links and flags. A test checks it against quick_cache.
-pub(super) const SLOT_BYTES: u64 = 72;
+/// Size of one slot in quick_cache's slab: hash, key, entry, links and flags. A test checks it against quick_cache.
+pub(super) const SLOT_BYTES: u64 = 80;
 /// Bytes charged per item for allocator fragmentation. It also keeps items without data, which take only a
 /// slot, from filling the whole budget with slots.
 pub(super) const FRAGMENTATION_BYTES: u64 = 16;

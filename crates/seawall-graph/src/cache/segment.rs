@@ -16,10 +16,7 @@ use crate::id::Id;
 use crate::limits::{HEAD_INITIAL, HEAD_MAX};
 use crate::message::{Change, KeyState, ListHead};
 
-/// Assumed item size, for sizing the ghost list of recently evicted keys.
-const TYPICAL_ITEM_BYTES: u64 = 256;
-/// Ghost entries per cached item; each takes a slot. A key that returns soon after eviction is then kept
-/// longer.
+/// Evicted keys that are remembered, per cached item. A key that returns soon after eviction is then kept longer.
 const GHOST_RATIO: f64 = 0.25;
 /// An entry takes at most 1/N of the budget, so a long list cannot evict thousands of items.
 const ENTRY_DIVISOR: u64 = 8;
@@ -154,10 +151,9 @@ impl Segment {
     }
 
     pub(super) fn usage(&self) -> CacheUsage {
-        let bytes = self.items.memory_used().map as u64 + self.items.weight() + self.empty_slot_bytes();
         CacheUsage {
             items: self.items.len() as u64,
-            bytes,
+            bytes: self.items.weight() + self.overhead_bytes(),
             hits: self.hits.load(Ordering::Relaxed),
             misses: self.misses,
             evicted: self.evicted,
@@ -188,22 +184,25 @@ impl Segment {
         true
     }
 
-    /// Bytes of unoccupied slots, including those that hold a ghost entry.
+    /// What the table takes beyond its items' weight.
+    fn overhead_bytes(&self) -> u64 {
+        let used = self.items.memory_used();
+        (used.map + used.ghosts) as u64 + self.empty_slot_bytes()
+    }
+
     fn empty_slot_bytes(&self) -> u64 {
         (self.slots as u64).saturating_sub(self.items.len() as u64) * SLOT_BYTES
     }
 
-    /// Sets the item capacity to the budget minus the table overhead. quick_cache weighs only items. Its map
-    /// and slab grow by doubling and the slab never shrinks, so the table is rebuilt before half of it is
-    /// unused.
+    /// Sets the item capacity to the budget minus the table overhead. quick_cache weighs only items. It does not
+    /// report its slab's capacity, which never shrinks, so the table is rebuilt with a known number of slots.
     fn adjust_capacity(&mut self) {
         let has_grown = self.items.memory_used().entries as u64 > self.slots as u64 * SLOT_BYTES;
         if has_grown || self.empty_slot_bytes() > self.budget / EMPTY_DIVISOR {
             self.compact();
         }
         let step = self.budget / STEP_DIVISOR;
-        let overhead = self.items.memory_used().map as u64 + self.empty_slot_bytes();
-        let capacity = self.budget.saturating_sub(overhead) / step * step;
+        let capacity = self.budget.saturating_sub(self.overhead_bytes()) / step * step;
         // Grow only by several steps at once, because each adjustment rounds quick_cache's internal quotas
         // down.
         if capacity < self.items.capacity() || capacity >= self.items.capacity() + 4 * step {
@@ -215,26 +214,20 @@ impl Segment {
     fn compact(&mut self) {
         let slots = self.items.len() + self.items.len() / SPARE_DIVISOR + SPARE_MIN;
         let mut old = std::mem::replace(&mut self.items, table(self.budget, slots));
-        self.slots = slots + slots.min(ghosts_max(self.budget));
+        self.slots = slots;
         for (key, entry) in old.drain() {
             self.items.insert(key, entry);
         }
     }
 }
 
-/// The maximum number of ghost entries.
-fn ghosts_max(budget: u64) -> usize {
-    ((budget / TYPICAL_ITEM_BYTES) as f64 * GHOST_RATIO) as usize
-}
-
-/// A table with slots for `items` entries and the ghost entries that quick_cache reserves for them.
+/// A table with slots for `items` entries.
 fn table(budget: u64, items: usize) -> Table {
     let options = OptionsBuilder::new()
-        .estimated_items_capacity((budget / TYPICAL_ITEM_BYTES) as usize)
         .ghost_allocation(GHOST_RATIO)
         .weight_capacity(budget)
         .build()
-        .expect("both capacities are given");
+        .expect("the capacity is given");
     let mut table =
         Table::with_options(options, EntryWeighter, BuildIdentityHasher, DefaultLifecycle::default());
     table.reserve(items);

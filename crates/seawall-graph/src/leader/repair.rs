@@ -67,7 +67,7 @@ impl Leader {
     }
 
     fn take_scan(&self) -> bool {
-        self.scans_due.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |due| due.checked_sub(1)).is_ok()
+        self.scans_due.try_update(Ordering::Relaxed, Ordering::Relaxed, |due| due.checked_sub(1)).is_ok()
     }
 
     async fn scan_all(&self, before: Wall) {

@@ -24,7 +24,7 @@ pub(super) struct Sketch(Vec<u16>);
 
 impl Sketch {
     pub(super) fn decode(bytes: &[u8]) -> Sketch {
-        Sketch(bytes.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]])).collect())
+        Sketch(bytes.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect())
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {

@@ -192,7 +192,7 @@ impl Storage {
             all.tell.push(change_event(&link.id.code));
         }
         let Committed { at: position, rows, .. } = self.write_with_retry(shard, &all, deadline).await.0?;
-        let existing = rows.chunks_exact(2).map(|pair| match pair[0].is_empty() {
+        let existing = rows.as_chunks::<2>().0.iter().map(|pair| match pair[0].is_empty() {
             true => row::parse(first_row(&pair[1..])?).map(Some),
             false => Ok(None),
         });

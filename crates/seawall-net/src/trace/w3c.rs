@@ -57,8 +57,8 @@ impl TraceParent {
         let fields =
             [(0, &[0][..]), (3, &self.trace), (36, &self.span_id().to_be_bytes()), (53, &[self.flags])];
         for (at, bytes) in fields {
-            for (digits, byte) in value[at..].chunks_exact_mut(2).zip(bytes) {
-                digits.copy_from_slice(&[byte >> 4, byte & 15].map(|n| b"0123456789abcdef"[usize::from(n)]));
+            for (digits, byte) in value[at..].as_chunks_mut().0.iter_mut().zip(bytes) {
+                *digits = [byte >> 4, byte & 15].map(|n| b"0123456789abcdef"[usize::from(n)]);
             }
         }
         value

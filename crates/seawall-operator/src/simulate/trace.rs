@@ -88,7 +88,7 @@ impl Trace {
     }
 
     pub fn jumps(&self) -> Vec<Jump> {
-        let means: Vec<_> = self.rates.chunks_exact(WINDOW).map(mean).collect();
+        let means: Vec<_> = self.rates.as_chunks::<WINDOW>().0.iter().map(|window| mean(window)).collect();
         let mut jumps: Vec<Jump> = Vec::new();
         for (index, from) in means.iter().enumerate() {
             // A jump in the middle of a window shows fully only in the one after it.

@@ -183,7 +183,7 @@ impl Agent {
     async fn confirm_token(&self, Read { entry, token, .. }: &Read) {
         let now = self.local.now();
         let is_due = |due: u64| (due <= now.0).then_some((now + TOKEN_CHECK_INTERVAL).0);
-        if token.is_none() || entry.token_check_due.fetch_update(Relaxed, Relaxed, is_due).is_err() {
+        if token.is_none() || entry.token_check_due.try_update(Relaxed, Relaxed, is_due).is_err() {
             return;
         }
         tokio::select! {

@@ -77,7 +77,7 @@ impl Zone {
             config: config.dns.clone(),
             domain: config.dns.domain(),
             datacenter: config.datacenter.clone(),
-            cache: Mutex::new(Cache::with_weighter(1024, CACHED_RECORDS_MAX, RecordCount)),
+            cache: Mutex::new(Cache::with_weighter(CACHED_RECORDS_MAX, RecordCount)),
             clock,
         }
     }

@@ -39,10 +39,10 @@ pub(super) fn parse(text: &str) -> Result<Value, Error> {
                     .children
                     .insert(name, if children.is_empty() { text.into() } else { children.into() });
             }
-            Event::Text(text) => current.text += &text.xml10_content()?,
-            Event::CData(text) => current.text += &text.decode()?,
+            Event::Text(text) => current.text += &text.xml10_content(),
+            Event::CData(text) => current.text += &text.into_inner(),
             Event::GeneralRef(name) => {
-                current.text += &quick_xml::escape::unescape(&format!("&{};", name.decode()?))?;
+                current.text += &quick_xml::escape::unescape(&format!("&{};", name.into_inner()))?;
             }
             Event::DocType(_) => return Err("a DOCTYPE is not allowed".into()),
             Event::Eof if parents.is_empty() => return Ok(current.children.into()),
@@ -54,12 +54,12 @@ pub(super) fn parse(text: &str) -> Result<Value, Error> {
 
 impl Element {
     fn open(start: &BytesStart<'_>) -> Result<Element, Error> {
-        let mut element = Element { name: str::from_utf8(start.name().0)?.to_owned(), ..Element::default() };
+        let mut element = Element { name: start.name().0.to_owned(), ..Element::default() };
         // The check for duplicates takes quadratic time.
         for attribute in start.attributes().with_checks(false) {
             let attribute = attribute?;
             let value = attribute.normalized_value(XmlVersion::Implicit1_0)?;
-            element.children.insert(format!("@{}", str::from_utf8(attribute.key.0)?), value.into());
+            element.children.insert(format!("@{}", attribute.key.0), value.into());
         }
         Ok(element)
     }

@@ -157,8 +157,7 @@ fn ban_reason(bans: &[(&str, &'static str)], name: &str) -> Option<&'static str>
     bans.iter().find(|(pattern, _)| covers(pattern)).map(|(_, reason)| *reason)
 }
 
-/// Our `rust-version` must equal the highest that any dependency requires. A lower one would not build, and a
-/// higher one is unnecessary.
+/// No dependency may require a newer Rust than our `rust-version`, which would then not build.
 pub(crate) fn rust_version(metadata: &Metadata) -> Vec<Problem> {
     let newest = metadata
         .third_party()
@@ -166,7 +165,7 @@ pub(crate) fn rust_version(metadata: &Metadata) -> Vec<Problem> {
         .max_by_key(|(version, _)| *version);
     let Some((needed, package)) = newest else { return Vec::new() };
     let stated = metadata.members().filter_map(|package| package.rust_version.as_deref());
-    let wrong: BTreeSet<_> = stated.filter(|stated| version(stated) != needed).collect();
+    let wrong: BTreeSet<_> = stated.filter(|stated| version(stated) < needed).collect();
     let problem = |stated: &str| {
         let required = package.rust_version.as_deref().unwrap_or_default();
         let message =
@@ -314,10 +313,10 @@ mod tests {
     }
 
     #[test]
-    fn rust_version_must_equal_highest_required() {
+    fn dependency_may_not_require_newer_rust() {
         let check = |required| {
             rust_version(&metadata_with(ours(&[]), package("x", Some("MIT"), Some(required), &[]))).len()
         };
-        assert_eq!((check("1.89.0"), check("1.90"), check("1.70")), (0, 1, 1));
+        assert_eq!((check("1.89.0"), check("1.100"), check("1.70")), (0, 1, 0));
     }
 }

@@ -37,7 +37,7 @@ fn child_process_main() {
     let (posts, jobs) = (Store::open(dir, "posts", 2), Store::open(dir, "jobs", 1));
     let (disk, mut log) = open_log(dir, writer);
     let mut out = io::stdout().lock();
-    for n in steps(&jobs, writer) + 1.. {
+    for n in steps(&jobs, writer) + 1..i64::MAX {
         posts.put(n as u32 % 2, &[(writer * RANGE + n, 20)]);
         if log.next() == n as u64 {
             log.append([n.to_le_bytes()]).unwrap();

@@ -78,7 +78,7 @@ async fn run_once(ctx: RunContext, engine: Engine) -> Result<Repeat, DrillError>
     machine.destroy().await?;
 
     let omits_until = ctx.options.without.contains(&Mechanism::Recovery);
-    machine.restore(Some(until).filter(|_| !omits_until)).await?;
+    machine.restore((!omits_until).then_some(until)).await?;
     machine.start().await?;
     Writes::create(&machine, &apis, 1, &mut rng).await?;
     let serving = ctx.clock.now();

@@ -28,7 +28,6 @@ impl Server {
     ///
     /// # Panics
     /// If there is no such host.
-    #[must_use]
     pub fn open_host(&self, index: usize) -> BoxFuture<'static, Result<HostSession, ServerError>> {
         let server =
             Server { target: TargetSessionAttrs::Any, presented: Some(Arc::default()), ..self.clone() };
