@@ -110,13 +110,13 @@ catalog! {
     DISCORD_PY: PIP = Pip(&["discord.py==2.7.1"]);
     GRPCIO: PIP = Pip(&["grpcio==1.86.1"]);
     HIKARI: PIP = Pip(&["hikari==2.7.0"]);
-    HTTP_ECE: PIP = Pip(&["http-ece==1.2.1"]);
+    HTTP_ECE: PIP = Pip(&["http-ece==1.2.3"]);
     JSONSCHEMA: PIP = Pip(&["jsonschema==4.26.0"]);
-    SLACK_SDK: PIP = Pip(&["slack_sdk==3.53.0"]);
+    SLACK_SDK: PIP = Pip(&["slack_sdk==3.53.1"]);
     OPENTELEMETRY_PY: PIP = Pip(&["opentelemetry-exporter-otlp-proto-http==1.46.2"]);
-    PY_CONSUL: PIP = Pip(&["py-consul==1.8.0"]);
+    PY_CONSUL: PIP = Pip(&["py-consul==1.9.0"]);
     PY_EUREKA: PIP = Pip(&["py-eureka-client==0.13.3"]);
-    REDIS_PY: PIP = Pip(&["redis==8.1.0"]);
+    REDIS_PY: PIP = Pip(&["redis==8.2.1"]);
     SHLINK_JS: NODE = Npm(&["@shlinkio/shlink-js-sdk@3.2.1"]);
     YOURLS_PY: PIP = Pip(&["yourls==1.2.3"]);
     /// Speaks RESP2, whereas ioredis 6 speaks RESP3.
@@ -124,15 +124,15 @@ catalog! {
     REDIS_JS: NODE = Npm(&["ioredis@6.2.0", "redis@6.4.0", "iovalkey@0.4.0"]);
 
     // Frameworks of users' applications.
-    AXE: NODE = Npm(&["axe-core@4.14.1"]);
+    AXE: NODE = Npm(&["axe-core@4.14.2"]);
     EXPRESS: NODE = Npm(&["express@5.3.0"]);
-    FASTAPI: PIP = Pip(&["fastapi==0.170.7", "uvicorn==0.58.0"]);
+    FASTAPI: PIP = Pip(&["fastapi==0.171.0", "uvicorn==0.59.1"]);
     GO = debian(&["go", "gofmt"], &["golang-go"]);
 
     // An identity provider.
-    OIDC_PROVIDER: NODE = Npm(&["oidc-provider@8.8.1"]);
+    OIDC_PROVIDER: NODE = Npm(&["oidc-provider@9.17.0"]);
 
     // Linters and type checkers.
-    JAVASCRIPT_LINTERS: NODE = Npm(&["eslint@9.39.1", "@eslint/js@9.39.1", "globals@17.15.1", "typescript@5.9.3"]);
-    PYTHON_LINTERS: PIP = Pip(&["ruff==0.17.8", "mypy==2.5.0"]);
+    JAVASCRIPT_LINTERS: NODE = Npm(&["eslint@10.17.0", "@eslint/js@10.0.1", "globals@17.16.0", "typescript@7.1.2"]);
+    PYTHON_LINTERS: PIP = Pip(&["ruff==0.17.9", "mypy==2.5.0"]);
 }

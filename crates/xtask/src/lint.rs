@@ -16,6 +16,11 @@ use crate::{files, setup};
 
 const EXEMPT: &str = ".config/lint-exempt.txt";
 
+/// The Python that the binary embeds runs inside Patroni, and so on Debian 12's Python.
+const RUFF_VERSIONS: [&str; 2] =
+    ["--target-version=py315", r#"--config=per-file-target-version={"crates/*/src/**" = "py311"}"#];
+const MYPY_VERSION: &str = "--python-version=3.11";
+
 const ESLINT_CONFIG: &str = r#"import js from "@eslint/js";
 import globals from "globals";
 export default [
@@ -168,7 +173,11 @@ fn tsc_findings<'a>(output: &'a str, files: &[&str]) -> Vec<&'a str> {
 }
 
 fn ruff(tools: &Path, root: &Path, files: &[&str]) -> Result<bool, Failure> {
-    passes(run::command(tools.join("bin/ruff")).args(["check", "--no-cache"]), root, files)
+    passes(
+        run::command(tools.join("bin/ruff")).args(["check", "--no-cache"]).args(RUFF_VERSIONS),
+        root,
+        files,
+    )
 }
 
 fn shellcheck(_: &Path, root: &Path, files: &[&str]) -> Result<bool, Failure> {
@@ -177,8 +186,8 @@ fn shellcheck(_: &Path, root: &Path, files: &[&str]) -> Result<bool, Failure> {
 
 fn mypy(tools: &Path, root: &Path, files: &[&str]) -> Result<bool, Failure> {
     let mut mypy = run::command("python3");
-    mypy.env("PYTHONPATH", tools).args(["-m", "mypy", "--strict", "--follow-imports=silent", "--cache-dir"]);
-    passes(mypy.arg(run::target_dir().join("mypy")), root, files)
+    mypy.env("PYTHONPATH", tools).args(["-m", "mypy", "--strict", "--follow-imports=silent", MYPY_VERSION]);
+    passes(mypy.arg("--cache-dir").arg(run::target_dir().join("mypy")), root, files)
 }
 
 #[cfg(test)]
