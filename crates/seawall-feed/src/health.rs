@@ -240,7 +240,7 @@ impl HealthMonitor {
     async fn fetch_shards(&self, addr: SocketAddr) -> Option<ShardReport> {
         let mut request = Request::get("/v1/shards").header("host", GRAPH_SERVICE);
         if let Some(token) = self.tokens.credential() {
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+            request = request.header(AUTHORIZATION, format!("Bearer {token}").into_bytes());
         }
         let request = request.body(Bytes::new()).ok()?;
         let response = self.client.call(addr, request, TIMEOUT, REPORT_MAX).await.ok()?;

@@ -98,8 +98,9 @@ impl UrlRules {
         if is_private(&host) {
             return Err(UrlError::PrivateTarget);
         }
-        self.check_len(url.as_str())?;
-        Ok(url.into())
+        let normalized = with_typed_carets(text).unwrap_or_else(|| url.into());
+        self.check_len(&normalized)?;
+        Ok(normalized)
     }
 
     fn check_len(&self, text: &str) -> Result<(), UrlError> {
@@ -109,6 +110,20 @@ impl UrlRules {
         }
         Ok(())
     }
+}
+
+/// The normal form of a valid URL that contains a `^`. The parser would encode it in a path, but stored links keep
+/// it, and a repeated import or request must match them.
+fn with_typed_carets(text: &str) -> Option<String> {
+    if !text.contains('^') {
+        return None;
+    }
+    // The parser encodes neither stand-in, so the two results differ exactly where a `^` was.
+    let [one, other] = ["~", "_"].map(|stand_in| Url::parse(&text.replace('^', stand_in)).ok());
+    let (one, other) = (one?, other?);
+    Some(
+        one.as_str().chars().zip(other.as_str().chars()).map(|(a, b)| if a == b { a } else { '^' }).collect(),
+    )
 }
 
 /// Normalizes a domain for comparison; `None` if it is not a valid host.
@@ -171,6 +186,7 @@ mod tests {
         for (url, normalized) in [
             ("https://example.org/a?b=c#d", "https://example.org/a?b=c#d"),
             ("HTTP://EXAMPLE.org", "http://example.org/"),
+            ("https://example.org/^/../é/^a%5E~_?^#^", "https://example.org/%C3%A9/^a%5E~_?^#^"),
             ("http://example.org:80/x", "http://example.org/x"),
             ("https://example.org:8443/", "https://example.org:8443/"),
             ("  https://example.org/ ", "https://example.org/"),

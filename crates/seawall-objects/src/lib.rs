@@ -132,14 +132,14 @@ impl Objects {
         let listing = self.store.list(Some(&Key::from(prefix)));
         let listing =
             listing.map_ok(|meta| Object { key: meta.location.into(), size: meta.size, etag: meta.e_tag });
-        let mut objects: Vec<Object> = listing.try_collect().await.map_err(self.error("list", prefix))?;
+        let mut objects: Vec<Object> = listing.try_collect().await.map_err(self.listing_error(prefix))?;
         objects.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(objects)
     }
 
     /// The names of the directories at the top.
     pub async fn directories(&self) -> Result<Vec<String>, ObjectError> {
-        let listing = self.store.list_with_delimiter(None).await.map_err(self.error("list", ""))?;
+        let listing = self.store.list_with_delimiter(None).await.map_err(self.listing_error(""))?;
         Ok(listing.common_prefixes.into_iter().map(String::from).collect())
     }
 
@@ -171,6 +171,16 @@ impl Objects {
                     drop(fs::remove_file(entry.path()));
                 }
             }
+        }
+    }
+
+    /// A bucket lists a prefix without objects as empty. A 404 is thus a failure, such as a proxy's, and no absence.
+    fn listing_error(&self, prefix: &str) -> impl Fn(object_store::Error) -> ObjectError + use<> {
+        let (convert, is_directory) =
+            (self.error("list", prefix), matches!(self.location, Location::Directory(_)));
+        move |error| {
+            let error = convert(error);
+            ObjectError { is_not_found: error.is_not_found && is_directory, ..error }
         }
     }
 

@@ -96,7 +96,8 @@ impl Peers {
 
     /// The `Authorization` value that this process presents now.
     pub(crate) fn token(&self) -> Option<HeaderValue> {
-        let mut value = HeaderValue::try_from(format!("Bearer {}", self.tokens.credential()?)).ok()?;
+        let mut value =
+            HeaderValue::try_from(format!("Bearer {}", self.tokens.credential()?).into_bytes()).ok()?;
         value.set_sensitive(true);
         Some(value)
     }

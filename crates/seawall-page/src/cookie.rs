@@ -26,7 +26,7 @@ impl Cookie<'_> {
         // With `Strict`, following a link from another site would replace the session with a new one.
         let cookie =
             format!("{name}={value}; Path={path}; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
-        if let Ok(cookie) = HeaderValue::try_from(cookie) {
+        if let Ok(cookie) = HeaderValue::try_from(cookie.into_bytes()) {
             response.append(SET_COOKIE, cookie);
         }
     }

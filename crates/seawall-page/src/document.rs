@@ -155,7 +155,7 @@ fn write_headers(headers: &mut HeaderMap, policy: &'static str, referrer: &'stat
 /// Redirects with 303, so that the browser follows with GET.
 #[must_use]
 pub fn redirect(url: &str) -> Response {
-    let url = HeaderValue::try_from(url).unwrap_or(HeaderValue::from_static("/"));
+    let url = HeaderValue::from_bytes(url.as_bytes()).unwrap_or(HeaderValue::from_static("/"));
     (StatusCode::SEE_OTHER, [(LOCATION, url), (CACHE_CONTROL, NO_STORE)]).into_response()
 }
 

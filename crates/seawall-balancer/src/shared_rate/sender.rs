@@ -113,7 +113,7 @@ impl Sender {
         let mut request =
             Request::post("/rates").header(HOST, peer.to_string()).header(CONTENT_TYPE, "application/json");
         if let Some(token) = self.host.node().tokens.credential() {
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+            request = request.header(AUTHORIZATION, format!("Bearer {token}").into_bytes());
         }
         request.body(body)
     }

@@ -104,5 +104,8 @@ fn parse_url(url: &str, ca_file: Option<&Path>) -> Result<(Server, String), Fail
 fn parse_header(text: &str) -> Result<(HeaderName, HeaderValue), Failure> {
     let invalid = || Failure::Usage(format!("--header {text:?}: expected `Name: value`"));
     let (name, value) = text.split_once(':').ok_or_else(invalid)?;
-    Ok((name.trim().parse().map_err(|_| invalid())?, value.trim().parse().map_err(|_| invalid())?))
+    Ok((
+        name.trim().parse().map_err(|_| invalid())?,
+        value.trim().as_bytes().try_into().map_err(|_| invalid())?,
+    ))
 }

@@ -593,7 +593,7 @@ impl Registries {
         let token = match &self.credential {
             Credential::Process => self.list.token(),
             Credential::Sync(key) => {
-                request = request.header(SYNC_HEADER, &**key);
+                request = request.header(SYNC_HEADER, key.as_bytes());
                 self.list.token()
             }
             Credential::Given(token) => token.as_deref().map(str::to_owned),
@@ -603,7 +603,7 @@ impl Registries {
             }
         };
         if let Some(token) = token {
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+            request = request.header(AUTHORIZATION, format!("Bearer {token}").into_bytes());
         }
         if !body.is_empty() {
             request = request.header(CONTENT_TYPE, "application/json");

@@ -192,7 +192,7 @@ impl RankerClient {
         if !self.listeners.anonymous_reads()
             && let Some(token) = self.listeners.node().tokens.credential()
         {
-            request = request.header(http::header::AUTHORIZATION, format!("Bearer {token}"));
+            request = request.header(http::header::AUTHORIZATION, format!("Bearer {token}").into_bytes());
         }
         let request = request
             .method(Method::POST)

@@ -137,7 +137,7 @@ pub(super) fn with_security_headers(mut response: Response) -> Response {
 
 /// Redirects with 303, so the browser follows with GET.
 pub(super) fn redirect(url: &str) -> Response {
-    let url = HeaderValue::try_from(url).unwrap_or(HeaderValue::from_static("/"));
+    let url = HeaderValue::from_bytes(url.as_bytes()).unwrap_or(HeaderValue::from_static("/"));
     (StatusCode::SEE_OTHER, [(LOCATION, url), (CACHE_CONTROL, HeaderValue::from_static("no-store"))])
         .into_response()
 }

@@ -212,7 +212,7 @@ fn key_header(config: &ReputationConfig) -> Result<HeaderMap, String> {
     let file = std::fs::read_to_string(&config.key_file).map_err(|e| format!("cannot read {path}: {e}"))?;
     let key = file.trim_start_matches('\u{feff}').trim();
     let (name, value) = config.protocol.key_header(key);
-    let value = HeaderValue::try_from(value).ok().filter(|_| !key.is_empty());
+    let value = HeaderValue::try_from(value.into_bytes()).ok().filter(|_| !key.is_empty());
     let mut value = value.ok_or_else(|| format!("{path} must hold the key alone, on one line"))?;
     value.set_sensitive(true);
     Ok(HeaderMap::from_iter([(name, value)]))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::StatusCode;
 use seawall_net::problem::Problem;
-use url::{Url, form_urlencoded};
+use url::{Position, Url, form_urlencoded};
 
 use crate::api::problems;
 use crate::link::{LinkState, Rule};
@@ -175,11 +175,14 @@ fn with_query(target: &str, query: &str) -> Result<String, Problem> {
     let pairs: Vec<&str> =
         url.query().unwrap_or_default().split('&').filter(is_kept).chain([query]).collect();
     url.set_query(Some(&pairs.join("&")));
-    if url.as_str().len() > LOCATION_LEN_MAX {
+    // The parser would encode a `^` in the path.
+    let before_query = target.split(['?', '#']).next().unwrap_or_default();
+    let location = format!("{before_query}{}", &url[Position::AfterPath..]);
+    if location.len() > LOCATION_LEN_MAX {
         let message = format!("with this query, the link's target would exceed {LOCATION_LEN_MAX} bytes");
         return Err(Problem::new(StatusCode::URI_TOO_LONG, "target_too_long", message));
     }
-    Ok(url.into())
+    Ok(location)
 }
 
 #[cfg(test)]
@@ -190,6 +193,7 @@ mod tests {
     fn forwarded_query_replaces_parameters_and_stays_in_the_query() {
         for (target, query, expected) in [
             ("https://x.org/p", "a=1", "https://x.org/p?a=1"),
+            ("https://x.org/^p#?", "a=1", "https://x.org/^p?a=1#?"),
             ("https://x.org/p?a=0&b=%2F+c#top", "a=1&a=2", "https://x.org/p?b=%2F+c&a=1&a=2#top"),
             ("https://x.org/p?%61=0&flag", "a", "https://x.org/p?flag&a"),
             ("https://x.org/", "@evil.org/#\"é", "https://x.org/?@evil.org/%23%22%C3%A9"),

@@ -123,7 +123,9 @@ fn parse_headers(text: &str) -> Result<HeaderMap, String> {
     let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
     for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
         let header = line.split_once(':').and_then(|(name, value)| {
-            HeaderName::try_from(name.trim_end()).ok().zip(HeaderValue::try_from(value.trim_start()).ok())
+            HeaderName::try_from(name.trim_end())
+                .ok()
+                .zip(HeaderValue::from_bytes(value.trim_start().as_bytes()).ok())
         });
         let (name, value) = header.ok_or_else(|| format!("line {number} is not `Name: value`"))?;
         if matches!(name, CONTENT_LENGTH | CONTENT_ENCODING | TRANSFER_ENCODING) {
@@ -165,6 +167,7 @@ mod tests {
     fn headers_file_takes_an_editors_text_and_errors_hide_it() {
         let headers = parse_headers("\u{feff}# vendor\r\n\r\nAuthorization : Basic a:b== \r\n").unwrap();
         assert_eq!((headers.len(), headers["authorization"].as_bytes()), (1, &b"Basic a:b=="[..]));
+        assert_eq!(parse_headers("Site: Zürich").unwrap()["site"].as_bytes(), "Zürich".as_bytes());
         assert_eq!(parse_headers("a: b\nkey=secret").unwrap_err(), "line 2 is not `Name: value`");
         assert_eq!(parse_headers("Content-Length: 1").unwrap_err(), "line 1: content-length cannot be set");
     }

@@ -131,8 +131,9 @@ impl Job {
         let file = self.token_file.display();
         let text = seawall_input::read_to_string(&self.token_file);
         let text = text.map_err(|error| format!("token_file: cannot read {file}: {error}"))?;
-        let value =
-            HeaderValue::try_from(format!("Bearer {}", text.trim())).ok().filter(|_| !text.trim().is_empty());
+        let value = HeaderValue::try_from(format!("Bearer {}", text.trim()).into_bytes())
+            .ok()
+            .filter(|_| !text.trim().is_empty());
         value.map(Some).ok_or_else(|| format!("token_file: {file} must hold one token"))
     }
 }

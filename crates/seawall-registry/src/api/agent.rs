@@ -115,7 +115,7 @@ fn severity(status: StatusCode) -> u8 {
 }
 
 fn health_response(status: StatusCode, status_text: String, as_text: bool, body: Bytes) -> InlineResponse {
-    let reason = HeaderValue::from_str(&status_text);
+    let reason = HeaderValue::from_bytes(status_text.as_bytes());
     let mut response = if as_text { with_content_type(TEXT, status_text.into()) } else { json(body) };
     response.status = status;
     if let Ok(reason) = reason {

@@ -69,7 +69,7 @@ async fn read_or_redirect(api: &Api, grant: &Grant, request: Request, normal: St
 
 fn redirect(target: String) -> InlineResponse {
     let mut response = InlineResponse { status: StatusCode::MOVED_PERMANENTLY, ..InlineResponse::default() };
-    response.headers.extend(HeaderValue::try_from(target).map(|location| (LOCATION, location)));
+    response.headers.extend(HeaderValue::try_from(target.into_bytes()).map(|location| (LOCATION, location)));
     response
 }
 

@@ -122,7 +122,7 @@ fn headers(fields: &mut Fields) -> Result<BTreeMap<String, Vec<String>>> {
     for (name, values) in given {
         let name = HeaderName::try_from(name).map_err(|_| malformed())?;
         for value in values.into_iter().flatten() {
-            HeaderValue::try_from(&value)
+            HeaderValue::from_bytes(value.as_bytes())
                 .map_err(|_| invalid(format!("the value of the header {name} is invalid")))?;
             headers.entry(name.to_string()).or_default().push(value);
         }

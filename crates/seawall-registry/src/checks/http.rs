@@ -83,9 +83,9 @@ fn request(http: &Http, first: &Uri, url: &Uri, method: &str, body: &str) -> htt
     let own_host = http.headers.get("host").and_then(|values| values.first());
     let own_host = own_host.filter(|_| url.authority() == first.authority()).map(String::as_str);
     let host = own_host.or(url.authority().map(|authority| authority.as_str())).unwrap_or_default();
-    let mut request = Request::builder().method(method).uri(url).header(header::HOST, host);
+    let mut request = Request::builder().method(method).uri(url).header(header::HOST, host.as_bytes());
     for (name, values) in http.headers.iter().filter(|(name, _)| is_trusted && *name != "host") {
-        request = values.iter().fold(request, |request, value| request.header(name, value));
+        request = values.iter().fold(request, |request, value| request.header(name, value.as_bytes()));
     }
     for (name, default) in [("user-agent", "Consul Health Check"), ("accept", "text/plain, text/*, */*")] {
         if !is_trusted || !http.headers.contains_key(name) {

@@ -121,7 +121,8 @@ impl Link {
 
     pub(super) fn set_token(&self, token: Option<&str>) {
         let mut headers = forward::hop_headers();
-        let value = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
+        let value =
+            token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}").into_bytes()).ok());
         headers.extend(value.map(|value| (AUTHORIZATION, value)));
         let mut registries = self.registries.lock();
         *registries = registries.with_headers(headers);

@@ -150,7 +150,7 @@ impl Receiver {
             Some(username) => format!("Basic {}", STANDARD.encode(format!("{username}:{secret}"))),
             None => format!("Bearer {secret}"),
         };
-        Ok(Request::post(path).header(AUTHORIZATION, credentials))
+        Ok(Request::post(path).header(AUTHORIZATION, credentials.into_bytes()))
     }
 
     async fn webhook_request(

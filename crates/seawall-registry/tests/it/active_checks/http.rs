@@ -34,14 +34,14 @@ async fn secrets_are_sent_but_never_shown() {
     let (r, target) = (registry().await, Receiver::start());
     target.respond("200 OK", "got secret-key and dXNlcjpzZWNyZXRA");
     let url = target.url("/up?a=b").replace("//", "//user:secret%40@");
-    let header = json!({"X-Key": ["secret-key"], "Host": ["app.test"]});
+    let header = json!({"X-Key": ["secret-key"], "Host": ["app.test"], "X-Site": ["Zürich"]});
     register(&r, "a", json!({"HTTP": url, "Method": "POST", "Body": "{}", "Header": header})).await;
     wait_for(&r, "a", "passing", "got *** and ***").await;
     let request = target.requests().remove(0);
     assert_eq!((&*request.line, &*request.body), ("POST /up?a=b", "{}"));
     assert_eq!(
-        ["x-key", "host", "authorization", "via"].map(|name| request.header(name)),
-        ["secret-key", "app.test", "Basic dXNlcjpzZWNyZXRA", "1.1 seawall"]
+        ["x-key", "host", "x-site", "authorization", "via"].map(|name| request.header(name)),
+        ["secret-key", "app.test", "Zürich", "Basic dXNlcjpzZWNyZXRA", "1.1 seawall"]
     );
     assert!(!r.get("/v1/health/service/web").await.text().contains("secret"));
     for mut check in [

@@ -122,6 +122,14 @@ async fn conditional_write_survives_a_lost_response_and_takes_one_request() {
 }
 
 #[tokio::test]
+async fn listing_that_gets_a_404_fails_and_is_no_absence() {
+    let s3 = MockS3::start(State::default()).await;
+    let objects = s3.open();
+    assert!(!objects.list("pool").await.unwrap_err().is_not_found());
+    assert!(!objects.directories().await.unwrap_err().is_not_found());
+}
+
+#[tokio::test]
 async fn objects_are_deleted_one_by_one_only_without_delete_objects() {
     for status in [None, Some(400), Some(404), Some(405), Some(501)] {
         let bulk_delete_error = status.map(|status| StatusCode::from_u16(status).unwrap());
