@@ -415,8 +415,9 @@ async fn unavailable_shard_is_served_stale_from_cache() {
         id
     }));
     let others = others.await;
-    for _ in 0..10 {
-        for id in &others {
+    // The cache resists a scan, so each object is read several times in a row.
+    for id in others.iter().cycle().take(3 * others.len()) {
+        for _ in 0..3 {
             leader.object(*id).await;
         }
     }

@@ -15,16 +15,7 @@ use crate::message::{self, BodyLength, REQUEST_FIELDS_MAX, Request, Response, ba
 /// Characters that clients send unescaped, but that [`Uri`] refuses.
 pub(super) const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
 
-/// `h2` lets a name contain `"`, which no HTTP version allows.
-fn is_token(name: &[u8]) -> bool {
-    !name.contains(&b'"')
-}
-
-pub(crate) fn to_fields(map: &HeaderMap, keep: impl Fn(&[u8]) -> bool) -> Fields {
-    copy_fields(map, |name| is_token(name) && keep(name))
-}
-
-fn copy_fields(map: &HeaderMap, mut keep: impl FnMut(&[u8]) -> bool) -> Fields {
+pub(crate) fn to_fields(map: &HeaderMap, mut keep: impl FnMut(&[u8]) -> bool) -> Fields {
     let bytes = map.iter().map(|(name, value)| name.as_str().len() + value.len() + 4).sum();
     let mut fields = Fields::with_capacity(map.len(), bytes);
     for (name, value) in map {
@@ -70,13 +61,12 @@ fn body_length(map: &HeaderMap, declared: Option<u64>) -> BodyLength {
     declared.filter(|_| !map.contains_key(TRAILER)).map_or(BodyLength::Unknown, BodyLength::Known)
 }
 
-/// Whether a request is malformed in a way that `h2` does not check (RFC 9113 §8.2.1, §8.3.1). Whitespace around a
+/// Whether a request is malformed in a way that `h2` does not check (RFC 9113 §8.3.1). Whitespace around a
 /// value is removed instead, since nginx and HAProxy accept it.
 pub(crate) fn is_malformed(head: &http::request::Parts) -> bool {
     let mut hosts = hosts(head);
     let first = hosts.next().unwrap_or_default();
-    !head.headers.keys().all(|name| is_token(name.as_str().as_bytes()))
-        || hosts.any(|host| !host.eq_ignore_ascii_case(first))
+    hosts.any(|host| !host.eq_ignore_ascii_case(first))
         || (head.uri.path().is_empty() && head.method != Method::CONNECT)
 }
 
@@ -106,7 +96,7 @@ pub(crate) fn decode_request(head: &http::request::Parts, is_end: bool) -> Resul
     // Few requests have managed fields, and each look-up costs a hash.
     let mut has_managed = false;
     let mut has_cookie = false;
-    let mut fields = copy_fields(headers, |name| {
+    let mut fields = to_fields(headers, |name| {
         let is_managed = Managed::of(name).is_some();
         let is_cookie = name == b"cookie";
         has_managed |= is_managed;

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use rusqlite::config::DbConfig;
-use rusqlite::types::{Assign, ValueRef};
+use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ErrorCode, OpenFlags, Statement, ToSql, ffi};
 
 use crate::limits;
@@ -66,7 +66,7 @@ impl From<rusqlite::Error> for Failure {
         const UNIQUE: [i32; 3] =
             [ffi::SQLITE_CONSTRAINT_UNIQUE, ffi::SQLITE_CONSTRAINT_PRIMARYKEY, ffi::SQLITE_CONSTRAINT_ROWID];
         match error.sqlite_error() {
-            Some(e) if UNIQUE.contains(&e.extended_code.get()) => Failure::Conflict,
+            Some(e) if UNIQUE.contains(&e.extended_code) => Failure::Conflict,
             Some(e) => match e.code {
                 ErrorCode::ConstraintViolation
                 | ErrorCode::TypeMismatch
@@ -182,16 +182,15 @@ fn bind(statement: &mut Statement<'_>, sql: &Sql, args: &[Value]) -> Result<(), 
 }
 
 impl ToSql for Value {
-    fn to_sql(&self, parameter: Assign<'_>) -> rusqlite::Result<()> {
-        let value = match self {
+    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
+        Ok(ToSqlOutput::Borrowed(match self {
             Value::Null => ValueRef::Null,
             Value::Int(v) => ValueRef::Integer(*v),
             Value::Real(v) => ValueRef::Real(*v),
             Value::Text(v) => ValueRef::Text(v.as_bytes()),
             Value::Blob(v) => ValueRef::Blob(v),
             Value::Bool(v) => ValueRef::Integer(i64::from(*v)),
-        };
-        value.to_sql(parameter)
+        }))
     }
 }
 
