@@ -177,8 +177,12 @@ impl Attempt<'_> {
             Some(_) => ConnectionAddr::TcpTls { host, port, insecure, tls_params: None },
             None => ConnectionAddr::Tcp(host, port),
         };
-        // CLIENT SETINFO would be one more command for the ACL rule.
-        let mut settings = RedisConnectionInfo::default().set_db(database.into()).set_skip_set_lib_name();
+        let mut settings = RedisConnectionInfo::default().set_db(database.into());
+        // CLIENT SETINFO would be one more command for the ACL rule. A cluster's client needs it, even if it is refused:
+        // that is the only round trip within its timeout for connecting, without which a frozen node stalls it.
+        if !matches!(self.url.topology, Topology::Cluster(_)) {
+            settings = settings.set_skip_set_lib_name();
+        }
         if let Some(user) = &login.user {
             settings = settings.set_username(user);
         }
