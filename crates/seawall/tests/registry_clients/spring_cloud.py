@@ -25,7 +25,8 @@ def views(path: str, hosts: Iterable[str]) -> list[object]:
 def expect_instances(hosts: list[str]) -> None:
     count = len(hosts)
     wait_for(f"each application finds {count} instances", lambda: views("instances", hosts), [hosts] * count)
-    wait_for("each application is healthy", lambda: views("actuator/health", hosts), [{"status": "UP"}] * count)
+    healthy = {"status": "UP", "groups": ["liveness", "readiness"]}
+    wait_for("each application is healthy", lambda: views("actuator/health", hosts), [healthy] * count)
 
 
 def put_greeting(value: str) -> bool:
