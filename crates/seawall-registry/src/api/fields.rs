@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 
 use super::error::ApiError;
+use super::storable;
 
 /// One JSON object.
 #[derive(Debug, Default)]
@@ -26,7 +27,9 @@ fn decode_error(reason: impl std::fmt::Display) -> ApiError {
 
 /// As in Go, a byte that is not UTF-8 becomes U+FFFD: a check's output may be in any encoding.
 fn decode(body: &[u8]) -> Result<Value> {
-    serde_json::from_str(&String::from_utf8_lossy(body)).map_err(decode_error)
+    let value = serde_json::from_str(&String::from_utf8_lossy(body)).map_err(decode_error)?;
+    storable::check(&value)?;
+    Ok(value)
 }
 
 impl Fields {

@@ -48,6 +48,7 @@ pub mod route;
 pub mod session;
 mod snapshot;
 mod stats;
+pub(crate) mod storable;
 pub mod tools;
 pub mod transaction;
 

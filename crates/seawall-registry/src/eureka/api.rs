@@ -20,6 +20,7 @@ use super::{Format, gzip, xml};
 use crate::api::error::ApiError;
 use crate::api::query::{Query, decode};
 use crate::api::response::{JSON, with_content_type};
+use crate::api::storable;
 use crate::gossip::scope;
 use crate::service::Registry;
 
@@ -48,11 +49,13 @@ fn parse_body(head: &Parts, body: &[u8]) -> Result<Value> {
     let text =
         str::from_utf8(&body).map_err(|error| invalid(&error))?.trim_start_matches('\u{feff}').trim_start();
     let content_type = header(head, CONTENT_TYPE);
-    if content_type.contains("xml") || (!content_type.contains("json") && text.starts_with('<')) {
-        xml::parse(text).map_err(|error| invalid(&error))
+    let value = if content_type.contains("xml") || (!content_type.contains("json") && text.starts_with('<')) {
+        xml::parse(text).map_err(|error| invalid(&error))?
     } else {
-        serde_json::from_str(text).map_err(|error| invalid(&error))
-    }
+        serde_json::from_str(text).map_err(|error| invalid(&error))?
+    };
+    storable::check(&value)?;
+    Ok(value)
 }
 
 impl Eureka {
@@ -260,9 +263,12 @@ impl Eureka {
                 instance.set("status", status(query.non_empty("value").unwrap_or(UNKNOWN))?);
                 instance.set("overriddenStatus", UNKNOWN);
             }
-            _ => query.pairs().iter().filter(|(key, _)| key != "token").for_each(|(key, value)| {
-                instance.set_metadata(key, value);
-            }),
+            _ => {
+                for (key, value) in query.pairs().iter().filter(|(key, _)| key != "token") {
+                    storable::check_key(key)?;
+                    instance.set_metadata(key, value);
+                }
+            }
         }
 
         if part == "status" && is_outdated(&instance, dirty_ms) {

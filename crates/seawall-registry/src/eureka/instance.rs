@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::api::error::ApiError;
 use crate::api::limits::limit_len;
+use crate::api::storable;
 use crate::machine::catalog::InstanceView;
 use crate::machine::{CheckSpec, ServiceSpec, Status, Weights};
 
@@ -179,6 +180,8 @@ impl Instance {
         let id = status_id(&view.service.id);
         let check = view.checks.iter().find(|check| check.id == id)?;
         let stored: Value = serde_json::from_str(check.definition[KIND].as_str()?).ok()?;
+        // Consul's API saw the record only as a string.
+        storable::check(&stored).ok()?;
 
         let registered_ms = stored["leaseInfo"]["registrationTimestamp"].as_i64()?;
         let updated_ms: i64 = stored["lastUpdatedTimestamp"].as_str()?.parse().ok()?;

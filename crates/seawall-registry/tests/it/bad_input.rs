@@ -137,6 +137,33 @@ async fn invalid_bodies_get_descriptive_errors() {
 }
 
 #[tokio::test]
+async fn definition_that_could_not_be_read_back_is_refused() {
+    let r = registry().await;
+    let nested = |levels| format!("{}{}", "[".repeat(levels), "]".repeat(levels));
+    let node = |value: &str| {
+        format!(r#"{{"Node":"a","Address":"b","Check":{{"Name":"c","Definition":{{"Header":{value}}}}}}}"#)
+    };
+    let reserved = r#"[{"x":1,"$serde_json::private::RawValue":1}]"#;
+    let transaction = format!(
+        r#"[{{"Check":{{"Verb":"set","Check":{{"Node":"registry-1","Name":"c","Definition":{{"Header":{reserved}}}}}}}}}]"#
+    );
+
+    for (path, body, expected) in [
+        ("/v1/catalog/register", node(reserved), "is reserved"),
+        ("/v1/txn", transaction, "is reserved"),
+        ("/v1/catalog/register", node(&nested(62)), "more than 64 levels"),
+    ] {
+        let response = r.put(path, &body).await;
+        assert_eq!(response.status, 400, "{body}: {}", response.text());
+        assert!(response.text().contains(expected), "{body}: {}", response.text());
+    }
+    assert_eq!(r.count("/v1/health/node/a").await, 0);
+
+    r.put_ok("/v1/catalog/register", &node(&nested(61))).await;
+    assert_eq!(r.get("/v1/health/node/a").await.json()[0]["Definition"]["Header"].to_string(), nested(61));
+}
+
+#[tokio::test]
 async fn capacity_limits_get_descriptive_errors() {
     let config = Config { instances_max: 2, kv_value_max: 10, kv_total_max: 150, ..Config::default() };
     let r = registry_with(config).await;

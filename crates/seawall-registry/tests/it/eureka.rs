@@ -115,6 +115,38 @@ async fn delta_follows_the_services_of_consuls_api() {
 }
 
 #[tokio::test]
+async fn metadata_that_could_not_be_read_back_is_refused() {
+    let server = registry().await;
+    let key = "$serde_json::private::RawValue";
+    let mut unreadable = instance();
+    // Sorts before the key, which is then not the first.
+    unreadable["metadata"] = json!({"!": 1, key: "x"});
+    let response = register(&server, &unreadable).await;
+    assert_eq!((response.status, response.text()), (400, &*format!("The key {key:?} is reserved")));
+
+    register(&server, &instance()).await;
+    assert_eq!(status(&server, "PUT", &format!("/metadata?{key}=x")).await, 400);
+    assert_eq!(read(&server, PATH).await["instance"]["metadata"], instance()["metadata"]);
+}
+
+#[tokio::test]
+async fn record_with_the_reserved_key_is_not_listed() {
+    let server = registry().await;
+    register(&server, &instance()).await;
+    let record = read(&server, PATH).await["instance"].to_string();
+    let checks = server.get("/v1/health/checks/web").await.json();
+    let mut check =
+        checks.as_array().unwrap().iter().find(|check| check["Type"] == "eureka").unwrap().clone();
+
+    for (key, is_listed) in [("other", true), ("$serde_json::private::RawValue", false)] {
+        check["Definition"] = json!({"eureka": record.replace("management.port", key)});
+        let body = json!({"Node": check["Node"], "SkipNodeUpdate": true, "Check": check});
+        server.put_ok("/v1/catalog/register", &body.to_string()).await;
+        assert_eq!(read(&server, PATH).await != 404, is_listed, "{key}");
+    }
+}
+
+#[tokio::test]
 async fn record_in_the_check_of_another_service_is_not_listed() {
     let server = registry().await;
     register(&server, &instance()).await;
