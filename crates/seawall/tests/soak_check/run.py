@@ -19,7 +19,7 @@ from pathlib import Path
 
 from registry_clients.fixture import HOSTS
 
-from . import gauges
+from . import gauges, warm_up
 from .client import Client
 from .cluster import Cluster
 from .load import TIMEOUT, Load
@@ -28,6 +28,8 @@ MINUTES = 120
 SAMPLE_SECONDS = 30
 RELOAD_SECONDS = 60
 LISTENERS = 6
+# Only catches a hang.
+WARM_UP_TIMEOUT = 30 * 60
 ISOLATED = "--isolated"
 
 
@@ -37,7 +39,7 @@ class Soak:
         self.tls = ssl.create_default_context(cafile="cluster/ca.pem")
         self.load = Load()
         self.seconds = minutes * 60
-        self.end = time.monotonic() + self.seconds
+        self.end = 0.0
         self.samples: list[gauges.Sample] = []
         self.errors = 0
 
@@ -80,7 +82,10 @@ class Soak:
 
     async def run(self) -> None:
         await self.visit(self.load.set_up)
+        await self.visit(functools.partial(warm_up.fill_tables, self.load.users), WARM_UP_TIMEOUT)
+        print(f"{time.strftime('%T')} the warm-up has ended, after {Client.requests} HTTP requests")
 
+        self.end = time.monotonic() + self.seconds
         listeners = [asyncio.create_task(self.visit(self.listen, None)) for _ in range(LISTENERS)]
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.every(SAMPLE_SECONDS, "sample", lambda: asyncio.to_thread(self.sample)))
