@@ -181,13 +181,14 @@ class Load:
 
     async def abandoned(self, client: Client) -> None:
         """Leaves in the middle of a blocking query, and of a request's body."""
+        # The key exists, because the index of a missing one grows whenever the registry evicts a tombstone.
         key = f"/v1/kv/{unique()}"
-        async with client.open("registry", f"GET {key}", status=404) as response:
-            index = response.headers["X-Consul-Index"]
+        await client.call("registry", f"PUT {key}", unique())
+        (entry,) = await client.call("registry", f"GET {key}")
 
         host = f"Host: registry.{DOMAIN}\r\nAuthorization: {client.admin}"
         for request in (
-            f"GET {key}?index={index}&wait=10m HTTP/1.1\r\n{host}\r\n\r\n",
+            f"GET {key}?index={entry['ModifyIndex']}&wait=10m HTTP/1.1\r\n{host}\r\n\r\n",
             f"PUT {key} HTTP/1.1\r\n{host}\r\nContent-Length: 100\r\n\r\npart",
         ):
             name = f"registry.{DOMAIN}"
@@ -197,6 +198,7 @@ class Load:
                 early = await asyncio.wait_for(reader.readline(), 0.5)
                 raise AssertionError(f"the request did not wait: {early!r}")
             writer.transport.abort()
+        await client.call("registry", f"DELETE {key}")
 
     async def monitoring(self, client: Client) -> None:
         await client.call("operator", "GET /v1/cluster")
