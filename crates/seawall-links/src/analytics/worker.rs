@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_net::host::{End, Fault, Host};
-use seawall_policy::{Mono, Wall};
+use seawall_policy::{Mono, Rng, Wall};
 use seawall_store::{ExpiryDelay, ShardSet};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
@@ -19,6 +19,7 @@ use crate::degradation::{Capability, Degradation};
 
 /// With the commit's own time, this is what `kill -9` can lose.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(400);
+/// On average; see [`round_pause`].
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// How often a process without clicks looks for those that others have left in the journal.
 const IDLE_ROUND_INTERVAL: Duration = Duration::from_secs(30);
@@ -72,7 +73,7 @@ impl Worker {
         let work = async {
             tokio::select! {
                 () = self.keep_flushing(&failing) => {}
-                () = self.keep_folding(&failing, seed.cast_signed()) => {}
+                () = self.keep_folding(&failing, seed) => {}
                 _ = stop.wait_for(|stop| *stop) => {}
             }
             let last_flush = async {
@@ -104,8 +105,9 @@ impl Worker {
         }
     }
 
-    async fn keep_folding(&self, failing: &Failing, first_hk: i64) {
+    async fn keep_folding(&self, failing: &Failing, seed: u64) {
         let clock = &self.pipeline.clock;
+        let (first_hk, mut rng) = (seed.cast_signed(), Rng::new(seed));
         let (mut next_idle_round, mut recorded, mut last_cleanup) = (Mono(0), 0, None);
         let mut expiry = ExpiryDelay::default();
         loop {
@@ -122,7 +124,7 @@ impl Worker {
             };
             let result = round.await;
             self.report(failing, &failing.fold, result);
-            sleep(ROUND_PAUSE).await;
+            sleep(round_pause(&mut rng)).await;
         }
     }
 
@@ -183,4 +185,10 @@ impl Worker {
             false => self.degradation.mark_restored(Capability::Analytics, 0),
         }
     }
+}
+
+/// Two processes that compete for a bucket end their rounds together. With equal pauses they would then compete in
+/// every round, and PostgreSQL logs several errors for each fold that loses.
+fn round_pause(rng: &mut Rng) -> Duration {
+    ROUND_PAUSE.mul_f64(0.75 + rng.unit() / 2.0)
 }
