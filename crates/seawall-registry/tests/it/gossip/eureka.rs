@@ -129,6 +129,20 @@ async fn renewal_override_and_metadata_work_at_any_node() {
 }
 
 #[tokio::test]
+async fn consuls_api_cannot_write_a_record() {
+    let a = registry_with(config("a", &[])).await;
+    let body = json!({
+        "Node": "db", "Address": "127.0.0.2", "Service": {"Service": "web"},
+        "Check": {"Name": "c", "ServiceID": "web", "Type": "eureka", "Definition": {"eureka": instance().to_string()}},
+    });
+
+    let response = a.put("/v1/catalog/register", &body.to_string()).await;
+
+    assert_eq!((response.status, response.text()), (400, "The check type \"eureka\" is reserved"));
+    assert_eq!(read(&a, "/eureka/apps/WEB").await, 404);
+}
+
+#[tokio::test]
 async fn delta_has_the_last_change_of_each_instance_and_the_hash_of_all() {
     let a = registry_with(config("a", &[])).await;
     register(&a, &instance()).await;
