@@ -122,7 +122,11 @@ fn next_steps(
             .push(format!("The other systems are unchanged. Any replaced files are in {}.", aside.display()));
     } else if data.join(CONFIG_DIR).exists() {
         let saved = data.join(CONFIG_DIR);
-        lines.push(format!("The configuration file and the files that it names are in {}.", saved.display()));
+        lines.push(format!(
+            "The configuration file and the files that it names are in {}, under their old paths. Seawall does not \
+             read them there, so copy back those that this machine lacks.",
+            saved.display()
+        ));
     }
 
     if !restored.finished.in_postgres.is_empty() || !config.store.url.is_empty() {
