@@ -94,6 +94,20 @@ fn mistaken_deletes_are_undone_after_the_machine_is_lost() {
     assert_eq!(list(&site)["periods"].as_array().unwrap().len(), 2);
 }
 
+/// Whether the archiver keeps that pace depends on the machine's load, so this does not restore.
+#[test]
+fn backup_beside_the_archiver_ends_two_seconds_after_its_snapshot_at_the_earliest() {
+    let site = Site::temporary();
+    let _up = site.start(&["registry", "--config", &configure(&site)]);
+    archived_time(&site);
+
+    let data = site.dir.join("data");
+    let snapshot = json_of(&run(&site, &["backup", "run", "--data", data.to_str().unwrap(), "--json"]));
+
+    let latest = seawall_policy::Wall(SystemClock::new().wall().0 - 2000).to_string();
+    assert!(snapshot["time"].as_str().unwrap() <= latest.as_str(), "{snapshot} is after {latest}");
+}
+
 #[test]
 fn killed_backup_and_newer_data_format_are_handled() {
     let site = Site::temporary();

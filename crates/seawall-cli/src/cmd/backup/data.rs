@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use indicatif::HumanBytes;
 use seawall_backup::Repository;
@@ -12,7 +13,7 @@ use seawall_backup::snapshot::Source;
 use seawall_backup::verify::Extent;
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
-use seawall_policy::Wall;
+use seawall_policy::{Clock, Wall};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -27,6 +28,9 @@ use crate::left_out::require_uploaders;
 use crate::up::backup::finish::{Purpose, finish, upload_problems};
 use crate::up::backup::layout;
 use crate::up::{System, uploads};
+
+/// Half a second until an archiver's next checkpoint, as much again as a margin, and a second because users round times down.
+const ARCHIVE_LAG_MS: i64 = 2000;
 
 pub(super) fn failed(error: impl std::error::Error + 'static) -> Failure {
     Failure::Failed(escape(&chain(&error)))
@@ -99,10 +103,19 @@ pub(super) fn back_up(
     problems.extend(layout::describe_left_out(data));
     problems.extend(unknown_uploads(config));
     problems.extend(upload_problems(uploads.back_up(&repository)));
+    if snapshot.follows.is_some() {
+        wait_for_archive(snapshot.time);
+    }
     if !problems.is_empty() {
         return Err(Failure::Failed(escape(&format!("the backup is incomplete: {}", problems.join("; ")))));
     }
     Ok(())
+}
+
+/// A restore to a time after a snapshot uses the archive, which lacks the snapshot's last writes until its next checkpoint.
+fn wait_for_archive(snapshot_time: Wall) {
+    let elapsed_ms = (SystemClock::new().wall().0 - snapshot_time.0).clamp(0, ARCHIVE_LAG_MS);
+    std::thread::sleep(Duration::from_millis((ARCHIVE_LAG_MS - elapsed_ms).cast_unsigned()));
 }
 
 fn unknown_uploads(config: &Config) -> Option<String> {
