@@ -26,7 +26,7 @@ NOISE = {
     "series": (0, 10),
     "threads": (0, 5),
 }
-# The tables that must grow under this load, and how long the product keeps their rows.
+# The tables that grow under this load, and how long the product keeps their rows.
 KEPT_TABLES = {
     "for a day": ["chat_0.sw_idem", "feed_0.sw_idem", "graph_0.sw_idem", "links_0.sw_idem"],
     "for up to two days": ["chat_0.chat_homes", "feed_0.feed_notices"],
@@ -38,6 +38,8 @@ KEPT_TABLES = {
 }
 KEPT = {f"{table} rows": f"kept {why}" for why, tables in KEPT_TABLES.items() for table in tables}
 KEPT |= {f"{host} operator's history MiB": "kept for 8 days" for host in HOSTS}
+# These need not grow. Their daily clean-up comes an hour into the run if the table was empty at its first attempt.
+CLEANED_DAILY = {"feed_0.feed_notices rows"}
 
 METRICS_PORTS = [8500, 8081, 7010, 7020, 7030, 7040, 7000]
 ROWS = """SELECT schemaname || '.' || relname, (xpath('//count/text()',
@@ -116,7 +118,7 @@ def judge(samples: list[Sample]) -> list[str]:
         limit = before * (1 + share) + amount
         grows = after > limit
         # The kept ones are the negative control: a leak at their rate would be noticed.
-        if grows != (name in KEPT):
+        if grows != (name in KEPT) and name not in CLEANED_DAILY:
             failed.append(f"{name} {'grows' if grows else 'should grow'}")
         if before or after:
             print(f"{name:50} {before:10.1f} {after:10.1f} {limit:10.1f}  {KEPT.get(name, '')}".rstrip())
