@@ -20,6 +20,7 @@ const MUST_FAIL: &[(&str, &str, &str)] = &[
     ("graph-process-kill", "--without repair", "edges without inverse"),
     ("graph-process-kill", "--failpoint ack-before-commit", "acknowledged and lost"),
     ("feed-process-kill", "--failpoint drop-fanout", "freshness"),
+    ("feed-process-kill", "--failpoint drop-fanout", "acknowledged and missing"),
     ("feed-levels", "--without grace", "level 2 on a cold start"),
 ];
 

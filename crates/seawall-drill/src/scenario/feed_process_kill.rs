@@ -33,6 +33,7 @@ const KILLS: &str = "kills";
 const RTO: &str = "recovery (RTO)";
 const MISSING: &str = "acknowledged and missing";
 const DUPLICATED: &str = "there twice";
+const REFUSED: &str = "requests refused";
 const FRESHNESS: &str = "freshness";
 const ACKNOWLEDGED: &str = "acknowledged";
 
@@ -46,11 +47,13 @@ pub(super) const SCENARIO: Scenario = Scenario {
         Target::at_most(RTO, 2.5, "s", "from the kill until every author gets a response"),
         Target::at_most(MISSING, 0.0, "posts in feeds", "RPO 0: acknowledged posts are durable"),
         Target::at_most(DUPLICATED, 0.0, "posts in feeds", "each post appears once per feed"),
+        Target::at_most(REFUSED, 0.0, "responses", "4xx to an author, which a real client would not retry"),
         Target::at_most(FRESHNESS, 0.25, "s", "slowest time from post to feed, after the last kill"),
         Target::informational(ACKNOWLEDGED, "posts", "all of them are verified"),
     ],
     controls: &[
-        NegativeControl { control: Control::Failpoint(ACK_BEFORE_COMMIT), breaks: &[MISSING] },
+        // The feed reads a new post back, so a post that the graph has not committed gets 404 and is not acknowledged.
+        NegativeControl { control: Control::Failpoint(ACK_BEFORE_COMMIT), breaks: &[MISSING, REFUSED] },
         NegativeControl { control: Control::Failpoint("drop-fanout"), breaks: &[FRESHNESS] },
     ],
     repeats: 1,
@@ -87,6 +90,8 @@ pub(super) struct User {
     pub(super) id: String,
     pub(super) token: String,
     client: Client,
+    /// Responses with a 4xx status to requests that are retried.
+    refused: u32,
 }
 
 impl User {
@@ -123,8 +128,10 @@ impl User {
             loop {
                 match self.send(method.clone(), path, key, body).await {
                     Some((200..=299, response)) => return response,
-                    _ => sleep(RETRY_DELAY).await,
+                    Some((400..=499, _)) => self.refused += 1,
+                    _ => {}
                 }
+                sleep(RETRY_DELAY).await;
             }
         };
         tokio::time::timeout(RETRY_TIMEOUT, retrying).await.unwrap_or_default()
@@ -136,7 +143,7 @@ impl User {
 
     pub(super) async fn sign_up(feed: impl Into<Endpoint>, handle: String) -> User {
         let client = Client::for_endpoint(feed.into(), TIMEOUT);
-        let mut user = User { id: String::new(), token: String::new(), client };
+        let mut user = User { id: String::new(), token: String::new(), client, refused: 0 };
         let body = json!({ "handle": handle, "name": handle });
         // The feed requires a sign-up key that is too long to guess.
         let key = format!("{handle}-signs-up-for-the-drill");
@@ -297,6 +304,7 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     repeat.record(RTO, Value::seconds(worst));
     repeat.record(MISSING, Value::Measured(missing as f64));
     repeat.record(DUPLICATED, Value::Measured(duplicated as f64));
+    repeat.record(REFUSED, Value::Measured(authors.iter().map(|author| f64::from(author.refused)).sum()));
     repeat.record(FRESHNESS, Value::seconds(slowest));
     repeat.record(ACKNOWLEDGED, Value::Measured(posts.iter().map(Vec::len).sum::<usize>() as f64));
     repeat.add_events(started, events);
