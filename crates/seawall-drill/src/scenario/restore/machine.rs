@@ -78,7 +78,9 @@ impl<'a> Machine<'a> {
     pub(super) async fn start(&mut self) -> Result<(), DrillError> {
         if let Some(postgres) = &mut self.postgres {
             postgres.start()?;
-            self.run("setup", &["backup", "setup"], &[]).await?;
+            // Without the flag, it watches for the original during twice `archive_timeout`, which a control makes long.
+            let take_over = (!self.is_archiving).then_some("--take-over");
+            self.run("setup", &Vec::from_iter(["backup", "setup"].into_iter().chain(take_over)), &[]).await?;
         }
         let mut args = vec!["up", "registry", "links", "chat", "graph"];
         args.extend(CHAT_SET.iter().flat_map(|setting| ["--set", setting]));
