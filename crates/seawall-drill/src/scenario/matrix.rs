@@ -33,7 +33,8 @@ pub struct Row {
     pub report: Option<Report>,
 }
 
-/// Runs everything in sequence, ignoring `options.without` and `options.failpoint`.
+/// Runs everything in sequence, ignoring `options.without` and `options.failpoint`. That takes hours, so each row is
+/// printed to standard error when it ends.
 #[must_use]
 pub fn run(options: &Options, clock: &Arc<dyn Clock>) -> Matrix {
     run_all(super::list(), options, |scenario, options| scenario.run(options, clock.clone()))
@@ -49,7 +50,7 @@ fn run_all(
         let upgrade_from = options.upgrade_from.clone().filter(|_| scenario.upgrades_a_cluster());
         let plain = Options { without: Vec::new(), failpoint: None, upgrade_from, ..options.clone() };
         let result = run(scenario, &plain);
-        rows.push(Row::new(scenario, None, result));
+        rows.push(Row::new(scenario, None, result).announce());
         for control in scenario.controls {
             let mut broken = plain.clone();
             match control.control {
@@ -57,7 +58,7 @@ fn run_all(
                 Control::Failpoint(name) => broken.failpoint = Some(name.to_owned()),
             }
             let result = run(scenario, &broken);
-            rows.push(Row::new(scenario, Some(control), result));
+            rows.push(Row::new(scenario, Some(control), result).announce());
         }
     }
     Matrix { rows }
@@ -76,6 +77,18 @@ impl Row {
         };
         let control = control.map(|c| c.control.to_string());
         Row { scenario: scenario.name, control, verdict, detail, report: result.ok() }
+    }
+
+    #[expect(clippy::print_stderr, reason = "the table comes only at the end")]
+    fn announce(self) -> Row {
+        let control = self.control.as_ref().map_or_else(String::new, |control| format!(" {control}"));
+        eprintln!(
+            "matrix: {}{control}: {}, {}",
+            self.scenario,
+            self.verdict,
+            first_and_last_line(&self.detail)
+        );
+        self
     }
 }
 
