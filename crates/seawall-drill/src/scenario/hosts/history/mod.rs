@@ -82,10 +82,10 @@ async fn measure(ctx: &RunContext, network: &Network) -> Result<Repeat, DrillErr
     let (outcome, _) = join(faults, join_all(channels.iter_mut().map(Channel::run))).await;
     outcome?;
 
-    load.note("the load has stopped, and every page is read");
+    load.note("the load has stopped, and the collector catches up");
+    let has_deleted_segments = counter("recalled_messages").await > 0 && collects_segments(ctx).await;
+    load.note("every page is read");
     join_all(channels.iter_mut().map(Channel::read_all)).await;
-    let has_deleted_segments =
-        counter("recalled_messages").await > 0 && counter("collected_segments").await > 0;
 
     load.note("chat is killed and started again, and every page is read");
     drop(chat);
@@ -163,6 +163,19 @@ async fn moves_messages(load: &Load<'_>) -> Result<bool, DrillError> {
         sleep(STATUS_INTERVAL).await;
     }
     Ok(false)
+}
+
+/// Waits until the collector has deleted a segment. That takes it six passes, which the faults and the load prolong.
+/// False on timeout.
+async fn collects_segments(ctx: &RunContext) -> bool {
+    let deadline = ctx.clock.now() + WAIT_MAX;
+    while ctx.clock.now() < deadline {
+        if counter("collected_segments").await > 0 {
+            return true;
+        }
+        sleep(STATUS_INTERVAL).await;
+    }
+    false
 }
 
 /// One of the tier's counters, or 0 if it cannot be read.
