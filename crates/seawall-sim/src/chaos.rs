@@ -70,7 +70,7 @@ pub(crate) fn heal(cluster: &mut SimCluster) {
     }
 }
 
-fn leader(cluster: &SimCluster) -> usize {
+pub(crate) fn leader(cluster: &SimCluster) -> usize {
     let is_leader = |host: &SimHost| host.replica.as_ref().is_some_and(|replica| replica.core().is_leader());
     cluster.hosts.iter().position(is_leader).unwrap_or(0)
 }

@@ -25,6 +25,8 @@ mod cluster;
 mod machine;
 mod network;
 mod run;
+#[cfg(test)]
+mod tests;
 
 pub use machine::Fault;
 pub use run::{Options, Report, run};

@@ -299,17 +299,33 @@ impl<R> PendingRequests<R> {
 
     /// Fails the requests whose deadline has passed.
     pub(super) fn expire(&mut self, now: Mono) {
-        while let Some(first) = self.requests.first_entry().filter(|first| now >= first.get().deadline) {
-            let (id, pending) = first.remove_entry();
-            self.term_bound -= u64::from(pending.term.is_some());
-            let had_no_effect = pending.stage == Stage::Queued || pending.request == Request::ReadIndex;
-            let outcome =
-                if had_no_effect { Outcome::Rejected(Rejection::NoLeader) } else { Outcome::Unknown };
-            if let Stage::Proposed(log_id) = pending.stage {
-                self.proposals.remove(&log_id.index);
-            }
-            self.outcomes.push((id, outcome));
+        while let Some((&id, _)) = self.requests.first_key_value().filter(|(_, first)| now >= first.deadline)
+        {
+            self.abandon(id);
         }
+    }
+
+    pub(super) fn abandon_membership_changes(&mut self) {
+        let is_change = |pending: &PendingRequest| {
+            matches!(
+                pending.request,
+                Request::AddVoter(_) | Request::RemoveVoter(_) | Request::ReplaceVoter(_)
+            )
+        };
+        self.ids_where(is_change).into_iter().for_each(|id| self.abandon(id));
+    }
+
+    /// Ends a request without waiting for its outcome.
+    fn abandon(&mut self, id: u64) {
+        let Some(pending) = self.requests.get(&id) else { return };
+        let had_no_effect = pending.stage == Stage::Queued || pending.request == Request::ReadIndex;
+        if let Stage::Proposed(log_id) = pending.stage {
+            self.proposals.remove(&log_id.index);
+        }
+        self.finish(
+            id,
+            if had_no_effect { Outcome::Rejected(Rejection::NoLeader) } else { Outcome::Unknown },
+        );
     }
 
     fn finish(&mut self, id: u64, outcome: Outcome<R>) {

@@ -8,14 +8,18 @@ use seawall_log::disk::Disk;
 use seawall_policy::Mono;
 
 use crate::core::{Core, InitialState};
+use crate::message::Request;
 
 use super::snapshot_sender::SnapshotSender;
 use super::suspended::Suspension;
 use super::{Outcome, Replica, Result, SnapshotHeader, StateMachine};
 
 impl<M: StateMachine, D: Disk> Replica<M, D> {
-    /// Ends all requests after a [disk error](super::ReplicaError::is_disk_error). Until [`Replica::reopen`] succeeds,
-    /// the replica only follows the leader in memory, and must get only requests that it [accepts](Replica::accepts).
+    /// Call it after a [disk error](super::ReplicaError::is_disk_error). Until [`Replica::reopen`] succeeds, the replica
+    /// only follows the leader in memory, and must get only requests that it [accepts](Replica::accepts).
+    ///
+    /// A leader or a sole voter ends its pending requests. Any other node keeps them until their deadline, and forwards
+    /// those that it has not sent, except for membership changes.
     pub fn suspend(&mut self, on_outcome: &mut impl FnMut(u64, Outcome<M::Reply>)) {
         if self.is_suspended() {
             return;
@@ -25,9 +29,15 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         if let Some(unsaved) = &self.unsaved_snapshot {
             self.applied = unsaved.last;
             members = unsaved.members.clone();
+            // A proposal that the snapshot covers must not be taken for lost, and be repeated.
+            self.pending.on_snapshot_installed(self.applied.index);
         }
         self.suspension = Some(Suspension::new(members));
-        self.pending.expire(Mono(u64::MAX));
+        if self.core.is_leader() || !self.accepts(&Request::ReadIndex) {
+            self.pending.expire(Mono(u64::MAX));
+        }
+        // A repeated one could make this node a voter while it cannot vote.
+        self.pending.abandon_membership_changes();
         self.pending.report_outcomes(on_outcome);
 
         self.calls.clear();
