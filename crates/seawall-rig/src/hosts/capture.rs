@@ -12,6 +12,8 @@ use crate::fault::process::Process;
 
 /// tcpdump's buffer in KiB: enough for it to be descheduled for seconds under a drill's load.
 const BUFFER_KIB: &str = "65536";
+/// SSH is encrypted, and copies binaries faster than tcpdump can write them down.
+const FILTER: &str = "not tcp port 22";
 const BROADCAST: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 255);
 const DISCARD_PORT: u16 = 9;
 
@@ -24,12 +26,12 @@ pub struct Capture {
 }
 
 impl Capture {
-    /// Records every packet that is sent after it returns.
+    /// Records every packet that is sent after it returns, except those of SSH.
     pub fn start(network: &Network) -> Result<Capture, RigError> {
         let dir = network.bridge.dir.join(format!(".capture-{}", random_hex()?));
         let file = dir.join("bridge.pcap");
         let mut tcpdump = network.bridge.namespace.command(TCPDUMP.find()?);
-        tcpdump.args(["-i", "bridge0", "-B", BUFFER_KIB, "-U", "-Z", "root", "-w"]).arg(&file);
+        tcpdump.args(["-i", "bridge0", "-B", BUFFER_KIB, "-U", "-Z", "root", "-w"]).arg(&file).arg(FILTER);
         let process = spawn("tcpdump", &tcpdump, &dir)?;
         let mut capture = Capture { process, file, hosts: network.hosts().to_vec() };
         capture.flush()?;
