@@ -4,11 +4,14 @@
 //! `cmd`). `config` loads the shared configuration file; `input` reads the data files that users pass
 //! to commands.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a CLI prints to the terminal")]
 #![cfg_attr(
     not(feature = "default"),
     allow(dead_code, unused_imports, unused_mut, reason = "helpers of left-out commands")
 )]
+
+// First, because a macro is visible only to the modules after it.
+#[macro_use]
+mod output;
 
 mod cli;
 mod cmd;
@@ -21,7 +24,6 @@ mod private;
 mod reference;
 mod up;
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -51,11 +53,10 @@ pub fn run() -> ExitCode {
             return exit::Failure::Usage(redacted).code();
         }
     };
-    match cli.run() {
+    match cli.run().and_then(|code| output::check().map(|()| code)) {
         Ok(code) => code,
         Err(failure) => {
-            // The terminal may be gone.
-            drop(writeln!(std::io::stderr(), "seawall: {}", redact(&failure.to_string())));
+            eprintln!("seawall: {}", redact(&failure.to_string()));
             failure.code()
         }
     }

@@ -1,6 +1,5 @@
 //! `seawall logs`.
 
-use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -209,7 +208,7 @@ fn plain_text(mut line: &str) -> String {
 }
 
 fn warn(message: &str) {
-    drop(writeln!(std::io::stderr(), "warning: {}", escape(message)));
+    eprintln!("warning: {}", escape(message));
 }
 
 #[cfg(test)]

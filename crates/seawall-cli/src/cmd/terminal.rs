@@ -1,12 +1,11 @@
 //! Escapes untrusted text for terminal output, so that it cannot move the cursor, change the title or hide
 //! itself.
 
-use std::io::{ErrorKind, Write};
-
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::exit::Failure;
+use crate::output;
 
 /// Escapes every character that a terminal would interpret. Newlines and tabs are escaped too, so the result
 /// is one line.
@@ -73,12 +72,7 @@ pub(super) fn print_line(text: &str) -> Result<bool, Failure> {
 
 /// Writes and flushes. Returns false if the pipe is closed, as with `| head`.
 pub(super) fn write_stdout(bytes: &[u8]) -> Result<bool, Failure> {
-    let mut out = std::io::stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
-        Ok(()) => Ok(true),
-        Err(e) if e.kind() == ErrorKind::BrokenPipe => Ok(false),
-        Err(e) => Err(Failure::Failed(format!("cannot write to standard output: {e}"))),
-    }
+    output::write_stdout(bytes).map_err(|error| output::failure(&error))
 }
 
 #[cfg(test)]

@@ -79,15 +79,10 @@ impl Row {
         Row { scenario: scenario.name, control, verdict, detail, report: result.ok() }
     }
 
-    #[expect(clippy::print_stderr, reason = "the table comes only at the end")]
     fn announce(self) -> Row {
         let control = self.control.as_ref().map_or_else(String::new, |control| format!(" {control}"));
-        eprintln!(
-            "matrix: {}{control}: {}, {}",
-            self.scenario,
-            self.verdict,
-            first_and_last_line(&self.detail)
-        );
+        let detail = first_and_last_line(&self.detail);
+        super::progress::show("matrix", &format!("{}{control}: {}, {detail}", self.scenario, self.verdict));
         self
     }
 }

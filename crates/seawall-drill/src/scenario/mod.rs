@@ -34,6 +34,7 @@ mod links_takedown;
 mod listers;
 pub mod matrix;
 mod plot;
+mod progress;
 pub mod recovery;
 mod registry_gossip;
 mod registry_histories;

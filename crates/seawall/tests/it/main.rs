@@ -39,6 +39,7 @@ mod chat_page_reading;
 mod chat_page_writing;
 mod chat_reopened;
 mod chat_server;
+mod closed_output;
 mod cluster_growth;
 mod cluster_init;
 mod cluster_install;

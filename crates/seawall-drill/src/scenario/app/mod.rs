@@ -139,7 +139,6 @@ pub fn play(plan: &Plan, options: &Options, clock: Arc<dyn Clock>) -> Result<App
     crate::block_on(interrupt.guard(work)).map_err(DrillError::setup("start a runtime"))?
 }
 
-#[expect(clippy::print_stderr, reason = "the report comes only after minutes")]
 fn progress(line: &str) {
-    eprintln!("drill: {line}");
+    super::progress::show("drill", line);
 }

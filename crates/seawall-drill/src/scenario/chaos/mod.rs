@@ -202,9 +202,8 @@ fn write(path: &Path, text: &str) -> Result<(), DrillError> {
     fs::write(path, text).map_err(|source| DrillError::Write { path: path.to_owned(), source })
 }
 
-#[expect(clippy::print_stderr, reason = "the report comes only after many minutes")]
 fn progress(line: &str) {
-    eprintln!("{}: {line}", SCENARIO.name);
+    super::progress::show(SCENARIO.name, line);
 }
 
 #[cfg(test)]
