@@ -1,7 +1,7 @@
 //! Replaces the standard printing macros throughout this crate.
 //!
 //! Those panic when the reader has gone, as after `| head`, which would stop a change to a cluster halfway. With these,
-//! a command always runs to its end. It then fails if its output was lost for another reason, such as a full disk.
+//! the command continues. It fails at its end if its output was lost for another reason, such as a full disk.
 
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write};

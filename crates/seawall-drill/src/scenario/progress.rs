@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-/// Writes a line to standard error. A drill goes on, and cleans up, if nobody reads it.
+/// Writes a line to standard error. Ignores write errors, so that a closed pipe does not interrupt a drill.
 pub(super) fn show(drill: &str, line: &str) {
     drop(writeln!(io::stderr(), "{drill}: {line}"));
 }

@@ -32,12 +32,13 @@ fn applications_run_under_the_shipped_unit_and_outlive_its_restart() {
     let [admin, host] = network(["admin", "sw1"]);
     let machine = Machines::new(&admin).unwrap().boot(&host).unwrap();
 
+    // First, so that a `seawall` beside the interpreter does not replace the one under test.
+    let python = install_python(&machine);
     copy(binary(), &machine.path("/usr/local/bin/seawall"));
     copy("../../deploy", &machine.path("/srv/deploy"));
     copy("tests/applications", &machine.path("/srv/source"));
     copy(needs::EXPRESS.dir().join("node_modules"), &machine.path("/srv/node_modules"));
     copy(needs::FASTAPI.dir(), &machine.path("/srv/python"));
-    let python = install_python(&machine);
 
     let mut go = needs::command("go");
     stdout_of(&go.args(["build", "shop.go"]).current_dir(machine.path("/srv/source/go")).output().unwrap());
