@@ -165,10 +165,8 @@ fn database_config(topology: Topology) -> String {
 
 /// `seawall backup VERB` for every data directory, and for the database.
 fn backup_command(site: &Site<'_>, verb: &str, data_flags: &str) -> Vec<Step> {
-    let mut steps = vec![Step::On(
-        site.members(),
-        format!("{AS_SEAWALL} backup {verb} --only data {CONFIG} {data_flags}"),
-    )];
+    let mut steps =
+        vec![Step::OnMembers(format!("{AS_SEAWALL} backup {verb} --only data {CONFIG} {data_flags}"))];
     if site.topology != Topology::OneMachine {
         let config = database_config(site.topology);
         steps.push(Step::OnPrimary(format!("{AS_POSTGRES} backup {verb} --only postgres {config}")));

@@ -27,6 +27,8 @@ pub(in crate::scenario::chaos) enum Step {
     Apply(&'static [&'static str]),
     /// A script for these hosts at once.
     On(Vec<String>, String),
+    /// A script for the hosts that are members when the step runs.
+    OnMembers(String),
     OnPrimary(String),
     /// Like `OnPrimary`, for the steps after a split's cutover, which a failover between regions may have lost.
     EndSplit(String),
@@ -117,6 +119,7 @@ impl Site<'_> {
             Step::Seawall(line) => drop(self.seawall(&Vec::from_iter(line.split(' '))).await?),
             Step::Apply(flags) => self.apply(flags).await?,
             Step::On(hosts, script) => on_each(hosts, |name| self.ssh(name, script)).await?,
+            Step::OnMembers(script) => on_each(&self.members(), |name| self.ssh(name, script)).await?,
             Step::OnPrimary(script) | Step::EndSplit(script) => {
                 on_each(&self.resolve(Selector::Primary).await?, |name| self.ssh(name, script)).await?
             }
