@@ -266,7 +266,8 @@ impl SimCluster {
     pub(crate) fn submit(&mut self, node: usize, request_id: u64, request: Request) -> bool {
         let now = self.now();
         let host = &mut self.hosts[node];
-        let Some(replica) = host.replica.as_mut().filter(|replica| replica.accepts(&request)) else {
+        let Some(replica) = host.replica.as_mut().filter(|replica| replica.accepts(Mono(now), &request))
+        else {
             return false;
         };
         host.last_request_id += 1;
@@ -376,14 +377,15 @@ impl SimCluster {
     }
 
     fn suspend(&mut self, node: usize) {
+        let now = self.now();
         let host = &mut self.hosts[node];
         let Some(replica) = host.replica.as_mut() else { return };
-        replica.suspend(&mut |request_id, outcome| {
+        replica.suspend(Mono(now), &mut |request_id, outcome| {
             if let Some(client_request_id) = host.client_requests.remove(&request_id) {
                 self.responses.push((client_request_id, node, outcome));
             }
         });
-        self.wake(node, self.now() + REOPEN_INTERVAL);
+        self.wake(node, now + REOPEN_INTERVAL);
     }
 
     /// Takes the node's next step to bootstrap or join the cluster.

@@ -55,6 +55,26 @@ fn write_that_fills_a_followers_disk_gets_its_reply() {
 }
 
 #[test]
+fn node_with_a_full_disk_forwards_new_writes_until_it_has_drained() {
+    for role in [0, 1] {
+        let (mut cluster, nodes) = formed(1);
+        let full = nodes[role];
+        cluster.hosts[full].disk.set_free_space(Some(0));
+        assert!(cluster.submit(full, 1, large_write()));
+        run_for(&mut cluster, 100);
+        assert!(is_suspended(&cluster, full));
+
+        assert!(cluster.submit(full, WATCHED, large_write()));
+        assert!(!cluster.submit(full, 2, Request::Call(Vec::new().into())));
+        assert_eq!(run_for(&mut cluster, 5000), [Outcome::Applied(Reply::Done)], "role {role}");
+
+        assert!(!cluster.submit(full, 3, large_write()));
+        assert!(cluster.submit(full, WATCHED, Request::ReadIndex));
+        assert_eq!(run_for(&mut cluster, 1000), [Outcome::ReadReady], "role {role}");
+    }
+}
+
+#[test]
 fn follower_whose_disk_fills_ends_its_membership_changes() {
     let (mut cluster, [leader, follower, other]) = formed(1);
     let id = cluster.hosts[other].replica.as_ref().unwrap().core().me();

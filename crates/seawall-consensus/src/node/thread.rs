@@ -209,7 +209,8 @@ impl<M: StateMachine> RaftThread<M> {
 
     /// Stops taking part in the cluster until the log can be opened again.
     fn suspend(&mut self, error: &ReplicaError) {
-        self.next_reopen = self.clock.now() + REOPEN_INTERVAL;
+        let now = self.clock.now();
+        self.next_reopen = now + REOPEN_INTERVAL;
         if self.replica.is_suspended() {
             return;
         }
@@ -228,7 +229,7 @@ impl<M: StateMachine> RaftThread<M> {
             status.leader = status.leader.filter(|_| status.is_active_leader);
         });
 
-        self.replica.suspend(&mut respond_to(&mut self.waiting));
+        self.replica.suspend(now, &mut respond_to(&mut self.waiting));
     }
 
     /// Publishes the leader that a suspended replica follows.
@@ -253,10 +254,10 @@ impl<M: StateMachine> RaftThread<M> {
         }
     }
 
-    /// Keeps writes from a suspended replica.
+    /// Rejects the requests that a suspended replica does not accept.
     fn refuse_input(&mut self, now: Mono, input: Input<M::Reply>) -> Result<()> {
         match input {
-            Input::Request(ref request, _) if self.replica.accepts(request) => {
+            Input::Request(ref request, _) if self.replica.accepts(now, request) => {
                 self.handle_input(now, input)?
             }
             Input::CallReply(..) => {}

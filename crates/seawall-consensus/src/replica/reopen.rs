@@ -20,7 +20,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     ///
     /// A leader or a sole voter ends its pending requests. Any other node keeps them until their deadline, and forwards
     /// those that it has not sent, except for membership changes.
-    pub fn suspend(&mut self, on_outcome: &mut impl FnMut(u64, Outcome<M::Reply>)) {
+    pub fn suspend(&mut self, now: Mono, on_outcome: &mut impl FnMut(u64, Outcome<M::Reply>)) {
         if self.is_suspended() {
             return;
         }
@@ -32,8 +32,8 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
             // A proposal that the snapshot covers must not be taken for lost, and be repeated.
             self.pending.on_snapshot_installed(self.applied.index);
         }
-        self.suspension = Some(Suspension::new(members));
-        if self.core.is_leader() || !self.accepts(&Request::ReadIndex) {
+        self.suspension = Some(Suspension::new(now, members));
+        if self.core.is_leader() || !self.accepts(now, &Request::ReadIndex) {
             self.pending.expire(Mono(u64::MAX));
         }
         // A repeated one could make this node a voter while it cannot vote.

@@ -19,6 +19,10 @@ use super::{Replica, Result, StateMachine, Transport};
 const LEADER_TIMEOUT_FACTOR: u32 = 2;
 /// The search for a leader backs off to this, because release 0.2.0 closes a connection on which it gets a fetch.
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How long new proposals are still forwarded, so that balancers can notice that the node is not ready.
+///
+/// It must end: a host that cannot write would otherwise take locks again that others are waiting for.
+const DRAIN_TIME: Duration = Duration::from_secs(5);
 
 /// Stands in for the core, which is frozen.
 pub(super) struct Suspension {
@@ -30,10 +34,11 @@ pub(super) struct Suspension {
     term: u64,
     next_fetch: Mono,
     pause: Duration,
+    drain_end: Mono,
 }
 
 impl Suspension {
-    pub(super) fn new(members: Members) -> Suspension {
+    pub(super) fn new(now: Mono, members: Members) -> Suspension {
         Suspension {
             members,
             leader: None,
@@ -41,17 +46,24 @@ impl Suspension {
             term: 0,
             next_fetch: Mono::default(),
             pause: Duration::ZERO,
+            drain_end: now + DRAIN_TIME,
         }
     }
 }
 
 impl<M: StateMachine, D: Disk> Replica<M, D> {
-    /// Whether `request` may be submitted. A suspended replica takes only reads, and only if another node can lead.
+    /// Whether `request` may be submitted.
+    ///
+    /// A suspended replica takes reads, and proposals while it drains, but only if another node can lead.
     #[must_use]
-    pub fn accepts(&self, request: &Request) -> bool {
+    pub fn accepts(&self, now: Mono, request: &Request) -> bool {
         let Some(suspension) = &self.suspension else { return true };
-        *request == Request::ReadIndex
-            && suspension.members.0.iter().any(|member| member.id != self.core.me())
+        let is_forwarded = match request {
+            Request::ReadIndex => true,
+            Request::Propose(_) => now < suspension.drain_end,
+            _ => false,
+        };
+        is_forwarded && suspension.members.0.iter().any(|member| member.id != self.core.me())
     }
 
     /// The leader's side.

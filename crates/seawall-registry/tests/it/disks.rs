@@ -79,7 +79,8 @@ async fn leader_steps_down_serves_current_reads_and_catches_up() {
     // A change also arrives without a read that asks for it.
     others[0].put_ok("/v1/kv/pushed", "").await;
     eventually("stale reads follow", async || full.get("/v1/kv/pushed?stale").await.status == 200).await;
-    assert_eq!(full.put("/v1/kv/refused", "").await.text(), "No cluster leader");
+    eventually("it has drained", async || full.put("/v1/kv/late", "").await.text() == "No cluster leader")
+        .await;
     assert_eq!(full.get("/-/ready").await.status, 503);
 
     disk.repair().unwrap();
