@@ -21,7 +21,7 @@ const LEADER_TIMEOUT_FACTOR: u32 = 2;
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long new proposals are still forwarded, so that balancers can notice that the node is not ready.
 ///
-/// It must end: a host that cannot write would otherwise take locks again that others are waiting for.
+/// After that they are rejected, so that clients with several addresses move to a node that is ready.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 
 /// Stands in for the core, which is frozen.
