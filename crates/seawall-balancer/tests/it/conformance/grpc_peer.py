@@ -35,12 +35,19 @@ def count(request: bytes, context: Any) -> Iterator[bytes]:
 
 def hang(request: bytes, context: Any) -> Iterator[bytes]:
     ended = threading.Event()
-    is_active = context.add_callback(ended.set)
+
+    def end() -> None:
+        events.put(None)
+        ended.set()
+
     events.put(context.time_remaining())
+    # A callback, because grpcio does not resume a handler whose call is cancelled during a `yield`.
+    if not context.add_callback(end):
+        end()
     if request:
         yield request
-    if not is_active or ended.wait(TIMEOUT):
-        events.put(None)
+    # Longer than a check waits, because the callback also runs when the handler returns.
+    ended.wait(2 * TIMEOUT)
 
 
 def health(request: bytes, _: Any) -> bytes:
